@@ -25,6 +25,8 @@ type fakePlane struct {
 	least int           // fewest frontends since it was reset
 	kept  *bool         // whether close kept the rules; nil while open
 	ours  netip.Addr    // the address of this machine
+
+	onReadCounters func()
 }
 
 func (f *fakePlane) applyChange(ctx context.Context, c change) error {
@@ -75,6 +77,9 @@ func (f *fakePlane) applyChange(ctx context.Context, c change) error {
 }
 
 func (f *fakePlane) readCounters(context.Context) (map[frontendKey]uint64, error) {
+	if f.onReadCounters != nil {
+		f.onReadCounters()
+	}
 	m := map[frontendKey]uint64{}
 	for k := range f.have {
 		m[k] = uint64(k.addr.Port())

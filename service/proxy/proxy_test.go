@@ -456,3 +456,16 @@ func TestUnserved(t *testing.T) {
 func plainOf(s clusterparts.Service) clusterparts.Service {
 	return namedService(s.Name, fmt.Sprint(s.VIPs[0]))
 }
+
+func TestCountersDoNotBlockChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, plane := openFake(t, Config{})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		setErr := errors.New("not called")
+		plane.onReadCounters = func() { setErr = p.Set(ctx, namedService("web", "10.96.0.1")) }
+		if _, err := p.Counters(ctx); err != nil || setErr != nil {
+			t.Errorf("Counters: %v; Set while it reads: %v", err, setErr)
+		}
+	})
+}
