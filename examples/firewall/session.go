@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
-	"github.com/clusterparts/clusterparts/examples/internal/terminal"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
@@ -98,7 +98,7 @@ func answerLines(c *invocation) (int, error) {
 	if slices.Contains(c.paths, "-") {
 		return exitUsage, errors.New("standard input has the flows: name the manifests' files, or put them into lines, as {\"apply\":[…]}")
 	}
-	if f, ok := c.stdin.(*os.File); ok && terminal.Is(f) {
+	if f, ok := c.stdin.(*os.File); ok && cli.IsTerminal(f) {
 		fmt.Fprintln(c.stderr, `firewall: reading flows, such as {"from":"shop/web-0","to":"shop/db-0","port":5432}; -from and -to ask about one`)
 	}
 	tracker, err := netpolicy.NewTracker(netpolicy.TrackerConfig{})

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/examples/internal/terminal"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -57,7 +57,7 @@ func runMember(ctx context.Context, args []string, stdout, stderr io.Writer) int
 		return 1
 	}
 	out := printer{w: bufio.NewWriter(stdout), json: opt.json, self: opt.config.Name}
-	if !opt.json && !opt.interactive && terminal.Is(stdout) { // redrawing would overwrite typed commands
+	if !opt.json && !opt.interactive && cli.IsTerminal(stdout) { // redrawing would overwrite typed commands
 		out.table = &table{members: map[string]membership.Member{}}
 	}
 	members.Answer(queryTopic, answerQuery)

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/examples/internal/terminal"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -19,7 +19,7 @@ const maxTableRows = 20
 type table struct {
 	members map[string]membership.Member
 	synced  bool
-	screen  terminal.Lines
+	screen  cli.Lines
 }
 
 func (t *table) applyMemberEvent(ev clusterparts.Event[membership.Member]) {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
-	"github.com/clusterparts/clusterparts/examples/internal/terminal"
 	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
@@ -35,7 +35,7 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 	}
 	defer func() { err = errors.Join(err, vips.Close()) }()
 	opt.proxy.Mode = vips.Mode()
-	v := statusView{vips: vips, opt: opt, out: stdout, live: opt.json || terminal.Is(stdout)}
+	v := statusView{vips: vips, opt: opt, out: stdout, live: opt.json || cli.IsTerminal(stdout)}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for next, shown := tracker, time.Now(); ; {

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"text/tabwriter"
 
-	"github.com/clusterparts/clusterparts/examples/internal/terminal"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
@@ -23,7 +23,7 @@ type screen struct {
 	out, errs io.Writer
 
 	mu    sync.Mutex // the proxy's log comes from other goroutines
-	lines terminal.Lines
+	lines cli.Lines
 }
 
 func (s *screen) Write(text []byte) (int, error) {

@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/examples/internal/terminal"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
 
 // Kinds maps each object kind that a program uses to its decoder: see [As].
@@ -44,18 +44,13 @@ type Input struct {
 // configuration.
 func NewInput(program string, paths []string, kinds Kinds, stdin io.Reader, stderr io.Writer) (*Input, error) {
 	for _, p := range paths {
-		_, err := os.Stat(p)
-		switch {
-		case p == "-" || err == nil:
-		case strings.HasPrefix(p, "-"):
-			return nil, fmt.Errorf("%s: flags come before the manifests", p)
-		default:
+		if _, err := os.Stat(p); err != nil && p != "-" {
 			return nil, err
 		}
 	}
 	in := &Input{program: program, paths: paths, kinds: kinds, stderr: stderr}
 	in.stdin = io.TeeReader(stdin, &in.stdinCopy)
-	if f, ok := stdin.(*os.File); ok && terminal.Is(f) && (len(paths) == 0 || slices.Contains(paths, "-")) {
+	if f, ok := stdin.(*os.File); ok && cli.IsTerminal(f) && (len(paths) == 0 || slices.Contains(paths, "-")) {
 		fmt.Fprintf(stderr, "%s: reading manifests from the terminal; end with Ctrl-D\n", program)
 	}
 	return in, nil

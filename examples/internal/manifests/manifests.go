@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"sigs.k8s.io/yaml"
 )
@@ -116,7 +117,7 @@ func listManifestFiles(p string) ([]string, error) {
 			if d.IsDir() {
 				return fs.SkipDir
 			}
-		case !d.IsDir() && d.Type()&(fs.ModeNamedPipe|fs.ModeSocket|fs.ModeDevice) == 0 && slices.Contains([]string{".yaml", ".yml", ".json"}, filepath.Ext(name)):
+		case !d.IsDir() && d.Type()&(fs.ModeNamedPipe|fs.ModeSocket|fs.ModeDevice) == 0 && slices.Contains([]string{".yaml", ".yml", ".json"}, strings.ToLower(filepath.Ext(name))):
 			files = append(files, name)
 		}
 		return nil
@@ -130,6 +131,11 @@ func listManifestFiles(p string) ([]string, error) {
 // Parse yields the objects in text. name is used in Source and in errors.
 func Parse(name string, text []byte) iter.Seq2[Object, error] {
 	return func(yield func(Object, error) bool) {
+		text, err := cli.DecodeText(text)
+		if err != nil {
+			yield(Object{}, fmt.Errorf("%s: %w", name, err))
+			return
+		}
 		for d := range splitDocuments(text) {
 			for v, err := range d.jsonValues() {
 				source := fmt.Sprintf("%s:%d", name, v.line)
@@ -204,7 +210,6 @@ type document struct {
 // needed.
 func splitDocuments(text []byte) iter.Seq[document] {
 	return func(yield func(document) bool) {
-		text = bytes.TrimPrefix(text, []byte("\xef\xbb\xbf"))
 		d := document{line: 1}
 		for n := 1; len(text) > 0; n++ {
 			line := text
@@ -252,6 +257,7 @@ func (d document) jsonValues() iter.Seq2[document, error] {
 func (d document) yieldJSON(yield func(document, error) bool) bool {
 	var all []document
 	dec := json.NewDecoder(bytes.NewReader(d.text))
+	line, counted := d.line, 0
 	for {
 		var v json.RawMessage
 		err := dec.Decode(&v)
@@ -262,7 +268,8 @@ func (d document) yieldJSON(yield func(document, error) bool) bool {
 			return false
 		}
 		start := int(dec.InputOffset()) - len(v)
-		all = append(all, document{v, d.line + bytes.Count(d.text[:start], []byte("\n"))})
+		line, counted = line+bytes.Count(d.text[counted:start], []byte("\n")), start
+		all = append(all, document{v, line})
 	}
 	for _, v := range all {
 		if !yield(v, nil) {

@@ -202,3 +202,16 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestParseFilesAsEditorsSaveThem(t *testing.T) {
+	const clean = "kind: A\nmetadata: {name: a}\n---\nkind: B\nmetadata: {name: b}\n"
+	want := describeParsed("f", clean)
+	for name, saved := range map[string]string{
+		"UTF-16":  "\xff\xfe" + strings.Join(strings.Split(clean, ""), "\x00") + "\x00",
+		"bare CR": strings.ReplaceAll(clean, "\n", "\r"),
+	} {
+		if got := describeParsed("f", saved); len(got) != 2 || !slices.Equal(got, want) {
+			t.Errorf("%s: %q, want %q", name, got, want)
+		}
+	}
+}

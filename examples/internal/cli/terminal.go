@@ -1,5 +1,4 @@
-// Package terminal redraws a table in place on an interactive terminal.
-package terminal
+package cli
 
 import (
 	"fmt"
@@ -11,8 +10,8 @@ import (
 // maxRows fits a 24-line terminal. Lines that have scrolled away could not be redrawn.
 const maxRows = 22
 
-// Is reports whether w is an interactive terminal.
-func Is(w io.Writer) bool {
+// IsTerminal reports whether w is an interactive terminal.
+func IsTerminal(w io.Writer) bool {
 	f, ok := w.(*os.File)
 	if !ok {
 		return false
@@ -21,7 +20,7 @@ func Is(w io.Writer) bool {
 	return err == nil && info.Mode()&os.ModeCharDevice != 0 && os.Getenv("TERM") != "dumb"
 }
 
-// Lines tracks the lines that are currently drawn.
+// Lines redraws a table in place on an interactive terminal.
 type Lines struct{ drawn int }
 
 // Erase removes the drawn lines, so that something else can be printed.
