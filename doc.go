@@ -53,6 +53,9 @@
 //
 //	kubectl get services,endpointslices -A -o json
 //
+// Nodes and running pods exist whatever their manifests say, so their unknown or invalid fields are no error. They are left
+// out, and named in Node.Unread and Pod.Unread.
+//
 // Methods of plain values are safe for concurrent use as long as the value is not modified. Other types are safe for
 // concurrent use unless their documentation says otherwise.
 package clusterparts

@@ -36,7 +36,8 @@ func (k *kubeSlice) toValue(f *manifest.Faults) EndpointSlice {
 		f.Addf("addressType", "is %q, must be IPv4 or IPv6", k.AddressType)
 	}
 	for i, p := range k.Ports {
-		ep := EndpointPort{Name: valueOrZero(p.Name), Protocol: Protocol(valueOrZero(p.Protocol)).orTCP(), AppProtocol: valueOrZero(p.AppProtocol)}
+		ep := EndpointPort{Name: valueOrZero(p.Name), Protocol: Protocol(valueOrZero(p.Protocol)).orTCP()}
+		ep.AppProtocol = decodeOptional(f, fmt.Sprintf("ports[%d].appProtocol", i), p.AppProtocol)
 		if p.Port != nil {
 			ep.Port = decodePort(f, fmt.Sprintf("ports[%d].port", i), *p.Port)
 		}

@@ -86,6 +86,22 @@ func decodeAddrs(f *manifest.Faults, path string, ss []string) []netip.Addr {
 	return as
 }
 
+func decodePrefix(f *manifest.Faults, path, s string) netip.Prefix {
+	p, err := netip.ParsePrefix(strings.TrimSpace(s))
+	if err != nil {
+		f.Addf(path, "%q is not a CIDR prefix such as 10.9.8.0/24 or 2001:db8::/64", s)
+	}
+	return p
+}
+
+// decodeOptional returns the value of a field that may be absent but not empty.
+func decodeOptional(f *manifest.Faults, path string, s *string) string {
+	if s != nil && *s == "" {
+		f.Add(path, "must not be empty: omit it instead")
+	}
+	return valueOrZero(s)
+}
+
 // decodePort converts a port number. It returns 0 if the number is out of range.
 func decodePort(f *manifest.Faults, path string, n int32) uint16 {
 	if n < 1 || n > 65535 {

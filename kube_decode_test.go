@@ -41,6 +41,7 @@ func TestManifests(t *testing.T) {
 			},
 			Affinity: 600 * time.Second, InternalPolicy: cp.PolicyCluster, ExternalPolicy: cp.PolicyLocal,
 			Distribution: cp.PreferSameZone, HealthCheckNodePort: 31999, LoadBalancerClass: "example.com/internal",
+			RequestedLoadBalancerIP: "198.51.100.4",
 		},
 		"service-minimal": &cp.Service{
 			Namespace: "default", Name: "api", Type: cp.TypeClusterIP, Selector: cp.Labels{"app": "api"}, InternalPolicy: cp.PolicyCluster, FamilyPolicy: cp.SingleStack,
@@ -193,6 +194,12 @@ func TestManifestsRefused(t *testing.T) {
 			"a load balancer's field", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"type":"NodePort","allocateLoadBalancerNodePorts":false,"ports":[{"port":80}]}}`,
 			"spec.allocateLoadBalancerNodePorts",
 		},
+		{"pending pod", new(cp.Pod), `{"metadata":{"name":"a"},"spec":{"later":1}}`, "spec.later"},
+		{
+			"empty strings", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"trafficDistribution":"","ipFamilyPolicy":"","internalTrafficPolicy":"","loadBalancerClass":"","ports":[{"port":80,"appProtocol":""}]}}`,
+			"spec.internalTrafficPolicy spec.ipFamilyPolicy spec.loadBalancerClass spec.ports[0].appProtocol spec.trafficDistribution",
+		},
+		{"empty appProtocol", new(cp.EndpointSlice), `{"metadata":{"name":"a"},"addressType":"IPv4","ports":[{"appProtocol":""}]}`, "ports[0].appProtocol"},
 		{"affinity", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"sessionAffinity":"ClientIP","sessionAffinityConfig":{"clientIP":{"timeoutSeconds":86401}},"ports":[{"port":80}]}}`, "spec.sessionAffinityConfig.clientIP.timeoutSeconds"},
 		{"affinity 0", new(cp.Service), `{"metadata":{"name":"a"},"spec":{"sessionAffinity":"ClientIP","sessionAffinityConfig":{"clientIP":{"timeoutSeconds":0}},"ports":[{"port":80}]}}`, "spec.sessionAffinityConfig.clientIP.timeoutSeconds"},
 		{
@@ -205,9 +212,9 @@ func TestManifestsRefused(t *testing.T) {
 				"ports[0].port ports[1].name ports[1].protocol ports[2].appProtocol ports[2].name",
 		},
 		{
-			"pod", new(cp.Pod), `{"metadata":{"name":"a"},"spec":{"nodeName":"-","hostname":"a.b","subdomain":"B","containers":[{"name":"a","ports":[{"containerPort":1},{"name":"WWW","containerPort":0,"protocol":"x"}]},{"nam":"b"}],
+			"pod", new(cp.Pod), `{"metadata":{"name":"A"},"spec":{"nodeName":"-","hostname":"a.b","subdomain":"B","containers":[{"name":"a","ports":[{"containerPort":1},{"name":"WWW","containerPort":0,"protocol":"x"}]},{"nam":"b"}],
 			"initContainers":[{"restartPolicy":"Always","ports":[{"name":"a--b","containerPort":70000}]}]},"status":{"podIPs":[{"ip":"x"},{"ip":"10.0.0.1"},{"ip":"10.0.0.2"}]}}`,
-			"spec.containers[0].ports[1].containerPort spec.containers[0].ports[1].name spec.containers[0].ports[1].protocol spec.containers[1].nam spec.hostname spec.initContainers[0].ports[0].containerPort " +
+			"metadata.name spec.containers[0].ports[1].containerPort spec.containers[0].ports[1].name spec.containers[0].ports[1].protocol spec.containers[1].nam spec.hostname spec.initContainers[0].ports[0].containerPort " +
 				"spec.initContainers[0].ports[0].name spec.nodeName spec.subdomain status.podIPs status.podIPs[0].ip",
 		},
 		{"node", new(cp.Node), `{"metadata":{"name":"A","namespace":"x"},"spec":{"podCIDRS":[]},"status":{"addresses":[{"type":"Hostname","address":"x"},{"type":"InternalIP","address":"x"}]}}`, "metadata.name metadata.namespace spec.podCIDRS status.addresses[1].address"},

@@ -111,6 +111,7 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 	if s.Type == cp.TypeLoadBalancer {
 		s.LoadBalancerIPs = drawSlice(t, addrGen, 2, "lb")
 		s.LoadBalancerClass = drawOptional(t, keyGen, "class")
+		s.RequestedLoadBalancerIP, s.NoNodePorts = drawOptional(t, rapid.Just("192.0.2.1"), "requested"), rapid.Bool().Draw(t, "no node ports")
 		for _, a := range drawSlice(t, addrGen, 2, "ranges") {
 			p, err := a.Prefix(rapid.IntRange(0, a.BitLen()).Draw(t, "bits"))
 			if err != nil {
@@ -295,6 +296,9 @@ func TestValidate(t *testing.T) {
 		change(&s)
 		return s
 	}
+	annotated := func(kind cp.ServiceType, as map[string]string) cp.Service {
+		return with(func(s *cp.Service) { s.Type, s.Annotations = kind, as })
+	}
 	endpoint := func(e cp.Endpoint) cp.EndpointSlice {
 		return cp.EndpointSlice{Namespace: "a", Name: "b", Endpoints: []cp.Endpoint{e}}
 	}
@@ -303,6 +307,11 @@ func TestValidate(t *testing.T) {
 		want string
 	}{
 		{good, ""},
+		{annotated("", cp.Labels{cp.AnnotationTopologyMode: "Auto", cp.AnnotationTopologyHints: "Auto"}), ""},
+		{annotated("", cp.Labels{cp.AnnotationTopologyMode: "Disabled", cp.AnnotationTopologyHints: "Auto"}), "metadata.annotations[" + cp.AnnotationTopologyMode + "]"},
+		{annotated(cp.TypeLoadBalancer, cp.Labels{cp.AnnotationSourceRanges: "10.0.0.0/8, fd00::/8"}), ""},
+		{annotated(cp.TypeLoadBalancer, cp.Labels{cp.AnnotationSourceRanges: "10.0.0.0/8,x"}), "metadata.annotations[" + cp.AnnotationSourceRanges + "]"},
+		{annotated(cp.TypeNodePort, cp.Labels{cp.AnnotationSourceRanges: "10.0.0.0/8"}), "metadata.annotations[" + cp.AnnotationSourceRanges + "]"},
 		{with(func(s *cp.Service) { s.VIPs = []netip.Addr{addr("127.0.0.1")} }), ""},
 		{with(func(s *cp.Service) { s.Namespace = "" }), "metadata.namespace"},
 		{with(func(s *cp.Service) { s.Ports = nil }), "spec.ports"},
@@ -372,6 +381,9 @@ func checkRoundTrip[T any, P interface {
 	}
 	if err := v.Validate(); err != nil {
 		t.Fatalf("taken, but %v", err)
+	}
+	if unread := reflect.ValueOf(v).Elem().FieldByName("Unread"); unread.IsValid() {
+		unread.SetZero() // it is not encoded
 	}
 	out, err := json.Marshal(v)
 	if err != nil {

@@ -36,9 +36,8 @@ type kubeServiceSpec struct {
 	HealthCheckNodePort      int32             `json:"healthCheckNodePort,omitempty"`
 	PublishNotReadyAddresses bool              `json:"publishNotReadyAddresses,omitempty"`
 
-	AllocateLoadBalancerNodePorts *bool `json:"allocateLoadBalancerNodePorts,omitempty"` // validated but not used
-
-	LoadBalancerIP unread `json:"loadBalancerIP,omitempty"`
+	AllocateLoadBalancerNodePorts *bool  `json:"allocateLoadBalancerNodePorts,omitempty"`
+	LoadBalancerIP                string `json:"loadBalancerIP,omitempty"`
 }
 
 type kubeServicePort struct {

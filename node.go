@@ -14,6 +14,9 @@ type Node struct {
 	Name   string
 	Labels Labels
 	Addrs  []netip.Addr
+
+	// Unread lists what decoding left out of the manifest, each as "path: reason". It is not encoded.
+	Unread []string
 }
 
 // Key is the node's name.
@@ -29,9 +32,13 @@ const (
 // Zone returns the node's topology zone, or "" if it has none.
 func (n Node) Zone() string { return n.Labels[LabelZone] }
 
-// UnmarshalJSON strictly decodes and validates a v1 Node. The error joins a [*FieldError] for each fault.
+// UnmarshalJSON decodes a v1 Node. Unknown or invalid fields are left out and listed in Unread, because the machine exists
+// anyway. If the kind or name is wrong, or there is a namespace, the error joins a [*FieldError] for each fault.
 func (n *Node) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeNode{}, "v1", "Node", (*Node).validateFields)
+	if v.Unread = listUnreadFields(err); v.Unread != nil {
+		v.Labels, v.Addrs, err = keepValidLabels(v.Labels), keepValidAddrs(v.Addrs), nil
+	}
 	if err == nil {
 		*n = v
 	}

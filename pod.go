@@ -34,6 +34,9 @@ type Pod struct {
 	Ready           bool         // it passes its readiness checks
 	Terminating     bool         // it is being deleted but has not stopped yet
 	Finished        bool         // it has succeeded or failed and will not run again
+
+	// Unread lists what decoding left out of a running pod's manifest, each as "path: reason". It is not encoded.
+	Unread []string
 }
 
 // PodPort is a named port of a pod.

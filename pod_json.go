@@ -11,8 +11,17 @@ import (
 
 // UnmarshalJSON strictly decodes and validates a v1 Pod. The error joins a [*FieldError] for each fault. If two containers
 // use the same port name the first one wins, as in Kubernetes.
+//
+// A pod that has a node or an address runs whether or not its manifest is valid. It is rejected only if its kind, namespace
+// or name is wrong. Other unknown or invalid fields are left out and listed in Unread.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubePod{}, "v1", "Pod", (*Pod).validateFields)
+	if err != nil && (v.Node != "" || len(v.Addrs) > 0) {
+		if v.Unread = listUnreadFields(err); v.Unread != nil {
+			v.dropInvalidFields()
+			err = nil
+		}
+	}
 	if err == nil {
 		*p = v
 	}

@@ -27,7 +27,7 @@ type Service struct {
 	VIPs            []netip.Addr // cluster IPs, at most one per family
 	ExternalIPs     []netip.Addr
 	LoadBalancerIPs []netip.Addr
-	SourceRanges    []netip.Prefix // clients that may use a load-balancer address; empty: all
+	SourceRanges    []netip.Prefix // clients that may use a load-balancer address; all, in a family without ranges
 	Ports           []ServicePort
 
 	PublishNotReady     bool          // endpoints count as ready even if their pods are not
@@ -37,6 +37,12 @@ type Service struct {
 	Distribution        Distribution  // which endpoints are preferred; empty: no preference
 	HealthCheckNodePort uint16        // 0: none
 	LoadBalancerClass   string        // the provider of the load-balancer addresses; empty: the default provider
+
+	// RequestedLoadBalancerIP is spec.loadBalancerIP, the address that the provider is asked for; empty: any. It is text
+	// because Kubernetes leaves its validation to the provider.
+	RequestedLoadBalancerIP string
+	// NoNodePorts is allocateLoadBalancerNodePorts: false. A LoadBalancer then gets only the node ports that it names.
+	NoNodePorts bool
 
 	Slices []*EndpointSlice // immutable; written by the tracker
 }
@@ -103,14 +109,15 @@ const (
 // Key is namespace/name.
 func (s Service) Key() string { return s.Namespace + "/" + s.Name }
 
-// effectiveType returns Type or, if that is empty, the type that the other fields imply.
-func (s *Service) effectiveType() ServiceType {
+// EffectiveType returns Type or, if that is empty, the type that the other fields imply.
+func (s *Service) EffectiveType() ServiceType {
 	switch {
 	case s.Type != "":
 		return s.Type
 	case s.ExternalName != "":
 		return TypeExternalName
-	case len(s.LoadBalancerIPs)+len(s.SourceRanges) > 0 || s.LoadBalancerClass != "" || s.HealthCheckNodePort != 0:
+	case len(s.LoadBalancerIPs)+len(s.SourceRanges) > 0 || s.LoadBalancerClass != "" || s.HealthCheckNodePort != 0,
+		s.RequestedLoadBalancerIP != "" || s.NoNodePorts:
 		return TypeLoadBalancer
 	case slices.ContainsFunc(s.Ports, func(p ServicePort) bool { return p.NodePort != 0 }),
 		s.ExternalPolicy != "" && len(s.ExternalIPs) == 0:
@@ -121,7 +128,7 @@ func (s *Service) effectiveType() ServiceType {
 
 // externallyAccessible reports whether the service can be reached from outside the cluster.
 func (s *Service) externallyAccessible() bool {
-	switch s.effectiveType() {
+	switch s.EffectiveType() {
 	case TypeNodePort, TypeLoadBalancer:
 		return true
 	case TypeClusterIP:

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -33,13 +32,16 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		Labels: nilIfEmpty(Labels(k.Metadata.Labels)), Annotations: nilIfEmpty(k.Metadata.Annotations),
 		Type:              cmp.Or(ServiceType(sp.Type), TypeClusterIP),
 		Selector:          nilIfEmpty(Labels(sp.Selector)),
-		FamilyPolicy:      FamilyPolicy(valueOrZero(sp.IPFamilyPolicy)),
+		FamilyPolicy:      FamilyPolicy(decodeOptional(f, "spec.ipFamilyPolicy", sp.IPFamilyPolicy)),
 		ExternalIPs:       decodeAddrs(f, "spec.externalIPs", sp.ExternalIPs),
 		PublishNotReady:   sp.PublishNotReadyAddresses,
-		InternalPolicy:    TrafficPolicy(valueOrZero(sp.InternalTrafficPolicy)),
+		InternalPolicy:    TrafficPolicy(decodeOptional(f, "spec.internalTrafficPolicy", sp.InternalTrafficPolicy)),
 		ExternalPolicy:    TrafficPolicy(sp.ExternalTrafficPolicy),
-		Distribution:      Distribution(valueOrZero(sp.TrafficDistribution)),
-		LoadBalancerClass: valueOrZero(sp.LoadBalancerClass),
+		Distribution:      Distribution(decodeOptional(f, "spec.trafficDistribution", sp.TrafficDistribution)),
+		LoadBalancerClass: decodeOptional(f, "spec.loadBalancerClass", sp.LoadBalancerClass),
+
+		RequestedLoadBalancerIP: sp.LoadBalancerIP,
+		NoNodePorts:             sp.AllocateLoadBalancerNodePorts != nil && !*sp.AllocateLoadBalancerNodePorts,
 	}
 	if s.Type == TypeExternalName {
 		if s.ExternalName = sp.ExternalName; s.ExternalName == "" {
@@ -65,11 +67,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		s.defaultFamilies()
 	}
 	for i, text := range sp.LoadBalancerSourceRanges {
-		p, err := netip.ParsePrefix(strings.TrimSpace(text))
-		if err != nil {
-			f.Addf(fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), "%q is not a CIDR prefix such as 10.9.8.0/24 or 2001:db8::/64", text)
-		}
-		s.SourceRanges = append(s.SourceRanges, p)
+		s.SourceRanges = append(s.SourceRanges, decodePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), text))
 	}
 	for i, in := range k.Status.LoadBalancer.Ingress {
 		path := fmt.Sprintf("status.loadBalancer.ingress[%d]", i)
@@ -158,7 +156,7 @@ func (k *kubeServicePort) toServicePort(f *manifest.Faults, path string) Service
 	p := ServicePort{
 		Name: k.Name, Protocol: Protocol(k.Protocol).orTCP(),
 		Port:        decodePort(f, path+".port", k.Port),
-		AppProtocol: valueOrZero(k.AppProtocol),
+		AppProtocol: decodeOptional(f, path+".appProtocol", k.AppProtocol),
 	}
 	if k.NodePort != 0 {
 		p.NodePort = decodePort(f, path+".nodePort", k.NodePort)
@@ -180,15 +178,18 @@ func (s Service) MarshalJSON() ([]byte, error) {
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Service"},
 		Metadata: manifest.Meta{Namespace: s.Namespace, Name: s.Name, Labels: s.Labels, Annotations: s.Annotations},
 		Spec: kubeServiceSpec{
-			Type: string(s.effectiveType()), Selector: s.Selector, ExternalName: s.ExternalName,
+			Type: string(s.EffectiveType()), Selector: s.Selector, ExternalName: s.ExternalName,
 			ClusterIPs: addrStrings(s.VIPs), IPFamilyPolicy: pointerOrNil(string(s.FamilyPolicy)), ExternalIPs: addrStrings(s.ExternalIPs),
 			LoadBalancerClass: pointerOrNil(s.LoadBalancerClass), SessionAffinity: "None",
 			InternalTrafficPolicy: pointerOrNil(string(s.InternalPolicy)), ExternalTrafficPolicy: string(s.ExternalPolicy),
 			TrafficDistribution: pointerOrNil(string(s.Distribution)), HealthCheckNodePort: int32(s.HealthCheckNodePort),
-			PublishNotReadyAddresses: s.PublishNotReady,
+			PublishNotReadyAddresses: s.PublishNotReady, LoadBalancerIP: s.RequestedLoadBalancerIP,
 		},
 	}
 	sp := &k.Spec
+	if s.NoNodePorts {
+		sp.AllocateLoadBalancerNodePorts = new(false)
+	}
 	if s.Headless {
 		sp.ClusterIPs = []string{"None"}
 	}

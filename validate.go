@@ -14,7 +14,8 @@ import (
 
 // Validate returns nil, or an error that joins a [*FieldError] for everything that Kubernetes 1.37 rejects in a new Service,
 // with Kubernetes' field paths. Cluster IPs and the health check node port may be missing, because another part allocates
-// them.
+// them. An empty string counts as an absent field; UnmarshalJSON, which can tell the two apart, rejects an empty appProtocol
+// and the like.
 func (s Service) Validate() error {
 	var f manifest.Faults
 	s.validateFields(&f, nil)
@@ -25,11 +26,12 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	validateMetadata(f, s.Namespace, s.Name, manifest.DNSLabel)
 	validateLabelMap(f, "metadata.labels", s.Labels)
 	validateAnnotations(f, s.Annotations)
+	s.validateKnownAnnotations(f)
 	validateLabelMap(f, "spec.selector", s.Selector)
 	if i := slices.Index(s.Slices, nil); i >= 0 {
 		f.Add(fmt.Sprintf("slices[%d]", i), "nil")
 	}
-	kind := s.effectiveType()
+	kind := s.EffectiveType()
 	validateEnum(f, "spec.type", kind, TypeClusterIP, TypeNodePort, TypeLoadBalancer, TypeExternalName)
 	validateEnum(f, "spec.internalTrafficPolicy", s.InternalPolicy, "", PolicyCluster, PolicyLocal)
 	validateEnum(f, "spec.externalTrafficPolicy", s.ExternalPolicy, "", PolicyCluster, PolicyLocal)
@@ -64,6 +66,9 @@ func (s *Service) validateFields(f *manifest.Faults, paths sourcePaths) {
 	}
 	if len(s.LoadBalancerIPs) > 0 && kind != TypeLoadBalancer {
 		f.Add("status.loadBalancer.ingress", "must be empty when type is not LoadBalancer")
+	}
+	if s.NoNodePorts && kind != TypeLoadBalancer {
+		f.Add("spec.allocateLoadBalancerNodePorts", "must not be set when type is not LoadBalancer")
 	}
 	if s.LoadBalancerClass != "" {
 		f.Check("spec.loadBalancerClass", quoteValue(s.LoadBalancerClass, manifest.LabelKey(s.LoadBalancerClass)))
@@ -111,18 +116,21 @@ func (s *Service) validateAddrs(f *manifest.Faults, paths sourcePaths) {
 		validateUnicastAddr(f, paths.pathAt(i, "status.loadBalancer.ingress[%d].ip"), a)
 	}
 	for i, p := range s.SourceRanges {
-		path := fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i)
-		switch {
-		case !p.IsValid() || p.Addr().Is4In6():
-			f.Add(path, "is not a CIDR prefix such as 10.9.8.0/24 or 2001:db8::/64")
-		case p != p.Masked():
-			f.Addf(path, "%v must have no bits set beyond the prefix length: %v", p, p.Masked())
-		}
+		validatePrefix(f, fmt.Sprintf("spec.loadBalancerSourceRanges[%d]", i), p)
+	}
+}
+
+func validatePrefix(f *manifest.Faults, path string, p netip.Prefix) {
+	switch {
+	case !p.IsValid() || p.Addr().Is4In6():
+		f.Add(path, "is not a CIDR prefix such as 10.9.8.0/24 or 2001:db8::/64")
+	case p != p.Masked():
+		f.Addf(path, "%v must have no bits set beyond the prefix length: %v", p, p.Masked())
 	}
 }
 
 func (s *Service) validatePorts(f *manifest.Faults) {
-	kind := s.effectiveType()
+	kind := s.EffectiveType()
 	if len(s.Ports) == 0 && !s.Headless && kind != TypeExternalName {
 		f.Add("spec.ports", "must not be empty")
 	}
@@ -230,7 +238,7 @@ func (e *Endpoint) validateFields(f *manifest.Faults, path string) {
 		f.Check(path+".targetRef.name", quoteValue(e.Pod, manifest.DNSSubdomain(e.Pod)))
 	}
 	if e.Weight > 100 {
-		f.Addf(fmt.Sprintf("metadata.annotations[%s]", AnnotationWeights), "%d must be between 1 and 100", e.Weight)
+		f.Addf(annotationPath(AnnotationWeights), "%d must be between 1 and 100", e.Weight)
 	}
 	hints := func(path string, names []string, rule func(string) string) {
 		if len(names) > 8 {
@@ -274,14 +282,18 @@ func (p *Pod) validateFields(f *manifest.Faults, paths sourcePaths) {
 	}
 	for i, port := range p.Ports {
 		path := paths.pathAt(i, "spec.containers[0].ports[%d]")
-		f.Check(path+".name", quoteValue(port.Name, manifest.PortName(port.Name)))
-		validateEnum(f, path+".protocol", port.Protocol.orTCP(), TCP, UDP, SCTP)
-		if port.Port == 0 {
-			f.Add(path+".containerPort", "0 must be between 1 and 65535")
-		}
+		validatePodPort(f, path, port)
 		if slices.ContainsFunc(p.Ports[:i], func(o PodPort) bool { return o.Name == port.Name && o.Protocol.orTCP() == port.Protocol.orTCP() }) {
 			f.Addf(path+".name", "%q is a duplicate", port.Name)
 		}
+	}
+}
+
+func validatePodPort(f *manifest.Faults, path string, port PodPort) {
+	f.Check(path+".name", quoteValue(port.Name, manifest.PortName(port.Name)))
+	validateEnum(f, path+".protocol", port.Protocol.orTCP(), TCP, UDP, SCTP)
+	if port.Port == 0 {
+		f.Add(path+".containerPort", "0 must be between 1 and 65535")
 	}
 }
 
