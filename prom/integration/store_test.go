@@ -1,4 +1,4 @@
-package prom_test
+package integration_test
 
 import (
 	"bufio"

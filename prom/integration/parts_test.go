@@ -1,4 +1,4 @@
-package prom_test
+package integration_test
 
 import (
 	"net/netip"
@@ -49,7 +49,6 @@ func TestParts(t *testing.T) {
 			t.Errorf("%s has %d metrics", name, n)
 		}
 	}
-	lines(t, r)
 	if err := testutil.GatherAndCompare(r, strings.NewReader(`
 # HELP dns_forwarder_upstreams_asked_total Field Asked of the Stats of dns_forwarder.
 # TYPE dns_forwarder_upstreams_asked_total counter
