@@ -74,6 +74,20 @@ func eachAttr(b []byte, f func(typ uint16, data []byte)) error {
 	return nil
 }
 
+// findAttr returns the attribute at a path of nested types, or nil if it is missing.
+func findAttr(b []byte, path ...uint16) []byte {
+	for _, want := range path {
+		list := b
+		b = nil
+		_ = eachAttr(list, func(typ uint16, data []byte) { // what is cut short is missing
+			if typ == want {
+				b = data
+			}
+		})
+	}
+	return b
+}
+
 func decodeU32(b []byte) uint32 {
 	if len(b) < 4 {
 		return 0

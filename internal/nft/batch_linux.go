@@ -49,6 +49,7 @@ type batch struct {
 	messages     uint32          // also the next sequence number, by which an error refers to its message
 	lastOffset   int             // where the last message begins
 	maxListBytes int             // bytes of elements per message; 0: maxElementListBytes
+	checkOnly    bool            // the batch gets no end, so the kernel validates it and rolls it back
 }
 
 // kernelName returns the name of a set or chain in the batch's generation.
@@ -87,7 +88,9 @@ func (t *batch) addRawMessage(typ, flags uint16, family byte, res uint16, body f
 func (t *batch) finishBatch() []byte {
 	flags := t.buf[t.lastOffset+6:]
 	binary.NativeEndian.PutUint16(flags, binary.NativeEndian.Uint16(flags)|unix.NLM_F_ACK)
-	t.addRawMessage(unix.NFNL_MSG_BATCH_END, unix.NLM_F_REQUEST, 0, unix.NFNL_SUBSYS_NFTABLES, nil)
+	if !t.checkOnly {
+		t.addRawMessage(unix.NFNL_MSG_BATCH_END, unix.NLM_F_REQUEST, 0, unix.NFNL_SUBSYS_NFTABLES, nil)
+	}
 	return t.buf
 }
 

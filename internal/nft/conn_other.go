@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 )
 
 // Conn requires Linux.
@@ -18,6 +19,13 @@ func Open(Config) (*Conn, error) { return nil, errNotLinux }
 
 // Available returns an error for which errors.Is(err, errors.ErrUnsupported).
 func Available(string) error { return errNotLinux }
+
+// TryPlan returns an error for which errors.Is(err, errors.ErrUnsupported).
+func TryPlan(string, *Plan) error { return errNotLinux }
+
+func (*Conn) readHostFacts(context.Context, *os.File) *hostFacts {
+	return &hostFacts{unread: errNotLinux}
+}
 
 // Close does nothing.
 func (*Conn) Close() error { return nil }

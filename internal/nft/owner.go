@@ -23,6 +23,8 @@ type OwnerConfig struct {
 	NetNS     string // as in Config
 	Table     string
 
+	Trial *Plan // if not nil, OpenOwner calls TryPlan with it first
+
 	Probe         bool // OpenOwner calls Available first
 	Conntrack     bool // OpenOwner opens Owner.Conntrack
 	RemoveOnClose bool // Close deletes the table
@@ -70,6 +72,7 @@ type Owner struct {
 	cancel    context.CancelCauseFunc
 	done      chan struct{}
 	calls     sync.WaitGroup // calls in progress, and the repair loop
+	host      hostWatch
 
 	lock      chan struct{} // full while locked
 	needsSync bool          // the kernel's table is unknown, so no delta applies to it
@@ -83,6 +86,12 @@ type Owner struct {
 // OpenOwner locks the table and changes nothing in it. The error matches ErrInUse if another Owner has the table; see
 // [Error] for the others.
 func OpenOwner(cfg OwnerConfig) (*Owner, error) {
+	if cfg.Trial != nil {
+		if err := TryPlan(cfg.NetNS, cfg.Trial); err != nil {
+			return nil, err
+		}
+		cfg.Trial = nil // not kept in memory
+	}
 	if cfg.Probe {
 		if err := Available(cfg.NetNS); err != nil {
 			return nil, err

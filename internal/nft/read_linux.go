@@ -13,8 +13,13 @@ import (
 
 // requestDump requests a dump, and passes the attributes of each message to f.
 func (c *Conn) requestDump(typ uint16, body []byte, f func([]byte) error) (interrupted bool, err error) {
+	return c.requestFamilyDump(unix.NFPROTO_INET, typ, body, f)
+}
+
+// requestFamilyDump is requestDump for tables of any family.
+func (c *Conn) requestFamilyDump(family byte, typ uint16, body []byte, f func([]byte) error) (interrupted bool, err error) {
 	t := &batch{}
-	t.addRawMessage(typ, unix.NLM_F_REQUEST|unix.NLM_F_DUMP, unix.NFPROTO_INET, 0, func(b []byte) []byte { return append(b, body...) })
+	t.addRawMessage(typ, unix.NLM_F_REQUEST|unix.NLM_F_DUMP, family, 0, func(b []byte) []byte { return append(b, body...) })
 	if err := c.writeSocket(t.buf); err != nil {
 		return false, wrapErrno("reading", err)
 	}

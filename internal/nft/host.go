@@ -1,0 +1,103 @@
+package nft
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// KernelVersion is the major and minor version of Linux.
+type KernelVersion [2]int
+
+// HostNeeds says what a table needs of its network namespace to have its effect. All tables need room in conntrack.
+type HostNeeds struct {
+	Kernel       KernelVersion // the oldest that has all features
+	IPv4, IPv6   bool          // the families in use; neither: IPv4
+	Forwarding   bool          // packets are forwarded, and no other table drops them
+	BridgeFilter bool          // packets between pods on one bridge pass the IP hooks
+	Hairpin      bool          // a bridge sends a packet back to the pod that sent it
+
+	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If it is
+	// nil, or the bridge has no address, any veth or tap port counts as a pod.
+	HasPodIn func(netip.Prefix) bool
+}
+
+// hostFacts is the state of a network namespace. Arrays are indexed by IPFamily.Index.
+type hostFacts struct {
+	release                      string // of the kernel
+	forwardingOff                [2]bool
+	bridges                      []bridgeFacts
+	drops                        []droppingChain
+	conntrackCount, conntrackMax int
+	unread                       error // why some of these are missing
+}
+
+// bridgeFacts describes a bridge that has veth or tap ports.
+type bridgeFacts struct {
+	name           string
+	networks       []netip.Prefix
+	filtered       [2]bool
+	withoutHairpin bool // at least one of these ports
+}
+
+// droppingChain is another program's chain on the forward hook that drops all that it does not accept.
+type droppingChain struct {
+	name     string // as nft takes it: "ip filter FORWARD"
+	families [2]bool
+}
+
+// hostProblem is an unmet need. Its text stays the same while it lasts, so that it is logged once.
+type hostProblem struct{ name, text string }
+
+var (
+	forwardingSysctls   = [2]string{"net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"}
+	bridgeFilterSysctls = [2]string{"net.bridge.bridge-nf-call-iptables", "net.bridge.bridge-nf-call-ip6tables"}
+)
+
+const (
+	conntrackMaxSysctl   = "net.netfilter.nf_conntrack_max"
+	conntrackWarnPercent = 90
+)
+
+// findProblems returns the needs that the host does not meet.
+func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
+	addf := func(name, format string, args ...any) {
+		problems = append(problems, hostProblem{name, fmt.Sprintf(format, args...)})
+	}
+	var have KernelVersion
+	if _, err := fmt.Sscanf(h.release, "%d.%d", &have[0], &have[1]); err == nil && slices.Compare(have[:], n.Kernel[:]) < 0 {
+		addf("kernel", "Linux %s is older than %d.%d, and may ignore parts of the rules", h.release, n.Kernel[0], n.Kernel[1])
+	}
+	used := [2]bool{n.IPv4 || !n.IPv6, n.IPv6}
+	for i, name := range forwardingSysctls {
+		if n.Forwarding && used[i] && h.forwardingOff[i] {
+			addf(name, "is 0, so no packet is forwarded; set it to 1")
+		}
+	}
+	for _, c := range h.drops {
+		if n.Forwarding && (used[0] && c.families[0] || used[1] && c.families[1]) {
+			addf("forward chain", "%s drops what it does not accept itself, whatever other tables allow; accept the traffic there too", c.name)
+		}
+	}
+	for _, b := range h.bridges {
+		if n.HasPodIn != nil && len(b.networks) > 0 && !slices.ContainsFunc(b.networks, n.HasPodIn) {
+			continue
+		}
+		for i, name := range bridgeFilterSysctls {
+			if n.BridgeFilter && used[i] && !b.filtered[i] {
+				addf(name, "is off, so packets between pods on bridge %s bypass the rules; load br_netfilter and set it to 1", b.name)
+			}
+		}
+		if n.Hairpin && b.withoutHairpin {
+			addf("hairpin", "is off on a port of bridge %s, whose pod cannot reach itself through a service; turn it on", b.name)
+		}
+	}
+	if h.conntrackMax > 0 && 100*int64(h.conntrackCount) >= conntrackWarnPercent*int64(h.conntrackMax) {
+		addf(conntrackMaxSysctl, "at least %d%% of its %d entries are in use, and a full table drops new connections; raise it", conntrackWarnPercent, h.conntrackMax)
+	}
+	if h.unread != nil {
+		addf("unchecked", "%s", strings.ReplaceAll(h.unread.Error(), "\n", "; "))
+	}
+	return problems
+}

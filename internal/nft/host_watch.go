@@ -1,0 +1,103 @@
+package nft
+
+import (
+	"cmp"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+const hostCheckEvery = 30 * time.Second
+
+// hostWatch is the state of an Owner's checks of its host.
+type hostWatch struct {
+	needs   func() HostNeeds
+	conn    *Conn
+	netns   *os.File // later checks run on other threads
+	openErr error    // of netns
+
+	checking sync.Mutex // held during a check, so that an older result never replaces a newer one
+
+	mu       sync.Mutex
+	problems []hostProblem
+}
+
+// WatchHost checks the host before it returns, and then every 30 s, or every OwnerConfig.VerifyEvery if that is shorter, until
+// Close. It logs each problem when it appears and when it is gone. needs is called for each check, without the Owner's lock.
+//
+// Call it once, on the thread that called OpenOwner, before the Owner is shared.
+func (o *Owner) WatchHost(needs func() HostNeeds) {
+	w := &o.host
+	w.needs, w.conn = needs, o.Conn.ConcurrentReader()
+	if w.netns, w.openErr = os.Open(cmp.Or(o.cfg.NetNS, threadNetNS)); w.openErr == nil {
+		o.AddCloser(w.netns)
+	}
+	o.CheckHost()
+	every := hostCheckEvery
+	if o.cfg.VerifyEvery > 0 {
+		every = min(every, o.cfg.VerifyEvery)
+	}
+	o.calls.Go(func() {
+		tick := time.NewTicker(every)
+		defer tick.Stop()
+		for {
+			select {
+			case <-tick.C:
+				o.CheckHost()
+			case <-o.lifetime.Done():
+				return
+			}
+		}
+	})
+}
+
+const threadNetNS = "/proc/thread-self/ns/net"
+
+// CheckHost repeats the check of WatchHost, for a user whose needs have changed. After Close it does nothing.
+func (o *Owner) CheckHost() {
+	ctx, end, err := o.BeginCall(o.lifetime)
+	if err != nil {
+		return
+	}
+	defer end()
+	w := &o.host
+	w.checking.Lock()
+	defer w.checking.Unlock()
+	needs, facts := w.needs(), &hostFacts{unread: w.openErr}
+	if w.openErr == nil {
+		facts = w.conn.readHostFacts(ctx, w.netns)
+	}
+	if ctx.Err() == nil {
+		o.recordHostProblems(needs.findProblems(facts))
+	}
+}
+
+func (o *Owner) recordHostProblems(found []hostProblem) {
+	o.host.mu.Lock()
+	before := o.host.problems
+	o.host.problems = found
+	o.host.mu.Unlock()
+	for _, p := range found {
+		if !slices.Contains(before, p) {
+			o.Log.Warn("the host lacks what the rules need", "by", o.cfg.Component, "check", p.name, "problem", p.text)
+		}
+	}
+	for _, p := range before {
+		if !slices.Contains(found, p) {
+			o.Log.Info("a problem of the host is gone", "by", o.cfg.Component, "check", p.name)
+		}
+	}
+}
+
+// HostWarnings returns the number of problems that the last check found, and a line "name: text" for each.
+func (o *Owner) HostWarnings() (int, string) {
+	o.host.mu.Lock()
+	defer o.host.mu.Unlock()
+	var lines []string
+	for _, p := range o.host.problems {
+		lines = append(lines, p.name+": "+p.text)
+	}
+	return len(lines), strings.Join(lines, "\n")
+}
