@@ -1,6 +1,9 @@
 package scheduler
 
 import (
+	"cmp"
+	"slices"
+
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
@@ -16,36 +19,118 @@ var daemonTolerations = []Toleration{
 }
 
 // DaemonSetPods returns one copy of the template pod for each node that it selects and tolerates. The standard DaemonSet
-// tolerations are added. Each copy is named after the template and its node, and is pinned to that node.
+// tolerations are added. Each copy is named after the template and its node, is pinned to that node, and has the
+// template's name in DaemonSet.
 func (s *State) DaemonSetPods(pod Pod) []Pod {
 	s.lockForRead()
 	defer s.mu.Unlock()
-	pod = pod.clonePod()
-	pod.Tolerations = append(pod.Tolerations, daemonTolerations...)
-	t := &compiledSpec{pod: pod}
-	for _, term := range pod.NodeAffinity {
-		if c, err := term.compileMatcher(); err == nil {
-			t.required = append(t.required, c)
-		}
-	}
+	spec := compileDaemonSet(pod)
 	var pods []Pod
 	for _, n := range s.eng.Nodes() {
-		node := s.nodes[n.Name]
-		if (staticFilter{node, s.cfg.Filter}).checkCompiled(t)&engine.PassesStatic == 0 {
-			continue
+		if s.passesStaticFilters(spec, s.nodes[n.Name]) {
+			pods = append(pods, pinDaemonPod(spec.pod, n.Name))
 		}
-		p := pod.clonePod()
-		p.Name = pod.Name + "-" + n.Name
-		name := clusterparts.Requirement{Key: "metadata.name", Operator: clusterparts.OpIn, Values: []string{n.Name}}
-		if len(p.NodeAffinity) == 0 {
-			p.NodeAffinity = []NodeTerm{{}}
-		}
-		for i := range p.NodeAffinity {
-			p.NodeAffinity[i].Names = []clusterparts.Requirement{name}
-		}
-		pods = append(pods, p)
 	}
 	return pods
+}
+
+func compileDaemonSet(template Pod) *compiledSpec {
+	spec := &compiledSpec{pod: template.clonePod()}
+	spec.pod.DaemonSet, spec.pod.Tolerations = template.Name, append(spec.pod.Tolerations, daemonTolerations...)
+	for _, term := range template.NodeAffinity {
+		var c validator
+		if c.checkNodeTerm("", term); len(c.Faults) == 0 { // SetPod reports the others
+			matcher, _ := term.compileMatcher()
+			spec.required = append(spec.required, matcher)
+		}
+	}
+	return spec
+}
+
+func (s *sharedState) passesStaticFilters(spec *compiledSpec, n *Node) bool {
+	return staticFilter{n, s.cfg.Filter}.checkCompiled(spec)&engine.PassesStatic != 0
+}
+
+// pinDaemonPod returns the template's pod for a node. The pin is the last requirement of each term.
+func pinDaemonPod(template Pod, node string) Pod {
+	p := template.clonePod()
+	p.Name += "-" + node
+	if len(p.NodeAffinity) == 0 {
+		p.NodeAffinity = []NodeTerm{{}}
+	}
+	pin := clusterparts.Requirement{Key: "metadata.name", Operator: clusterparts.OpIn, Values: []string{node}}
+	for i, term := range p.NodeAffinity {
+		p.NodeAffinity[i].Names = append(slices.Clone(term.Names), pin)
+	}
+	return p
+}
+
+// daemonTemplateOf is the inverse of pinDaemonPod.
+func daemonTemplateOf(pod *engine.Pod) Pod {
+	p := exportPod(pod)
+	p.Name, p.Node, p.Nominated, p.Share.Device = p.DaemonSet, "", "", 0
+	if !compiledSpecOf(pod.Spec).pinned {
+		return p
+	}
+	for i, term := range p.NodeAffinity {
+		if len(term.Labels)+len(term.Names) == 1 {
+			p.NodeAffinity = nil
+			break
+		}
+		p.NodeAffinity[i].Names = term.Names[:len(term.Names)-1]
+	}
+	return p
+}
+
+// withKnownDaemonSets returns a copy of shapes that also lists the DaemonSets that have pods in s.
+func (s *State) withKnownDaemonSets(shapes []Shape) []Shape {
+	s.lockForWrite()
+	defer s.mu.Unlock()
+	shapes = slices.Clone(shapes)
+	largest := s.largestDaemonPods()
+	for _, key := range keysInOrder(largest) {
+		template := daemonTemplateOf(largest[key])
+		for i, shape := range shapes {
+			if !slices.ContainsFunc(shape.DaemonSets, func(p Pod) bool { return p.Ref() == template.Ref() }) {
+				shapes[i].DaemonSets = append(slices.Clip(shape.DaemonSets), template)
+			}
+		}
+	}
+	return shapes
+}
+
+// largestDaemonPods returns one pod for each DaemonSet's key. Its pods differ during a rolling update.
+func (s *sharedState) largestDaemonPods() map[string]*engine.Pod {
+	largest := map[string]*engine.Pod{}
+	for p := range s.pods.All() {
+		name := compiledSpecOf(p.Spec).pod.DaemonSet
+		if name == "" || p.Finished || p.Terminating {
+			continue
+		}
+		key := p.Labels.Namespace + "/" + name
+		if o := largest[key]; o == nil || cmp.Or(cmp.Compare(s.eng.PodSize(o.Spec), s.eng.PodSize(p.Spec)), cmp.Compare(p.Name, o.Name)) < 0 {
+			largest[key] = p
+		}
+	}
+	return largest
+}
+
+// addNodeWithDaemons adds a node, and binds a pod of each template that selects it, whether or not it fits.
+func (s *State) addNodeWithDaemons(n Node, templates []Pod) error {
+	var pods []Pod
+	s.lockForRead() // Config.Filter is only called under the lock
+	for _, template := range templates {
+		if spec := compileDaemonSet(template); s.passesStaticFilters(spec, &n) {
+			pods = append(pods, spec.pod)
+		}
+	}
+	s.mu.Unlock()
+	err := s.SetNode(n)
+	for _, p := range pods {
+		p.Name, p.Node = p.Name+"-"+n.Name, n.Name // not pinned, so that all nodes share one spec
+		err = cmp.Or(err, s.SetPod(p))
+	}
+	return err
 }
 
 // Daemon is the former name of DaemonSetPods.

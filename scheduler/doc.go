@@ -40,6 +40,11 @@
 // propose pods to move, [State.Provision] proposes nodes to add, and [State.Evictions] lists taint-based evictions.
 // [State.Fork] returns a copy for what-if questions in constant time.
 //
+// # Invalid input
+//
+// An invalid pod that waits for a node is rejected. Nodes and bound pods exist anyway, so they count as far as they can be
+// read; [Node.Unread] and [Pod.Unread] name the rest.
+//
 // # Resources
 //
 // Resources are named amounts: "cpu" in millicores, "memory" and "ephemeral-storage" in bytes, "pods" and devices in units.

@@ -5,17 +5,17 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
 )
 
-// UnmarshalJSON strictly decodes a v1 Node. If status.allocatable is missing, status.capacity is used. The error joins a
-// [*clusterparts.FieldError] for each invalid field.
+// UnmarshalJSON decodes a v1 Node. If status.allocatable is missing, status.capacity is used. Unknown and invalid fields are
+// treated as in [State.SetNode]. The error joins a [*clusterparts.FieldError] for each invalid field.
 func (n *Node) UnmarshalJSON(data []byte) error {
 	var k kube.Node
 	l := manifest.Decode(data, &k)
@@ -32,7 +32,7 @@ func (n *Node) UnmarshalJSON(data []byte) error {
 		}
 		v.Taints = append(v.Taints, taint)
 	}
-	if err := errors.Join(decodingError("Node "+v.Name, l), v.Validate()); err != nil {
+	if err := v.validateOrSalvage(l); err != nil {
 		return err
 	}
 	*n = v
@@ -57,10 +57,13 @@ func (n Node) MarshalJSON() ([]byte, error) {
 	return json.Marshal(k)
 }
 
-// UnmarshalJSON strictly decodes a v1 Pod. Requests become the effective requests, as in kube-scheduler: the sum over
-// containers and sidecars, or the peak during initialization if that is higher; pod-level requests override it, and the
-// overhead is added. A missing request defaults to the limit. Unsupported constraints are listed in Unread. The error joins
-// a [*clusterparts.FieldError] for each invalid field.
+// UnmarshalJSON decodes a v1 Pod. Requests become the effective requests, as in kube-scheduler: the sum over containers and
+// sidecars, or the peak during initialization if that is higher; pod-level requests override it, and the overhead is added. A
+// missing request defaults to the limit. During an in-place resize the larger of spec and status counts, or the status alone
+// if the resize is infeasible. Unsupported constraints are listed in Unread.
+//
+// Unknown and invalid fields are treated as in [State.SetPod]: outside the status, they are errors for a pod that waits for a
+// node. The error joins a [*clusterparts.FieldError] for each.
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	var k kube.Pod
 	l := manifest.Decode(data, &k)
@@ -92,9 +95,9 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 	for _, t := range k.Spec.Tolerations {
 		v.Tolerations = append(v.Tolerations, Toleration{t.Key, Operator(t.Operator), t.Value, Effect(t.Effect), t.TolerationSeconds})
 	}
-	v.Requests = k.Spec.EffectiveRequests(&l)
+	v.Requests, v.DaemonSet = k.EffectiveRequests(&l), k.OwningDaemonSet(&l)
 	if resource, milli := k.Spec.DeviceShare(&l); milli > 0 {
-		v.Share = Share{Resource: resource, Milli: int32(min(milli, engine.WholeDevice))}
+		v.Share = Share{Resource: resource, Milli: int32(min(milli, math.MaxInt32))}
 		if n, ok := k.Metadata.Annotations[annotationDevice]; ok && v.Node != "" {
 			device, err := strconv.ParseInt(n, 10, 32)
 			if err != nil {
@@ -104,8 +107,8 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		}
 	}
 	decodeConstraints(&k.Spec, &v, &l)
-	v.Unread, v.Claims = k.Spec.UnreadConstraints(), k.Spec.ClaimNames(v.Name)
-	if err := errors.Join(decodingError("Pod "+v.Key(), l), v.Validate()); err != nil {
+	v.Unread, v.Claims = k.Spec.UnreadConstraints(), k.Spec.ClaimNames(v.Name, &l)
+	if err := v.validateOrSalvage(l); err != nil {
 		return err
 	}
 	*p = v
@@ -125,6 +128,9 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 	}
 	if p.Gang != "" {
 		k.Spec.SchedulingGroup = &kube.SchedulingGroup{PodGroupName: p.Gang}
+	}
+	if err := k.SetOwningDaemonSet(p.DaemonSet); err != nil {
+		return nil, err
 	}
 	if p.NoPreemption {
 		k.Spec.PreemptionPolicy = "Never"

@@ -2,6 +2,7 @@ package scheduler
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
@@ -30,7 +31,9 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 		p.Spread = append(p.Spread, t)
 	}
 	for _, h := range s.HostPorts(l) {
-		p.HostPorts = append(p.HostPorts, HostPort(h).withDefaults())
+		if port := HostPort(h).withDefaults(); !slices.Contains(p.HostPorts, port) {
+			p.HostPorts = append(p.HostPorts, port)
+		}
 	}
 }
 

@@ -3,6 +3,7 @@ package scheduler
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"maps"
 	"math"
 	"net/netip"
@@ -107,6 +108,41 @@ func TestPodRequestsAreTheEffectiveOnes(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		} else if !maps.Equal(p.Requests, c.want) {
 			t.Errorf("%s: %v, want %v", name, p.Requests, c.want)
+		}
+	}
+}
+
+func TestRequestsDuringResize(t *testing.T) {
+	const infeasible = `"conditions":[{"type":"PodResizePending","status":"True","reason":"Infeasible"}],`
+	held := func(allocated, actuated int) string {
+		return fmt.Sprintf(`"allocatedResources":{"cpu":%d},"resources":{"requests":{"cpu":%d}}`, allocated, actuated)
+	}
+	app := func(allocated, actuated int) string {
+		return `"containerStatuses":[{"name":"app","ready":true,` + held(allocated, actuated) + `}]`
+	}
+	const sidecar = `"initContainers":[{"name":"side","restartPolicy":"Always","resources":{"requests":{"cpu":2}}}],`
+	const podLevel = `"resources":{"requests":{"cpu":4}},`
+	for name, c := range map[string]struct {
+		spec, status string
+		cpu          int64
+	}{
+		"shrinks":                 {"", app(3, 3), 3},
+		"admitted, not applied":   {"", app(2, 3), 3},
+		"resized twice":           {"", app(4, 1), 4},
+		"grows":                   {"", app(1, 1), 2},
+		"deferred":                {"", strings.Replace(infeasible, "Infeasible", "Deferred", 1) + app(1, 1), 2},
+		"infeasible":              {"", infeasible + app(1, 1), 1},
+		"infeasible, old kubelet": {"", `"resize":"Infeasible",` + app(1, 1), 1},
+		"sidecar without status":  {sidecar, app(3, 3), 5},
+		"moves to the sidecar":    {sidecar, app(3, 3) + `,"initContainerStatuses":[{"name":"side",` + held(1, 1) + `}]`, 4},
+		"pod shrinks":             {podLevel + `"overhead":{"cpu":1},`, held(4, 6), 7},
+		"pod cannot grow":         {podLevel, infeasible + held(3, 3), 3},
+	} {
+		var p Pod
+		must(t, json.Unmarshal([]byte(`{"metadata":{"name":"p"},"spec":{`+c.spec+
+			`"nodeName":"n","containers":[{"name":"app","resources":{"requests":{"cpu":2}}}]},"status":{`+c.status+`}}`), &p))
+		if p.Requests["cpu"] != 1000*c.cpu || p.Unread != nil {
+			t.Errorf("%s: %v, unread %v; want %d cpu", name, p.Requests, p.Unread, c.cpu)
 		}
 	}
 }
@@ -227,6 +263,7 @@ func FuzzManifest(f *testing.F) {
 		var p Pod
 		if json.Unmarshal(data, &p) == nil {
 			s := newTestState(t)
+			must(t, p.Validate())
 			must(t, s.SetPod(p))
 			out, err := json.Marshal(p)
 			must(t, err)
@@ -238,6 +275,7 @@ func FuzzManifest(f *testing.F) {
 		}
 		var n Node
 		if json.Unmarshal(data, &n) == nil {
+			must(t, n.Validate())
 			must(t, newTestState(t).SetNode(n))
 		}
 	})

@@ -49,7 +49,7 @@ func (s *State) simulateMoves(opts MoveOptions, f func(*moveSimulation)) Moves {
 func (m *moveSimulation) movablePods(n *engine.Node) []*engine.Pod {
 	var pods []*engine.Pod
 	for _, p := range n.Pods {
-		if !p.Terminating && !p.EvictionPlanned && !compiledSpecOf(p.Spec).pinned {
+		if spec := compiledSpecOf(p.Spec); !p.Terminating && !p.EvictionPlanned && !spec.pinned && spec.pod.DaemonSet == "" {
 			pods = append(pods, p)
 		}
 	}
@@ -73,6 +73,9 @@ func (m *moveSimulation) tryMove(p *engine.Pod) (why *Diagnosis) {
 	}
 	if m.opts.Stays != nil && m.opts.Stays(podRefOf(p)) {
 		return blocked("it stays")
+	}
+	if fieldPaths(compiledSpecOf(p.Spec).pod.Unread).affectsPlacement() {
+		return blocked("some of its constraints are unread")
 	}
 	savepoint := m.savepoint()
 	m.assumeRemoved(p)

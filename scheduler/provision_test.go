@@ -1,7 +1,10 @@
 package scheduler
 
 import (
+	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
@@ -46,5 +49,88 @@ func TestProvisionNames(t *testing.T) {
 	must(t, err)
 	if len(add) != 1 || add[0].Count != 3 || len(add[0].Pods) != 3 {
 		t.Errorf("%+v", add)
+	}
+}
+
+func zoneShapes(name string, cpu int64, price float64, zones ...string) (shapes []Shape) {
+	for _, z := range zones {
+		shapes = append(shapes, Shape{Node: Node{Name: name + "-" + z, Labels: clusterparts.Labels{"zone": z}, Allocatable: Resources{"cpu": cpu}}, Price: price})
+	}
+	return shapes
+}
+
+func formatAdditions(additions []Addition) string {
+	var parts []string
+	for _, a := range additions {
+		parts = append(parts, fmt.Sprintf("%d %s for %d", a.Count, a.Shape, len(a.Pods)))
+	}
+	return strings.Join(parts, ", ")
+}
+
+func TestProvisionUnderSpread(t *testing.T) {
+	zone := Spread{MaxSkew: 1, TopologyKey: "zone", Selector: mustParseSelector(t, "app=web")}
+	host, soft := zone, zone
+	host.TopologyKey, soft.Soft = clusterparts.LabelHostname, true
+	medium := zoneShapes("m", 4, 2, "a", "b", "c")
+	const even = "1 m-a for 4, 1 m-b for 4, 1 m-c for 4"
+	for name, c := range map[string]struct {
+		existing, shapes []Shape
+		spread           []Spread
+		want             string
+	}{
+		"full zones":         {zoneShapes("old", 0, 1, "a", "b", "c"), medium, []Spread{zone}, even},
+		"no nodes":           {nil, medium, []Spread{zone}, even},
+		"two zones on offer": {zoneShapes("old", 0, 1, "a"), medium, []Spread{zone}, even},
+		"hosts too":          {nil, medium, []Spread{zone, host}, even},
+		"soft":               {nil, medium, []Spread{soft}, even},
+		"three sizes":        {nil, slices.Concat(zoneShapes("s", 1, 1, "a", "b", "c"), medium, zoneShapes("l", 12, 4, "a", "b", "c")), []Spread{zone}, even},
+		"room in old nodes":  {append(zoneShapes("old", 4, 1, "a", "b"), zoneShapes("old", 0, 1, "c")...), medium, []Spread{zone}, "1 m-c for 4"},
+		"a useless offer":    {nil, append(zoneShapes("s", 0, 1, "d"), medium...), []Spread{zone}, even},
+	} {
+		s := newTestState(t)
+		for _, old := range c.existing {
+			must(t, s.SetNode(old.Node))
+		}
+		for i := range 12 {
+			must(t, s.SetPod(Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": "web"}, Requests: Resources{"cpu": 1}, Spread: c.spread}))
+		}
+		must(t, s.SetPod(Pod{Namespace: "d", Name: "giant", Requests: Resources{"cpu": 99}}))
+		plan, err := s.PlanProvision(c.shapes, nil)
+		if got := formatAdditions(plan.Additions); err != nil || got != c.want || !slices.Equal(plan.Unplaced, []PodRef{{"d", "giant"}}) {
+			t.Errorf("%s: %s, unplaced %v, %v; want %s", name, got, plan.Unplaced, err, c.want)
+		}
+	}
+}
+
+func TestProvisionLeavesRoomForDaemonSets(t *testing.T) {
+	agent := Pod{Namespace: "system", Name: "agent", Requests: Resources{"cpu": 1200}}
+	elsewhere, lean := agent, agent
+	elsewhere.NodeAffinity = []NodeTerm{{Labels: []clusterparts.Requirement{{Key: "zone", Operator: clusterparts.OpDoesNotExist}}}}
+	lean.Requests = Resources{"cpu": 1000}
+	for name, c := range map[string]struct {
+		running, listed []Pod
+		want            string
+	}{
+		"running":        {[]Pod{agent}, nil, "1 big-a for 1"},
+		"listed":         {nil, []Pod{agent}, "1 big-a for 1"},
+		"on other nodes": {[]Pod{elsewhere}, nil, "1 small-a for 1"},
+		"overridden":     {[]Pod{agent}, []Pod{lean}, "1 small-a for 1"},
+	} {
+		s := newTestState(t)
+		must(t, s.SetNode(Node{Name: "old"}))
+		for _, template := range c.running {
+			data, err := json.Marshal(s.DaemonSetPods(template)[0])
+			must(t, err)
+			var p Pod
+			must(t, json.Unmarshal(data, &p))
+			p.Node = "old"
+			must(t, s.SetPod(p))
+		}
+		must(t, s.SetPod(Pod{Namespace: "d", Name: "job", Requests: Resources{"cpu": 1000}}))
+		shapes := append(zoneShapes("small", 2000, 1, "a"), zoneShapes("big", 4000, 2.1, "a")...)
+		shapes[0].DaemonSets, shapes[1].DaemonSets = c.listed, c.listed
+		if got, err := s.Provision(shapes, nil); err != nil || formatAdditions(got) != c.want {
+			t.Errorf("%s: %v, %v; want %s", name, got, err, c.want)
+		}
 	}
 }

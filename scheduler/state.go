@@ -138,10 +138,12 @@ func (s *State) Stats() Stats {
 	}
 }
 
-// SetNode adds or replaces a node; its pods stay. An invalid node is rejected with the error of [Node.Validate], and the
-// previous value stays.
+// SetNode adds or replaces a node; its pods stay. A node with invalid fields counts as far as it is valid, and Node.Unread
+// names the rest: a taint with an unknown effect acts as NoSchedule, and any other unreadable restriction cordons the node.
+// If its name is invalid, or it has no valid allocatable amount, it is instead rejected with the error of [Node.Validate], and
+// the previous value stays.
 func (s *State) SetNode(new Node) error {
-	err := new.Validate()
+	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
 	defer s.mu.Unlock()
 	if err != nil {
@@ -201,16 +203,18 @@ func (s *State) DeleteNamespace(name string) error {
 	return nil
 }
 
-// SetPod adds or replaces a pod. An invalid pod is rejected with the error of [Pod.Validate], and the previous value stays.
-// A bound pod is accepted even if it overcommits its node.
+// SetPod adds or replaces a pod. An invalid pod that waits for a node is rejected with the error of [Pod.Validate], and the
+// previous value stays. A bound or finished pod is rejected only for its namespace, name or node name. Otherwise it counts as
+// far as it is valid, even if it overcommits its node, and Pod.Unread names the rest.
 func (s *State) SetPod(new Pod) error {
-	err := new.Validate()
+	err := new.validateOrSalvage(nil)
 	s.lockForWrite()
 	defer s.mu.Unlock()
 	if err != nil {
 		s.refused++
 		return err
 	}
+	s.keepKnownRequests(&new)
 	next := &engine.Pod{Name: new.Name, Template: s.internTemplate(&new), Node: new.Node, Device: new.Share.Device,
 		Terminating: new.Terminating, Finished: new.Finished}
 	if !new.Started.IsZero() {
@@ -261,6 +265,19 @@ func (s *State) Pod(ref PodRef) (Pod, bool) {
 	}
 	return Pod{}, false
 }
+
+// Node returns a copy of a node, and whether it exists.
+func (s *State) Node(name string) (Node, bool) {
+	s.lockForRead()
+	defer s.mu.Unlock()
+	if n := s.nodes[name]; n != nil {
+		return n.cloneNode(), true
+	}
+	return Node{}, false
+}
+
+// Profiles returns the keys of Config.Profiles, sorted.
+func (s *State) Profiles() []string { return keysInOrder(s.cfg.Profiles) }
 
 // Lost returns the pods that are bound to a node that does not exist, sorted. The caller unbinds them once it is sure that
 // the node will not return.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -35,6 +36,8 @@ func (t Taint) String() string {
 	return t.Key + "=" + t.Value + ":" + string(t.Effect)
 }
 
+func (t Taint) sameKeyAndEffect(o Taint) bool { return t.Key == o.Key && t.Effect == o.Effect }
+
 // ParseTaint reads a taint as kubectl writes it: "key=value:NoSchedule" or "key:NoSchedule".
 func ParseTaint(s string) (Taint, error) {
 	what, effect, ok := strings.Cut(s, ":")
@@ -55,15 +58,17 @@ type Operator string
 
 // The operators of tolerations. The zero value stands for Equal.
 const (
-	OpEqual  Operator = "Equal"
-	OpExists Operator = "Exists"
+	OpEqual       Operator = "Equal"
+	OpExists      Operator = "Exists"
+	OpLessThan    Operator = "Lt" // the taint's value is an integer below the toleration's
+	OpGreaterThan Operator = "Gt" // the taint's value is an integer above the toleration's
 )
 
 // Toleration lets a pod onto nodes with the taints that it matches.
 type Toleration struct {
 	Key      string // empty with OpExists: every taint
 	Operator Operator
-	Value    string // for OpEqual
+	Value    string // empty with OpExists
 	Effect   Effect // empty: every effect
 	Seconds  *int64 // how long a NoExecute taint is tolerated; nil: forever
 }
@@ -77,9 +82,19 @@ func (t Toleration) Tolerates(taint Taint) bool {
 		return false
 	case t.Operator == OpExists:
 		return true
+	case t.Operator == OpLessThan || t.Operator == OpGreaterThan:
+		limit, limitOK := parseTaintNumber(t.Value)
+		value, valueOK := parseTaintNumber(taint.Value)
+		return limitOK && valueOK && value != limit && (value < limit) == (t.Operator == OpLessThan)
 	default:
 		return t.Key != "" && t.Value == taint.Value
 	}
+}
+
+// parseTaintNumber accepts only the canonical form of an integer, as Kubernetes does.
+func parseTaintNumber(s string) (int64, bool) {
+	n, err := strconv.ParseInt(s, 10, 64)
+	return n, err == nil && strconv.FormatInt(n, 10) == s
 }
 
 func toleratesTaint(ts []Toleration, taint Taint) bool {

@@ -28,3 +28,13 @@ func TestEvictions(t *testing.T) {
 		t.Errorf("%v, want %v", got, want)
 	}
 }
+
+func TestNumericTolerations(t *testing.T) {
+	for value, matches := range map[string]Operator{"99": OpLessThan, "-1": OpLessThan, "1000": OpGreaterThan, "950": "", "099": "", "high": "", "": ""} {
+		for _, op := range []Operator{OpLessThan, OpGreaterThan} {
+			if got := (Toleration{Key: "sla", Operator: op, Value: "950"}).Tolerates(Taint{Key: "sla", Value: value}); got != (op == matches) {
+				t.Errorf("%q %s 950: %v", value, op, got)
+			}
+		}
+	}
+}

@@ -121,7 +121,7 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	b.AddStrings(p.Gates...)
 	b.AddInts(int64(len(p.Unread)))
 	b.AddStrings(p.Unread...)
-	b.AddStrings(p.Gang, p.Profile)
+	b.AddStrings(p.Gang, p.Profile, p.DaemonSet)
 	for _, t := range p.Tolerations {
 		if t.Seconds != nil {
 			b.AddInts(1, *t.Seconds)

@@ -17,6 +17,9 @@ type Resources map[string]int64
 // ResourcePods is the resource of which every pod uses one.
 const ResourcePods = "pods"
 
+// DefaultSchedulerName is what an empty Pod.Profile stands for.
+const DefaultSchedulerName = "default-scheduler"
+
 // Node is a machine as the scheduler sees it.
 type Node struct {
 	Name          string
@@ -24,6 +27,10 @@ type Node struct {
 	Allocatable   Resources // a resource that is not listed is 0, except "pods", which is then unlimited
 	Taints        []Taint
 	Unschedulable bool // cordoned: no new pods, unless they tolerate the taint node.kubernetes.io/unschedulable
+
+	// Unread lists the fields that are unknown or invalid, such as "spec.taints[0].effect". UnmarshalJSON and
+	// [State.SetNode] add to it.
+	Unread []string
 }
 
 // Key returns the node's name.
@@ -41,6 +48,7 @@ type Pod struct {
 	Nominated       string    // nominatedNodeName: the node reserves resources for it while its victims terminate
 	Profile         string    // schedulerName: a key of Config.Profiles; any other value uses Config.Objective
 	Gang            string    // name of a Gang in its namespace
+	DaemonSet       string    // name of the DaemonSet that owns it: it is never moved, and Provision expects one on each new node
 	Gates           []string  // scheduling gates: it is not placed while it has any
 	Terminating     bool      // being deleted: it keeps its resources, and is not placed
 	Finished        bool      // succeeded or failed: it uses no resources
@@ -58,7 +66,8 @@ type Pod struct {
 	PreferPods      []PreferredPods
 
 	// Unread lists the scheduling constraints in the manifest that are not supported and are ignored, such as
-	// "spec.resourceClaims". Only UnmarshalJSON sets it.
+	// "spec.resourceClaims". For a bound or finished pod it also lists the fields that are unknown or invalid.
+	// UnmarshalJSON and [State.SetPod] add to it.
 	Unread []string
 }
 
@@ -101,11 +110,12 @@ func ParseRef(key string) PodRef {
 
 func (n *Node) sameAttributes(o *Node) bool {
 	return maps.Equal(n.Labels, o.Labels) && slices.Equal(n.Taints, o.Taints) && n.Unschedulable == o.Unschedulable &&
-		maps.Equal(n.Allocatable, o.Allocatable)
+		maps.Equal(n.Allocatable, o.Allocatable) && slices.Equal(n.Unread, o.Unread)
 }
 
 func (n Node) cloneNode() Node {
 	n.Labels, n.Allocatable, n.Taints = maps.Clone(n.Labels), maps.Clone(n.Allocatable), slices.Clone(n.Taints)
+	n.Unread = slices.Clone(n.Unread)
 	return n
 }
 

@@ -3,6 +3,7 @@ package scheduler
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -13,6 +14,24 @@ import (
 
 // maxAmount is the largest amount of a resource that a node can have or a pod can request.
 const maxAmount = 1 << 60
+
+// The paths by which faults name the fields of a Pod.
+const (
+	pathNodeAffinity    = "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms"
+	pathPreferNodes     = "spec.affinity.nodeAffinity.preferredDuringSchedulingIgnoredDuringExecution"
+	pathPodAffinity     = "spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution"
+	pathPodAntiAffinity = "spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution"
+	pathPreferPods      = "spec.affinity.podAffinity.preferredDuringSchedulingIgnoredDuringExecution"
+	pathSpread          = "spec.topologySpreadConstraints"
+	pathHostPorts       = "spec.containers[*].ports"
+	pathGates           = "spec.schedulingGates"
+	pathTolerations     = "spec.tolerations"
+	pathGang            = "spec.schedulingGroup.podGroupName"
+	pathNominated       = "status.nominatedNodeName"
+	pathOwners          = "metadata.ownerReferences"
+)
+
+func elementPath(list string, i int) string { return list + "[" + strconv.Itoa(i) + "]" }
 
 // validator adds the scheduler's checks to the shared collector of field errors.
 type validator struct{ validation.FieldErrors }
@@ -69,6 +88,11 @@ func (c *validator) checkDurationRange(path string, d, low, high time.Duration) 
 // Validate returns a [*clusterparts.FieldError] for each invalid field, joined. The name must be a DNS subdomain, as in
 // clusterparts.Node.
 func (n Node) Validate() error {
+	c := n.findFaults()
+	return c.Err()
+}
+
+func (n *Node) findFaults() validator {
 	c := newValidator("Node " + n.Name)
 	c.checkNameSyntax("metadata.name", n.Name, manifest.DNSSubdomain)
 	c.checkResources("status.allocatable", n.Allocatable)
@@ -80,17 +104,22 @@ func (n Node) Validate() error {
 		if !t.Effect.isKnownEffect() {
 			c.Addf(path+".effect", "%q is not NoSchedule, PreferNoSchedule or NoExecute", t.Effect)
 		}
-		if slices.ContainsFunc(n.Taints[:i], func(o Taint) bool { return o.Key == t.Key && o.Effect == t.Effect }) {
+		if slices.ContainsFunc(n.Taints[:i], t.sameKeyAndEffect) {
 			c.Addf(path, "%s with effect %s is a duplicate", t.Key, t.Effect)
 		}
 	}
 	c.checkLabelSyntax("metadata.labels", n.Labels)
-	return c.Err()
+	return c
 }
 
 // Validate returns a [*clusterparts.FieldError] for each invalid field, joined. Pod and node names must be DNS subdomains
 // and the namespace a DNS label, as in clusterparts.Pod.
 func (p Pod) Validate() error {
+	c := p.findFaults()
+	return c.Err()
+}
+
+func (p *Pod) findFaults() validator {
 	c := newValidator("Pod " + p.Key())
 	c.checkNameSyntax("metadata.namespace", p.Namespace, manifest.DNSLabel)
 	c.checkNameSyntax("metadata.name", p.Name, manifest.DNSSubdomain)
@@ -98,29 +127,21 @@ func (p Pod) Validate() error {
 		c.checkNameSyntax("spec.nodeName", p.Node, manifest.DNSSubdomain)
 	}
 	if p.Gang != "" {
-		c.checkNameSyntax("spec.schedulingGroup.podGroupName", p.Gang, manifest.DNSSubdomain)
+		c.checkNameSyntax(pathGang, p.Gang, manifest.DNSSubdomain)
+	}
+	if p.DaemonSet != "" {
+		c.checkNameSyntax(pathOwners, p.DaemonSet, manifest.DNSSubdomain)
 	}
 	if p.Nominated != "" {
-		c.checkNameSyntax("status.nominatedNodeName", p.Nominated, manifest.DNSSubdomain)
+		c.checkNameSyntax(pathNominated, p.Nominated, manifest.DNSSubdomain)
 	}
 	c.checkResources("spec.containers[*].resources.requests", p.Requests)
 	for i, t := range p.Tolerations {
-		path := fmt.Sprintf("spec.tolerations[%d]", i)
-		switch {
-		case t.Operator != "" && t.Operator != OpEqual && t.Operator != OpExists:
-			c.Addf(path+".operator", "%q is not Equal or Exists", t.Operator)
-		case t.Operator == OpExists && t.Value != "":
-			c.Add(path+".value", "must be empty with Exists")
-		case t.Operator != OpExists && t.Key == "":
-			c.Add(path+".operator", "must be Exists where key is empty")
-		}
-		if t.Effect != "" && !t.Effect.isKnownEffect() {
-			c.Addf(path+".effect", "%q is not NoSchedule, PreferNoSchedule or NoExecute", t.Effect)
-		}
+		c.checkToleration(elementPath(pathTolerations, i), t)
 	}
 	c.checkLabelSyntax("metadata.labels", p.Labels)
 	c.checkLabelSyntax("spec.nodeSelector", p.NodeSelector)
-	c.checkConstraints(&p)
+	c.checkConstraints(p)
 	if s := p.Share; s != (Share{}) && (s.Resource == "" || s.Resource == ResourcePods ||
 		s.Milli < 1 || s.Milli >= engine.WholeDevice || s.Device < 0 || s.Device > 0 && p.Node == "") {
 		c.Addf("spec.containers[*].resources.requests["+s.Resource+"]", "%d thousandths of device %d is not a valid share", s.Milli, s.Device)
@@ -128,34 +149,55 @@ func (p Pod) Validate() error {
 	if _, asked := p.Requests[ResourcePods]; asked {
 		c.Add("spec.containers[*].resources.requests[pods]", "cannot be requested: every pod uses exactly one")
 	}
-	return c.Err()
+	return c
+}
+
+func (c *validator) checkToleration(path string, t Toleration) {
+	switch t.Operator {
+	case "", OpEqual:
+	case OpExists:
+		if t.Value != "" {
+			c.Add(path+".value", "must be empty with Exists")
+		}
+	case OpLessThan, OpGreaterThan:
+		if _, ok := parseTaintNumber(t.Value); !ok {
+			c.Addf(path+".value", "%q is not a 64-bit integer without leading zeros", t.Value)
+		}
+	default:
+		c.Addf(path+".operator", "%q is not Equal, Exists, Lt or Gt", t.Operator)
+	}
+	if t.Operator != OpExists && t.Key == "" {
+		c.Add(path+".operator", "must be Exists where key is empty")
+	}
+	if t.Effect != "" && !t.Effect.isKnownEffect() {
+		c.Addf(path+".effect", "%q is not NoSchedule, PreferNoSchedule or NoExecute", t.Effect)
+	}
 }
 
 func (c *validator) checkConstraints(p *Pod) {
-	const node, pod = "spec.affinity.nodeAffinity.", "spec.affinity.podAffinity."
 	for i, t := range p.NodeAffinity {
-		c.checkNodeTerm(fmt.Sprintf("%srequiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[%d]", node, i), t)
+		c.checkNodeTerm(elementPath(pathNodeAffinity, i), t)
 	}
 	for i, t := range p.PreferNodes {
-		path := fmt.Sprintf("%spreferredDuringSchedulingIgnoredDuringExecution[%d]", node, i)
+		path := elementPath(pathPreferNodes, i)
 		c.checkIntRange(path+".weight", int64(t.Weight), 1, 100)
 		c.checkNodeTerm(path+".preference", t.Term)
 	}
 	for i, t := range p.PodAffinity {
-		c.checkPodTerm(fmt.Sprintf("%srequiredDuringSchedulingIgnoredDuringExecution[%d]", pod, i), t)
+		c.checkPodTerm(elementPath(pathPodAffinity, i), t)
 	}
 	for i, t := range p.PodAntiAffinity {
-		c.checkPodTerm(fmt.Sprintf("spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[%d]", i), t)
+		c.checkPodTerm(elementPath(pathPodAntiAffinity, i), t)
 	}
 	for i, t := range p.PreferPods {
-		path := fmt.Sprintf("%spreferredDuringSchedulingIgnoredDuringExecution[%d]", pod, i)
+		path := elementPath(pathPreferPods, i)
 		if t.Weight == 0 || t.Weight < -100 || t.Weight > 100 {
 			c.Addf(path+".weight", "%d is not between 1 and 100, or -100 and -1", t.Weight)
 		}
 		c.checkPodTerm(path+".podAffinityTerm", t.Term)
 	}
 	for i, t := range p.Spread {
-		path := fmt.Sprintf("spec.topologySpreadConstraints[%d]", i)
+		path := elementPath(pathSpread, i)
 		if t.MaxSkew < 1 {
 			c.Addf(path+".maxSkew", "%d is less than 1", t.MaxSkew)
 		}
@@ -168,7 +210,7 @@ func (c *validator) checkConstraints(p *Pod) {
 		}
 	}
 	for i, h := range p.HostPorts {
-		path := fmt.Sprintf("spec.containers[*].ports[%d]", i)
+		path := elementPath(pathHostPorts, i)
 		if h.Port == 0 {
 			c.Add(path+".hostPort", "must be between 1 and 65535")
 		}
@@ -180,7 +222,7 @@ func (c *validator) checkConstraints(p *Pod) {
 		}
 	}
 	for i, g := range p.Gates {
-		c.checkNameSyntax(fmt.Sprintf("spec.schedulingGates[%d].name", i), g, manifest.LabelKey)
+		c.checkNameSyntax(elementPath(pathGates, i)+".name", g, manifest.LabelKey)
 	}
 }
 

@@ -20,6 +20,11 @@ type Config struct {
 	// only this loop may change it. If it is set, Scheduler is not used. Default: a new State made from Scheduler.
 	State *scheduler.State
 
+	// SchedulerNames are the values of Pod.Profile (schedulerName) that this loop binds; an empty one stands for
+	// scheduler.DefaultSchedulerName. Other pods count once they are bound. Default: that name and the keys of
+	// scheduler.Config.Profiles.
+	SchedulerNames []string
+
 	// Nodes and Pods watch the cluster. Required. A pod is pending while its Node is empty.
 	Nodes clusterparts.Watch[scheduler.Node]
 	Pods  clusterparts.Watch[scheduler.Pod]
@@ -73,7 +78,8 @@ type Config struct {
 	// Optional.
 	Pending func(pod scheduler.PodRef, why scheduler.Diagnosis)
 
-	// Logger reports failed calls of Bind and Evict, unconfirmed bindings, and rejected values. Default: no logging.
+	// Logger reports failed calls of Bind and Evict, unconfirmed bindings, rejected values and unread fields.
+	// Default: no logging.
 	Logger *slog.Logger
 }
 

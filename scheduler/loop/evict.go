@@ -42,6 +42,9 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 	gone := map[string]time.Time{}
 	for _, ref := range l.state.Lost() {
 		p, _ := l.state.Pod(ref)
+		if l.presentNodes[p.Node] {
+			continue
+		}
 		since, known := l.missingSince[p.Node]
 		if !known {
 			since = now

@@ -1,7 +1,9 @@
 package loop
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -48,6 +50,9 @@ func (l *loop) markInputsSynced(uint64) error {
 }
 
 func (l *loop) onNodeSet(n scheduler.Node) error {
+	l.mu.Lock()
+	l.presentNodes[n.Name] = true
+	l.mu.Unlock()
 	n.Taints = slices.Clone(n.Taints)
 	for i := range n.Taints {
 		if t := &n.Taints[i]; t.Effect == scheduler.NoExecute && t.Added.IsZero() { // count from when the taint was first seen
@@ -60,11 +65,27 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 	if l.taints[n.Name] = n.Taints; len(n.Taints) == 0 {
 		delete(l.taints, n.Name)
 	}
-	return l.requeueAfterChange(l.rejections.Record("node "+n.Key(), l.state.SetNode(n)))
+	err := l.state.SetNode(n)
+	stored, _ := l.state.Node(n.Name)
+	return l.requeueAfterChange(l.recordOutcome("node "+n.Key(), stored.Unread, err))
+}
+
+// recordOutcome logs an object's rejection and its unread fields, each once until they change, and returns err.
+func (l *loop) recordOutcome(object string, unread []string, err error) error {
+	if len(unread) == 0 {
+		l.unread.Forget(object)
+	} else {
+		_ = l.unread.Record(object, fmt.Errorf("unread: %s", strings.Join(unread, ", ")))
+	}
+	return l.rejections.Record(object, err)
 }
 
 func (l *loop) onNodeDeleted(key string) error {
 	l.rejections.Forget("node " + key)
+	l.unread.Forget("node " + key)
+	l.mu.Lock()
+	delete(l.presentNodes, key)
+	l.mu.Unlock()
 	delete(l.taints, key)
 	return l.requeueAfterChange(l.state.DeleteNode(key))
 }
@@ -79,10 +100,17 @@ func (l *loop) requeueAfterChange(err error) error {
 }
 
 func (l *loop) onPodSet(p scheduler.Pod) error {
+	if p.Node == "" && !l.names.isResponsibleFor(&p) {
+		return l.onPodDeleted(p.Key()) // in the State, it would be placed with its gang
+	}
 	l.mu.Lock()
 	err := l.setPodLocked(p)
+	if err != nil && p.Node == "" && l.seen[p.Ref()].Node != "" {
+		l.forgetPod(p.Ref()) // its last valid value would hold a node that it has left, and be evicted again and again
+	}
+	stored, _ := l.state.Pod(p.Ref())
 	l.mu.Unlock()
-	return l.requeueAfterChange(l.rejections.Record("pod "+p.Key(), err))
+	return l.requeueAfterChange(l.recordOutcome("pod "+p.Key(), stored.Unread, err))
 }
 
 // setPodLocked reconciles an observed pod with its assumed placement, if any. The caller holds mu.
@@ -91,7 +119,7 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	old, had := l.seen[ref]
 	retry := had && !p.SameDemand(&old)
 	a, assumed := l.assumed[ref]
-	if assumed && p.Node == "" { // a stale value, or an update of another field
+	if assumed && p.Node == "" && p.Validate() == nil { // a stale value, or an update of another field
 		now := p
 		now.Node = a.node
 		if err := l.state.SetPod(now); err != nil {
@@ -136,14 +164,20 @@ func (l *loop) storeObservedPod(p scheduler.Pod, retry, ours bool) error {
 
 func (l *loop) onPodDeleted(key string) error {
 	l.rejections.Forget("pod " + key)
+	l.unread.Forget("pod " + key)
 	l.mu.Lock()
-	ref := scheduler.ParseRef(key)
+	l.forgetPod(scheduler.ParseRef(key))
+	l.mu.Unlock()
+	return l.requeueAfterChange(nil)
+}
+
+// forgetPod removes a pod from the loop, the Queue and the State. The caller holds mu.
+func (l *loop) forgetPod(ref scheduler.PodRef) {
 	delete(l.seen, ref)
 	delete(l.assumed, ref)
 	delete(l.evictRetryAt, ref)
 	delete(l.victims, ref)
 	delete(l.unreported, ref)
 	l.queue.Delete(ref)
-	l.mu.Unlock()
-	return l.requeueAfterChange(l.state.DeletePod(key))
+	_ = l.state.DeletePod(ref.String()) // never fails
 }

@@ -16,8 +16,9 @@ import (
 )
 
 // Run schedules pods until ctx is done, and then returns nil, or until a watch fails, and then returns its error. Nothing is
-// planned or evicted before all watches are synced. An invalid object is rejected, counted and logged; its last valid value
-// stays and the loop continues. No goroutine outlives Run. For an invalid Config the error joins a
+// planned or evicted before all watches are synced. Nodes and bound pods count as far as they are valid, and their unread
+// fields are logged. Any other invalid object is rejected, counted and logged; its last valid value stays and the loop
+// continues. No goroutine outlives Run. For an invalid Config the error joins a
 // [*clusterparts.FieldError] for each field.
 func Run(ctx context.Context, cfg Config) error {
 	l, err := newLoop(cfg)
@@ -51,6 +52,8 @@ type loop struct {
 	// Used only by the watch handlers, which Follow calls one at a time.
 	rejections *validation.Rejections
 	taints     map[string][]scheduler.Taint // by node, with Added filled in
+	unread     *validation.Rejections       // objects that count with some fields left out
+	names      schedulerNames
 
 	mu           sync.Mutex
 	synced       bool
@@ -61,6 +64,7 @@ type loop struct {
 	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make
 	victims      map[scheduler.PodRef]string              // pods that a plan evicts, with the reason
 	missingSince map[string]time.Time                     // by name of a missing node that still has pods
+	presentNodes map[string]bool                          // in the watch, even if rejected
 	nextEviction time.Time                                // for a taint or a missing node; zero: none
 	calls        int                                      // calls of Bind and Evict, running or waiting for a slot
 	unreported   map[scheduler.PodRef]scheduler.Diagnosis // diagnoses waiting for Config.Pending
@@ -94,6 +98,9 @@ func newLoop(cfg Config) (*loop, error) {
 		assumed:        map[scheduler.PodRef]assumption{},
 		evictRetryAt:   map[scheduler.PodRef]time.Time{},
 		victims:        map[scheduler.PodRef]string{},
+		presentNodes:   map[string]bool{},
+		unread:         validation.NewRejections(cfg.Logger, "scheduler: object counts without some of its fields"),
+		names:          newSchedulerNames(cfg.SchedulerNames, state.Profiles(), cfg.Logger),
 	}, nil
 }
 

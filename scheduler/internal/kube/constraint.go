@@ -1,8 +1,10 @@
 package kube
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -43,11 +45,12 @@ type HostPort struct {
 	Port     uint16
 }
 
-// HostPorts returns the host ports of the containers and sidecars. With hostNetwork, every container port is one.
+// HostPorts returns the host ports of the containers and sidecars. With hostNetwork, every container port is one. As in
+// Kubernetes, a sidecar may repeat a port, and so may a container that writes the wildcard address in another way.
 func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 	read := func(kind string, i int, c *Container) {
 		for j, port := range c.Ports {
-			h := HostPort{Protocol: clusterparts.Protocol(port.Protocol), Port: port.HostPort}
+			h := HostPort{Protocol: cmp.Or(clusterparts.Protocol(port.Protocol), clusterparts.TCP), Port: port.HostPort}
 			if h.Port == 0 && s.HostNetwork {
 				h.Port = port.ContainerPort
 			}
@@ -60,6 +63,9 @@ func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 					*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.%s[%d].ports[%d].hostIP", kind, i, j), Reason: fmt.Sprintf("%q is not an IP address", port.HostIP)})
 				}
 				h.IP = ip
+			}
+			if kind == "containers" && slices.Contains(all, h) {
+				*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.containers[%d].ports[%d].hostPort", i, j), Reason: fmt.Sprintf("%d/%s is a duplicate", h.Port, h.Protocol)})
 			}
 			all = append(all, h)
 		}

@@ -10,37 +10,18 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// EffectiveRequests returns the sum over containers and sidecars, or the peak during initialization if that is higher.
-// Pod-level requests override it, and the overhead is added.
-func (s *PodSpec) EffectiveRequests(l *[]manifest.Fault) map[string]int64 {
-	sum := map[string]int64{}
-	for i := range s.Containers {
-		addSaturating(sum, s.Containers[i].Resources.wholeRequests(fmt.Sprintf("spec.containers[%d].resources", i), l))
+// EffectiveRequests returns what the pod takes of a node, like PodRequests in Kubernetes' component-helpers: the total of its
+// containers, overridden by pod-level requests, plus the overhead.
+func (p *Pod) EffectiveRequests(l *[]manifest.Fault) map[string]int64 {
+	s := &p.Spec
+	var resize resizeStatus
+	if s.NodeName != "" {
+		resize = p.Status.parseResize(l)
 	}
-	sidecars, initPeak := map[string]int64{}, map[string]int64{}
-	for i := range s.InitContainers {
-		c := &s.InitContainers[i]
-		r := c.Resources.wholeRequests(fmt.Sprintf("spec.initContainers[%d].resources", i), l)
-		if c.isSidecar() {
-			addSaturating(sidecars, r)
-			addSaturating(sum, r)
-			r = nil
-		}
-		turn := maps.Clone(sidecars) // sidecars that started earlier run at the same time
-		addSaturating(turn, r)
-		for name, v := range turn {
-			initPeak[name] = max(initPeak[name], v)
-		}
-	}
-	for name, v := range initPeak {
-		sum[name] = max(sum[name], v)
-	}
-	for name, v := range s.Resources.wholeRequests("spec.resources", l) {
-		_, containers := sum[name]
-		if s.Resources.Requests[name] == nil && containers { // a pod-level limit acts as a request only if the containers have none
-			continue
-		}
-		if name == "cpu" || name == "memory" || strings.HasPrefix(name, "hugepages-") {
+	desired := s.containerRequests(l)
+	sum := resize.containerTotal(s, desired)
+	for name, v := range resize.podLevelTotal(s.podLevelRequests(desired, l)) {
+		if isPodLevelResource(name) {
 			sum[name] = v
 		}
 	}
@@ -50,6 +31,70 @@ func (s *PodSpec) EffectiveRequests(l *[]manifest.Fault) map[string]int64 {
 		return nil
 	}
 	return sum
+}
+
+func (s *PodSpec) containerRequests(l *[]manifest.Fault) map[*Container]map[string]int64 {
+	requests := map[*Container]map[string]int64{}
+	read := func(kind string, list []Container) {
+		for i := range list {
+			requests[&list[i]] = list[i].Resources.wholeRequests(fmt.Sprintf("spec.%s[%d].resources", kind, i), l)
+		}
+	}
+	read("containers", s.Containers)
+	read("initContainers", s.InitContainers)
+	return requests
+}
+
+// podLevelRequests lets a pod-level limit act as a request only if no container requests that resource.
+func (s *PodSpec) podLevelRequests(containers map[*Container]map[string]int64, l *[]manifest.Fault) map[string]int64 {
+	all := s.Resources.wholeRequests("spec.resources", l)
+	for _, requests := range containers {
+		for name := range requests {
+			if s.Resources.Requests[name] == nil {
+				delete(all, name)
+			}
+		}
+	}
+	return all
+}
+
+func isPodLevelResource(name string) bool {
+	return name == "cpu" || name == "memory" || strings.HasPrefix(name, "hugepages-")
+}
+
+// sumContainers returns the sum over containers and sidecars, or the peak during initialization if that is higher.
+func (s *PodSpec) sumContainers(requests func(*Container) map[string]int64) map[string]int64 {
+	running, initPeak := map[string]int64{}, map[string]int64{}
+	for i := range s.InitContainers {
+		c := &s.InitContainers[i]
+		turn := maps.Clone(running) // sidecars that started earlier run at the same time
+		addSaturating(turn, requests(c))
+		raiseAmounts(initPeak, turn)
+		if c.isSidecar() {
+			running = turn
+		}
+	}
+	for i := range s.Containers {
+		addSaturating(running, requests(&s.Containers[i]))
+	}
+	return raiseAmounts(running, initPeak)
+}
+
+// raiseAmounts sets each amount of peak to its maximum over all arguments, and returns peak.
+func raiseAmounts(peak map[string]int64, others ...map[string]int64) map[string]int64 {
+	for _, r := range others {
+		for name, v := range r {
+			peak[name] = max(peak[name], v)
+		}
+	}
+	return peak
+}
+
+// wholeAmounts is Parse without device shares.
+func (q Quantities) wholeAmounts(path string, l *[]manifest.Fault) map[string]int64 {
+	all, r := q.Parse(path, l), Resources{Requests: q}
+	maps.DeleteFunc(all, func(name string, _ int64) bool { return r.fractionalRequest(name) > 0 })
+	return all
 }
 
 // wholeRequests returns one container's requests, without device shares. A missing request defaults to the limit.

@@ -6,6 +6,7 @@ package kube
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -197,8 +198,8 @@ func (v Volume) inTreeDiskType() string {
 }
 
 // ClaimNames returns the names of the pod's persistent and ephemeral volume claims.
-func (s *PodSpec) ClaimNames(pod string) (names []string) {
-	for _, v := range s.Volumes {
+func (s *PodSpec) ClaimNames(pod string, l *[]manifest.Fault) (names []string) {
+	for i, v := range s.Volumes {
 		var claim struct{ ClaimName string }
 		var name string
 		switch {
@@ -206,6 +207,8 @@ func (s *PodSpec) ClaimNames(pod string) (names []string) {
 			names = append(names, claim.ClaimName)
 		case v["ephemeral"] != nil && json.Unmarshal(v["name"], &name) == nil:
 			names = append(names, pod+"-"+name) // the name that Kubernetes generates
+		case v["persistentVolumeClaim"] != nil || v["ephemeral"] != nil:
+			*l = append(*l, manifest.Fault{Path: fmt.Sprintf("spec.volumes[%d]", i), Reason: "the name of its claim cannot be read"})
 		}
 	}
 	return names
@@ -221,17 +224,11 @@ func (s *PodSpec) SetClaims(names []string) {
 // UnreadConstraints returns the paths of the scheduling constraints that are set but not supported.
 func (s *PodSpec) UnreadConstraints() []string {
 	var l []string
-	for _, f := range []struct {
-		path string
-		raw  unread
-	}{
-		{"spec.resourceClaims", s.ResourceClaims},
-	} {
-		switch string(f.raw) {
-		case "", "null", "{}", "[]":
-		default:
-			l = append(l, f.path)
-		}
+	if isFieldSet(s.ResourceClaims) {
+		l = append(l, "spec.resourceClaims")
+	}
+	if s.Priority == nil && isFieldSet(s.PriorityClassName) { // no API server has resolved it
+		l = append(l, "spec.priorityClassName")
 	}
 	for i, v := range s.Volumes {
 		if kind := v.inTreeDiskType(); kind != "" {
@@ -239,6 +236,10 @@ func (s *PodSpec) UnreadConstraints() []string {
 		}
 	}
 	return l
+}
+
+func isFieldSet(raw unread) bool {
+	return !slices.Contains([]string{"", "null", "{}", "[]", `""`}, string(raw))
 }
 
 // SchedulingGroup names a pod's gang.
