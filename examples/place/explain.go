@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"slices"
@@ -11,7 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// podResult is the outcome for one pod, as -json prints it.
+// podResult is the outcome for one pod, as -o json prints it.
 type podResult struct {
 	Pod    string   `json:"pod"`
 	Node   string   `json:"node,omitempty"`
@@ -21,15 +20,11 @@ type podResult struct {
 }
 
 // runExplain places the pending pods and prints the outcome.
-func runExplain(opt options, stdin io.Reader, stdout, stderr io.Writer) (int, error) {
-	c, err := loadCluster(opt.paths, stdin, stderr)
-	if err != nil {
-		return exitFailed, err
+func (c *cluster) runExplain(opt options, stdout io.Writer) (int, error) {
+	if opt.pod != "" {
+		return c.runExplainPod(opt, stdout)
 	}
 	plan := c.state.Plan(nil, scheduler.PlanOptions{})
-	if opt.pod != "" {
-		return c.explainPod(opt.pod, plan, stdout)
-	}
 	if _, err := c.state.Commit(plan); err != nil {
 		return exitFailed, err
 	}
@@ -53,22 +48,20 @@ func runExplain(opt options, stdin io.Reader, stdout, stderr io.Writer) (int, er
 		all = append(all, a)
 	}
 	if opt.json {
-		out := json.NewEncoder(stdout)
-		for _, a := range all {
-			if err := out.Encode(a); err != nil {
-				return exitFailed, err
-			}
-		}
-		return code, nil
+		return code, printJSONLines(stdout, all)
 	}
+	return code, c.printPlacements(stdout, all)
+}
+
+func (c *cluster) printPlacements(stdout io.Writer, all []podResult) error {
 	out := tabwriter.NewWriter(stdout, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(out, "POD\tNODE\t")
-	lost := c.state.Lost()
 	for _, a := range all {
+		_, nodeExists := c.positions["Node "+a.Node]
 		switch {
 		case a.Placed:
 			fmt.Fprintf(out, "%s\t%s\tplaced", a.Pod, a.Node)
-		case slices.Contains(lost, scheduler.ParseRef(a.Pod)):
+		case a.Node != "" && !nodeExists:
 			fmt.Fprintf(out, "%s\t%s\tnode not found", a.Pod, a.Node)
 		case a.Node != "":
 			fmt.Fprintf(out, "%s\t%s\talready bound", a.Pod, a.Node)
@@ -84,64 +77,7 @@ func runExplain(opt options, stdin io.Reader, stdout, stderr io.Writer) (int, er
 	}
 	fmt.Fprintln(out)
 	c.printNodeUsage(out)
-	return code, out.Flush()
-}
-
-// explainPod prints one pod's filter failures on each node. The pods ahead of it in the plan are placed first; all others
-// are if it stays pending.
-func (c *cluster) explainPod(key string, plan scheduler.Plan, stdout io.Writer) (int, error) {
-	ref := scheduler.ParseRef(key)
-	p, ok := c.state.Pod(ref)
-	if !ok {
-		return exitUsage, fmt.Errorf("%q is not a pod in the manifests", key)
-	}
-	switch {
-	case len(p.Gates) > 0:
-		fmt.Fprintf(stdout, "%s has scheduling gates: it is not placed yet\n", key)
-		return exitPending, nil
-	case p.Finished || p.Terminating:
-		fmt.Fprintf(stdout, "%s is finished or terminating: it is not placed\n", key)
-		return exitOK, nil
-	case p.Node != "":
-		fmt.Fprintf(stdout, "%s is on %s\n", key, p.Node)
-		return exitOK, nil
-	}
-	goes := ""
-	if i := slices.IndexFunc(plan.Bind, func(b scheduler.Placement) bool { return b.Pod == ref }); i >= 0 {
-		goes = plan.Bind[i].Node
-		plan.Bind = plan.Bind[:i]
-	}
-	if _, err := c.state.Commit(plan); err != nil {
-		return exitFailed, err
-	}
-	out := tabwriter.NewWriter(stdout, 0, 8, 2, ' ', 0)
-	for _, n := range c.nodes {
-		against := c.state.ExplainNode(ref, n.Name)
-		switch {
-		case n.Name == goes:
-			fmt.Fprintf(out, "%s\tselected\n", n.Name)
-		case len(against) == 0:
-			fmt.Fprintf(out, "%s\tfeasible\n", n.Name)
-		}
-		for _, o := range against {
-			fmt.Fprintf(out, "%s\t%v", n.Name, o.Refusal)
-			amount := func(v int64) string { return scheduler.FormatQuantity(o.Detail, v) }
-			switch o.Filter {
-			case scheduler.FilterCapacity:
-				fmt.Fprintf(out, ": asks for %s, the node has %s", amount(o.Need), amount(n.Allocatable[o.Detail]))
-			case scheduler.FilterResources:
-				fmt.Fprintf(out, ": asks for %s, %s is left", amount(o.Need), amount(o.Have))
-			}
-			fmt.Fprintln(out)
-		}
-	}
-	if err := out.Flush(); err != nil {
-		return exitFailed, err
-	}
-	if goes == "" {
-		return exitPending, nil
-	}
-	return exitOK, nil
+	return out.Flush()
 }
 
 // printNodeUsage prints each node's requested and allocatable resources.

@@ -1,8 +1,11 @@
 package main
 
 import (
-	"encoding/json"
+	"cmp"
+	"fmt"
 	"io"
+	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -15,7 +18,24 @@ type feasibility struct {
 	Goes     string             `json:"goes,omitempty"`    // the best feasible node
 	Preempts *preemption        `json:"preempts,omitempty"`
 	Waits    string             `json:"waits,omitempty"`  // why it is not scheduled at all
+	Why      string             `json:"why,omitempty"`    // why it stays pending although a node is feasible
 	Unread   []string           `json:"unread,omitempty"` // ignored constraints
+}
+
+func (v feasibility) String() string {
+	text := fmt.Sprintf("%s: feasible on %s; ", v.Pod, cmp.Or(strings.Join(v.Feasible, ", "), "no node"))
+	switch {
+	case v.Goes != "":
+		text += "goes to " + v.Goes
+	case v.Preempts != nil:
+		text += fmt.Sprintf("preempts %v on %s", v.Preempts.Victims, v.Preempts.Node)
+	default:
+		text += cmp.Or(v.Waits, v.Why, "stays pending")
+	}
+	if len(v.Unread) > 0 {
+		text += "; ignored: " + strings.Join(v.Unread, ", ")
+	}
+	return text
 }
 
 type refusal struct {
@@ -46,13 +66,8 @@ var plugins = map[scheduler.Filter]string{
 	scheduler.FilterAnti:      "InterPodAffinity",
 }
 
-// runFeasible prints a JSON line for each unbound pod.
-func runFeasible(opt options, stdin io.Reader, stdout, stderr io.Writer) (int, error) {
-	c, err := loadCluster(opt.paths, stdin, stderr)
-	if err != nil {
-		return exitFailed, err
-	}
-	out := json.NewEncoder(stdout)
+// runFeasible prints the result for each unbound pod.
+func (c *cluster) runFeasible(opt options, stdout io.Writer) (int, error) {
 	code := exitOK
 	for i := range c.pods {
 		p := &c.pods[i]
@@ -63,7 +78,7 @@ func runFeasible(opt options, stdin io.Reader, stdout, stderr io.Writer) (int, e
 		if v.Goes == "" && v.Waits == "" {
 			code = exitPending
 		}
-		if err := out.Encode(v); err != nil {
+		if err := printResult(stdout, v, opt.json); err != nil {
 			return exitFailed, err
 		}
 	}
@@ -81,16 +96,19 @@ func (c *cluster) checkFeasibility(p *scheduler.Pod) feasibility {
 		}
 	}
 	plan := c.state.Plan([]scheduler.PodRef{p.Ref()}, scheduler.PlanOptions{Preempt: scheduler.PreemptLower})
-	switch {
+	isOwn := func(b scheduler.Placement) bool { return b.Pod == p.Ref() } // the plan covers its whole gang
+	switch i := slices.IndexFunc(plan.Bind, isOwn); {
 	case len(p.Gates) > 0:
 		v.Waits = "scheduling gates"
 	case p.Terminating:
 		v.Waits = "told to end"
-	case len(plan.Bind) > 0:
-		v.Goes = plan.Bind[0].Node
+	case i >= 0:
+		v.Goes = plan.Bind[i].Node
+	case len(v.Feasible) > 0:
+		v.Why = plan.Unplaced[p.Ref()].String()
 	}
-	if len(plan.Nominate) > 0 {
-		v.Preempts = &preemption{Node: plan.Nominate[0].Node, Victims: []string{}}
+	if i := slices.IndexFunc(plan.Nominate, isOwn); i >= 0 {
+		v.Preempts = &preemption{Node: plan.Nominate[i].Node, Victims: []string{}}
 		for _, e := range plan.Evict {
 			v.Preempts.Victims = append(v.Preempts.Victims, e.Pod.String())
 		}

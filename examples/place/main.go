@@ -16,6 +16,8 @@ import (
 	"os/signal"
 	"strings"
 	"syscall"
+
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
 
 func main() {
@@ -32,9 +34,10 @@ const usage = `usage: place command [flags] [argument…]
                         failure on each other node, and the preemption victims
   replay                place the pods of a trace, in CSV, on its nodes
 
-Manifests are files, folders, or standard input as - (the default), with Nodes, Pods, Namespaces,
-PodDisruptionBudgets, and storage objects.
-"place command -h" has the flags. Exit status: 0 done; 1 failed; 2 wrong arguments; 3 done, and a pod stays pending.
+Manifests are files, folders, or standard input as - (the default), with Nodes, Pods, workloads, Namespaces,
+PodGroups, PriorityClasses, ResourceQuotas, PodDisruptionBudgets, and storage objects.
+"place command -h" has the flags.
+Exit status: 0 done; 1 failed, or some input was rejected; 2 wrong arguments; 3 done, and a pod stays pending.
 `
 
 // The exit codes.
@@ -60,7 +63,12 @@ type options struct {
 }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	if len(args) == 0 || strings.TrimLeft(args[0], "-") == "h" || strings.TrimLeft(args[0], "-") == "help" {
+	tool := cli.Tool{Name: "place", Commands: []string{"explain", "feasible", "replay"}, Dispatch: dispatchCommand}
+	return tool.Run(ctx, args, stdin, stdout, stderr)
+}
+
+func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	if len(args) == 0 || args[0] == "-h" {
 		fmt.Fprint(stderr, usage)
 		if len(args) == 0 {
 			return exitUsage
@@ -74,11 +82,14 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	switch args[0] {
 	case "explain":
 		f.StringVar(&opt.pod, "pod", "", "print the filter failures of this pod, `namespace/name`, on each node")
-		f.BoolVar(&opt.json, "json", false, "print one JSON object per pod")
-		cmd = func() (int, error) { return runExplain(opt, stdin, stdout, stderr) }
+		cli.OutputFlag(f, &opt.json, "one object per pod")
+		cmd = func() (int, error) { return runOnCluster((*cluster).runExplain, opt, stdin, stdout, stderr) }
 	case "feasible":
-		cmd = func() (int, error) { return runFeasible(opt, stdin, stdout, stderr) }
+		cli.OutputFlag(f, &opt.json, "one object per pod (the default)")
+		opt.json = true
+		cmd = func() (int, error) { return runOnCluster((*cluster).runFeasible, opt, stdin, stdout, stderr) }
 	case "replay":
+		cli.OutputFlag(f, &opt.json, "one object per policy")
 		f.StringVar(&opt.nodes, "nodes", "", "CSV `file` of nodes: sn, cpu_milli, memory_mib, gpu, model; may be compressed (.gz)")
 		f.StringVar(&opt.pods, "pods", "", "CSV `file` of pods: name, cpu_milli, memory_mib, num_gpu, gpu_milli, gpu_spec, creation_time, deletion_time, scheduled_time")
 		policy := f.String("policy", "Packing", "how to choose nodes, `names` separated by commas: BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation, Packing")
@@ -89,7 +100,7 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		f.BoolVar(&opt.clock, "clock", false, "let pods come and go at the trace's times, and wait where there is no room")
 		cmd = func() (int, error) {
 			opt.policies = strings.Split(*policy, ",")
-			return runReplay(ctx, opt, stdout)
+			return runReplay(ctx, opt, stdout, stderr)
 		}
 	default:
 		fmt.Fprintf(stderr, "place: no command %q\n%s", args[0], usage)
@@ -99,16 +110,20 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		fmt.Fprintf(f.Output(), "usage: place %s [flags] [argument…]\n\n", args[0])
 		f.PrintDefaults()
 	}
-	switch err := f.Parse(args[1:]); {
+	switch err := cli.Parse(f, args[1:]); {
 	case errors.Is(err, flag.ErrHelp):
 		return exitOK
 	case err != nil:
-		return exitUsage // package flag has printed the error
+		fmt.Fprintf(stderr, "place %s: %v\n", args[0], err)
+		return exitUsage
 	}
 	opt.paths = f.Args()
 	code, err := cmd()
 	if err != nil {
 		fmt.Fprintf(stderr, "place %s: %v\n", args[0], err)
+		if code != exitUsage {
+			return exitFailed
+		}
 	}
 	return code
 }

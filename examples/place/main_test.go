@@ -204,10 +204,37 @@ func TestReplayTraces(t *testing.T) {
 	}
 }
 
+func TestCommandLine(t *testing.T) {
+	const replay = "replay -nodes testdata/nodes.csv -pods testdata/pods.csv -seeds 1 -policy BestFit,Balanced -o json"
+	for args, want := range map[string]string{
+		"-h":                       "usage: place command",
+		"help replay":              "-seeds number",
+		"version -o json":          `"name":"place"`,
+		"completion bash":          "-policy",
+		"explain testdata -bogus":  "-bogus",
+		"explain testdata -o json": `{"pod":"shop/web-0","node":"n2","placed":true}`,
+		"explain testdata -pod shop/web-0 -o json": `{"node":"n3","refused":["taint role=db:NoSchedule"]}`,
+		"feasible testdata -o json":                `"goes":"n2"`,
+		"feasible testdata -o text":                "shop/web-0: feasible on n1, n2; goes to n2",
+		replay:                                     `{"policy":"Balanced","resource":"nvidia.com/gpu","nodes":3,"pods":51,`,
+		replay + " -clock":                         `"policy":"Balanced"`,
+	} {
+		_, out, errs := runPlace(t, "", strings.Fields(args)...)
+		if strings.Count(out+errs, want) != 1 {
+			t.Errorf("place %s: want %s once in\n%s%s", args, want, out, errs)
+		}
+		for line := range strings.Lines(out) {
+			if strings.Contains(args, "-o json") && !json.Valid([]byte(line)) {
+				t.Errorf("place %s: not JSON: %s", args, line)
+			}
+		}
+	}
+}
+
 func TestInvalidInput(t *testing.T) {
 	const halfBad = "apiVersion: v1\nkind: Pod\nmetadata: {name: bad, namespace: shop}\nspec: {continers: []}\n---\napiVersion: v1\nkind: Node\nmetadata: {name: n1}\n" +
 		"---\napiVersion: v1\nkind: Pod\nmetadata: {name: good, namespace: shop}\nspec: {containers: [{name: c, image: c}]}\n"
-	if status, out, errs := runPlace(t, halfBad, "explain"); status != exitOK || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "continers") {
+	if status, out, errs := runPlace(t, halfBad, "explain"); status != exitFailed || !strings.Contains(out, "shop/good") || !strings.Contains(errs, "stdin:1: ") || !strings.Contains(errs, "continers") {
 		t.Errorf("a bad object beside good ones: status %d, %q, %q", status, out, errs)
 	}
 	dir := t.TempDir()
@@ -226,7 +253,6 @@ func TestInvalidInput(t *testing.T) {
 		says   string
 	}{
 		{"", exitUsage, "usage: place command"},
-		{"-h", exitOK, "usage: place command"},
 		{"move", exitUsage, `no command "move"`},
 		{"explain -h", exitOK, "usage: place explain"},
 		{"explain -x", exitUsage, "-x"},

@@ -17,25 +17,51 @@ import (
 )
 
 // runReplay places the pods of a trace and prints how much was allocated.
-func runReplay(ctx context.Context, opt options, stdout io.Writer) (int, error) {
+func runReplay(ctx context.Context, opt options, stdout, stderr io.Writer) (int, error) {
 	if opt.nodes == "" || opt.pods == "" || !(opt.asked > 0 && opt.asked <= 100) || opt.seeds < 1 || len(opt.paths) > 0 {
 		return exitUsage, errors.New("needs -nodes and -pods, -asked above 0 up to 100, -seeds above 0, and no arguments")
 	}
-	tr, err := readTrace(opt.nodes, opt.pods)
+	if opt.clock && opt.plot != "" {
+		return exitUsage, errors.New("-plot does not work with -clock")
+	}
+	tr, err := readTrace(opt)
 	if err != nil {
 		return exitFailed, err
 	}
-	fmt.Fprintf(stdout, "%d nodes with %s %s, %d pods\n", len(tr.nodes), scheduler.FormatQuantity("cpu", tr.total), tr.resource, len(tr.pods))
-	if opt.clock {
-		state, err := tr.newEmptyCluster(scheduler.Objective(opt.policies[0]))
-		if err == nil {
-			err = tr.replayTimeline(ctx, state, stdout)
-		}
-		if err != nil {
-			return exitFailed, err
-		}
-		return exitOK, nil
+	for _, note := range tr.notes {
+		fmt.Fprintln(stderr, "place replay:", note)
 	}
+	if !opt.json {
+		fmt.Fprintf(stdout, "%d nodes with %s %s, %d pods\n", len(tr.nodes), scheduler.FormatQuantity("cpu", tr.total), tr.resource, len(tr.pods))
+	}
+	report := tr.reportCurves
+	if opt.clock {
+		report = tr.reportTimelines
+	}
+	if err := report(ctx, opt, stdout); err != nil {
+		return exitFailed, err
+	}
+	return exitOK, nil
+}
+
+func (tr *trace) reportTimelines(ctx context.Context, opt options, stdout io.Writer) error {
+	for _, policy := range opt.policies {
+		result, err := tr.replayTimeline(ctx, policy)
+		if err != nil {
+			return err
+		}
+		if len(opt.policies) > 1 && !opt.json {
+			fmt.Fprint(stdout, policy, ": ")
+		}
+		if err := printResult(stdout, result, opt.json); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (tr *trace) reportCurves(ctx context.Context, opt options, stdout io.Writer) error {
+	var results []curveResult
 	var lines []allocationCurve
 	for _, policy := range opt.policies {
 		l := allocationCurve{name: policy, allocated: make([]float64, int(100*opt.asked)+1)}
@@ -43,25 +69,25 @@ func runReplay(ctx context.Context, opt options, stdout io.Writer) (int, error) 
 			begin := time.Now()
 			allocated, err := tr.fillCluster(ctx, scheduler.Objective(policy), opt.seed+uint64(seed), opt.asked)
 			if err != nil {
-				return exitFailed, fmt.Errorf("%s: %w", policy, err)
+				return fmt.Errorf("%s: %w", policy, err)
 			}
 			l.took += time.Since(begin) / time.Duration(opt.seeds)
 			for i, g := range allocated {
 				l.allocated[i] += 100 * float64(g) / float64(tr.total) / float64(opt.seeds)
 			}
 		}
-		lines = append(lines, l)
+		lines, results = append(lines, l), append(results, curveResult{tr.describeRun(policy, l.took), l.allocated})
 	}
 	known := publishedCurves(opt.pods)
-	if err := printCurves(stdout, lines, known); err != nil {
-		return exitFailed, err
-	}
 	if opt.plot != "" {
 		if err := os.WriteFile(opt.plot, plotCurves(tr.resource, lines, known), 0o644); err != nil { //nolint:gosec // a picture for everybody
-			return exitFailed, err
+			return err
 		}
 	}
-	return exitOK, nil
+	if opt.json {
+		return printJSONLines(stdout, results)
+	}
+	return printCurves(stdout, lines, known)
 }
 
 // newEmptyCluster returns a State with the trace's nodes and no pods.
@@ -163,10 +189,14 @@ func placeOrDiscard(state *scheduler.State, p scheduler.Pod) (bool, error) {
 
 // replayTimeline creates pods at the trace's times. An unschedulable pod waits in a scheduler.Queue. Once placed, it runs
 // for as long as it did in the trace.
-func (tr *trace) replayTimeline(ctx context.Context, state *scheduler.State, stdout io.Writer) error {
+func (tr *trace) replayTimeline(ctx context.Context, policy string) (*timelineResult, error) {
+	state, err := tr.newEmptyCluster(scheduler.Objective(policy))
+	if err != nil {
+		return nil, err
+	}
 	queue, err := scheduler.NewQueue(scheduler.QueueConfig{})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	slices.SortStableFunc(tr.pods, func(a, b tracePod) int { return a.created.Compare(b.created) })
 	byRef := make(map[scheduler.PodRef]*tracePod, len(tr.pods))
@@ -200,14 +230,14 @@ func (tr *trace) replayTimeline(ctx context.Context, state *scheduler.State, std
 			t := heap.Pop(&ends).(podEnd).task
 			held -= tr.requestedMilli(&t.Pod)
 			if err := state.DeletePod(t.Key()); err != nil {
-				return err
+				return nil, err
 			}
 		}
 		for ; next < len(tr.pods) && !tr.pods[next].created.After(now); next++ {
 			t := &tr.pods[next]
 			byRef[t.Ref()] = t
 			if err := state.SetPod(t.Pod); err != nil {
-				return err
+				return nil, err
 			}
 			queue.Add(t.Ref(), t.Priority, false)
 		}
@@ -220,7 +250,7 @@ func (tr *trace) replayTimeline(ctx context.Context, state *scheduler.State, std
 				continue
 			}
 			if _, err := state.Commit(plan); err != nil {
-				return err
+				return nil, err
 			}
 			queue.Done(ref)
 			t := byRef[ref]
@@ -235,12 +265,12 @@ func (tr *trace) replayTimeline(ctx context.Context, state *scheduler.State, std
 		}
 	}
 	slices.Sort(waits)
-	fmt.Fprintf(stdout, "at most %.1f %% of %s held at once; %d pods waited", 100*float64(most)/float64(tr.total), tr.resource, len(waits))
+	r := &timelineResult{replayRun: tr.describeRun(policy, time.Since(begin)),
+		PeakPercent: 100 * float64(most) / float64(tr.total), Waited: len(waits), Unplaced: queue.Len(), Tries: tries}
 	if len(waits) > 0 {
-		fmt.Fprintf(stdout, ", half of them more than %v, one %v", waits[len(waits)/2], waits[len(waits)-1])
+		r.MedianWait, r.LongestWait = waits[len(waits)/2].Seconds(), waits[len(waits)-1].Seconds()
 	}
-	fmt.Fprintf(stdout, "; %d never found room\n%d tries, %v each\n", queue.Len(), tries, (time.Since(begin) / time.Duration(max(1, tries))).Round(time.Microsecond/10))
-	return ctx.Err()
+	return r, ctx.Err()
 }
 
 type podEnd struct {

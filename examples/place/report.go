@@ -22,6 +22,47 @@ type allocationCurve struct {
 	took      time.Duration // per run; 0 for published results
 }
 
+// replayRun is what all results of replay have in common.
+type replayRun struct {
+	Policy   string  `json:"policy"`
+	Resource string  `json:"resource"`
+	Nodes    int     `json:"nodes"`
+	Pods     int     `json:"pods"`
+	Seconds  float64 `json:"seconds"` // that one run took
+}
+
+func (tr *trace) describeRun(policy string, took time.Duration) replayRun {
+	return replayRun{policy, tr.resource, len(tr.nodes), len(tr.pods), took.Seconds()}
+}
+
+// curveResult is the JSON form of an allocationCurve.
+type curveResult struct {
+	replayRun
+	Allocated []float64 `json:"allocated"`
+}
+
+// timelineResult is the result of replay -clock.
+type timelineResult struct {
+	replayRun
+	PeakPercent float64 `json:"peakPercent"`
+	Waited      int     `json:"waited"`
+	MedianWait  float64 `json:"medianWaitSeconds"`
+	LongestWait float64 `json:"longestWaitSeconds"`
+	Unplaced    int     `json:"unplaced"`
+	Tries       int     `json:"tries"`
+}
+
+func (r *timelineResult) String() string {
+	duration := func(seconds float64) time.Duration {
+		return time.Duration(seconds * float64(time.Second)).Round(time.Microsecond / 10)
+	}
+	text := fmt.Sprintf("at most %.1f %% of %s held at once; %d pods waited", r.PeakPercent, r.Resource, r.Waited)
+	if r.Waited > 0 {
+		text += fmt.Sprintf(", half of them more than %v, one %v", duration(r.MedianWait), duration(r.LongestWait))
+	}
+	return text + fmt.Sprintf("; %d never found room\n%d tries, %v each", r.Unplaced, r.Tries, duration(r.Seconds/float64(max(1, r.Tries))))
+}
+
 // published.csv has the results of Weng et al., Beware of Fragmentation, USENIX ATC 2023.
 //
 //go:embed published.csv

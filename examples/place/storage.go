@@ -5,17 +5,11 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // The fields of storage manifests that the scheduler needs. Other fields are ignored.
 type (
-	objectMeta struct {
-		Namespace, Name string
-		Labels          clusterparts.Labels
-	}
-
 	persistentVolume struct {
 		Metadata objectMeta
 		Spec     struct {
@@ -26,7 +20,7 @@ type (
 			ClaimRef         *objectMeta
 			NodeAffinity     struct {
 				Required struct {
-					NodeSelectorTerms []struct{ MatchExpressions []clusterparts.Requirement }
+					NodeSelectorTerms []struct{ MatchExpressions, MatchFields []clusterparts.Requirement }
 				}
 			}
 		}
@@ -38,6 +32,7 @@ type (
 			StorageClassName, VolumeName string
 			AccessModes                  []string
 			Resources                    struct{ Requests scheduler.Resources }
+			Selector                     any
 		}
 	}
 
@@ -67,38 +62,29 @@ type (
 // zoneLabels are the volume labels that a node must match.
 var zoneLabels = []string{"topology.kubernetes.io/zone", "topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/zone", "failure-domain.beta.kubernetes.io/region"}
 
-func (c *cluster) addVolume(obj manifests.Object) error {
-	var k persistentVolume
-	if err := obj.Decode(&k); err != nil {
-		return err
-	}
+func (c *cluster) addVolume(k persistentVolume) error {
 	v := scheduler.Volume{Name: k.Metadata.Name, Class: k.Spec.StorageClassName, Driver: k.Spec.CSI.Driver, Capacity: k.Spec.Capacity["storage"], Modes: k.Spec.AccessModes}
 	for _, t := range k.Spec.NodeAffinity.Required.NodeSelectorTerms {
-		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: t.MatchExpressions})
+		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: t.MatchExpressions, Names: t.MatchFields})
 	}
 	v.Zones = maps.Clone(k.Metadata.Labels)
 	maps.DeleteFunc(v.Zones, func(key, _ string) bool { return !slices.Contains(zoneLabels, key) })
 	if r := k.Spec.ClaimRef; r != nil {
-		v.Claim = r.Namespace + "/" + r.Name
+		v.Claim = r.namespacedName()
 	}
 	return c.state.SetVolume(v)
 }
 
-func (c *cluster) addClaim(obj manifests.Object) error {
-	var k persistentVolumeClaim
-	if err := obj.Decode(&k); err != nil {
-		return err
-	}
+func (c *cluster) addClaim(k persistentVolumeClaim) error {
 	c.hasClaims = true
-	return c.state.SetClaim(scheduler.Claim{Namespace: k.Metadata.Namespace, Name: k.Metadata.Name, Class: k.Spec.StorageClassName,
+	if k.Spec.Selector != nil && k.Spec.VolumeName == "" {
+		c.warnOfIgnoredFields("PersistentVolumeClaim "+k.Metadata.namespacedName(), []string{"spec.selector"})
+	}
+	return c.state.SetClaim(scheduler.Claim{Namespace: k.Metadata.namespaceOrDefault(), Name: k.Metadata.Name, Class: k.Spec.StorageClassName,
 		Request: k.Spec.Resources.Requests["storage"], Modes: k.Spec.AccessModes, Volume: k.Spec.VolumeName})
 }
 
-func (c *cluster) addStorageClass(obj manifests.Object) error {
-	var k storageClass
-	if err := obj.Decode(&k); err != nil {
-		return err
-	}
+func (c *cluster) addStorageClass(k storageClass) error {
 	sc := scheduler.StorageClass{Name: k.Metadata.Name, Late: k.VolumeBindingMode == "WaitForFirstConsumer"}
 	if k.Provisioner != "kubernetes.io/no-provisioner" {
 		sc.Driver = k.Provisioner
@@ -114,11 +100,7 @@ func (c *cluster) addStorageClass(obj manifests.Object) error {
 }
 
 // addCSINode records a node's attach limits for applyAttachLimits.
-func (c *cluster) addCSINode(obj manifests.Object) error {
-	var k csiNode
-	if err := obj.Decode(&k); err != nil {
-		return err
-	}
+func (c *cluster) addCSINode(k csiNode) error {
 	limits := scheduler.Resources{}
 	for _, d := range k.Spec.Drivers {
 		if d.Allocatable.Count != nil {

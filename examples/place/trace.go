@@ -1,21 +1,15 @@
 package main
 
 import (
-	"bufio"
-	"bytes"
 	"cmp"
-	"compress/gzip"
-	"encoding/csv"
-	"errors"
 	"fmt"
-	"io"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -27,6 +21,10 @@ type trace struct {
 	pods     []tracePod
 	resource string // the resource that is measured: gpu if there is any, or else cpu
 	total    int64  // the cluster's capacity of it, in thousandths
+
+	models      []string          // the GPU model of each node
+	modelLabels map[string]string // from a gpu_spec to the label of the nodes that have one of its models
+	notes       []string          // what was assumed or left out in reading
 }
 
 // requestedMilli returns a pod's request for the measured resource, in thousandths.
@@ -43,130 +41,115 @@ type tracePod struct {
 	duration time.Duration // 0: it never ends
 }
 
+var (
+	nodeSchema = tableSchema{key: "sn", amounts: []string{"cpu_milli", "memory_mib", "gpu"}}
+	podSchema  = tableSchema{key: "name", amounts: []string{"cpu_milli", "memory_mib", "num_gpu", "gpu_milli"}}
+)
+
 // readTrace reads the nodes and the pods of a trace.
-func readTrace(nodes, pods string) (*trace, error) {
-	tr := &trace{resource: gpu}
-	models := map[string]string{}
-	err := readCSV(nodes, func(r csvRow) {
-		name := r.stringField("sn")
-		models[name] = r.stringField("model")
-		tr.nodes = append(tr.nodes, scheduler.Node{Name: name, Labels: clusterparts.Labels{}, Allocatable: scheduler.Resources{
-			"cpu": r.intField("cpu_milli"), "memory": r.intField("memory_mib") << 20, gpu: r.intField("gpu"),
-		}})
-	})
+func readTrace(opt options) (*trace, error) {
+	tr := &trace{modelLabels: map[string]string{}}
+	nodes, err := readTable(opt.nodes, nodeSchema)
 	if err != nil {
 		return nil, err
 	}
-	specs := map[string]string{} // from a gpu_spec to the label given to nodes with one of its models
-	err = readCSV(pods, func(r csvRow) {
-		t := tracePod{Pod: scheduler.Pod{Namespace: "trace", Name: r.stringField("name"), Requests: scheduler.Resources{
-			"cpu": r.intField("cpu_milli"), "memory": r.intField("memory_mib") << 20,
-		}}}
-		n, milli := r.intField("num_gpu"), r.intField("gpu_milli")
-		if n == 1 && milli > 0 && milli < 1000 {
-			t.Share = scheduler.Share{Resource: gpu, Milli: int32(milli)}
-		} else {
-			t.Requests[gpu] = n
-		}
-		if spec := r.stringField("gpu_spec"); spec != "" && n > 0 {
-			if specs[spec] == "" {
-				specs[spec] = "models-" + strconv.Itoa(len(specs))
-			}
-			t.NodeSelector = clusterparts.Labels{specs[spec]: ""}
-		}
-		t.created = time.Unix(r.intField("creation_time"), 0)
-		if end := r.intField("deletion_time"); end > 0 {
-			start := cmp.Or(r.intField("scheduled_time"), r.intField("creation_time"))
-			t.duration = max(time.Second, time.Duration(end-start)*time.Second)
-		}
-		tr.pods = append(tr.pods, t)
-	})
+	if err := tr.addNodes(nodes); err != nil {
+		return nil, err
+	}
+	pods, err := readTable(opt.pods, podSchema)
 	if err != nil {
 		return nil, err
 	}
-	for spec, label := range specs {
-		for _, n := range tr.nodes {
-			if slices.Contains(strings.Split(spec, "|"), models[n.Name]) {
-				n.Labels[label] = ""
-			}
-		}
+	if opt.clock {
+		pods.noteMissingColumns("creation_time", "deletion_time")
 	}
-	sum := func() (n int64) {
-		for i := range tr.nodes {
-			n += tr.nodes[i].Allocatable[tr.resource]
-		}
-		return n
+	names := objectNames{}
+	for _, r := range pods.rows {
+		tr.pods = append(tr.pods, tr.podOfRow(r, names.assignName(r.checkedKey(), r.line)))
 	}
-	if tr.total = 1000 * sum(); tr.total == 0 {
-		tr.resource = "cpu"
-		tr.total = sum()
+	tr.notes = append(nodes.notes, pods.notes...)
+	return tr, pods.err
+}
+
+// addNodes also chooses the resource to measure.
+func (tr *trace) addNodes(t *table) error {
+	if !t.hasColumn("gpu") && !t.hasColumn("cpu_milli") {
+		t.failAt(t.headerLine, "no column gpu or cpu_milli among %q", t.header)
+	}
+	names, lines := objectNames{}, map[string]int{}
+	var cpus, gpus int64
+	for _, r := range t.rows {
+		key := r.checkedKey()
+		if line, repeated := lines[key]; repeated {
+			t.failAt(r.line, "sn %q is also on line %d", key, line)
+		}
+		lines[key] = r.line
+		has := scheduler.Resources{"cpu": r.numberCell("cpu_milli"), "memory": r.numberCell("memory_mib") << 20, gpu: r.numberCell("gpu")}
+		tr.nodes = append(tr.nodes, scheduler.Node{Name: names.assignName(key, r.line), Labels: clusterparts.Labels{}, Allocatable: has})
+		tr.models, cpus, gpus = append(tr.models, r.textCell("model")), cpus+has["cpu"], gpus+has[gpu]
+	}
+	if tr.resource, tr.total = gpu, 1000*gpus; gpus == 0 {
+		tr.resource, tr.total = "cpu", cpus
 	}
 	if tr.total == 0 {
-		return nil, fmt.Errorf("%s: the nodes have neither gpu nor cpu", nodes)
+		t.failAt(t.headerLine, "the nodes have neither gpu nor cpu: all amounts are 0")
 	}
-	return tr, nil
+	return t.err
 }
 
-// csvRow is one CSV record. Parse errors are stored in err.
-type csvRow struct {
-	columns map[string]int
-	fields  []string
-	err     *error
+func (tr *trace) podOfRow(r tableRow, name string) tracePod {
+	p := tracePod{Pod: scheduler.Pod{Namespace: "trace", Name: name, Requests: scheduler.Resources{
+		"cpu": r.numberCell("cpu_milli"), "memory": r.numberCell("memory_mib") << 20,
+	}}}
+	n, milli := r.numberCell("num_gpu"), r.numberCell("gpu_milli")
+	if n == 1 && milli > 0 && milli < 1000 {
+		p.Share = scheduler.Share{Resource: gpu, Milli: int32(milli)}
+	} else {
+		p.Requests[gpu] = n
+	}
+	if spec := r.textCell("gpu_spec"); spec != "" && n > 0 {
+		p.NodeSelector = clusterparts.Labels{tr.labelNodesOfModels(r, spec): ""}
+	}
+	created := r.numberCell("creation_time")
+	p.created = time.Unix(created, 0)
+	if start, end := cmp.Or(r.eventTime("scheduled_time"), created), r.eventTime("deletion_time"); end > 0 {
+		p.duration = max(time.Second, time.Duration(end-start)*time.Second)
+	}
+	return p
 }
 
-func (r csvRow) stringField(column string) string {
-	if i, ok := r.columns[column]; ok {
-		return r.fields[i]
+// labelNodesOfModels returns a label that marks the nodes that a row's gpu_spec allows.
+func (tr *trace) labelNodesOfModels(r tableRow, spec string) string {
+	if label, known := tr.modelLabels[spec]; known {
+		return label
 	}
-	return ""
+	label, allowed, found := "models-"+strconv.Itoa(len(tr.modelLabels)), strings.Split(spec, "|"), false
+	for i, model := range tr.models {
+		if slices.Contains(allowed, model) {
+			tr.nodes[i].Labels[label], found = "", true
+		}
+	}
+	if !found {
+		r.noteAt(r.line, fmt.Sprintf("no node has the model %q", spec))
+	}
+	tr.modelLabels[spec] = label
+	return label
 }
 
-// intField returns 0 for an empty or missing field.
-func (r csvRow) intField(column string) int64 {
-	s := r.stringField(column)
-	if s == "" {
-		return 0
-	}
-	n, err := strconv.ParseInt(s, 10, 40)
-	if err != nil || n < 0 {
-		*r.err = fmt.Errorf("%s: %q is not a number from 0 to 2^39", column, s)
-		return 0
-	}
-	return n
-}
+// maxNameLength leaves room for suffixes within the 253 characters of a DNS subdomain.
+const maxNameLength = 200
 
-// readCSV reads a CSV file with a header, optionally gzip-compressed.
-func readCSV(path string, each func(csvRow)) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
+// objectNames is the set of names in use.
+type objectNames map[string]bool
+
+// assignName returns a valid, unused name. It stays close to the given one, because names break ties between nodes.
+func (used objectNames) assignName(name string, line int) string {
+	if len(name) > maxNameLength || manifest.DNSSubdomain(name) != "" {
+		name = cmp.Or(joinWords(name[:min(len(name), maxNameLength)], "-"), "x")
 	}
-	defer f.Close()
-	var in io.Reader = bufio.NewReader(f)
-	if magic, _ := in.(*bufio.Reader).Peek(2); bytes.Equal(magic, []byte{0x1f, 0x8b}) {
-		if in, err = gzip.NewReader(in); err != nil {
-			return fmt.Errorf("%s: %w", path, err)
-		}
+	for base := name; used[name]; line++ {
+		name = base + "-" + strconv.Itoa(line)
 	}
-	lines := csv.NewReader(in)
-	head, err := lines.Read()
-	if err != nil {
-		return fmt.Errorf("%s: %w", path, err)
-	}
-	r := csvRow{columns: map[string]int{}, err: &err}
-	for i, name := range head {
-		r.columns[name] = i
-	}
-	for {
-		if r.fields, err = lines.Read(); errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err == nil {
-			each(r)
-		}
-		if err != nil {
-			line, _ := lines.FieldPos(0)
-			return fmt.Errorf("%s:%d: %w", path, line, err)
-		}
-	}
+	used[name] = true
+	return name
 }
