@@ -74,13 +74,13 @@ func (in *inbox) recordAdmission(wire string, admitted bool) {
 // runAdmissionLoop calls Config.Admit for the boots that wait for admission.
 func (m *Members) runAdmissionLoop() {
 	for m.sleepUnlessClosed(m.cfg.GossipInterval) {
-		for wire, addr := range m.inbox.takeApplicants() {
+		for wire, addr := range m.inbox().takeApplicants() {
 			name, _, _ := splitWireName(wire) // validated by NotifyAlive
 			err := m.cfg.Admit(name, addr)
 			if err != nil {
 				m.drops.countDrop(packet.NotAdmitted, net.TCPAddrFromAddrPort(addr), slog.String("name", name), slog.Any("error", err))
 			}
-			m.inbox.recordAdmission(wire, err == nil)
+			m.inbox().recordAdmission(wire, err == nil)
 		}
 	}
 }

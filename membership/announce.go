@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"net/netip"
 	"time"
+
+	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 )
 
 // Set changes this member's attributes: f edits a copy, which then replaces them. f may be called again if a concurrent Set
@@ -34,6 +36,23 @@ func (m *Members) Set(f func(*Attributes)) error {
 		if done, err := m.swapOwnAttributes(a, raw, edit); done || err != nil {
 			return err
 		}
+	}
+}
+
+// initOwnAttributes sets the first revision of our attributes, before any goroutine uses the member.
+func (m *Members) initOwnAttributes(advertise netip.Addr) {
+	a, raw := m.cfg.Attributes, m.cfg.encodedAttrs
+	if m.cfg.detectsAddrs() {
+		with := a
+		with.Addrs = discovery.OtherFamilyAddrs(advertise)
+		if encoded, err := with.encodeLimited(m.cfg.MaxAttributes); err == nil { // otherwise refreshDetectedAddrs warns
+			a, raw, m.detectedAddrs = with, encoded, with.Addrs
+		}
+	}
+	m.attrs, m.announcedAttrs = a, a
+	if raw != nil {
+		m.ownRecord = attributeRecord{m.view.self, 1, raw}
+		m.view.applyAttributes(m.ownRecord, m.started)
 	}
 }
 
@@ -70,12 +89,11 @@ func (m *Members) flushOwnAttributes(now time.Time) {
 		b.meta.rev, b.meta.hash = m.ownRecord.rev, hashAttributes(raw)
 		m.publishChanges(map[string]bool{b.memberName(): true}, now)
 	}
-	m.inbox.wakeReader()
+	m.inbox().wakeReader()
 }
 
-// refreshOwnMeta builds the meta that memberlist announces next. m.mu must be held.
-func (m *Members) refreshOwnMeta() {
-	m.needsAnnounce = false
+// refreshOwnMeta builds the meta that the node announces next. m.mu must be held.
+func (m *Members) refreshOwnMeta(n *swimNode) {
 	m.announcedHealth = m.health
 	m.incarnation++
 	b := nodeMeta{
@@ -83,9 +101,9 @@ func (m *Members) refreshOwnMeta() {
 		rev: m.ownRecord.rev, hash: hashAttributes(m.ownRecord.raw), incarnation: m.incarnation,
 	}.encodeMeta()
 	// memberlist's queue sometimes confuses two messages of equal length and loses one. Padding varies the lengths.
-	b = append(b, make([]byte, m.boot[len(m.boot)-1]%32)...)
-	b = m.inbox.auth.SignAnnouncement(m.transport.advertise, b)
-	m.inbox.meta.Store(&b)
+	b = append(b, make([]byte, n.boot[bootLen-1]%32)...)
+	b = n.inbox.auth.SignAnnouncement(n.advertise, b)
+	n.inbox.meta.Store(&b)
 }
 
 // WaitConverged waits until this member has joined and every live member has its current Attributes, or newer ones. Errors:
@@ -98,13 +116,14 @@ func (m *Members) WaitConverged(ctx context.Context) error {
 	m.flushOwnAttributes(time.Now())
 	rev := m.ownRecord.rev
 	m.mu.Unlock()
-	m.inbox.wakeReader()
+	m.inbox().wakeReader()
 	if rev == 0 {
 		return nil
 	}
-	req := rpcRequest{methodHasRevision, m.view.self, binary.BigEndian.AppendUint64(nil, rev)}
+	req := rpcRequest{methodHasRevision, m.ownWireName(), binary.BigEndian.AppendUint64(nil, rev)}
 	have := map[string]netip.AddrPort{}
 	for {
+		req.wire = m.ownWireName() // changes with our address
 		pending := m.upMemberAddrs()
 		for name, addr := range have {
 			if pending[name] == addr {

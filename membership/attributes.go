@@ -31,10 +31,10 @@ type Attributes struct {
 	Cordoned bool `json:"cordoned,omitempty"`
 	// Draining asks for no new work, and for running work to be moved elsewhere.
 	Draining bool `json:"draining,omitempty"`
-	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7000.
+	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7000. Wildcards (0.0.0.0, ::) are invalid.
 	Offers map[string]netip.AddrPort `json:"offers,omitempty"`
 	// Addrs are further addresses of the machine. If both Addrs and Config.Network are nil, Open adds the address of the
-	// other IP family from the network interface that has Member.Addr.
+	// other IP family from the network interface that has Member.Addr, and keeps it current until Set changes Addrs.
 	Addrs []netip.Addr `json:"addrs,omitempty"`
 }
 
@@ -50,7 +50,8 @@ func (a Attributes) Clone() Attributes {
 	return a
 }
 
-// Validate returns nil, or a *clusterparts.FieldError for each fault, joined.
+// Validate returns nil, or a *clusterparts.FieldError for each fault, joined. Other members' attributes are reported
+// as they publish them, valid or not.
 func (a Attributes) Validate() error {
 	errs := validation.FieldErrors{Object: "membership.Attributes"}
 	a.collectFaults(&errs, "")
@@ -90,6 +91,8 @@ func (a Attributes) collectFaults(errs *validation.FieldErrors, prefix string) {
 		}
 		if !a.Offers[k].IsValid() {
 			errs.Add(prefix+"Offers["+k+"]", "is not a valid address")
+		} else if a.Offers[k].Addr().Unmap().IsUnspecified() {
+			errs.Addf(prefix+"Offers["+k+"]", "%s is a wildcard; offer an address that other machines can dial", a.Offers[k])
 		}
 	}
 	if slices.ContainsFunc(a.Addrs, func(x netip.Addr) bool { return !x.IsValid() }) {

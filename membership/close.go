@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
 // Close stops the member at once; to the other members it looks like a crash. It closes every socket and waits for every
@@ -30,18 +29,14 @@ func (m *Members) Close() error {
 		return nil
 	}
 	m.cancel()
-	m.inbox.stopAccepting()
-	pings := m.transport.stopTraffic()
+	m.inbox().stopAccepting()
+	m.transport.stopTraffic()
 	m.wg.Wait()
-	// Direct and indirect probes wait for acks that can no longer arrive. Inject those acks, so that the probes end.
-	for _, seq := range pings {
-		m.transport.injectPacket(packet.EncodeAck(seq))
-	}
 	m.leaveMu.Lock()
 	m.memberlistStopped = true
 	m.leaveMu.Unlock()
-	_ = m.memberlist.Shutdown() // only logs the transport's error, and ours has none
-	if waited, ok := pollUntilStopped(goroutineWaitLimit, func() bool { return hasLabelledGoroutine(m.view.self) }); !ok {
+	m.node.Load().stopMemberlist()
+	if waited, ok := pollUntilStopped(goroutineWaitLimit, func() bool { return hasLabelledGoroutine(m.goroutineLabel) }); !ok {
 		m.logs.logAttrs(slog.LevelWarn, "memberlist goroutines are still running after Close", slog.Duration("waited", waited))
 	}
 	m.feed.Close(m.memberClosedError())

@@ -1,12 +1,14 @@
 package membership
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"strconv"
 	"strings"
 	"time"
 
@@ -25,11 +27,13 @@ type Config struct {
 	// Cluster is the name of the cluster, an RFC 1123 label of at most 63 characters. Every packet and stream
 	// carries it, and one that carries another is dropped and counted. Required.
 	Cluster string
-	// Listen is the IP address and port for both UDP and TCP. Port 0 picks a free port, which [Members.Addr] returns.
-	// Default "127.0.0.1:0".
+	// Listen is the host and port for both UDP and TCP. A host name is resolved once, by Open. Port 0 picks a free port, which
+	// [Members.Addr] returns. Default "127.0.0.1:0".
 	Listen string
 	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that is unspecified
-	// (0.0.0.0, ::), the first private address of this machine. Port 0 means the listening port.
+	// (0.0.0.0, ::), the local address that leads to the seeds and members, else that of the default route, else the first
+	// private one. That choice is checked every RejoinInterval, and once seeds that are names have resolved; a new address is
+	// announced as a new Boot. Port 0 means the listening port.
 	Advertise netip.AddrPort
 	// Seeds are members to join: "10.0.0.1:7946", "[fd00::1]:7946", "name:7946" (every A and AAAA record), or
 	// "_gossip._tcp.example.com" (SRV records). They are retried indefinitely, and may include this member. Without Seeds,
@@ -42,7 +46,7 @@ type Config struct {
 	// needed, and locked: a second Open of it fails. Default: nothing is stored.
 	Dir string
 	// Keys encrypt and authenticate all traffic with AES-GCM: 16, 24 or 32 bytes each, at most 8. The first one
-	// encrypts, every one decrypts. Default: no encryption.
+	// encrypts, every one decrypts. [Plaintext] among them stands for unencrypted traffic. Default: no encryption.
 	Keys [][]byte
 	// TLS gives each member an identity, so that a holder of the gossip key cannot impersonate another member. Members sign
 	// their messages, and streams use mutual TLS 1.3. Each certificate must verify against RootCAs, be valid for both server
@@ -105,9 +109,9 @@ const (
 // settings is a validated Config with its defaults filled in.
 type settings struct {
 	Config
-	advertise    netip.Addr
+	wildcard     netip.Addr // the unspecified address of Listen, if routes decide what is advertised
 	encodedAttrs []byte
-	keys         *packet.Keyring // nil: no encryption
+	keys         *packet.Keyring
 	timing       presetTimings
 }
 
@@ -129,29 +133,7 @@ func (c Config) resolveSettings() (*settings, error) {
 		errs.Addf("Cluster", "%q is not an RFC 1123 label of 1 to %d characters", c.Cluster, packet.MaxLabel)
 	}
 
-	if s.Listen == "" {
-		s.Listen = "127.0.0.1:0"
-	}
-	listen, err := netip.ParseAddrPort(s.Listen)
-	if err != nil && strings.HasPrefix(s.Listen, ":") {
-		listen, err = netip.ParseAddrPort("[::]" + s.Listen)
-	}
-	s.advertise = c.Advertise.Addr().Unmap()
-	switch {
-	case err != nil:
-		errs.Addf("Listen", "%q is not an IP address and port", s.Listen)
-	case s.advertise.IsValid():
-		if s.advertise.IsUnspecified() || s.advertise.IsMulticast() || s.advertise.Zone() != "" {
-			errs.Addf("Advertise", "%s is not an address that others can reach", c.Advertise)
-		}
-	case listen.Addr().Zone() != "":
-		errs.Addf("Listen", "%s has a zone, which other machines cannot use", listen)
-	case !listen.Addr().IsUnspecified():
-		s.advertise = listen.Addr().Unmap()
-	case c.Network != nil:
-		errs.Addf("Advertise", "required when Network is set and Listen is unspecified")
-	}
-
+	s.checkAddresses(&errs)
 	for i, seed := range c.Seeds {
 		if err := discovery.CheckSeed(seed); err != nil {
 			errs.Addf(fmt.Sprintf("Seeds[%d]", i), "%q: %v", seed, err)
@@ -161,8 +143,8 @@ func (c Config) resolveSettings() (*settings, error) {
 		errs.Addf("Keys", "%d keys, more than %d", len(c.Keys), maxKeys)
 	}
 	for i, k := range c.Keys {
-		if n := len(k); n != 16 && n != 24 && n != 32 {
-			errs.Addf(fmt.Sprintf("Keys[%d]", i), "%d bytes, must be 16, 24 or 32", n)
+		if packet.CheckKey(k) != nil {
+			errs.Addf(fmt.Sprintf("Keys[%d]", i), "%d bytes, must be 16, 24 or 32", len(k))
 		}
 	}
 
@@ -175,12 +157,7 @@ func (c Config) resolveSettings() (*settings, error) {
 		errs.Addf("MaxAttributes", "%d is not between 1 and %d", c.MaxAttributes, maxAttributes)
 		s.MaxAttributes = maxAttributes
 	}
-	if c.Network == nil && !s.advertise.IsValid() {
-		s.advertise = discovery.DefaultAdvertiseAddr(strings.HasPrefix(s.Listen, "0.0.0.0:"))
-	}
-	if s.Attributes = c.Attributes.Clone(); c.Network == nil && s.Attributes.Addrs == nil {
-		s.Attributes.Addrs = discovery.OtherFamilyAddrs(s.advertise)
-	}
+	s.Attributes = c.Attributes.Clone()
 	s.Attributes.collectFaults(&errs, "Attributes.")
 	var encodeErr error
 	if s.encodedAttrs, encodeErr = s.Attributes.encodeLimited(s.MaxAttributes); encodeErr != nil {
@@ -226,12 +203,42 @@ func (c Config) resolveSettings() (*settings, error) {
 	if errors.As(errs.Err(), &joined) {
 		return nil, errors.Join(append(joined.Unwrap(), encodeErr)...) // one flat list, which also matches ErrTooLarge
 	}
-	if s.keys, err = packet.NewKeyring(c.Keys); err != nil {
-		return nil, err
+	if len(c.Keys) == 0 {
+		c.Keys = [][]byte{Plaintext()}
 	}
-	s.Listen = listen.String()
-	return s, nil
+	var err error
+	s.keys, err = packet.NewKeyring(c.Keys)
+	return s, err
 }
+
+// checkAddresses validates Listen and Advertise, and completes Listen.
+func (s *settings) checkAddresses(errs *validation.FieldErrors) {
+	if s.Listen = cmp.Or(s.Listen, "127.0.0.1:0"); strings.HasPrefix(s.Listen, ":") {
+		s.Listen = "[::]" + s.Listen
+	}
+	listen, err := netip.ParseAddrPort(s.Listen)
+	switch advertise := s.Advertise.Addr().Unmap(); {
+	case err != nil && !isHostNameAndPort(s.Listen):
+		errs.Addf("Listen", "%q is not a host and port", s.Listen)
+	case advertise.IsValid():
+		if advertise.IsUnspecified() || advertise.IsMulticast() || advertise.Zone() != "" {
+			errs.Addf("Advertise", "%s is not an address that others can reach", s.Advertise)
+		}
+	case listen.Addr().Zone() != "":
+		errs.Addf("Listen", "%s has a zone, which other machines cannot use", listen)
+	case listen.Addr().Unmap().IsUnspecified():
+		s.wildcard = listen.Addr().Unmap()
+	}
+}
+
+func isHostNameAndPort(addr string) bool {
+	host, port, _ := strings.Cut(addr, ":")
+	_, err := strconv.ParseUint(port, 10, 16)
+	return err == nil && strings.Trim(host, "0123456789.") != "" && !strings.ContainsAny(host, " /[]")
+}
+
+// detectsAddrs reports whether Attributes.Addrs comes from the machine's interfaces.
+func (s *settings) detectsAddrs() bool { return s.Network == nil && s.Attributes.Addrs == nil }
 
 // isValidMemberName reports whether name is an RFC 1123 subdomain: labels of a to z, 0 to 9 and inner dashes. This excludes
 // '~', the separator in wire names.

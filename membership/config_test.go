@@ -15,7 +15,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/leak"
-	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -45,14 +44,11 @@ func TestConfigFaults(t *testing.T) {
 		{func(c *membership.Config) { c.Name = "N~1" }, []string{"Name"}},
 		{func(c *membership.Config) { c.Name = strings.Repeat("a", 129) }, []string{"Name"}},
 		{func(c *membership.Config) { c.Cluster = "a.b" }, []string{"Cluster"}},
-		{func(c *membership.Config) { c.Listen = "localhost:1" }, []string{"Listen"}},
+		{func(c *membership.Config) { c.Listen = "localhost:gossip" }, []string{"Listen"}},
 		{func(c *membership.Config) { c.Listen = "127.0.0.1" }, []string{"Listen"}},
 		{func(c *membership.Config) { c.Listen = "[fe80::1%lo]:0" }, []string{"Listen"}},
 		{func(c *membership.Config) { c.Advertise = netip.MustParseAddrPort("0.0.0.0:1") }, []string{"Advertise"}},
-		{func(c *membership.Config) {
-			c.Listen = ":0"
-			c.Network = memnet.New(memnet.Config{}).Host("x")
-		}, []string{"Advertise"}},
+		{func(c *membership.Config) { c.Listen = "10.0.0.256:1" }, []string{"Listen"}},
 		{func(c *membership.Config) { c.Seeds = []string{"a:1", "b", ":1", "c:0", "_x._tcp.d", "1.2.3.4:5"} }, []string{"Seeds[1]", "Seeds[2]", "Seeds[3]"}},
 		{func(c *membership.Config) { c.Keys = [][]byte{make([]byte, 16), make([]byte, 15)} }, []string{"Keys[1]"}},
 		{func(c *membership.Config) { c.Keys = make([][]byte, 9) }, append([]string{"Keys"}, "Keys[0]", "Keys[1]", "Keys[2]", "Keys[3]", "Keys[4]", "Keys[5]", "Keys[6]", "Keys[7]", "Keys[8]")},

@@ -54,10 +54,12 @@ func (f *flapHistory) cancelHold() { f.until = time.Time{} }
 // isStable reports whether the history can be dropped.
 func (f *flapHistory) isStable(now time.Time) bool { return now.Sub(f.last[0]) > flapResetAfter }
 
-// dampReturn records a transition between up and down, and reports whether a return must stay hidden for now.
-func (v *view) dampReturn(b *boot, was, is State, now time.Time) bool {
+// dampReturn records a transition between up and down, and reports whether a return must stay hidden for now. The history
+// belongs to the name, so it covers crashes. Announced stops and the restarts after them do not count.
+func (v *view) dampReturn(b *boot, was *Member, is State, now time.Time) bool {
 	name := b.memberName()
-	if v.flaps == nil || b.wire == v.self || was.Up() == is.Up() {
+	planned := is == Stopped || is == Left || was.Boot != b.bootID() && (was.State == Stopped || was.State == Left)
+	if v.flaps == nil || b.wire == v.self || planned || was.State.Up() == is.Up() {
 		if _, held := v.dampedUntil[name]; held { // it went down again
 			delete(v.dampedUntil, name)
 			v.flaps[name].cancelHold()

@@ -15,7 +15,7 @@ func (m *Members) RTT(name string) (d time.Duration, ok bool) {
 	if !ok {
 		return 0, false
 	}
-	return m.inbox.estimateRTT(m.inbox.self, wireName(name, x.Boot))
+	return m.inbox().estimateRTT(m.ownWireName(), wireName(name, x.Boot))
 }
 
 // Distance estimates the round-trip time between any two members from their network coordinates. Expect an error of 10 %,
@@ -30,7 +30,7 @@ func (m *Members) Distance(a, b string) (d time.Duration, ok bool) {
 	if !okA || !okB {
 		return 0, false
 	}
-	return m.inbox.estimateRTT(wireName(a, x.Boot), wireName(b, y.Boot))
+	return m.inbox().estimateRTT(wireName(a, x.Boot), wireName(b, y.Boot))
 }
 
 // Nearest returns the n other live members with the lowest RTT, nearest first, or all of them if n < 0. Members with an
@@ -39,7 +39,7 @@ func (m *Members) Nearest(n int) []Member {
 	all := slices.DeleteFunc(m.All(), func(x Member) bool { return !x.State.Up() || x.Name == m.cfg.Name })
 	far := map[string]time.Duration{}
 	for _, x := range all {
-		d, ok := m.inbox.estimateRTT(m.inbox.self, wireName(x.Name, x.Boot))
+		d, ok := m.inbox().estimateRTT(m.ownWireName(), wireName(x.Name, x.Boot))
 		if !ok {
 			d = math.MaxInt64
 		}

@@ -48,7 +48,7 @@ func (d *dropCounter) dropsFor(reason packet.DropReason) uint64 {
 
 var dropMessages = [...]string{
 	packet.OtherCluster: "traffic of another cluster refused",
-	packet.BadKey:       "traffic that does not decrypt with any of our keys refused",
+	packet.BadKey:       "traffic refused: the keys differ, or only one side encrypts",
 	packet.NoIdentity:   "traffic refused: only one of the two members has an identity (Config.TLS)",
 	packet.Malformed:    "malformed traffic refused",
 	packet.Conflict:     "another live node has our name",

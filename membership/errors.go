@@ -5,6 +5,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
+	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
 // Errors that a caller can act on. Compare with errors.Is.
@@ -24,4 +25,15 @@ var (
 	ErrBehind = errors.New("membership: too many messages are queued")
 	// ErrCertificate means that a member's certificate is untrusted or belongs to another member. Query can return it.
 	ErrCertificate = identity.ErrCertificate
+	// ErrNotUp means that Send or QueryMembers named a member that is unknown or down.
+	ErrNotUp = errors.New("membership: member is unknown or down")
+
+	// ErrAlone means that the seeds lead to no member but this one.
+	ErrAlone = errors.New("membership: the seeds lead to no other member")
+	// ErrOtherCluster means that a seed has another Config.Cluster.
+	ErrOtherCluster = packet.ErrOtherCluster
+	// ErrEncryption means that only one of this member and a seed has Config.Keys.
+	ErrEncryption = packet.ErrEncryption
+	// ErrNoIdentity means that only one of this member and a seed has Config.TLS.
+	ErrNoIdentity = packet.ErrNoIdentity
 )

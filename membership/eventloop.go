@@ -23,7 +23,7 @@ func (m *Members) runEventLoop() {
 		select {
 		case <-m.ctx.Done():
 			return
-		case <-m.inbox.wake:
+		case <-m.wake:
 			if !pending {
 				pending = true
 				batchTimer.Reset(inboxBatchDelay)
@@ -51,7 +51,7 @@ func (m *Members) runEventLoop() {
 // applyInbox applies the pending events to the view, and starts the resulting broadcasts, fetches and repairs. If retryAfter
 // is positive, an announcement was postponed and applyInbox must run again after that time.
 func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
-	c := m.inbox.takeBatch()
+	c := m.inbox().takeBatch()
 	hasSuspects = c.hasSuspects
 	now := time.Now()
 	m.mu.Lock()
@@ -100,8 +100,8 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 		if retryAfter = m.cfg.GossipInterval - now.Sub(m.announcedAt); retryAfter <= 0 {
 			retryAfter, announce = 0, true
 			m.flushOwnAttributes(now) // a pending minor change goes along, since its delay restarts here
-			m.announcedAt = now
-			if m.refreshOwnMeta(); m.ownRecord.rev > 0 {
+			m.announcedAt, m.needsAnnounce = now, false
+			if m.refreshOwnMeta(m.node.Load()); m.ownRecord.rev > 0 {
 				records = append(records, m.ownRecord)
 			}
 		}
@@ -112,17 +112,17 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 	m.startMissingFetches(now)
 	intentsHash := m.view.hashRecentIntents()
 	m.mu.Unlock()
-	m.inbox.setIntentsHash(intentsHash)
+	m.inbox().setIntentsHash(intentsHash)
 
 	for _, r := range records {
-		m.inbox.broadcastAttributes(r)
+		m.inbox().broadcastAttributes(r)
 	}
 	for _, i := range intents {
-		m.inbox.broadcastIntent(i, nil)
+		m.inbox().broadcastIntent(i, nil)
 	}
 	m.deliverPublications(c.publications)
 	if announce {
-		_ = m.memberlist.UpdateNode(time.Nanosecond) // the only error is the timeout; we do not wait for the broadcast
+		_ = m.node.Load().memberlist.UpdateNode(time.Nanosecond) // the only error is the timeout; we do not wait for the broadcast
 	}
 	return retryAfter, hasSuspects
 }
@@ -146,9 +146,11 @@ func (m *Members) publishChanges(names map[string]bool, now time.Time) {
 // runHousekeeping does the work that is due each second: health, expiry, reaping and delayed announcements.
 func (m *Members) runHousekeeping() {
 	now := time.Now()
-	health := uint8(m.memberlist.GetHealthScore()) // 0 to 7
-	degraded, agreed := health >= 4, m.inbox.agreedWithin(10*m.cfg.ProbeInterval)
-	m.inbox.expireSuspicions(m.cfg.suspicionLimit(m.inbox.countUpMembers()))
+	m.failUnconfirmedBoots(now)
+	m.checkReachability(now)
+	health := m.currentHealth()
+	degraded, agreed := health >= 4, m.inbox().agreedWithin(m.cfg.agreementWindow())
+	m.inbox().expireSuspicions(m.cfg.suspicionLimit(m.inbox().countUpMembers()))
 	m.mu.Lock()
 	if m.pendingAttrs != nil && now.Sub(m.announcedAt) >= minorChangeDelay {
 		m.flushOwnAttributes(now)
@@ -172,6 +174,6 @@ func (m *Members) runHousekeeping() {
 	m.countNameConflicts(now)
 	intentsHash := m.view.hashRecentIntents()
 	m.mu.Unlock()
-	m.inbox.setIntentsHash(intentsHash)
-	m.inbox.wakeReader()
+	m.inbox().setIntentsHash(intentsHash)
+	m.inbox().wakeReader()
 }

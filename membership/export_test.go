@@ -6,7 +6,7 @@ import "reflect"
 // messages, and reads without a lock.
 func MemberlistStates(m *Members) map[string]int {
 	all := map[string]int{}
-	for it := reflect.ValueOf(m.memberlist).Elem().FieldByName("nodeMap").MapRange(); it.Next(); {
+	for it := reflect.ValueOf(m.node.Load().memberlist).Elem().FieldByName("nodeMap").MapRange(); it.Next(); {
 		all[it.Key().String()] = int(it.Value().Elem().FieldByName("State").Int())
 	}
 	return all

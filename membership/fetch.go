@@ -48,7 +48,7 @@ func (m *Members) fetchAttributes(wire string, wait time.Duration) {
 		m.mu.Lock()
 		delete(m.fetching, wire)
 		m.mu.Unlock()
-		m.inbox.wakeReader() // other fetches may be waiting for this slot
+		m.inbox().wakeReader() // other fetches may be waiting for this slot
 	}()
 	for try := 0; ; try++ {
 		d := wait/2 + rand.N(wait/2) // jitter, so that members do not all ask at once
@@ -65,8 +65,9 @@ func (m *Members) fetchAttributes(wire string, wait time.Duration) {
 			return
 		}
 		r, ok := m.requestAttributes(addr, want)
-		if ok && r.wire == wire && m.inbox.auth.FilterMessage(r.encodeMessage()) != nil {
-			m.inbox.updateAndWake(func() { m.inbox.storeMessage(r) })
+		if ok && r.wire == wire && m.inbox().auth.FilterMessage(r.encodeMessage()) != nil {
+			in := m.inbox()
+			in.updateAndWake(func() { in.storeMessage(r) })
 			if r.rev >= want.rev {
 				return
 			}
@@ -85,13 +86,8 @@ func (m *Members) chooseFetchSource(wire string, try int) (addr netip.AddrPort, 
 	}
 	addr, want = b.addr, attributeRecord{wire: wire, rev: b.meta.rev}
 	if try%2 == 1 {
-		n := 0
-		for name, x := range m.view.members { // reservoir sampling
-			if name != m.cfg.Name && x.State.Up() {
-				if n++; rand.N(n) == 0 {
-					addr = x.Addr
-				}
-			}
+		if peer := m.pickLivePeer(); peer != nil {
+			addr = peer.Addr
 		}
 	}
 	return addr, want, true

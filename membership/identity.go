@@ -27,8 +27,8 @@ func LoadTLS(cert, key, ca string, log *slog.Logger) (*tls.Config, error) {
 // falsely declared dead refutes that much sooner.
 const refutationGrace = 2 * time.Second
 
-// identityHooks connects the authenticator to this member.
-func (m *Members) identityHooks() identity.Hooks {
+// identityHooks connects the authenticator of a node to this member.
+func (m *Members) identityHooks(n *swimNode) identity.Hooks {
 	return identity.Hooks{
 		CountDrop: func(f packet.DropReason, err error) { m.drops.countDrop(f, nil, slog.Any("error", err)) },
 		LookupBoot: func(wire string) (known, alive bool) {
@@ -37,16 +37,16 @@ func (m *Members) identityHooks() identity.Hooks {
 			b := m.view.boots[wire]
 			return b != nil, b != nil && (b.swim == swimUp || b.swim == swimDown && time.Since(b.since) < refutationGrace)
 		},
-		Broadcast: func(name string, b []byte) { m.inbox.queue.QueueBroadcast(&broadcast{name: name, msg: b}) },
+		Broadcast: func(name string, b []byte) { n.inbox.queue.QueueBroadcast(&broadcast{name: name, msg: b}) },
 		Redeliver: func(announcement []byte) {
-			if m.ctx.Err() == nil {
-				m.transport.injectPacket(announcement)
+			if n.ctx.Err() == nil {
+				n.injectPacket(announcement)
 			}
 		},
 		RequestProofs: func(members map[string]netip.AddrPort, f func(string, []byte)) {
 			ctx, cancel := context.WithTimeout(m.ctx, m.cfg.timing.dial)
 			defer cancel()
-			m.callMembers(ctx, members, rpcRequest{method: methodGetProof, wire: m.view.self}, func(name string, answer []byte, _ error) bool {
+			m.callMembers(ctx, members, rpcRequest{method: methodGetProof, wire: m.ownWireName()}, func(name string, answer []byte, _ error) bool {
 				f(name, answer)
 				return true
 			})

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"maps"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -56,11 +57,12 @@ type inbox struct {
 	intentsHash uint64                    // hash of recent intents
 	changedAt   time.Time                 // last change of any of the hashes
 	agreedAt    time.Time                 // last ack that had the same namesHash
+	ackedAt     time.Time                 // last ack over UDP, however late
 }
 
-func newInbox(self string, quiet time.Duration) *inbox {
+func newInbox(self string, quiet time.Duration, wake chan struct{}) *inbox {
 	in := &inbox{
-		self: self, quietPeriod: quiet, createdAt: time.Now(), wake: make(chan struct{}, 1),
+		self: self, quietPeriod: quiet, createdAt: time.Now(), wake: wake,
 		updates: map[string]nodeUpdate{}, records: map[string]attributeRecord{},
 		intents: map[string]intent{}, seen: dedupWindows{}, coordinates: newCoordinateMap(self),
 		up: map[string]uint64{}, suspicions: map[string]suspicion{},
@@ -113,6 +115,19 @@ func (in *inbox) stopAccepting() {
 	in.closed = true
 	in.mu.Unlock()
 	in.queue.Reset()
+}
+
+// takeOverFrom closes the inbox of our previous boot, and inherits what does not depend on the boot.
+func (in *inbox) takeOverFrom(old *inbox) {
+	old.stopAccepting()
+	old.mu.Lock()
+	defer old.mu.Unlock()
+	in.updateAndWake(func() {
+		in.seen, old.seen = old.seen, in.seen
+		in.publications, old.publications = old.publications, nil
+		maps.Copy(in.intents, old.intents)
+		maps.Copy(in.admissions, old.admissions)
+	})
 }
 
 // updateAndWake runs f under the lock and wakes the event loop, unless the inbox is closed.

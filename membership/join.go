@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"errors"
 	"log/slog"
 	"math/rand/v2"
 	"net/netip"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
+	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
 // runJoinLoop joins the cluster, then keeps trying to reach missing members, which heals partitions.
@@ -18,6 +20,7 @@ func (m *Members) runJoinLoop(saved []netip.AddrPort) {
 	wait := 200 * time.Millisecond
 	for {
 		m.runJoinRound(saved, reaped.trackReaped(m.addrsByState()))
+		m.refreshDetectedAddrs()
 		if m.cfg.Dir != "" {
 			written = m.savePeers(written)
 		}
@@ -70,22 +73,23 @@ func (m *Members) sleepUnlessClosed(d time.Duration) bool {
 func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	faults := m.count.joinFaults.Load()
 	seeds := m.resolveSeeds()
+	lookedUp := len(seeds) > len(discovery.LiteralSeeds(m.cfg.Seeds))
 	joined := m.hasJoined()
 	if !joined {
 		seeds = append(seeds, saved...)
 	}
+	m.followRoutes(seeds)
 	up, down, _ := m.addrsByState()
 	down = append(down, reaped...)
 	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool {
-		return a == m.transport.advertise || a == m.Addr() || slices.Contains(up, a)
+		return a == m.node.Load().advertise || a == m.Addr() || slices.Contains(up, a)
 	})
 	slices.SortFunc(seeds, netip.AddrPort.Compare)
-	seeds = slices.Compact(seeds)
-	rand.Shuffle(len(seeds), func(i, j int) { seeds[i], seeds[j] = seeds[j], seeds[i] })
+	seeds = sampleAddrs(slices.Compact(seeds), 32)
 	if !joined {
-		m.joinAddrs(seeds[:min(len(seeds), 32)])
-		if m.count.joinFaults.Load() == faults && !m.inbox.sawOtherMember.Load() {
-			m.markAlone() // every seed was this member itself, under another address
+		m.joinAddrs(seeds)
+		if m.count.joinFaults.Load() == faults && !m.inbox().sawOtherMember.Load() {
+			m.recordNoOtherSeed(lookedUp)
 		}
 		return
 	}
@@ -124,7 +128,8 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 	var wg sync.WaitGroup
 	for _, a := range addrs {
 		wg.Go(func() {
-			if _, err := m.memberlist.Join([]string{a.String()}); err != nil && m.ctx.Err() == nil {
+			err := m.transport.captureRefusal(a.String(), func() error { return m.node.Load().pushPull(a.String()) })
+			if err != nil && m.ctx.Err() == nil {
 				m.recordJoinFailure(err)
 			}
 		})
@@ -132,11 +137,45 @@ func (m *Members) joinAddrs(addrs []netip.AddrPort) {
 	wg.Wait()
 }
 
+// JoinError returns the reason why this member has not met another one. It wraps ErrOtherCluster, ErrKey, ErrEncryption or
+// ErrNoIdentity if a seed refused it, is ErrAlone if the seeds lead only to itself, and is otherwise the latest error of a
+// look-up or connection. It is nil after a join, before the first attempt has ended, and if there is nothing to join.
+// Attempts go on whatever it says.
+func (m *Members) JoinError() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.joined {
+		return nil
+	}
+	return m.joinErr
+}
+
+// recordNoOtherSeed ends a round in which every seed was this member itself. If seeds were looked up, their source may not
+// list the others yet, so Synced waits for one RejoinInterval.
+func (m *Members) recordNoOtherSeed(lookedUp bool) {
+	if len(m.cfg.Seeds) > 0 || m.cfg.SeedsFunc != nil {
+		m.mu.Lock()
+		if !errors.Is(m.joinErr, ErrAlone) {
+			m.joinErr = ErrAlone
+			m.logs.logAttrs(slog.LevelInfo, "the seeds lead to no other member; still looking")
+		}
+		m.mu.Unlock()
+	}
+	if !lookedUp || time.Since(m.started) >= m.cfg.RejoinInterval {
+		m.markAlone()
+	}
+}
+
 // recordJoinFailure counts a failed attempt, and logs at most one per minute.
 func (m *Members) recordJoinFailure(err error) {
 	m.count.joinFaults.Add(1)
 	now := time.Now()
 	m.mu.Lock()
+	if errors.As(err, new(packet.Refusal)) {
+		m.joinErr, m.refusedAt = err, now
+	} else if now.Sub(m.refusedAt) > 2*m.cfg.RejoinInterval+m.cfg.timing.stream { // a refusal says more than a dead seed
+		m.joinErr = err
+	}
 	shouldLog := now.Sub(m.joinLoggedAt) >= time.Minute
 	if shouldLog {
 		m.joinLoggedAt = now
@@ -170,16 +209,28 @@ func (m *Members) savePeers(written []netip.AddrPort) []netip.AddrPort {
 	if !m.hasJoined() {
 		return written // keep the previous run's list until we have joined
 	}
-	up, down, _ := m.addrsByState()
-	all := slices.DeleteFunc(append(up, down...), func(a netip.AddrPort) bool { return a == m.transport.advertise })
-	all = all[:min(len(all), discovery.MaxPeers)]
-	slices.SortFunc(all, netip.AddrPort.Compare)
+	all := m.peerAddrs()
 	if slices.Equal(all, written) && written != nil {
 		return written
 	}
-	if err := discovery.WritePeers(m.cfg.Dir, m.cfg.Cluster, all); err != nil {
+	err := discovery.WritePeers(m.cfg.Dir, m.cfg.Cluster, all)
+	if err != nil && !m.saveFailed {
 		m.logs.logAttrs(slog.LevelWarn, "could not save the peers file", slog.Any("error", err))
 	}
+	if m.saveFailed = err != nil; m.saveFailed {
+		return written // so that the next round tries again
+	}
+	return all
+}
+
+// peerAddrs returns, sorted, the addresses of up to MaxPeers other members that have not left. It prefers those that are up.
+func (m *Members) peerAddrs() []netip.AddrPort {
+	up, down, _ := m.addrsByState()
+	slices.SortFunc(up, netip.AddrPort.Compare) // the same members give the same choice
+	slices.SortFunc(down, netip.AddrPort.Compare)
+	all := slices.DeleteFunc(append(up, down...), func(a netip.AddrPort) bool { return a == m.node.Load().advertise })
+	all = all[:min(len(all), discovery.MaxPeers)]
+	slices.SortFunc(all, netip.AddrPort.Compare)
 	return all
 }
 

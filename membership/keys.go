@@ -10,11 +10,23 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
-// Errors of key rotation: ErrNoKeys if Config.Keys is empty, ErrKey if a key is invalid or in the wrong state for the step.
+// Errors of key rotation: ErrNoKeys for UseKey on a member that has no key, ErrKey if a key is invalid or in the wrong state
+// for the step. [Members.JoinError] wraps ErrKey if a seed has other keys.
 var (
 	ErrNoKeys = errors.New("membership: the cluster is not encrypted")
 	ErrKey    = packet.ErrKey
 )
+
+// Plaintext returns the key that stands for no encryption, in Config.Keys and in the steps of a key rotation. A member
+// without Config.Keys has this key alone. So encryption is turned on, and off, like any rotation:
+//
+//	on:  AddKey(key), UseKey(key), RemoveKey(Plaintext())
+//	off: AddKey(Plaintext()), UseKey(Plaintext()), RemoveKey(key)
+//
+// While it is installed, any host that reaches the port is trusted. A key never travels in the clear, but without Config.TLS
+// a man in the middle can obtain it from a member that sends plaintext. To rule that out, use three rolling restarts instead,
+// with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
+func Plaintext() []byte { return []byte(packet.Plaintext) }
 
 // MissingError names the members that block a step of a key rotation or did not confirm it. These are members that are
 // unreachable and have not left (call Forget for one that will not return), and members that missed the previous step. The
@@ -41,7 +53,7 @@ func (e *MissingError) Unwrap() error { return e.Err }
 // member has joined, and every member must confirm it.
 //
 // Keys are not stored on disk. A member that starts later needs the new key in Config.Keys, and after UseKey as the first
-// one.
+// one. [Plaintext] shows how to turn encryption on and off.
 //
 // Errors: ErrKey, ErrNoKeys, *MissingError, and ctx's error.
 func (m *Members) AddKey(ctx context.Context, key []byte) error {
@@ -60,7 +72,7 @@ func (m *Members) RemoveKey(ctx context.Context, key []byte) error {
 
 // changeKeys runs each check and then op on all members. It stops at the first step that some member does not confirm.
 func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.KeyOp, op packet.KeyOp, key []byte) error {
-	if m.cfg.keys == nil {
+	if op == packet.UseKey && string(key) != packet.Plaintext && !m.cfg.keys.Decrypts() {
 		return fmt.Errorf("membership: %s: %w", doing, ErrNoKeys)
 	}
 	if err := packet.CheckKey(key); err != nil {
@@ -72,7 +84,10 @@ func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.
 	for _, step := range append(checks, op) {
 		missing, why := m.downMemberNames(), error(nil)
 		if len(missing) == 0 {
-			req := rpcRequest{methodKeyOp, m.view.self, append([]byte{byte(step)}, key...)}
+			req := rpcRequest{methodKeyOp, m.ownWireName(), append([]byte{byte(step)}, key...)}
+			if !m.cfg.keys.Encrypts() {
+				req.method = methodSecretKeyOp
+			}
 			m.callMembers(ctx, m.upMemberAddrs(), req, func(name string, _ []byte, err error) bool {
 				if err != nil {
 					missing, why = append(missing, name), errors.Join(why, err)
@@ -104,8 +119,8 @@ func (m *Members) downMemberNames() (names []string) {
 
 // handleKeyRequest applies a key operation to the local keyring.
 func (m *Members) handleKeyRequest(b []byte) error {
-	if len(b) < 1 || m.cfg.keys == nil {
-		return ErrNoKeys
+	if len(b) < 1 {
+		return errMalformedMessage
 	}
 	return m.cfg.keys.Apply(packet.KeyOp(b[0]), b[1:])
 }

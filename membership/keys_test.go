@@ -78,7 +78,7 @@ func TestChangeKeys(t *testing.T) {
 	})
 	simulate(t, 1, lan, func(c *cluster) {
 		c.form(1, 0, 0, time.Second)
-		if err := c.nodes[0].AddKey(c.t.Context(), fresh); !errors.Is(err, membership.ErrNoKeys) {
+		if err := c.nodes[0].UseKey(c.t.Context(), fresh); !errors.Is(err, membership.ErrNoKeys) {
 			t.Error(err)
 		}
 	})

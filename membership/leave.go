@@ -61,7 +61,7 @@ func (m *Members) announceDeparture(ctx context.Context, i intent, alone bool) e
 		return nil
 	}
 	for range 4 {
-		if alone || m.inbox.countUpMembers() > 1 {
+		if alone || m.inbox().countUpMembers() > 1 {
 			break
 		}
 		// A push/pull may be in flight, so the peer may already know us.
@@ -69,17 +69,17 @@ func (m *Members) announceDeparture(ctx context.Context, i intent, alone bool) e
 			return err
 		}
 	}
-	if m.inbox.countUpMembers() <= 1 {
+	if m.inbox().countUpMembers() <= 1 {
 		return nil
 	}
 	sent := make(chan struct{})
-	m.inbox.broadcastIntent(i, sync.OnceFunc(func() { close(sent) }))
+	m.inbox().broadcastIntent(i, sync.OnceFunc(func() { close(sent) }))
 	if err := wait(10*m.cfg.GossipInterval, sent); err != nil {
 		return err
 	}
 	m.leaveMu.Lock()
 	if !m.memberlistStopped {
-		_ = m.memberlist.Leave(time.Nanosecond) // we wait for the broadcast ourselves, below
+		_ = m.node.Load().memberlist.Leave(time.Nanosecond) // we wait for the broadcast ourselves, below
 	}
 	m.leaveMu.Unlock()
 	return wait(4*m.cfg.GossipInterval, nil)
@@ -112,13 +112,13 @@ func (m *Members) Forget(ctx context.Context, name string) error {
 	m.view.applyIntent(i, now)
 	m.publishChanges(map[string]bool{name: true}, now)
 	m.mu.Unlock()
-	m.inbox.broadcastIntent(i, nil)
+	m.inbox().broadcastIntent(i, nil)
 	return nil
 }
 
 // newSignedIntent creates the next intent for a boot, signed by this member.
 func (m *Members) newSignedIntent(b *boot, kind intentKind) intent {
 	i := intent{b.wire, kind, b.intentSeq + 1, 0, nil}
-	i.signature = m.inbox.auth.SignMessage(i.encodeMessage())
+	i.signature = m.inbox().auth.SignMessage(i.encodeMessage())
 	return i
 }

@@ -44,13 +44,14 @@ func (s State) String() string {
 // and must not be changed (Clone them first).
 type Member struct {
 	Name        string
-	Boot        string         // identifies one start of the member
+	Boot        string         // identifies one start of the member at one address
 	Addr        netip.AddrPort // gossip address; invalid if only the member's departure is known
 	State       State
 	Health      uint8      // self-reported, from 0 (healthy) to 7 (probes and acks are late or lost)
 	Degraded    bool       // the observer itself is slow or badly connected: do not act on its view alone
 	Agreed      bool       // within ten probe intervals, another member saw the same live members as the observer
 	Stale       bool       // newer Attributes were announced, and have not arrived within 2 s
+	Unreachable bool       // only for the local member: the others report that they cannot reach it at Addr
 	Incarnation uint32     // announcements since Boot; a member announces itself on a change or when suspected
 	Since       time.Time  // when this observer saw State begin, by its own clock
 	Revision    uint64     // of Attributes: counts their changes since Boot

@@ -6,37 +6,31 @@ import (
 	"fmt"
 	"iter"
 	"log/slog"
-	"net"
 	"net/netip"
-	"runtime/pprof"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/hashicorp/memberlist"
-
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
-	"github.com/clusterparts/clusterparts/membership/internal/identity"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
 // Members is one member of a cluster, and its view of the others. All methods are safe for concurrent use.
 type Members struct {
-	cfg        *settings
-	boot       string
-	started    time.Time
-	inbox      *inbox
-	transport  *transport
-	memberlist *memberlist.Memberlist
-	logs       *asyncLog
-	drops      *dropCounter
-	unlockDir  func()
-	feed       watch.Set[*Member] // shares its values with view.members
-	count      struct {
+	cfg       *settings
+	started   time.Time
+	node      atomic.Pointer[swimNode] // the current boot; replaced under mu
+	wake      chan struct{}            // wakes the event loop; capacity 1
+	transport *transport
+	logs      *asyncLog
+	drops     *dropCounter
+	unlockDir func()
+	feed      watch.Set[*Member] // shares its values with view.members
+	count     struct {
 		rejoins, joinFaults, repairs, fetches, fetchFaults atomic.Uint64
 	}
 	traffic       trafficCounters
@@ -49,6 +43,12 @@ type Members struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	done   chan struct{} // closed when Close has ended
+
+	goroutineLabel string // pprof label of the goroutines of all our memberlists
+
+	// Used by Open, then by the join loop alone.
+	detectedAddrs []netip.Addr // what we last put into Attributes.Addrs
+	saveFailed    bool         // the last write of the peers file failed
 
 	leaveMu           sync.Mutex // held around memberlist.Leave, which panics after Shutdown
 	memberlistStopped bool       // guarded by leaveMu
@@ -75,6 +75,10 @@ type Members struct {
 	fetching        map[string]bool
 	repairedAt      time.Time
 	joinLoggedAt    time.Time
+	joinErr         error     // see JoinError
+	refusedAt       time.Time // when joinErr was last a refusal
+	movedAt         time.Time // of the last change of address; zero once the view has been checked against the new node
+	reach           reachability
 }
 
 // Open starts a member. It returns as soon as its sockets are open. Joining continues in the background for as long as it
@@ -88,16 +92,13 @@ func Open(c Config) (*Members, error) {
 		return nil, err
 	}
 	now := time.Now()
+	boot := newBoot(now)
+	wire := wireName(cfg.Name, boot)
 	m := &Members{
-		cfg: cfg, boot: newBoot(now), started: now, done: make(chan struct{}),
-		attrs: cfg.Attributes, announcedAttrs: cfg.Attributes, fetching: map[string]bool{},
+		cfg: cfg, started: now, done: make(chan struct{}), wake: make(chan struct{}, 1), goroutineLabel: wire,
+		view: newView(wire, cfg.ReapAfter), fetching: map[string]bool{}, reach: reachability{aloneAt: now},
 	}
-	wire := wireName(cfg.Name, m.boot)
-	m.view = newView(wire, cfg.ReapAfter)
 	m.ctx, m.cancel = context.WithCancel(context.Background())
-	if cfg.encodedAttrs != nil {
-		m.ownRecord = attributeRecord{wire, 1, cfg.encodedAttrs}
-	}
 	if m.unlockDir, err = discovery.LockDir(cfg.Dir); err != nil {
 		m.cancel()
 		return nil, err
@@ -113,7 +114,7 @@ func Open(c Config) (*Members, error) {
 		m.logs.logAttrs(slog.LevelWarn, "ignoring the peers file", slog.String("dir", cfg.Dir), slog.Any("error", err))
 	}
 	m.drops = &dropCounter{logs: m.logs}
-	if err := m.startMemberlist(wire); err != nil {
+	if err := m.startGossip(boot, saved); err != nil {
 		m.cancel()
 		m.logs.flushAndStop()
 		m.unlockDir()
@@ -128,96 +129,49 @@ func Open(c Config) (*Members, error) {
 	}
 	m.wg.Go(m.runEventLoop)
 	m.wg.Go(func() { m.runJoinLoop(saved) })
-	m.wg.Go(func() { m.inbox.auth.Run(func() bool { return m.sleepUnlessClosed(cfg.GossipInterval) }) })
 	return m, nil
 }
 
-// startMemberlist starts both the transport and memberlist, or neither.
-func (m *Members) startMemberlist(wire string) error {
+// startGossip starts both the transport and memberlist, or neither.
+func (m *Members) startGossip(boot string, saved []netip.AddrPort) error {
 	cfg := m.cfg
-	in := newInbox(wire, 5*cfg.GossipInterval)
-	if cfg.Admit != nil {
-		in.admissions, in.applicants = map[string]admission{}, map[string]netip.AddrPort{}
-	}
-	m.inbox = in
-	in.pushPullState = func(isNew bool) []byte {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		return m.view.encodePushPull(time.Now(), isNew)
-	}
-	in.onMalformed = func() { m.drops.countDrop(packet.Malformed, nil) }
-	var err error
-	if in.auth, err = identity.NewAuthenticator(cfg.TLS, cfg.Cluster, wire, m.identityHooks()); err != nil {
-		return fmt.Errorf("membership: creating an identity: %w", err)
-	}
-	m.mu.Lock()
-	if m.ownRecord.rev > 0 {
-		m.view.applyAttributes(m.ownRecord, m.started)
-	}
-	m.mu.Unlock()
-
 	t := &transport{
-		network: cfg.Network,
-		env:     packet.Envelope{Label: cfg.Cluster, Keys: cfg.keys, Identity: cfg.TLS != nil}, timing: cfg.timing, stats: &m.traffic,
-		onSent: in.inspectSent, onReceived: in.inspectReceived, serveRequest: m.serveRequest,
-		onDrop: func(f packet.DropReason, from net.Addr) { m.drops.countDrop(f, from) },
+		network: cfg.Network, env: packet.Envelope{Label: cfg.Cluster, Keys: cfg.keys, Identity: cfg.TLS != nil},
+		timing: cfg.timing, node: &m.node, stats: &m.traffic, drops: m.drops, serveRequest: m.serveRequest,
 	}
 	if t.network == nil {
 		t.network = clusterparts.SystemNetwork{}
 	}
-	in.onPingSent, t.auth = t.rememberPing, in.auth
 	m.transport = t
-	if err := t.startListening(cfg.Listen, cfg.advertise, cfg.Advertise.Port()); err != nil {
+	if err := t.startListening(cfg.Listen); err != nil {
 		return err
 	}
-	m.mu.Lock()
-	m.refreshOwnMeta()
-	m.mu.Unlock()
-
-	mc := memberlist.DefaultLANConfig()
-	mc.Name = wire
-	mc.Transport = t
-	mc.BindAddr, mc.BindPort, mc.AdvertisePort = t.advertise.Addr().String(), int(t.advertise.Port()), int(t.advertise.Port())
-	mc.AdvertiseAddr = ""
-	mc.TCPTimeout = cfg.timing.stream
-	mc.RetransmitMult = retransmitMult
-	mc.SuspicionMult = cfg.timing.suspicionMult
-	mc.PushPullInterval = cfg.timing.pushPull
-	mc.ProbeInterval, mc.ProbeTimeout, mc.GossipInterval = cfg.ProbeInterval, cfg.ProbeTimeout, cfg.GossipInterval
-	mc.EnableCompression = false // packets are small, and the transport inspects them
-	mc.HandoffQueueDepth = 4096
-	mc.UDPBufferSize = 1400 - t.env.Overhead()
-	mc.Delegate, mc.Events, mc.Ping, mc.Alive = in, in, in, in
-	mc.Logger = m.logs.memberlistLogger()
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		// memberlist's goroutines inherit this label, which lets Close wait for them.
-		pprof.Do(context.Background(), pprof.Labels("clusterparts/membership", wire), func(context.Context) {
-			m.memberlist, err = memberlist.Create(mc)
-		})
-	})
-	wg.Wait()
+	advertise := m.firstAdvertiseAddr(saved)
+	m.initOwnAttributes(advertise.Addr())
+	node, err := m.startSwimNode(boot, advertise)
 	if err != nil {
 		t.stopTraffic()
-		return fmt.Errorf("membership: starting: %w", err)
+		return err
 	}
+	m.node.Store(node)
+	t.startReceiving()
 	return nil
 }
 
 // Addr returns the address that the member listens on, for UDP and TCP. Self has the advertised address.
 func (m *Members) Addr() netip.AddrPort { return m.transport.boundAddr() }
 
-// Self is this member as the others see it, or soon will.
+// Self is this member as the others see it, or soon will. If they cannot reach it, Unreachable is set.
 func (m *Members) Self() Member {
-	self, _ := m.Member(m.cfg.Name)
-	if self.Boot == m.boot {
-		return self
-	}
-	m.mu.Lock() // another node has our name
+	m.mu.Lock()
 	defer m.mu.Unlock()
-	self = Member{
-		Name: m.cfg.Name, Boot: m.boot, Addr: m.transport.advertise, State: Alive, Since: m.started,
-		Revision: m.ownRecord.rev, Attributes: m.attrs,
+	node := m.node.Load()
+	if listed := m.view.members[m.cfg.Name]; listed != nil && listed.Boot == node.boot {
+		return *listed
+	}
+	self := Member{ // another node has our name
+		Name: m.cfg.Name, Boot: node.boot, Addr: node.advertise, State: Alive, Since: m.started,
+		Revision: m.ownRecord.rev, Attributes: m.attrs, Unreachable: m.view.unreachable,
 	}
 	if b := m.view.boots[m.view.self]; b != nil {
 		self.State = b.memberState()
@@ -248,7 +202,7 @@ func (m *Members) All() []Member {
 }
 
 // Watch yields a Put for each member, then Synced, then changes. Synced comes after the first push/pull with another member,
-// or at once if there is no member to join. A member that fails, stops or leaves is a Put with its new State; the Delete
+// or without one if there is none (Stats.Alone). A member that fails, stops or leaves is a Put with its new State; the Delete
 // follows after Config.ReapAfter. The last pair has the context's error or one that wraps clusterparts.ErrClosed.
 func (m *Members) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Member], error] {
 	return func(yield func(clusterparts.Event[Member], error) bool) {
@@ -264,11 +218,15 @@ func (m *Members) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Member
 	}
 }
 
-// WaitReady waits until this member has joined (Watch sent Synced) and at least n members, including itself, are up.
+// WaitReady waits until this member has joined (Watch sent Synced) and at least n members, including itself, are up. If ctx
+// ends first, the error wraps both ctx's error and that of [Members.JoinError].
 func (m *Members) WaitReady(ctx context.Context, n int) error {
 	up, synced := map[string]bool{}, false
 	for ev, err := range m.Watch(ctx) {
 		if err != nil {
+			if why := m.JoinError(); why != nil {
+				err = fmt.Errorf("%w: %w", err, why)
+			}
 			return fmt.Errorf("membership: waiting for %d members, %d up: %w", n, len(up), err)
 		}
 		switch ev.Op {

@@ -6,12 +6,12 @@ import (
 	"iter"
 )
 
-// Message is a message sent with [Members.Publish].
+// Message is a message sent with [Members.Publish] or [Members.Send].
 type Message struct {
 	Topic string
 	From  string // the member's name
 	Boot  string // of the member
-	Seq   uint64 // numbers the messages of this Boot, from 1
+	Seq   uint64 // numbers the published messages of this Boot, from 1; 0 for Send
 	Data  []byte // shared between subscribers; do not modify
 }
 
@@ -28,10 +28,11 @@ func (m *Members) Publish(topic string, data []byte) error {
 	if n := len(topic) + len(data); n > MaxMessage || len(topic) > 255 {
 		return fmt.Errorf("%w: a message of %d bytes, limit %d; a topic of %d, limit 255", ErrTooLarge, n, MaxMessage, len(topic))
 	}
-	m.inbox.mu.Lock()
-	waiting := len(m.inbox.publications)
-	m.inbox.mu.Unlock()
-	if waiting+m.inbox.queue.NumQueued() > maxQueuedBroadcasts {
+	in := m.inbox()
+	in.mu.Lock()
+	waiting := len(in.publications)
+	in.mu.Unlock()
+	if waiting+in.queue.NumQueued() > maxQueuedBroadcasts {
 		return fmt.Errorf("membership: publishing: %w", ErrBehind)
 	}
 	m.mu.Lock()
@@ -41,13 +42,42 @@ func (m *Members) Publish(topic string, data []byte) error {
 	}
 	m.publishSeq++
 	p := publication{m.view.self, m.publishSeq, topic, append([]byte{}, data...)}
+	in = m.inbox() // that of p's boot
 	m.mu.Unlock()
-	p.data = append(p.data, m.inbox.auth.SignMessage(p.encodeMessage())...)
-	m.inbox.updateAndWake(func() { m.inbox.storeMessage(p) }) // same path as a received message
+	p.data = append(p.data, in.auth.SignMessage(p.encodeMessage())...)
+	in.updateAndWake(func() { in.storeMessage(p) }) // same path as a received message
 	return nil
 }
 
-// Subscribe yields the messages published on a topic, starting when the iteration starts. The last pair is always an error:
+// Send delivers a message of up to 1 MiB to the subscribers of a topic on one member, over a stream. It returns nil once the
+// message is queued for them, so successive calls arrive in order. After a network error it may have arrived, at most once.
+//
+// Errors: ErrNotUp; ErrTooLarge; ErrUnanswered if the member has no subscriber, has one that is 4,096 messages or 16 MiB
+// behind, or runs a version without Send; network errors; ctx's error; clusterparts.ErrClosed after Close.
+func (m *Members) Send(ctx context.Context, name, topic string, data []byte) error {
+	body, err := encodeTopicBody(topic, data)
+	if x, _ := m.Member(name); !x.State.Up() {
+		err = ErrNotUp
+	} else if err == nil {
+		_, err = m.callMember(ctx, name, x.Addr, rpcRequest{methodSend, m.ownWireName(), body})
+	}
+	if err != nil {
+		return fmt.Errorf("membership: sending to %s: %w", name, err)
+	}
+	return nil
+}
+
+// handleSendRequest serves methodSend.
+func (m *Members) handleSendRequest(req rpcRequest) error {
+	topic, data, err := decodeTopicBody(req.body)
+	if err != nil {
+		return err
+	}
+	name, boot, _ := splitWireName(req.wire) // validated when it was decoded
+	return m.subscriptions.offerToTopic(Message{Topic: topic, From: name, Boot: boot, Data: data})
+}
+
+// Subscribe yields the messages published or sent on a topic, from when the iteration starts. The last pair is always an error:
 // ctx's error, clusterparts.ErrClosed, or ErrBehind if the subscriber falls 4,096 messages behind.
 func (m *Members) Subscribe(ctx context.Context, topic string) iter.Seq2[Message, error] {
 	return m.subscriptions.subscribeToTopic(ctx, topic)
@@ -57,7 +87,7 @@ func (m *Members) Subscribe(ctx context.Context, topic string) iter.Seq2[Message
 func (m *Members) deliverPublications(publications []publication) {
 	for _, p := range publications {
 		name, boot, _ := splitWireName(p.wire) // validated when it was decoded
-		m.subscriptions.deliverToTopic(Message{p.topic, name, boot, p.seq, m.inbox.auth.StripSignature(p.data)})
-		m.inbox.broadcastPublication(p)
+		m.subscriptions.deliverToTopic(Message{p.topic, name, boot, p.seq, m.inbox().auth.StripSignature(p.data)})
+		m.inbox().broadcastPublication(p)
 	}
 }

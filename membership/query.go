@@ -20,7 +20,8 @@ type Reply struct {
 // Shutdown only on another goroutine. A returned error is sent to the caller as text.
 type Handler func(ctx context.Context, from string, data []byte) ([]byte, error)
 
-// ErrUnanswered is Query's error for a member that has no Handler for the topic, or whose Handler failed.
+// ErrUnanswered is Query's error for a member that has no Handler for the topic, or whose Handler failed. It is Send's
+// error for a member that did not take the message.
 var ErrUnanswered = errors.New("membership: not answered")
 
 // Answer registers f for queries on a topic, until stop is called. It replaces any earlier Handler of that topic.
@@ -48,27 +49,61 @@ func (m *Members) Answer(topic string, f Handler) (stop func()) {
 // ErrTooLarge for every member.
 func (m *Members) Query(ctx context.Context, topic string, data []byte) iter.Seq2[Reply, error] {
 	return func(yield func(Reply, error) bool) {
-		members := m.upMemberAddrs()
-		if len(topic) > 255 {
-			for name := range members {
-				if !yield(Reply{From: name}, fmt.Errorf("membership: asking %s: %w", name, ErrTooLarge)) {
-					break
-				}
-			}
-			return
-		}
-		req := rpcRequest{methodQuery, m.view.self, slices.Concat([]byte{byte(len(topic))}, []byte(topic), data)}
-		m.callMembers(ctx, members, req, func(name string, answer []byte, err error) bool { return yield(Reply{name, answer}, err) })
+		m.queryAddrs(ctx, m.upMemberAddrs(), topic, data, yield)
 	}
+}
+
+// QueryMembers is Query for the named members alone. It yields one pair per distinct name, with ErrNotUp for a member that
+// is unknown or down. To ask by label or distance, take the names from All or Nearest.
+func (m *Members) QueryMembers(ctx context.Context, names []string, topic string, data []byte) iter.Seq2[Reply, error] {
+	return func(yield func(Reply, error) bool) {
+		members := map[string]netip.AddrPort{}
+		for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+			if x, _ := m.Member(name); x.State.Up() {
+				members[name] = x.Addr
+			} else if !yield(Reply{From: name}, fmt.Errorf("membership: asking %s: %w", name, ErrNotUp)) {
+				return
+			}
+		}
+		m.queryAddrs(ctx, members, topic, data, yield)
+	}
+}
+
+func (m *Members) queryAddrs(ctx context.Context, members map[string]netip.AddrPort, topic string, data []byte, yield func(Reply, error) bool) {
+	body, err := encodeTopicBody(topic, data)
+	if err != nil {
+		for name := range members {
+			if !yield(Reply{From: name}, fmt.Errorf("membership: asking %s: %w", name, err)) {
+				break
+			}
+		}
+		return
+	}
+	req := rpcRequest{methodQuery, m.ownWireName(), body}
+	m.callMembers(ctx, members, req, func(name string, answer []byte, err error) bool { return yield(Reply{name, answer}, err) })
+}
+
+func encodeTopicBody(topic string, data []byte) ([]byte, error) {
+	if len(topic) > 255 {
+		return nil, ErrTooLarge
+	}
+	return slices.Concat([]byte{byte(len(topic))}, []byte(topic), data), nil
+}
+
+func decodeTopicBody(body []byte) (topic string, data []byte, err error) {
+	if len(body) < 1 || len(body) < 1+int(body[0]) {
+		return "", nil, errMalformedMessage
+	}
+	end := 1 + int(body[0])
+	return string(body[1:end]), body[end:], nil
 }
 
 // handleQueryRequest serves methodQuery with the topic's Handler.
 func (m *Members) handleQueryRequest(ctx context.Context, req rpcRequest) ([]byte, error) {
-	if len(req.body) < 1 || len(req.body) < 1+int(req.body[0]) {
-		return nil, errMalformedMessage
+	topic, data, err := decodeTopicBody(req.body)
+	if err != nil {
+		return nil, err
 	}
-	end := 1 + int(req.body[0])
-	topic, data := string(req.body[1:end]), req.body[end:]
 	m.handlersMu.Lock()
 	handler := m.handlers[topic]
 	m.handlersMu.Unlock()

@@ -81,5 +81,5 @@ func hashViewEntry(name string, meta []byte) uint64 {
 func (m *Members) startPushPull(addr string, now time.Time) {
 	m.repairedAt = now
 	m.count.repairs.Add(1)
-	m.wg.Go(func() { _, _ = m.memberlist.Join([]string{addr}) }) // after a failure, the same cause triggers a retry
+	m.wg.Go(func() { _ = m.node.Load().pushPull(addr) }) // after a failure, the same cause triggers a retry
 }

@@ -29,6 +29,10 @@ const (
 	methodHasRevision rpcMethod = packet.KindRequest<<8 | 2           // revision → success if the caller's attributes have arrived
 	methodKeyOp       rpcMethod = packet.KindRequest<<8 | 3           // packet.KeyOp, key → success
 	methodGetProof    rpcMethod = packet.KindRequest<<8 | 4           // nothing → the callee's identity proof
+	methodSend        rpcMethod = packet.KindRequest<<8 | 5           // length-prefixed topic, data → success if a subscriber has it
+	methodDialBack    rpcMethod = packet.KindRequest<<8 | 6           // nothing → why the callee cannot reach the caller; empty if it can
+	methodGetName     rpcMethod = packet.KindRequest<<8 | 7           // nothing → the callee's wire name
+	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp from a member that sends plaintext
 	methodFetch       rpcMethod = packet.KindFetch<<8 | msgAttributes // lowest revision wanted → an attributeRecord
 )
 
@@ -54,6 +58,7 @@ type rpcOptions struct {
 // and its caller tries another member instead of waiting.
 var rpcOptionsByKind = [...]rpcOptions{
 	packet.KindRequest: {maxRequest: maxMessageBytes, timeout: requestTimeout, redial: true, namesCaller: true, hasStatus: true},
+	packet.KindSecret:  {maxRequest: 2 + 255 + 1 + 32, timeout: requestTimeout, redial: true, namesCaller: true, hasStatus: true},
 	packet.KindFetch:   {maxRequest: 2 + 255 + 8, timeout: headerTimeout},
 }
 
@@ -188,10 +193,16 @@ func (m *Members) dispatchRequest(ctx context.Context, req rpcRequest) ([]byte, 
 		return m.handleQueryRequest(ctx, req)
 	case methodHasRevision:
 		return nil, m.handleHasRevision(req)
-	case methodKeyOp:
+	case methodSend:
+		return nil, m.handleSendRequest(req)
+	case methodDialBack:
+		return m.handleDialBack(ctx, req)
+	case methodGetName:
+		return []byte(m.ownWireName()), nil
+	case methodKeyOp, methodSecretKeyOp:
 		return nil, m.handleKeyRequest(req.body)
 	case methodGetProof:
-		return m.inbox.auth.Proof(), nil
+		return m.inbox().auth.Proof(), nil
 	case methodFetch:
 		return m.handleFetchRequest(req)
 	}

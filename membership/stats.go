@@ -11,13 +11,19 @@ type Stats struct {
 	Health   int  // from 0 (healthy) to 7 (probes and acks are late or lost)
 	Revision uint64
 
+	Alone            bool // Synced, but no other member has been met: there are no seeds, or they lead only to this member
+	UDPBlocked       bool // TCP reaches other members and UDP does not; the view is kept by push/pull, and Health is 7
+	Unreachable      bool // other members report that they cannot reach the advertised address; Health is 7
+	Encrypts         bool // outgoing traffic is encrypted with a key
+	AcceptsPlaintext bool // incoming traffic needs no key
+
 	PacketsIn, PacketsOut uint64
 	StreamsIn, StreamsOut uint64
 	BytesIn, BytesOut     uint64 // including our headers and encryption
 
 	Rejoins      uint64 // rounds of attempts to reach failed members and absent seeds
 	JoinFaults   uint64 // attempts to join that failed
-	Repairs      uint64 // push/pulls because another member's view differed
+	Repairs      uint64 // push/pulls because another member's view differed, or none agreed
 	Fetches      uint64 // fetches started for attributes that had not arrived
 	FetchFaults  uint64 // fetch requests that failed
 	OtherCluster uint64 // packets and streams of another cluster, refused
@@ -33,7 +39,7 @@ type Stats struct {
 // Stats returns the counters. It costs no more than walking the members once.
 func (m *Members) Stats() Stats {
 	s := Stats{
-		Health:  m.memberlist.GetHealthScore(),
+		Health: int(m.currentHealth()), Encrypts: m.cfg.keys.Encrypts(), AcceptsPlaintext: m.cfg.keys.AcceptsPlaintext(),
 		Rejoins: m.count.rejoins.Load(), JoinFaults: m.count.joinFaults.Load(), Repairs: m.count.repairs.Load(),
 		Fetches: m.count.fetches.Load(), FetchFaults: m.count.fetchFaults.Load(),
 		PacketsIn: m.traffic.packetsIn.Load(), PacketsOut: m.traffic.packetsOut.Load(),
@@ -48,6 +54,7 @@ func (m *Members) Stats() Stats {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s.Degraded, s.Revision = m.view.degraded, m.ownRecord.rev
+	s.Alone, s.UDPBlocked, s.Unreachable = m.isAlone && !m.joined, m.reach.confirmed == udpBlocked, m.view.unreachable
 	for _, x := range m.view.members {
 		switch x.State {
 		case Alive:

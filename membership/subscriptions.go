@@ -2,12 +2,16 @@ package membership
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"sync"
 )
 
 // maxSubscriberBacklog is how far a subscriber may fall behind before it ends with ErrBehind.
 const maxSubscriberBacklog = 4096
+
+// maxOfferedBytes bounds the data that offerToTopic queues for a subscriber.
+const maxOfferedBytes = 16 << 20
 
 // subscriptionSet delivers messages to the subscribers of their topic. It is safe for concurrent use, and never waits for a
 // subscriber.
@@ -22,6 +26,7 @@ type subscriber struct {
 
 	// Guarded by subscriptionSet.mu.
 	backlog []Message
+	offered int // bytes in backlog from offerToTopic
 	err     error
 }
 
@@ -46,6 +51,27 @@ func (s *subscriptionSet) deliverToTopic(m Message) {
 	}
 }
 
+// offerToTopic queues a message for all subscribers of its topic or for none. Its sender can retry, so a subscriber that is
+// behind is not ended.
+func (s *subscriptionSet) offerToTopic(m Message) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	subscribers := s.subscribers[m.Topic]
+	if len(subscribers) == 0 {
+		return fmt.Errorf("no subscriber for topic %q", m.Topic)
+	}
+	for sub := range subscribers {
+		if sub.err != nil || len(sub.backlog) >= maxSubscriberBacklog || sub.offered >= maxOfferedBytes {
+			return ErrBehind
+		}
+	}
+	for sub := range subscribers {
+		sub.backlog, sub.offered = append(sub.backlog, m), sub.offered+len(m.Data)
+		sub.wakeSubscriber()
+	}
+	return nil
+}
+
 // subscribeToTopic implements [Members.Subscribe].
 func (s *subscriptionSet) subscribeToTopic(ctx context.Context, topic string) iter.Seq2[Message, error] {
 	return func(yield func(Message, error) bool) {
@@ -65,7 +91,7 @@ func (s *subscriptionSet) subscribeToTopic(ctx context.Context, topic string) it
 		for {
 			s.mu.Lock()
 			ms, fault := sub.backlog, sub.err
-			sub.backlog = nil
+			sub.backlog, sub.offered = nil, 0
 			s.mu.Unlock()
 			for _, m := range ms {
 				if ctx.Err() != nil {

@@ -39,6 +39,9 @@ func (in *inbox) inspectReceived(p []byte) {
 	suspects := in.suspects
 	in.mu.Unlock()
 	packet.ForEachMessage(p, func(kind byte) bool {
+		if kind == packet.AckMsg {
+			in.recordAck() // its fields do not matter
+		}
 		return kind == packet.DeadMsg || kind == packet.SuspectMsg || kind == packet.AliveMsg && suspects > 0
 	}, func(kind byte, m packet.MemberlistMessage) {
 		switch {
@@ -147,7 +150,7 @@ func (in *inbox) setSuspicion(wire string, s suspicion) {
 // members probe each suspect per round. Otherwise a suspect learns of the suspicion only by gossip, which under packet loss
 // may be too late.
 func (m *Members) probeSuspects() bool {
-	suspects := m.inbox.listSuspects()
+	suspects := m.inbox().listSuspects()
 	asked := 0
 	for w, incarnation := range suspects {
 		m.mu.Lock()
@@ -163,8 +166,8 @@ func (m *Members) probeSuspects() bool {
 		if asked++; asked > 8 {
 			break
 		}
-		p := packet.EncodeSuspectProbe(w, incarnation, m.view.self, m.transport.advertise)
-		_, _ = m.transport.WriteToAddress(p, memberlist.Address{Addr: addr.String(), Name: w}) // best effort
+		p := packet.EncodeSuspectProbe(w, incarnation, m.ownWireName(), m.node.Load().advertise)
+		_, _ = m.node.Load().WriteToAddress(p, memberlist.Address{Addr: addr.String(), Name: w}) // best effort
 	}
 	return len(suspects) > 0
 }

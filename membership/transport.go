@@ -2,10 +2,13 @@ package membership
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -20,39 +23,29 @@ import (
 )
 
 const (
-	maxInbound      = 512             // concurrent inbound streams
-	headerTimeout   = 5 * time.Second // for a stream's header and for a fetch
-	rememberedPings = 256             // pings whose acks Close injects
+	maxInbound    = 512             // concurrent inbound streams
+	headerTimeout = 5 * time.Second // for a stream's header and for a fetch
 )
 
-// transport implements memberlist's transport on a clusterparts.Network. It adds the cluster label and the encryption
-// itself, so that it can inspect memberlist's packets in plaintext.
+// transport owns the member's sockets, which outlive a change of address. It adds the cluster label and the encryption
+// itself, so that memberlist's packets can be inspected in plaintext.
 type transport struct {
 	network      clusterparts.Network
 	env          packet.Envelope
-	auth         *identity.Authenticator
 	timing       presetTimings
-	advertise    netip.AddrPort
+	node         *atomic.Pointer[swimNode] // receives memberlist's traffic
 	listener     net.Listener
 	udp          net.PacketConn
-	packets      chan *memberlist.Packet
-	streams      chan net.Conn
-	onSent       func(packet []byte) // called with each packet that memberlist sends
-	onReceived   func(packet []byte) // called with each packet before memberlist gets it
 	serveRequest func(c net.Conn, kind byte, peer identity.PeerNames)
-	onDrop       func(f packet.DropReason, from net.Addr)
+	drops        *dropCounter
 	stats        *trafficCounters
+	refusals     sync.Map // by address, while captureRefusal runs: false, or the error
 
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
 	openStreams *streamSet
-
-	mu     sync.Mutex
-	closed bool
-	pings  [rememberedPings]uint32 // ring buffer of the latest pings' sequence numbers
-	npings int
 }
 
 // trafficCounters are the transport's part of Stats.
@@ -60,47 +53,43 @@ type trafficCounters struct {
 	packetsIn, packetsOut, bytesIn, bytesOut, streamsIn, streamsOut atomic.Uint64
 }
 
-// startListening opens TCP and UDP on one port and starts receiving. The callbacks must be set before.
-func (t *transport) startListening(addr string, advertise netip.Addr, advertisePort uint16) error {
-	ap, err := netip.ParseAddrPort(addr)
-	if err != nil {
-		return fmt.Errorf("membership: listening: %w", err)
-	}
-	for try := 0; ; try++ {
-		err = t.bindSockets(ap)
-		// a port that is free for TCP may be taken for UDP
-		if err == nil || ap.Port() != 0 || try == 9 || !errors.Is(err, ErrAddrInUse) {
-			break
-		}
+// startListening opens TCP and UDP on one port.
+func (t *transport) startListening(addr string) error {
+	err := t.bindSockets(addr)
+	// A port that is free for TCP may be taken for UDP.
+	for try := 0; try < 9 && strings.HasSuffix(addr, ":0") && errors.Is(err, ErrAddrInUse); try++ {
+		err = t.bindSockets(addr)
 	}
 	if err != nil {
 		return err
 	}
-	if advertisePort == 0 {
-		advertisePort = t.boundAddr().Port()
-	}
-	t.advertise = netip.AddrPortFrom(advertise, advertisePort)
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.openStreams = newStreamSet(maxInbound, t.stats)
-	t.packets, t.streams = make(chan *memberlist.Packet), make(chan net.Conn)
-	t.wg.Go(t.acceptStreams)
-	t.wg.Go(t.receivePackets)
 	return nil
 }
 
-func (t *transport) bindSockets(ap netip.AddrPort) error {
+// startReceiving must be called after t.node is set.
+func (t *transport) startReceiving() {
+	t.wg.Go(t.acceptStreams)
+	t.wg.Go(t.receivePackets)
+}
+
+func (t *transport) bindSockets(addr string) error {
 	failed := func(network string, err error) error {
 		if errors.Is(err, syscall.EADDRINUSE) {
 			err = fmt.Errorf("%w: %w", ErrAddrInUse, err)
 		}
-		return fmt.Errorf("membership: listening on %s %s: %w", network, ap, err)
+		return fmt.Errorf("membership: listening on %s %s: %w", network, addr, err)
 	}
-	l, err := t.network.Listen(context.Background(), "tcp", ap.String())
+	l, err := t.network.Listen(context.Background(), "tcp", addr)
 	if err != nil {
 		return failed("tcp", err)
 	}
-	got := discovery.AddrPort(l.Addr())
-	p, err := t.network.ListenPacket(context.Background(), "udp", netip.AddrPortFrom(ap.Addr(), got.Port()).String())
+	bound := discovery.AddrPort(l.Addr()) // a host name must not resolve again, perhaps to another address
+	if literal, err := netip.ParseAddrPort(addr); err == nil {
+		bound = netip.AddrPortFrom(literal.Addr(), bound.Port())
+	}
+	p, err := t.network.ListenPacket(context.Background(), "udp", bound.String())
 	if err != nil {
 		_ = l.Close()
 		return failed("udp", err)
@@ -140,14 +129,14 @@ func (t *transport) receivePackets() {
 		t.stats.bytesIn.Add(uint64(n))
 		b, f := t.env.OpenPacket(buf[:n])
 		if f != packet.NotDropped {
-			t.onDrop(f, from)
+			t.drops.countDrop(f, from)
 			continue
 		}
-		t.onReceived(b)
+		node := t.node.Load()
+		node.inbox.inspectReceived(b)
 		select {
-		case t.packets <- &memberlist.Packet{Buf: b, From: from, Timestamp: now}:
-		case <-t.ctx.Done():
-			return
+		case node.packets <- &memberlist.Packet{Buf: b, From: from, Timestamp: now}:
+		case <-node.ctx.Done():
 		}
 	}
 }
@@ -178,35 +167,53 @@ func (t *transport) acceptStreams() {
 // routeStream authenticates an inbound stream, reads its header, and passes it to memberlist or to serveRequest.
 func (t *transport) routeStream(c *trackedStream) {
 	_ = c.SetDeadline(time.Now().Add(headerTimeout)) // an error shows at the read
-	secured, peer, err := t.auth.ServerHandshake(t.ctx, c)
+	node := t.node.Load()
+	s, kind, peer, err := t.serverHandshake(c, node.inbox.auth)
 	if err != nil {
 		_ = c.Close()
 		return
 	}
-	kind, f, err := t.env.ReadHeader(secured)
-	if err != nil {
-		if f != packet.NotDropped {
-			t.onDrop(f, c.RemoteAddr())
-		}
-		if f == packet.NoIdentity {
-			_, _ = c.Write([]byte("this is no TLS")) // so that the other side counts it too
-		}
-		_ = c.Close()
-		return
-	}
-	c.markVerified()
-	s := t.env.SealStream(secured, kind, false, func() { t.onDrop(packet.BadKey, c.RemoteAddr()) })
-	switch kind {
-	case packet.KindFetch, packet.KindRequest:
-		t.serveRequest(s, kind, peer)
-	default:
+	if kind == packet.KindGossip {
 		select {
-		case t.streams <- s:
+		case node.streams <- s:
 			return // memberlist closes it
-		case <-t.ctx.Done():
+		case <-node.ctx.Done():
 		}
+	} else {
+		t.serveRequest(s, kind, peer)
 	}
 	_ = s.Close()
+}
+
+// serverHandshake returns the plaintext side of an inbound stream, or tells the client why it is refused.
+func (t *transport) serverHandshake(c *trackedStream, auth *identity.Authenticator) (net.Conn, byte, identity.PeerNames, error) {
+	secured, peer, err := auth.ServerHandshake(t.ctx, c)
+	if err != nil {
+		if errors.As(err, new(tls.RecordHeaderError)) {
+			packet.RefusedIdentity.Send(c)
+		}
+		return nil, 0, nil, err
+	}
+	refuse := func(r packet.Refusal) {
+		t.drops.countDrop(r.DropReason(), c.RemoteAddr())
+		r.Send(secured)
+	}
+	env, kind, err := t.env.ReadHeader(secured)
+	if err != nil {
+		var r packet.Refusal
+		if errors.As(err, &r) {
+			refuse(r)
+		} else if errors.Is(err, packet.ErrRefused) {
+			t.drops.countDrop(packet.Malformed, c.RemoteAddr())
+		}
+		return nil, 0, nil, err
+	}
+	c.markVerified()
+	s := env.SealStream(secured, kind, false, func() { refuse(packet.RefusedKey) })
+	if kind == packet.KindSecret {
+		s, err = packet.ExchangeKeys(s, false)
+	}
+	return s, kind, peer, err
 }
 
 // dialStream opens a stream of the given kind. With TLS the peer must prove that it has name, a member name or wire name; an
@@ -226,100 +233,68 @@ func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte
 		return nil, net.ErrClosed
 	}
 	_ = tc.SetDeadline(time.Now().Add(timeout)) // an error shows at the write
-	secured, err := t.auth.ClientHandshake(ctx, tc, name)
-	if err == nil {
-		_, err = secured.Write(t.env.Header(kind))
-	}
+	s, err := t.clientHandshake(ctx, tc, name, addr, kind)
 	if err != nil {
 		_ = tc.Close()
 		return nil, err
 	}
 	t.stats.streamsOut.Add(1)
-	return t.env.SealStream(secured, kind, true, func() { t.onDrop(packet.BadKey, tc.RemoteAddr()) }), nil
+	return s, nil
 }
 
-// rememberPing records the sequence number of an outgoing ping.
-func (t *transport) rememberPing(seq uint32) {
-	t.mu.Lock()
-	t.pings[t.npings%rememberedPings] = seq
-	t.npings++
-	t.mu.Unlock()
-}
-
-// stopTraffic closes all sockets and streams, and makes further sends fail. It returns the pings whose acks memberlist may
-// still be waiting for.
-func (t *transport) stopTraffic() []uint32 {
-	t.mu.Lock()
-	if t.closed {
-		t.mu.Unlock()
-		return nil
+// clientHandshake returns the plaintext side of an outbound stream.
+func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr string, kind byte) (net.Conn, error) {
+	s, err := t.node.Load().inbox.auth.ClientHandshake(ctx, c, name)
+	if errors.As(err, new(tls.RecordHeaderError)) {
+		t.refusals.CompareAndSwap(addr, false, packet.RefusedIdentity)
 	}
-	t.closed = true
-	pings := append([]uint32(nil), t.pings[:min(t.npings, rememberedPings)]...)
-	t.mu.Unlock()
+	if err != nil {
+		return nil, err
+	}
+	env := t.env.Outgoing()
+	if _, err := s.Write(env.Header(kind)); err != nil {
+		return nil, err
+	}
+	refused := func(r packet.Refusal) {
+		t.refusals.CompareAndSwap(addr, false, r)
+		t.drops.countDrop(r.DropReason(), c.RemoteAddr(), slog.Any("error", r))
+	}
+	if kind == packet.KindGossip {
+		s = packet.DetectRefusal(s, refused)
+	}
+	s = env.SealStream(s, kind, true, func() { refused(packet.RefusedKey) })
+	if kind == packet.KindSecret {
+		return packet.ExchangeKeys(s, true)
+	}
+	return s, nil
+}
+
+// captureRefusal returns the error of join, or the refusal by addr that caused it. memberlist reduces errors to text.
+func (t *transport) captureRefusal(addr string, join func() error) error {
+	t.refusals.Store(addr, false)
+	err := join()
+	captured, _ := t.refusals.LoadAndDelete(addr)
+	if refusal, ok := captured.(error); ok && err != nil {
+		return fmt.Errorf("refused by %s: %w", addr, refusal)
+	}
+	return err
+}
+
+// sendPacket returns the time at which the packet left.
+func (t *transport) sendPacket(b []byte, to netip.AddrPort) (time.Time, error) {
+	p := t.env.SealPacket(b)
+	now := time.Now()
+	n, err := t.udp.WriteTo(p, net.UDPAddrFromAddrPort(to))
+	t.stats.packetsOut.Add(1)
+	t.stats.bytesOut.Add(uint64(max(n, 0)))
+	return now, err
+}
+
+// stopTraffic closes all sockets and streams, and makes further sends fail.
+func (t *transport) stopTraffic() {
 	t.cancel()
 	_ = t.listener.Close()
 	_ = t.udp.Close()
 	t.openStreams.closeStreams()
 	t.wg.Wait()
-	return pings
 }
-
-// injectPacket passes a packet to memberlist as if it had been received. It gives up if memberlist has stopped reading.
-func (t *transport) injectPacket(b []byte) {
-	timer := time.NewTimer(50 * time.Millisecond)
-	defer timer.Stop()
-	select {
-	case t.packets <- &memberlist.Packet{Buf: b, From: net.UDPAddrFromAddrPort(t.advertise), Timestamp: time.Now()}:
-	case <-timer.C:
-	}
-}
-
-// The remaining methods implement memberlist.NodeAwareTransport.
-
-func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	return t.advertise.Addr().AsSlice(), int(t.advertise.Port()), nil
-}
-
-func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
-	return t.WriteToAddress(b, memberlist.Address{Addr: addr})
-}
-
-func (t *transport) WriteToAddress(b []byte, a memberlist.Address) (time.Time, error) {
-	to, err := netip.ParseAddrPort(a.Addr)
-	if err != nil {
-		return time.Time{}, fmt.Errorf("membership: sending to %q: %w", a.Addr, err)
-	}
-	t.onSent(b)
-	t.mu.Lock()
-	closed := t.closed
-	t.mu.Unlock()
-	if closed {
-		return time.Time{}, net.ErrClosed // not a *net.OpError, which memberlist would blame on the peer
-	}
-	p := t.env.SealPacket(b)
-	now := time.Now()
-	n, err := t.udp.WriteTo(p, net.UDPAddrFromAddrPort(to))
-	t.stats.packetsOut.Add(1)
-	t.stats.bytesOut.Add(uint64(n))
-	return now, err
-}
-
-func (t *transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
-
-func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	return t.dialStream(t.ctx, "", addr, packet.KindGossip, timeout)
-}
-
-func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	return t.dialStream(t.ctx, a.Name, a.Addr, packet.KindGossip, timeout)
-}
-
-func (t *transport) StreamCh() <-chan net.Conn { return t.streams }
-
-func (t *transport) Shutdown() error {
-	t.stopTraffic()
-	return nil
-}
-
-var _ memberlist.NodeAwareTransport = (*transport)(nil)

@@ -101,6 +101,7 @@ type view struct {
 	reapAfter     time.Duration
 	degraded      bool
 	agreed        bool
+	unreachable   bool                 // the others cannot reach us
 	decodeCache   [8]decodedAttributes // most recent first
 	unknownBoots  int                  // number of boots that are not visible
 }
@@ -274,6 +275,7 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 	m := &Member{
 		Name: b.memberName(), Boot: b.bootID(), Addr: b.addr, State: b.memberState(), Since: was.Since, Degraded: v.degraded && b.wire != v.self,
 		Agreed: v.agreed, Incarnation: b.meta.incarnation, Health: b.meta.health, Revision: b.rev, Attributes: was.Attributes,
+		Unreachable: v.unreachable && b.wire == v.self,
 	}
 	if m.Boot != was.Boot || m.Revision != was.Revision {
 		m.Attributes = v.decodeShared(b)
@@ -286,13 +288,13 @@ func (v *view) refreshMember(name string, now time.Time) (memberChange, bool) {
 		}
 	}
 	delete(v.awaitingAttrs, name)
-	if had && m.Boot == was.Boot && v.dampReturn(b, was.State, m.State, now) {
+	if had && v.dampReturn(b, was, m.State, now) {
 		return memberChange{}, false
 	}
 	if !had || m.Boot != was.Boot || m.State != was.State {
 		m.Since = now
 	} else if m.Addr == was.Addr && m.Degraded == was.Degraded && m.Stale == was.Stale && m.Revision == was.Revision &&
-		m.Agreed == was.Agreed && m.Incarnation == was.Incarnation && m.Health == was.Health {
+		m.Agreed == was.Agreed && m.Incarnation == was.Incarnation && m.Health == was.Health && m.Unreachable == was.Unreachable {
 		return memberChange{}, false
 	}
 	v.members[name] = m

@@ -50,8 +50,8 @@ func resolveSeed(ctx context.Context, seed string) ([]netip.AddrPort, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	if !strings.HasPrefix(seed, "_") {
-		if ap, err := netip.ParseAddrPort(seed); err == nil {
-			return []netip.AddrPort{netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port())}, nil
+		if addrs := LiteralSeeds([]string{seed}); addrs != nil {
+			return addrs, nil
 		}
 		host, port, _ := net.SplitHostPort(seed)
 		n, _ := strconv.ParseUint(port, 10, 16) // both were checked
@@ -80,4 +80,14 @@ func lookupSeedHost(ctx context.Context, host string, port uint16) ([]netip.Addr
 		all = append(all, netip.AddrPortFrom(ip.Unmap(), port))
 	}
 	return all, nil
+}
+
+// LiteralSeeds returns the seeds that need no look-up.
+func LiteralSeeds(seeds []string) (addrs []netip.AddrPort) {
+	for _, seed := range seeds {
+		if ap, err := netip.ParseAddrPort(seed); err == nil {
+			addrs = append(addrs, netip.AddrPortFrom(ap.Addr().Unmap(), ap.Port()))
+		}
+	}
+	return addrs
 }

@@ -11,4 +11,6 @@
 // encrypted stream is a sequence of frames: length (4 bytes), nonce, ciphertext. A frame's additional data are the header, the
 // direction and the frame's number, so frames cannot be dropped, reordered or reflected. On a [KindRequest] stream the server
 // first sends a challenge of 16 random bytes, which is additional data too, so a recorded request cannot be replayed.
+//
+// Both directions of a stream are encrypted or not as its header says. A server that refuses a stream answers with a [Refusal].
 package packet

@@ -30,6 +30,7 @@ const (
 	KindGossip  = 0 // memberlist's packets and streams
 	KindFetch   = 1 // a request for attributes, which is safe to replay
 	KindRequest = 2 // any other request
+	KindSecret  = 3 // a request that carries a key while traffic is not encrypted; see ExchangeKeys
 )
 
 // DropReason says why traffic or a member was refused.
@@ -47,7 +48,7 @@ const (
 	BadIdentity // an untrusted certificate or an invalid signature
 )
 
-// ErrRefused is the error of a stream with a wrong header, or with a frame that fails authentication.
+// ErrRefused is the error of a stream with a malformed header, or with a frame that fails authentication.
 var ErrRefused = errors.New("membership: refused")
 
 // Envelope wraps and unwraps the traffic of one cluster.
@@ -71,12 +72,33 @@ func (e *Envelope) magicByte() byte {
 
 func isMagic(b byte) bool { return b >= magicPlain && b <= magicSealed+magicIdentityOffset }
 
-// classifyMagic returns the reason to drop traffic whose magic byte is valid but differs from ours.
-func (e *Envelope) classifyMagic(magic byte) DropReason {
-	if (magic-magicPlain)&magicIdentityOffset != (e.magicByte()-magicPlain)&magicIdentityOffset {
-		return NoIdentity
+// Outgoing returns the envelope for one packet or stream that we start. Key operations do not change it.
+func (e *Envelope) Outgoing() Envelope {
+	out := Envelope{e.Label, e.Keys.snapshotKeys(), e.Identity}
+	if !out.Keys.Encrypts() {
+		out.Keys = nil
 	}
-	return BadKey
+	return out
+}
+
+// matchHeader returns the envelope for incoming traffic with a valid magic byte, or else the reason to refuse it.
+func (e *Envelope) matchHeader(magic byte, label []byte) (Envelope, Refusal) {
+	in := Envelope{e.Label, nil, e.Identity}
+	hasIdentity, sealed := (magic-magicPlain)&magicIdentityOffset != 0, (magic-magicPlain)&1 != 0
+	if sealed {
+		in.Keys = e.Keys.snapshotKeys()
+	}
+	switch {
+	case string(label) != e.Label:
+		return in, RefusedCluster
+	case hasIdentity != e.Identity:
+		return in, RefusedIdentity
+	case sealed && !in.Keys.Decrypts():
+		return in, RefusedCiphertext
+	case !sealed && !e.Keys.AcceptsPlaintext():
+		return in, RefusedPlaintext
+	}
+	return in, notRefused
 }
 
 // Header returns the first bytes of a packet or stream of the given kind.
@@ -86,7 +108,7 @@ func (e *Envelope) Header(kind byte) []byte {
 	return append(h, e.Label...)
 }
 
-// Overhead is how many bytes longer a packet gets.
+// Overhead is how many bytes longer a packet gets at most.
 func (e *Envelope) Overhead() int {
 	n := headerLen + len(e.Label)
 	if e.Keys != nil {
@@ -95,13 +117,14 @@ func (e *Envelope) Overhead() int {
 	return n
 }
 
-// SealPacket prepends the header to b, and encrypts b if there are keys.
+// SealPacket prepends the header to b, and encrypts b if the keyring says so.
 func (e *Envelope) SealPacket(b []byte) []byte {
-	h := e.Header(KindGossip)
-	if e.Keys == nil {
+	out := e.Outgoing()
+	h := out.Header(KindGossip)
+	if out.Keys == nil {
 		return append(h, b...)
 	}
-	return e.Keys.Seal(append(make([]byte, 0, len(h)+len(b)+gcmOverhead), h...), b, h)
+	return out.Keys.Seal(append(make([]byte, 0, len(h)+len(b)+gcmOverhead), h...), b, h)
 }
 
 // OpenPacket returns a copy of the packet's plaintext payload.
@@ -113,19 +136,17 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 	if len(p) < n {
 		return nil, Malformed
 	}
-	if string(p[headerLen:n]) != e.Label {
-		return nil, OtherCluster
-	}
-	if p[0] != e.magicByte() {
-		return nil, e.classifyMagic(p[0])
+	in, refusal := e.matchHeader(p[0], p[headerLen:n])
+	if refusal != notRefused {
+		return nil, refusal.DropReason()
 	}
 	if p[1] != KindGossip {
 		return nil, Malformed
 	}
 	b := bytes.Clone(p[n:])
-	if e.Keys != nil {
+	if in.Keys != nil {
 		var ok bool
-		if b, ok = e.Keys.Open(p[n:], p[:n]); !ok {
+		if b, ok = in.Keys.Open(p[n:], p[:n]); !ok {
 			return nil, BadKey
 		}
 	}
@@ -135,32 +156,31 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 	return b, NotDropped
 }
 
-// ReadHeader reads a stream's header; the caller has set a deadline.
-func (e *Envelope) ReadHeader(r io.Reader) (kind byte, f DropReason, err error) {
-	h := make([]byte, headerLen, headerLen+MaxLabel)
+// ReadHeader reads a stream's header, and returns the envelope for the rest of that stream. The caller has set a deadline.
+// Errors: a Refusal, ErrRefused, and those of r.
+func (e *Envelope) ReadHeader(r io.Reader) (in Envelope, kind byte, err error) {
+	h := make([]byte, headerLen)
 	if _, err := io.ReadFull(r, h); err != nil {
-		return 0, NotDropped, err
+		return in, 0, err
 	}
 	if h[0] == 22 && h[1] == 3 { // a TLS handshake record
-		return 0, NoIdentity, ErrRefused
+		return in, 0, RefusedIdentity
 	}
 	if !isMagic(h[0]) {
-		return 0, Malformed, ErrRefused
+		return in, 0, ErrRefused
 	}
 	label := make([]byte, h[2])
 	if _, err := io.ReadFull(r, label); err != nil {
-		return 0, NotDropped, err
+		return in, 0, err
 	}
-	if string(label) != e.Label {
-		return 0, OtherCluster, ErrRefused
+	in, refusal := e.matchHeader(h[0], label)
+	if refusal != notRefused {
+		return in, 0, refusal
 	}
-	if h[0] != e.magicByte() {
-		return 0, e.classifyMagic(h[0]), ErrRefused
+	if h[1] > KindSecret {
+		return in, 0, ErrRefused
 	}
-	if h[1] > KindRequest {
-		return 0, Malformed, ErrRefused
-	}
-	return h[1], NotDropped, nil
+	return in, h[1], nil
 }
 
 // sealedConn encrypts a stream. One read and one write may run concurrently, which is all that memberlist needs.
@@ -178,7 +198,7 @@ type sealedConn struct {
 }
 
 // SealStream wraps c in encryption if there are keys. dialer says which end this is. refused is called for a frame that
-// fails authentication.
+// fails authentication. If the keys can change, e must come from Outgoing or ReadHeader.
 func (e *Envelope) SealStream(c net.Conn, kind byte, dialer bool, refused func()) net.Conn {
 	if e.Keys == nil {
 		return c

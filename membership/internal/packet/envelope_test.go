@@ -82,9 +82,9 @@ func FuzzStreamHeader(f *testing.F) {
 	f.Add(e.Header(KindFetch))
 	f.Add([]byte{magicSealed, 0, 3})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		kind, fault, err := e.ReadHeader(bytes.NewReader(b))
-		if err == nil && (fault != NotDropped || !bytes.HasPrefix(b, e.Header(kind))) {
-			t.Errorf("%x read as kind %d, fault %d", b, kind, fault)
+		_, kind, err := e.ReadHeader(bytes.NewReader(b))
+		if err == nil && !bytes.HasPrefix(b, e.Header(kind)) {
+			t.Errorf("%x read as kind %d", b, kind)
 		}
 	})
 }

@@ -16,7 +16,10 @@ var ErrKey = errors.New("membership: wrong key")
 // MaxKeys is the capacity of a Keyring.
 const MaxKeys = 8
 
-// CheckKey returns ErrKey unless key is a valid AES key.
+// Plaintext stands for "no encryption" among keys. Its length is that of no AES key.
+const Plaintext = "plaintext"
+
+// CheckKey returns ErrKey unless key is a valid AES key or Plaintext.
 func CheckKey(key []byte) error {
 	_, err := newCipherKey(key)
 	return err
@@ -39,10 +42,16 @@ type Keyring struct{ keys atomic.Pointer[[]cipherKey] }
 
 type cipherKey struct {
 	key  []byte
-	aead cipher.AEAD
+	aead cipher.AEAD // nil for Plaintext
 }
 
+func (k cipherKey) isCipher() bool    { return k.aead != nil }
+func (k cipherKey) isPlaintext() bool { return k.aead == nil }
+
 func newCipherKey(key []byte) (cipherKey, error) {
+	if string(key) == Plaintext {
+		return cipherKey{key: []byte(Plaintext)}, nil
+	}
 	b, err := aes.NewCipher(key)
 	if err != nil {
 		return cipherKey{}, fmt.Errorf("%w: %w", ErrKey, err)
@@ -54,7 +63,7 @@ func newCipherKey(key []byte) (cipherKey, error) {
 	return cipherKey{bytes.Clone(key), a}, nil
 }
 
-// NewKeyring returns a ring with keys of 16, 24 or 32 bytes, or nil if there are none.
+// NewKeyring returns a ring with keys that pass CheckKey, or nil if there are none.
 func NewKeyring(keys [][]byte) (*Keyring, error) {
 	if len(keys) == 0 {
 		return nil, nil
@@ -71,14 +80,41 @@ func NewKeyring(keys [][]byte) (*Keyring, error) {
 	return k, nil
 }
 
-// Seal encrypts plain with the first key, and appends nonce and ciphertext to dst.
+// Encrypts reports whether outgoing traffic is encrypted. A nil ring holds Plaintext alone.
+func (k *Keyring) Encrypts() bool { return k != nil && (*k.keys.Load())[0].isCipher() }
+
+// Decrypts reports whether the ring has a key other than Plaintext.
+func (k *Keyring) Decrypts() bool {
+	return k != nil && slices.ContainsFunc(*k.keys.Load(), cipherKey.isCipher)
+}
+
+// AcceptsPlaintext reports whether incoming traffic may be unencrypted.
+func (k *Keyring) AcceptsPlaintext() bool {
+	return k == nil || slices.ContainsFunc(*k.keys.Load(), cipherKey.isPlaintext)
+}
+
+// snapshotKeys returns a ring that later operations do not change.
+func (k *Keyring) snapshotKeys() *Keyring {
+	if k == nil {
+		return nil
+	}
+	s := &Keyring{}
+	s.keys.Store(k.keys.Load())
+	return s
+}
+
+// Seal encrypts plain with the first key other than Plaintext, which must exist, and appends nonce and ciphertext to dst.
 func (k *Keyring) Seal(dst, plain, additional []byte) []byte {
-	return (*k.keys.Load())[0].aead.Seal(dst, nil, plain, additional)
+	keys := *k.keys.Load()
+	return keys[slices.IndexFunc(keys, cipherKey.isCipher)].aead.Seal(dst, nil, plain, additional)
 }
 
 // Open decrypts with whichever key fits.
 func (k *Keyring) Open(sealed, additional []byte) ([]byte, bool) {
 	for _, s := range *k.keys.Load() {
+		if s.isPlaintext() {
+			continue
+		}
 		if b, err := s.aead.Open(nil, nil, sealed, additional); err == nil {
 			return b, true
 		}

@@ -169,15 +169,20 @@ func EncodeSuspectProbe(wire string, incarnation uint32, self string, addr netip
 		Incarnation uint32
 		Node, From  string
 	}{incarnation, wire, self})
-	ping := encodeMemberlistMessage(PingMsg, &struct {
+	ping := EncodePing(wire, self, addr)
+	b := []byte{compoundMsg, 2}
+	b = binary.BigEndian.AppendUint16(b, uint16(len(suspect)))
+	b = binary.BigEndian.AppendUint16(b, uint16(len(ping)))
+	return append(append(b, suspect...), ping...)
+}
+
+// EncodePing returns a ping for wire, whose ack goes to self at addr.
+func EncodePing(wire, self string, addr netip.AddrPort) []byte {
+	return encodeMemberlistMessage(PingMsg, &struct {
 		SeqNo      uint32 // 0: no probe waits for this ack
 		Node       string
 		SourceAddr []byte
 		SourcePort uint16
 		SourceNode string
 	}{0, wire, addr.Addr().AsSlice(), addr.Port(), self})
-	b := []byte{compoundMsg, 2}
-	b = binary.BigEndian.AppendUint16(b, uint16(len(suspect)))
-	b = binary.BigEndian.AppendUint16(b, uint16(len(ping)))
-	return append(append(b, suspect...), ping...)
 }
