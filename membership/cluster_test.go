@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"reflect"
@@ -334,4 +335,27 @@ func sized[T any](small, full T) T {
 		return small
 	}
 	return full
+}
+
+// until is within for a condition without a reason.
+func (c *cluster) until(limit time.Duration, what string, ok func() bool) {
+	c.t.Helper()
+	c.within(limit, what, func() string {
+		if !ok() {
+			return "not so"
+		}
+		return ""
+	})
+}
+
+func (c *cluster) must(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// logTo logs to b, which may be read once the member is closed.
+func logTo(b *strings.Builder) func(*membership.Config) {
+	return func(cfg *membership.Config) { cfg.Logger = slog.New(slog.NewTextHandler(b, nil)) }
 }

@@ -4,10 +4,14 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 )
@@ -160,5 +164,83 @@ func TestAdmit(t *testing.T) {
 			}
 		}
 		c.within(0, "the others", c.converged)
+	})
+}
+
+func TestJoinErrorNamesRefusal(t *testing.T) {
+	a, b := []byte(strings.Repeat("a", 32)), []byte(strings.Repeat("b", 32))
+	type side struct {
+		cluster string
+		keys    [][]byte
+		tls     bool
+	}
+	for _, r := range []struct {
+		seed, joiner side
+		want         error
+	}{
+		{side{}, side{cluster: "x"}, membership.ErrOtherCluster},
+		{side{keys: [][]byte{a}, tls: true}, side{"x", [][]byte{a}, true}, membership.ErrOtherCluster},
+		{side{keys: [][]byte{a}}, side{keys: [][]byte{b, a}}, membership.ErrKey},
+		{side{keys: [][]byte{a}}, side{}, membership.ErrEncryption},
+		{side{}, side{keys: [][]byte{a}}, membership.ErrEncryption},
+		{side{tls: true}, side{}, membership.ErrNoIdentity},
+		{side{}, side{tls: true}, membership.ErrNoIdentity},
+	} {
+		simulate(t, 1, lan, func(c *cluster) {
+			ca := newAuthority(t)
+			c.edit = func(cfg *membership.Config) {
+				s := map[string]side{"seed": r.seed, "joiner": r.joiner}[cfg.Name]
+				if cfg.Cluster, cfg.Keys = "test"+s.cluster, s.keys; s.tls {
+					cfg.TLS = ca.tls(cfg.Name, time.Hour)
+				}
+			}
+			c.open("seed", "seed", nil)
+			c.net.Host("dead").Crash(memnet.Silent)
+			var log strings.Builder
+			x := c.open("joiner", "joiner", []string{c.addr("seed"), c.addr("dead")}, logTo(&log))
+			ctx, cancel := context.WithTimeout(c.t.Context(), 2100*time.Millisecond) // just after the dead seed has timed out
+			defer cancel()
+			if err := x.WaitReady(ctx, 2); !errors.Is(err, r.want) || !errors.Is(err, context.DeadlineExceeded) {
+				t.Errorf("%+v: %v", r, err)
+			}
+			if x.close(); !strings.Contains(log.String(), r.want.Error()) {
+				t.Errorf("%+v: logged %s", r, &log)
+			}
+		})
+	}
+}
+
+// Seeds that are looked up get time to list others, and a member that has met nobody says so.
+func TestSeedsLeadOnlyToSelf(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		var listed atomic.Int32
+		listed.Store(1)
+		x := c.open(nodeName(0), nodeName(0), nil, func(cfg *membership.Config) {
+			cfg.SeedsFunc = func(context.Context) ([]string, error) { return c.seeds(int(listed.Load())), nil }
+		})
+		c.open(nodeName(1), nodeName(1), nil)
+		if time.Sleep(4 * time.Second); x.Stats().Synced {
+			t.Error("synced at once")
+		}
+		c.until(8*time.Second, "synced", func() bool { return x.Stats().Synced })
+		if !x.Stats().Alone || !errors.Is(x.JoinError(), membership.ErrAlone) {
+			t.Errorf("%+v, %v", x.Stats(), x.JoinError())
+		}
+		listed.Store(2)
+		c.until(7*time.Second, "joined", func() bool { return !x.Stats().Alone && x.JoinError() == nil })
+	})
+}
+
+func TestPeersFileIsRetried(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "peers.json")
+	simulate(t, 1, lan, func(c *cluster) {
+		c.form(1, 0, 0, time.Second)
+		c.must(os.Mkdir(file+".new", 0o700)) // makes the write fail
+		c.open("x", "x", c.seeds(1), func(cfg *membership.Config) { cfg.Dir = filepath.Dir(file) })
+		time.Sleep(7 * time.Second)
+		c.must(os.Remove(file + ".new"))
+		time.Sleep(7 * time.Second)
+		_, err := os.Stat(file)
+		c.must(err)
 	})
 }

@@ -1,12 +1,16 @@
 package membership_test
 
 import (
+	"bytes"
+	"context"
 	"errors"
+	"net"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/membership"
 )
@@ -80,6 +84,83 @@ func TestChangeKeys(t *testing.T) {
 		c.form(1, 0, 0, time.Second)
 		if err := c.nodes[0].UseKey(c.t.Context(), fresh); !errors.Is(err, membership.ErrNoKeys) {
 			t.Error(err)
+		}
+	})
+}
+
+// wiretap calls inspect with all that is written to outbound streams.
+type wiretap struct {
+	clusterparts.Network
+	net.Conn
+	inspect func([]byte)
+}
+
+func (w wiretap) DialContext(ctx context.Context, network, addr string) (_ net.Conn, err error) {
+	w.Conn, err = w.Network.DialContext(ctx, network, addr)
+	return w, err
+}
+
+func (w wiretap) Write(b []byte) (int, error) {
+	w.inspect(b)
+	return w.Conn.Write(b)
+}
+
+// checkNothingRefused lets all members talk to each other, by packets and by streams.
+func (c *cluster) checkNothingRefused() {
+	c.t.Helper()
+	time.Sleep(2 * time.Second)
+	c.within(0, "one cluster", c.converged)
+	for _, n := range c.up() {
+		for _, err := range n.Query(c.t.Context(), "unknown", nil) {
+			if s := n.Stats(); !errors.Is(err, membership.ErrUnanswered) || s.BadKey+s.Malformed > 0 {
+				c.t.Errorf("%s: %v, %+v", n.name, err, s)
+			}
+		}
+	}
+}
+
+func TestTurnEncryptionOnAndOff(t *testing.T) {
+	key, plain := []byte(strings.Repeat("k", 32)), membership.Plaintext()
+	simulate(t, 1, lan, func(c *cluster) {
+		c.edit = func(cfg *membership.Config) {
+			cfg.Network = wiretap{Network: cfg.Network, inspect: func(b []byte) {
+				if bytes.Contains(b, key) {
+					t.Error("the key travels in the clear")
+				}
+			}}
+		}
+		c.form(3, 1, 0, 3*time.Second)
+		a := c.nodes[0]
+		for i, step := range []struct {
+			apply                      func(context.Context, []byte) error
+			key                        []byte
+			encrypts, acceptsPlaintext bool
+		}{
+			{a.AddKey, key, false, true}, {a.UseKey, key, true, true}, {a.RemoveKey, plain, true, false},
+			{a.AddKey, plain, true, true}, {a.UseKey, plain, false, true}, {a.RemoveKey, key, false, true},
+		} {
+			c.must(step.apply(c.t.Context(), step.key))
+			c.checkNothingRefused()
+			for _, n := range c.nodes {
+				if s := n.Stats(); s.Encrypts != step.encrypts || s.AcceptsPlaintext != step.acceptsPlaintext {
+					t.Errorf("step %d: %s: %+v", i, n.name, s)
+				}
+			}
+		}
+	})
+}
+
+func TestTurnEncryptionOnByRestarts(t *testing.T) {
+	key, plain := []byte(strings.Repeat("k", 32)), membership.Plaintext()
+	simulate(t, 1, lan, func(c *cluster) {
+		c.form(2, 2, 0, 3*time.Second)
+		for _, keys := range [][][]byte{{plain, key}, {key, plain}, {key}} {
+			for _, n := range c.up() {
+				c.must(n.Shutdown(c.t.Context()))
+				n.close()
+				c.open(n.name, n.host, c.seeds(2), func(cfg *membership.Config) { cfg.Keys = keys })
+				c.checkNothingRefused()
+			}
 		}
 	})
 }

@@ -151,3 +151,31 @@ func TestFlapping(t *testing.T) {
 		c.within(6*time.Minute, "it stays", c.converged)
 	})
 }
+
+// Repeated crashes are damped like a flapping link. Announced restarts are not.
+func TestCrashLoop(t *testing.T) {
+	for _, crashes := range []bool{true, false} {
+		simulate(t, 1, lan, func(c *cluster) {
+			c.form(2, 1, 0, 3*time.Second)
+			shown, want := 0, 5
+			for range 5 {
+				x := c.open("x", "x", c.seeds(1))
+				if time.Sleep(2 * time.Second); c.nodes[0].state("x").Up() {
+					shown++
+				}
+				if crashes {
+					want = 2
+				} else {
+					c.must(x.Shutdown(c.t.Context()))
+				}
+				x.close()
+				time.Sleep(8 * time.Second)
+			}
+			if shown != want {
+				t.Errorf("crashes %v: %d of 5 starts were shown at once, want %d", crashes, shown, want)
+			}
+			c.open("x", "x", c.seeds(1))
+			c.within(2*time.Minute, "it stays", c.converged)
+		})
+	}
+}

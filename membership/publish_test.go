@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/memnet"
@@ -100,5 +101,46 @@ func TestPublishTooMuch(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.within(time.Second, "a change meanwhile", c.converged)
+	})
+}
+
+func TestSend(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		c.form(3, 1, 0, 3*time.Second)
+		ctx, a, got := c.t.Context(), c.nodes[0], make(chan string)
+		for _, n := range c.nodes {
+			go func() {
+				for msg, err := range n.Subscribe(ctx, "news") {
+					if err == nil {
+						got <- fmt.Sprint(msg.From, " to ", n.name, ": ", len(msg.Data))
+					}
+				}
+			}()
+		}
+		synctest.Wait()
+		large := make([]byte, 2<<20)
+		for want, err := range map[error]error{
+			membership.ErrNotUp:      a.Send(ctx, "nobody", "news", nil),
+			membership.ErrUnanswered: a.Send(ctx, "n001", "other", nil),
+			membership.ErrTooLarge:   a.Send(ctx, "n001", "news", large),
+		} {
+			if !errors.Is(err, want) {
+				t.Errorf("%v, want %v", err, want)
+			}
+		}
+		sent := 0
+		for sent < 20 && a.Send(ctx, "n001", "news", large[:1<<20+sent]) == nil {
+			sent++
+		}
+		if sent != 17 {
+			t.Errorf("a stuck subscriber took %d MiB, want one and a backlog of 16", sent)
+		}
+		for i := range sent {
+			if line := <-got; line != fmt.Sprint("n000 to n001: ", 1<<20+i) {
+				t.Errorf("message %d: %s", i, line)
+			}
+		}
+		c.must(a.Send(ctx, "n001", "news", nil))
+		<-got
 	})
 }

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -143,7 +145,7 @@ func TestRequestWireFormat(t *testing.T) {
 			{"query", request, "\x01" + wire + "\x01tdata", "\x00adata"},
 			{"failed query", request, "\x01" + wire + "\x01e", "\x01no"},
 			{"has revision", request, "\x02" + wire + revision + "\x01", "\x00"},
-			{"key", request, "\x03" + wire + "\x03key", "\x01" + membership.ErrNoKeys.Error()},
+			{"key", request, "\x03" + wire + "\x01key", "\x01" + membership.ErrKey.Error() + ": it is not installed"},
 			{"key without replay protection", fetch, "\x03" + wire + "\x03key", ""},
 			{"proof", request, "\x04" + wire, "\x00"},
 		} {
@@ -158,6 +160,23 @@ func TestRequestWireFormat(t *testing.T) {
 			if got, err := io.ReadAll(conn); string(got) != frame(x.response) {
 				t.Errorf("%s: got %q, %v; want %q", x.name, got, err, frame(x.response))
 			}
+		}
+	})
+}
+
+func TestQueryMembers(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		c.form(3, 1, 0, 3*time.Second)
+		var asked atomic.Int32
+		for _, n := range c.nodes {
+			n.Answer("name", func(context.Context, string, []byte) ([]byte, error) { asked.Add(1); return []byte(n.name), nil })
+		}
+		var got []string
+		for r, err := range c.nodes[0].QueryMembers(c.t.Context(), []string{"n002", "nobody", "n002"}, "name", nil) {
+			got = append(got, fmt.Sprintf("%s %q %v", r.From, r.Data, errors.Is(err, membership.ErrNotUp)))
+		}
+		if slices.Sort(got); asked.Load() != 1 || !slices.Equal(got, []string{`n002 "n002" false`, `nobody "" true`}) {
+			t.Errorf("%d were asked: %q", asked.Load(), got)
 		}
 	})
 }

@@ -1,6 +1,7 @@
 package membership
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -9,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -288,5 +290,19 @@ func TestUnknownBootsBounded(t *testing.T) {
 	v.reapExpired(now.Add(2 * unknownBootTTL))
 	if len(v.boots) != 0 || len(v.bootsByName) != 0 {
 		t.Errorf("%d boots, %d names stay", len(v.boots), len(v.bootsByName))
+	}
+}
+
+// An offer of a wildcard is refused from the user, and reported from a peer.
+func TestWildcardOffer(t *testing.T) {
+	for _, addr := range []string{"0.0.0.0:7000", "[::]:7000", "[::ffff:0.0.0.0]:7000"} {
+		v, now, wire := newView("self~0000000000000000", time.Hour), time.Now(), "peer~0000000000000000"
+		v.applyNodeUpdate(wire, nodeUpdate{swim: swimUp}, now)
+		v.applyAttributes(attributeRecord{wire, 1, []byte(`{"offers":{"store":"` + addr + `"}}`)}, now)
+		change, _ := v.refreshMember("peer", now)
+		var fe *clusterparts.FieldError
+		if a := change.member.Attributes; a.Offers["store"].String() != addr || !errors.As(a.Validate(), &fe) || fe.Path != "Offers[store]" {
+			t.Errorf("%s: %+v, %v", addr, a, a.Validate())
+		}
 	}
 }

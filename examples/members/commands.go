@@ -3,7 +3,6 @@ package main
 import (
 	"bufio"
 	"context"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -17,9 +16,10 @@ const help = `set LABEL=VALUE      set a label on this member
 cordon, uncordon     refuse new work, or accept it again
 drain                ask for running work to be moved away
 publish TOPIC TEXT   gossip a message; members with -topic TOPIC print it
-ask TEXT             query all members
+send NAME TOPIC TEXT the same to one member, which confirms it
+ask [@NAME,...] TEXT query all members, or the named ones
 nearest              list the live members by round-trip time
-key add|use|remove HEX   rotate the gossip key: add the new one, use it, remove the old one
+key add|use|remove KEY   rotate the gossip key: add the new one, use it, remove the old one; the key "plaintext" is no encryption
 forget NAME          mark a member that is down as permanently gone
 `
 
@@ -47,6 +47,9 @@ func readCommands(ctx context.Context, m *membership.Members, in io.Reader, out 
 		}
 		cancel()
 	}
+	if err := lines.Err(); err != nil {
+		out.printNotice("fault", "", "reading commands: "+err.Error())
+	}
 }
 
 func executeCommand(ctx context.Context, m *membership.Members, word, rest string, out *printer) error {
@@ -65,8 +68,15 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		return set(func(a *membership.Attributes) { a.Cordoned, a.Draining = word != "uncordon", word == "drain" })
 	case "publish":
 		return m.Publish(first, []byte(second))
+	case "send":
+		topic, text, _ := strings.Cut(second, " ")
+		return m.Send(ctx, first, topic, []byte(text))
 	case "ask":
-		for r, err := range m.Query(ctx, queryTopic, []byte(rest)) {
+		replies := m.Query(ctx, queryTopic, []byte(rest))
+		if names, ok := strings.CutPrefix(first, "@"); ok {
+			replies = m.QueryMembers(ctx, strings.Split(names, ","), queryTopic, []byte(second))
+		}
+		for r, err := range replies {
 			if err != nil {
 				out.printNotice("silent", r.From, err.Error())
 			} else {
@@ -76,9 +86,12 @@ func executeCommand(ctx context.Context, m *membership.Members, word, rest strin
 		return nil
 	case "key":
 		change := map[string]func(context.Context, []byte) error{"add": m.AddKey, "use": m.UseKey, "remove": m.RemoveKey}[first]
-		key, err := hex.DecodeString(second)
-		if change == nil || err != nil {
-			return errors.New("key add|use|remove HEX")
+		if change == nil {
+			return errors.New("key add|use|remove KEY")
+		}
+		key, err := parseGossipKey(strings.TrimSpace(second))
+		if err != nil {
+			return fmt.Errorf("key: %w", err)
 		}
 		return change(ctx, key)
 	case "nearest":

@@ -7,7 +7,6 @@ package main
 import (
 	"bufio"
 	"context"
-	"encoding/hex"
 	"errors"
 	"flag"
 	"fmt"
@@ -17,6 +16,7 @@ import (
 	"os"
 	"os/signal"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -43,6 +43,10 @@ type options struct {
 }
 
 func runMember(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	return cli.Tool{Name: "members", Dispatch: joinAndPrint}.Run(ctx, args, os.Stdin, stdout, stderr)
+}
+
+func joinAndPrint(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	opt, err := parseMemberFlags(args, stderr)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -56,18 +60,25 @@ func runMember(ctx context.Context, args []string, stdout, stderr io.Writer) int
 		fmt.Fprintln(stderr, "members:", err)
 		return 1
 	}
-	out := printer{w: bufio.NewWriter(stdout), json: opt.json, self: opt.config.Name}
+	out := printer{w: bufio.NewWriter(stdout), json: opt.json, self: opt.config.Name, joinError: members.JoinError}
 	if !opt.json && !opt.interactive && cli.IsTerminal(stdout) { // redrawing would overwrite typed commands
 		out.table = &table{members: map[string]membership.Member{}}
 	}
 	members.Answer(queryTopic, answerQuery)
 	if opt.interactive {
-		go readCommands(ctx, members, os.Stdin, &out) // a read of stdin cannot be cancelled, so this ends with the process
+		go readCommands(ctx, members, stdin, &out) // a read of stdin cannot be cancelled, so this ends with the process
 	}
 	for _, t := range opt.topics {
 		go printPublished(ctx, members, t, &out) // ends with the member
 	}
+	running, stop := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	if opt.config.Logger == nil && (opt.wait == 0 || opt.limit == 0) { // otherwise the log or the final error says it
+		wg.Go(func() { printTroubles(running, members, &out) })
+	}
 	err = printChanges(ctx, members, opt, &out)
+	stop()
+	wg.Wait()
 
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
@@ -92,12 +103,16 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	f.StringVar(&c.Cluster, "cluster", "demo", "`name` of the cluster; others are refused")
 	f.StringVar(&c.Listen, "listen", "127.0.0.1:0", "UDP and TCP `address` to listen on; port 0: any")
 	f.TextVar(&c.Advertise, "advertise", netip.AddrPort{}, "`address` at which other members reach this one (default: -listen's)")
-	f.Func("seed", "`address` of a member to join; may be given several times", func(s string) error {
-		c.Seeds = append(c.Seeds, s)
+	f.Func("seed", "`address` of a member to join, or a list with commas or spaces; may be given several times", func(s string) error {
+		seeds := strings.FieldsFunc(s, func(r rune) bool { return strings.ContainsRune(", \t\r\n\ufeff", r) })
+		if len(seeds) == 0 {
+			return errors.New("no address") // an empty variable must not start a second cluster
+		}
+		c.Seeds = append(c.Seeds, seeds...)
 		return nil
 	})
 	f.StringVar(&c.Dir, "dir", "", "`folder` in which to remember members, so that a restart needs no seeds")
-	f.Func("keys", "`file` with a hexadecimal key of 16, 24 or 32 bytes per line, the first encrypts (default: no encryption)", func(s string) (err error) {
+	f.Func("keys", "`file` with a key per line (16, 24 or 32 bytes in hex or base64, or the word plaintext); the first encrypts (default: no encryption)", func(s string) (err error) {
 		c.Keys, err = readKeyFile(s)
 		return err
 	})
@@ -121,7 +136,7 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 		opt.topics = append(opt.topics, s)
 		return nil
 	})
-	f.BoolVar(&opt.json, "json", false, "print one JSON object per line")
+	cli.OutputFlag(f, &opt.json, "one object per line")
 	f.BoolVar(&opt.leave, "leave", false, "on exit, leave permanently instead of announcing a temporary stop")
 	f.IntVar(&opt.wait, "wait", 0, "exit when this many `members` are up, instead of at an interrupt")
 	f.DurationVar(&opt.limit, "limit", 0, "end after this `time`; with -wait that is a failure (default: never)")
@@ -130,7 +145,7 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 		fmt.Fprint(f.Output(), "usage: members [flags]\n\nJoins a cluster by gossip, shows its members, and shuts down when interrupted. On a terminal it keeps a table\nup to date; elsewhere, and with -i, it prints a line for each change.\n\n")
 		f.PrintDefaults()
 	}
-	if err := f.Parse(args); err != nil {
+	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
 	if f.NArg() > 0 {
@@ -149,24 +164,31 @@ func parseMemberFlags(args []string, stderr io.Writer) (options, error) {
 	return opt, nil
 }
 
-func readKeyFile(file string) ([][]byte, error) {
-	b, err := os.ReadFile(file)
-	if err != nil {
-		return nil, err
-	}
-	var keys [][]byte
-	for i, line := range strings.Fields(string(b)) {
-		k, err := hex.DecodeString(line)
-		if err != nil {
-			return nil, fmt.Errorf("%s: key %d: %w", file, i+1, err)
+// printTroubles prints, once each, what keeps the member from taking part and needs an operator.
+func printTroubles(ctx context.Context, members *membership.Members, out *printer) {
+	tick := time.NewTicker(250 * time.Millisecond)
+	defer tick.Stop()
+	printed := map[error]bool{}
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
 		}
-		keys = append(keys, k)
+		err := members.JoinError()
+		if members.Stats().UDPBlocked {
+			err = errUDPBlocked
+		}
+		for _, kind := range []error{errUDPBlocked, membership.ErrOtherCluster, membership.ErrKey, membership.ErrEncryption, membership.ErrNoIdentity} {
+			if errors.Is(err, kind) && !printed[kind] {
+				printed[kind] = true
+				out.printNotice("warning", "", err.Error())
+			}
+		}
 	}
-	if keys == nil {
-		return nil, fmt.Errorf("%s: no keys in it", file) // an accidentally empty file must not turn encryption off
-	}
-	return keys, nil
 }
+
+var errUDPBlocked = errors.New("TCP reaches other members but UDP does not; check the firewall")
 
 // printChanges prints changes until ctx or the limit ends, or enough members are up.
 func printChanges(ctx context.Context, members *membership.Members, opt options, out *printer) error {
@@ -179,7 +201,7 @@ func printChanges(ctx context.Context, members *membership.Members, opt options,
 	for ev, err := range members.Watch(ctx) {
 		switch {
 		case errors.Is(err, context.DeadlineExceeded) && opt.wait > 0:
-			return fmt.Errorf("after %v, %d of %d members are up", opt.limit, len(up), opt.wait)
+			return errors.Join(fmt.Errorf("after %v, %d of %d members are up", opt.limit, len(up), opt.wait), members.JoinError())
 		case err != nil && ctx.Err() != nil:
 			return nil
 		case err != nil:

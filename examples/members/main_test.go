@@ -41,7 +41,7 @@ func start(t *testing.T, args ...string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &process{cmd: exec.Command(exe, append([]string{"-json", "-limit", "60s", "-preset", "local"}, args...)...), lines: make(chan jsonLine, 1000), err: &strings.Builder{}}
+	p := &process{cmd: exec.Command(exe, append([]string{"-o", "json", "-limit", "60s", "-preset", "local"}, args...)...), lines: make(chan jsonLine, 1000), err: &strings.Builder{}}
 	p.cmd.Env = append(os.Environ(), "CLUSTERPARTS_MEMBERS=1")
 	p.cmd.Stderr = p.err
 	in, err1 := p.cmd.StdinPipe()
@@ -130,6 +130,9 @@ func TestClusterOfProcesses(t *testing.T) {
 	if !strings.Contains(g.err.String(), "1 of 2 members") {
 		t.Errorf("said %q", g.err)
 	}
+	if l := start(t, "-name", "h", "-seed", seed+","+seed).sees(t, "", "warning"); !strings.Contains(l.Text, "the peer requires it") {
+		t.Errorf("without the key: %+v", l)
+	}
 }
 
 // Commands given to one member take effect on the others.
@@ -162,6 +165,12 @@ func TestCommands(t *testing.T) {
 	if l := say("ask who is there", "answer", "a"); l.Text != `heard "who is there" of b` {
 		t.Errorf("%+v", l)
 	}
+	say("ask @nobody hello", "silent", "nobody")
+	b.sees(t, "", "done")
+	say("send a news just you", "done", "")
+	if l := a.sees(t, "b", "message"); l.Text != "just you" {
+		t.Errorf("%+v", l)
+	}
 	if l := say("nearest", "near", "a"); l.Text == "" {
 		t.Errorf("%+v", l)
 	}
@@ -184,11 +193,17 @@ func TestArguments(t *testing.T) {
 		says string
 	}{
 		{"-h", 0, "usage: members"},
+		{"help", 0, "usage: members"},
+		{"version -o json", 0, `"name":"members"`},
+		{"completion bash", 0, "-advertise"},
+		{"extra -nonsense", 2, "nonsense"},
+		{"-o yaml", 2, "text or json"},
+		{"-seed ,", 2, "no address"},
 		{"-nonsense", 2, "nonsense"},
 		{"extra", 2, `unexpected "extra"`},
 		{"-name UPPER_CASE", 1, "Name"},
 		{"-name a -cluster no.dots -listen nowhere -label a!=b", 1, "Cluster"},
-		{"-keys /no/such/file", 2, "/no/such/file"},
+		{"-keys /no/such/file", 2, "open /no/such/file"},
 		{"-name a -keys /dev/stdin", 2, "key 1"},
 		{"-name a -limit 1ms -keys /dev/null", 2, "no keys"},
 	} {
@@ -199,10 +214,10 @@ func TestArguments(t *testing.T) {
 			}
 			c.args = strings.ReplaceAll(c.args, "/dev/stdin", f)
 		}
-		var stderr strings.Builder
-		code := runMember(t.Context(), strings.Fields(c.args), io.Discard, &stderr)
-		if code != c.code || !strings.Contains(stderr.String(), c.says) {
-			t.Errorf("members %s: exit code %d, %q; want %d, %q", c.args, code, stderr.String(), c.code, c.says)
+		var output strings.Builder
+		code := runMember(t.Context(), strings.Fields(c.args), &output, &output)
+		if code != c.code || strings.Count(output.String(), c.says) != 1 {
+			t.Errorf("members %s: exit code %d, %q; want %d, %q", c.args, code, output.String(), c.code, c.says)
 		}
 	}
 }

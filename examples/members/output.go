@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -16,8 +17,9 @@ import (
 )
 
 type printer struct {
-	json bool
-	self string
+	json      bool
+	self      string
+	joinError func() error // may be nil
 
 	mu    sync.Mutex
 	w     *bufio.Writer
@@ -25,27 +27,31 @@ type printer struct {
 	rows  map[string]string // the last row printed for each member, to suppress duplicates
 }
 
-// jsonLine is what -json prints.
+// jsonLine is what -o json prints.
 type jsonLine struct {
-	Event      string                 `json:"event"` // member, forgotten, synced; message, answer, silent, done, fault
-	Text       string                 `json:"text,omitempty"`
-	Name       string                 `json:"name,omitempty"`
-	State      string                 `json:"state,omitempty"`
-	Addr       string                 `json:"addr,omitempty"`
-	Boot       string                 `json:"boot,omitempty"`
-	Since      *time.Time             `json:"since,omitempty"`
-	Health     uint8                  `json:"health,omitempty"`   // self-reported, from 0 (healthy) to 7
-	Degraded   bool                   `json:"degraded,omitempty"` // the observer is unhealthy, so its view is unreliable
-	Agreed     bool                   `json:"agreed,omitempty"`   // another member sees the same members up
-	Stale      bool                   `json:"stale,omitempty"`    // newer attributes have not arrived
-	Attributes *membership.Attributes `json:"attributes,omitempty"`
-	Up         int                    `json:"up,omitempty"` // members that are up, as far as seen
+	Event       string                 `json:"event"` // member, forgotten, synced; message, answer, silent, done, fault, warning
+	Text        string                 `json:"text,omitempty"`
+	Name        string                 `json:"name,omitempty"`
+	State       string                 `json:"state,omitempty"`
+	Addr        string                 `json:"addr,omitempty"`
+	Boot        string                 `json:"boot,omitempty"`
+	Since       *time.Time             `json:"since,omitempty"`
+	Health      uint8                  `json:"health,omitempty"`      // self-reported, from 0 (healthy) to 7
+	Degraded    bool                   `json:"degraded,omitempty"`    // the observer is unhealthy, so its view is unreliable
+	Agreed      bool                   `json:"agreed,omitempty"`      // another member sees the same members up
+	Stale       bool                   `json:"stale,omitempty"`       // newer attributes have not arrived
+	Unreachable bool                   `json:"unreachable,omitempty"` // the others cannot reach this member
+	Alone       bool                   `json:"alone,omitempty"`       // synced, but the seeds lead to no other member
+	Attributes  *membership.Attributes `json:"attributes,omitempty"`
+	Up          int                    `json:"up,omitempty"` // members that are up, as far as seen
 }
 
 func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up int) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	alone := p.joinError != nil && errors.Is(p.joinError(), membership.ErrAlone)
 	if p.table != nil {
+		p.table.alone = alone
 		p.table.applyMemberEvent(ev)
 		p.table.drawMembers(p.w, p.self)
 		return p.w.Flush()
@@ -55,14 +61,14 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 	switch ev.Op {
 	case clusterparts.Put:
 		l.Event, l.State, l.Boot, l.Since, l.Attributes = "member", strings.ToLower(m.State.String()), m.Boot, &m.Since, &m.Attributes
-		l.Health, l.Degraded, l.Agreed, l.Stale = m.Health, m.Degraded, m.Agreed, m.Stale
+		l.Health, l.Degraded, l.Agreed, l.Stale, l.Unreachable = m.Health, m.Degraded, m.Agreed, m.Stale, m.Unreachable
 		if m.Addr.IsValid() {
 			l.Addr = m.Addr.String()
 		}
 	case clusterparts.Delete:
 		l.Event = "forgotten"
 	case clusterparts.Synced:
-		l.Event = "synced"
+		l.Event, l.Alone = "synced", alone
 	default:
 		return nil
 	}
@@ -76,6 +82,10 @@ func (p *printer) printMemberEvent(ev clusterparts.Event[membership.Member], up 
 	}
 	switch l.Event {
 	case "synced":
+		if alone {
+			fmt.Fprintln(p.w, "-- the seeds lead to no other member; still looking")
+			break
+		}
 		fmt.Fprintf(p.w, "-- that is everybody: %d up\n", up)
 	case "forgotten":
 		delete(p.rows, l.Name)
@@ -120,6 +130,9 @@ func formatLabels(a membership.Attributes) string {
 func formatMarkers(m membership.Member, self string) (marks string) {
 	if m.Name == self {
 		marks += " (this member)"
+	}
+	if m.Unreachable {
+		marks += " (the others cannot reach it)"
 	}
 	if m.Health >= 4 {
 		marks += " (unwell)"

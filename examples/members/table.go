@@ -19,6 +19,7 @@ const maxTableRows = 20
 type table struct {
 	members map[string]membership.Member
 	synced  bool
+	alone   bool // the seeds lead to no other member
 	screen  cli.Lines
 }
 
@@ -51,7 +52,7 @@ func (t *table) drawMembers(w io.Writer, self string) {
 		}
 	}
 	title := fmt.Sprintf("%d up, %d down", up, len(all)-up)
-	if !t.synced {
+	if !t.synced || t.alone {
 		title += ", looking for others"
 	}
 	lines := []string{title}

@@ -41,6 +41,10 @@ func OtherFamilyAddrs(a netip.Addr) []netip.Addr {
 	if a.IsLoopback() {
 		return nil
 	}
+	all, _ := net.InterfaceAddrs() // one dump, where the search below costs one for each interface
+	if other, local := pickOtherFamily(a, all); !local || other == nil {
+		return nil
+	}
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return nil
