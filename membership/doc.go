@@ -11,7 +11,8 @@
 // and [Members.WaitConverged] waits until all members have them.
 //
 // [Members.Publish] and [Members.Subscribe] gossip small messages. [Members.Query] sends a request to all members, which reply
-// through [Members.Answer]. [Members.RTT], [Members.Nearest] and [Members.Distance] estimate round-trip times.
+// through [Members.Answer]. [Members.Send] and [Members.QueryMembers] address members by name.
+// [Members.RTT], [Members.Nearest] and [Members.Distance] estimate round-trip times.
 //
 // # States
 //
@@ -29,18 +30,23 @@
 // A name refers to the member's latest start. A restart, even at another address, appears at once as a new Boot. Two live nodes
 // with one name are an error that both count (Stats.Conflicts); the one that started later is listed.
 //
-// A member whose connectivity flaps is reported as down until it has been stable for a while (5 s, doubling each time up to
-// 5 min), so that a scheduler does not move work at each flap.
+// A member whose connectivity flaps, or that crashes and is Failed again and again, is reported as down until it has been
+// stable for a while (5 s, doubling each time up to 5 min), so that a scheduler does not move work at each flap.
+//
+// A member that listens on a wildcard advertises the address that leads to the others, and announces a change of it as a new
+// Boot. One that gets no UDP, or that the others cannot reach, finds that out (Stats.UDPBlocked, Stats.Unreachable).
 //
 // Watch sends Synced only after a full state exchange (push/pull) with another member, because a view of the local member alone
 // is not a complete snapshot. Without seeds it sends Synced at once. Peers saved in [Config.Dir] count as seeds.
+// If the seeds lead only to the member itself, Synced comes with Stats.Alone. [Members.JoinError] says why it has not joined.
 //
 // # Security
 //
 // Traffic with another cluster name is dropped and counted. With [Config.Keys] all traffic is encrypted and authenticated, but a
 // recorded published message can still be replayed to members that started later. Any holder of a key can impersonate any member,
 // unless [Config.TLS] is set: then each member has a certificate, and only it can announce its address, its attributes and its
-// departure. [Members.AddKey], [Members.UseKey] and [Members.RemoveKey] rotate keys at run time. [Config.Admit] can reject members.
+// departure. [Members.AddKey], [Members.UseKey] and [Members.RemoveKey] rotate keys at run time, and with [Plaintext] turn
+// encryption on and off. [Config.Admit] can reject members.
 //
 // Package membershiptest runs in-memory clusters for tests.
 //
