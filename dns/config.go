@@ -56,8 +56,8 @@ type Config struct {
 	// MaxUDP is the maximum size of a UDP response in bytes. Default 1232 (DNS flag day 2020); 512 to 4096.
 	MaxUDP int
 
-	// MaxTCP is the maximum number of TCP connections. At the limit, a new connection replaces the one that has waited
-	// longest for its client. Default 256; 1 to 65,536.
+	// MaxTCP is the maximum number of TCP connections. At the limit, a new connection waits until another ends,
+	// has waited a second for its client, or has had 128 answers. Default 256; 1 to 65,536.
 	MaxTCP int
 
 	// TCPIdle is the idle timeout of TCP connections. Default 10 s; 100 ms to 1 h.
@@ -156,6 +156,9 @@ func newServer(cfg *Config) (*Server, error) {
 				errs.Addf(fmt.Sprintf("%s[%d]", path, i), "not a valid prefix")
 			}
 		}
+	}
+	if s.network = cfg.Network; s.network == nil {
+		s.network = clusterparts.SystemNetwork{}
 	}
 	if s.log = cfg.Logger; s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)

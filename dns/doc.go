@@ -20,7 +20,8 @@
 // A zone also works without services. Set, Delete and Load manage static records; after Set, call Sync(0) to declare the
 // zone complete. To serve names for namespaces and pods as well, follow all three kinds with [clusterparts.Follow].
 //
-// A [Forwarder] forwards queries to upstream resolvers and caches the answers. Each route can have its own:
+// A [Forwarder] forwards queries to upstream resolvers, in plain text or over TLS, and caches the answers. It takes them
+// from a list or from a resolv.conf file. Each route can have its own:
 //
 //	Routes: map[string]dns.Source{"cluster.local.": zone, "corp.test.": corp, ".": world},
 //	Recursion: []netip.Prefix{netip.MustParsePrefix("10.244.0.0/16")}, // the pods; by default no client is allowed
@@ -42,6 +43,8 @@
 //	10-1-2-3.shop.pod.o            A, AAAA   a pod, if ZoneConfig.Pods is set
 //	west.pin._zone.db.shop.svc.o   A, AAAA   the endpoints of a headless service in a topology zone; "prefer"
 //	                                         instead of "pin" falls back to all endpoints
+//	ns.dns.o                       A, AAAA   the name server: its listen addresses or, for a wildcard, the address
+//	                                         that leads to the client. Behind a VIP, set a static record instead
 //	dns-version.o                  TXT       "1.1.0"
 //
 // [Zone.Search] resolves short names on the server, with one query instead of several.

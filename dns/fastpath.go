@@ -26,6 +26,7 @@ func (z *Zone) answerFast(p *replyWriter) bool {
 		found, ok = z.answerFastService(p, rest)
 	} else {
 		apex, found, ok = z.answerFastPTR(p)
+		ok = ok && (found || !z.fallThrough)
 	}
 	if !ok || !found && (!synced || z.wildcardCount.Load() > 0) {
 		return false
@@ -66,7 +67,7 @@ func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 	dot := bytes.LastIndexByte(name, '.')
 	switch string(name[dot+1:]) {
 	case "svc":
-	case "pod", "dns-version":
+	case "pod", "dns", "dns-version":
 		return false, false
 	default:
 		return false, true

@@ -136,7 +136,7 @@ func someZone(t *rapid.T) *Zone {
 // someQuestion draws a name that exists or nearly does.
 func someQuestion(t *rapid.T) string {
 	label := rapid.SampledFrom([]string{"a", "b", "web", "WEB", "h0", "h1", "10-0-0-1", "10-0-0-7", "fd00--1", "_http", "_sql", "_tcp", "_udp", "svc", "pod",
-		"_zone", "pin", "prefer", "z1", "z2", "example", "dns-version", "*", "x y"})
+		"_zone", "pin", "prefer", "z1", "z2", "example", "dns-version", "ns", "dns", "*", "x y"})
 	switch rapid.IntRange(0, 9).Draw(t, "kind") {
 	case 0:
 		name, err := mdns.ReverseAddr(someAddr(t).String())

@@ -1,6 +1,8 @@
 package dns
 
 import (
+	"crypto/tls"
+	"log/slog"
 	"net/netip"
 	"time"
 
@@ -8,14 +10,24 @@ import (
 	"github.com/clusterparts/clusterparts/dns/internal/forward"
 )
 
-// ForwardConfig configures the upstreams and the cache of a [Forwarder]. Only Upstreams is required.
+// ForwardConfig configures the upstreams and the cache of a [Forwarder]. Upstreams or ResolvConf is required.
 type ForwardConfig struct {
-	// Upstreams are 1 to 16 resolvers that all serve the same names. The fastest one is queried first, and others if it is
+	// Upstreams are up to 16 resolvers that all serve the same names. The fastest one is queried first, and others if it is
 	// late or returns an error.
 	Upstreams []netip.AddrPort
 
-	// Timeout limits the time for one query. Default 1.8 s (RFC 8767), so that clients, which wait for 5 s, learn of a
-	// failure; 10 ms to 1 min.
+	// ResolvConf is the path of a file such as /etc/resolv.conf, whose name servers are added to Upstreams. An address may
+	// have a port; the default is 53, or 853 with TLS. Search domains and options are left to clients, and invalid lines are
+	// logged and skipped. The file is read every 2 s. If it is unreadable or leaves no upstream, NewForwarder fails, and a
+	// running Forwarder keeps its upstreams. Default none.
+	ResolvConf string
+
+	// TLS makes all queries use DNS over TLS (RFC 7858), never plain text. Without a ServerName, a certificate must be valid
+	// for its upstream's address. It must not be modified afterwards. Default none.
+	TLS *tls.Config
+
+	// Timeout limits the time for one query, which clients' retries share. After 1.8 s a query ends early if there is a stale
+	// answer, or if no upstream can be reached. Default 10 s (RFC 8767, section 5); 10 ms to 1 min.
 	Timeout time.Duration
 
 	// RandomCase randomizes the case of query names to detect spoofed replies (0x20 encoding). If a reply does not preserve
@@ -38,10 +50,15 @@ type ForwardConfig struct {
 
 	// Network is how upstreams are reached. Default the operating system's.
 	Network clusterparts.Network
+
+	// Logger gets a line for a forwarding loop, a failed TLS handshake, and changes and faults of ResolvConf. Default none.
+	Logger *slog.Logger
 }
 
 // Forwarder is a [Source] that forwards queries to upstream resolvers and caches the answers. Config.Recursion lists the
 // clients that may use it. Several servers may share one Forwarder. Its methods are safe for concurrent use.
+//
+// Names under localhost and onion are answered locally (RFC 6761, RFC 7686), unless a route other than "." covers them.
 type Forwarder struct{ f *forward.Forwarder }
 
 // NewForwarder starts a Forwarder. It does not wait for the upstreams, and succeeds even if they are unreachable. The error
@@ -50,6 +67,7 @@ func NewForwarder(cfg ForwardConfig) (*Forwarder, error) {
 	f, err := forward.New(forward.Config{
 		Upstreams: cfg.Upstreams, Network: cfg.Network, Timeout: cfg.Timeout, RandomCase: cfg.RandomCase,
 		CacheBytes: cfg.CacheBytes, MinTTL: cfg.MinTTL, MaxTTL: cfg.MaxTTL, MaxNegativeTTL: cfg.MaxNegativeTTL, MaxStale: cfg.MaxStale,
+		ResolvConf: cfg.ResolvConf, TLS: cfg.TLS, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -73,6 +91,8 @@ type ForwardStats struct {
 
 	Answers, Bytes int // current number and size of cached answers
 
+	ResolvConfFailed bool // ResolvConf is unreadable or names no server, so the previous upstreams are in use
+
 	Upstreams map[netip.AddrPort]UpstreamStats `prom:"label=upstream"`
 }
 
@@ -81,6 +101,9 @@ type UpstreamStats struct {
 	Asked, Answered uint64        // errors such as SERVFAIL and REFUSED do not count as answers
 	RTT             time.Duration // moving average; 0: unknown
 	Silent          bool          // it has stopped answering, and is probed with backoff
+	NoEDNS          bool          // it answered only without EDNS, and is queried so for a minute
+	Loop            bool          // it has sent a query back to this forwarder in the last 10 s
+	TLSFailed       bool          // the last TLS handshake with it failed
 }
 
 // Stats returns the forwarder's statistics.
@@ -88,10 +111,12 @@ func (f *Forwarder) Stats() ForwardStats {
 	s := f.f.Stats()
 	st := ForwardStats{
 		Hits: s.Hits, Stale: s.Stale, Asked: s.Asked, Joined: s.Joined, Refused: s.Refused, Failed: s.Failed, Ignored: s.Ignored,
-		Answers: s.Answers, Bytes: s.Bytes, Upstreams: map[netip.AddrPort]UpstreamStats{},
+		Answers: s.Answers, Bytes: s.Bytes, ResolvConfFailed: s.ResolvConfFailed, Upstreams: map[netip.AddrPort]UpstreamStats{},
 	}
 	for _, u := range s.Upstreams {
-		st.Upstreams[u.Addr] = UpstreamStats{Asked: u.Asked, Answered: u.Answered, RTT: u.RTT, Silent: u.Silent}
+		st.Upstreams[u.Addr] = UpstreamStats{
+			Asked: u.Asked, Answered: u.Answered, RTT: u.RTT, Silent: u.Silent, NoEDNS: u.NoEDNS, Loop: u.Loop, TLSFailed: u.TLSFailed,
+		}
 	}
 	return st
 }
@@ -104,8 +129,13 @@ func (f *Forwarder) lookupCached(dst []byte, q question) ([]byte, bool) {
 	return f.f.Lookup(dst, q.forwardQuestion(name[:0]))
 }
 
-func (f *Forwarder) resolveAsync(_ *Server, q question, done func([]byte)) {
-	f.f.Resolve(q.forwardQuestion(nil), done)
+func (f *Forwarder) resolveAsync(s *Server, q question, done func([]byte)) {
+	asked := q.forwardQuestion(nil)
+	if reply := s.answerSpecialUse(asked.Name, asked.Type); reply != nil { // never cached, so cache hits need no check
+		done(reply)
+		return
+	}
+	f.f.Resolve(asked, done)
 }
 
 // forwardQuestion converts q for package forward. It appends the lower-case name to dst.

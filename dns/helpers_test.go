@@ -2,11 +2,14 @@ package dns
 
 import (
 	"fmt"
+	"log/slog"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -197,4 +200,53 @@ func dialInMemory(t *testing.T, n *memnet.Net) *mdns.Conn {
 	}
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	return &mdns.Conn{Conn: c}
+}
+
+// runInMemory runs test in virtual time, with a network in memory.
+func runInMemory(t *testing.T, test func(*testing.T, *memnet.Net)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New(memnet.Config{Seed: 1})
+		t.Cleanup(func() { n.Close() })
+		test(t, n)
+	})
+}
+
+// wantAnswer checks the code and sorted data that a host gets for a question such as "www.test. A".
+func wantAnswer(t *testing.T, n *memnet.Net, host, question, want string) *mdns.Msg {
+	t.Helper()
+	name, qtype, _ := strings.Cut(question, " ")
+	m := askFrom(t, n, host, new(mdns.Msg).SetQuestion(name, mdns.StringToType[qtype]))
+	if m == nil {
+		t.Fatalf("%s: no reply", question)
+	}
+	if got := strings.Join(append([]string{mdns.RcodeToString[m.Rcode]}, answerData(m)...), " "); got != want {
+		t.Errorf("%s: %s, want %s", question, got, want)
+	}
+	return m
+}
+
+// logBuffer collects log lines.
+type logBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *logBuffer) Write(b []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(b)
+}
+
+func (l *logBuffer) newLogger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
+
+func (l *logBuffer) wantOnce(t *testing.T, phrases ...string) {
+	t.Helper()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range phrases {
+		if n := strings.Count(l.text.String(), p); n != 1 {
+			t.Errorf("%q is logged %d times:\n%s", p, n, &l.text)
+		}
+	}
 }

@@ -39,6 +39,7 @@ func (r *responder) mayUseSource(w asyncSource, c client) bool {
 
 // responder answers requests, one at a time.
 type responder struct {
+	server    *Server // for its addresses; may be nil
 	router    *suffixTable[Source]
 	recursion []netip.Prefix
 	maxUDP    int
@@ -142,7 +143,7 @@ func (r *responder) replySlow(asked *query, c client) []byte {
 	default:
 		asked.end, asked.qtype, asked.name = end, q.Question[0].Qtype, []byte(strings.ToLower(q.Question[0].Name))
 		// A record takes at least 16 bytes. SRV weights need the exact count up to 100.
-		reply := slowReply{Msg: m, view: c.view, maxRecords: 100 + r.replyLimit(size, c.tcp)/16}
+		reply := slowReply{Msg: m, view: c.view, maxRecords: 100 + r.replyLimit(size, c.tcp)/16, self: nameServer{r.server, c.addr}}
 		r.querySource(&reply, string(asked.name), c)
 		r.followExternalCNAME(asked, &reply, c)
 		if r.pendingSource != nil {
@@ -168,9 +169,11 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 	case *Zone:
 		if q.Qtype != mdns.TypeANY {
 			source.answerSlow(m, name, q.Qtype)
+			r.fallThroughReverse(m, source, name, c)
 			break
 		}
 		source.answerSlow(m, name, mdns.TypeCNAME)
+		r.fallThroughReverse(m, source, name, c)
 		if m.Rcode == mdns.RcodeSuccess && len(m.Answer) == 0 { // a synthesized answer instead of all records (RFC 8482, section 4.2)
 			m.Answer, m.Ns = []mdns.RR{&mdns.HINFO{
 				Hdr: mdns.RR_Header{Name: q.Name, Rrtype: mdns.TypeHINFO, Class: mdns.ClassINET, Ttl: 3600}, Cpu: "RFC8482",
@@ -187,6 +190,21 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 	}
 }
 
+// fallThroughReverse sets pendingSource if m denies a reverse name that z leaves to the closest asyncSource above it.
+func (r *responder) fallThroughReverse(m *slowReply, z *Zone, name string, c client) {
+	if !z.fallThrough || m.Rcode != mdns.RcodeNameError || len(m.Answer) > 0 || z.apexOf(name) == z.origin {
+		return
+	}
+	for _, start := range append(mdns.Split(name), len(name)-1) {
+		if source, ok := r.router.values[name[start:]].(asyncSource); ok {
+			if r.mayUseSource(source, c) {
+				r.pendingSource = source
+			}
+			return
+		}
+	}
+}
+
 // followExternalCNAME continues if m ends in a CNAME whose target belongs to another source, because stub resolvers do not.
 // It completes m from zones, and sets pendingSource if a forwarder is needed. A client that may not use the forwarder gets
 // only the CNAMEs.
@@ -199,7 +217,7 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 		name := canonicalName(m.target)
 		switch source := r.router.matchName(name).(type) {
 		case *Zone:
-			next := slowReply{Msg: new(mdns.Msg).SetQuestion(m.target, q.qtype), view: m.view, maxRecords: m.maxRecords}
+			next := slowReply{Msg: new(mdns.Msg).SetQuestion(m.target, q.qtype), view: m.view, maxRecords: m.maxRecords, self: m.self}
 			next.Id = m.Id
 			source.answerSlow(&next, name, q.qtype)
 			m.Answer, m.Ns, m.Extra, m.Rcode = append(m.Answer, next.Answer...), next.Ns, next.Extra, next.Rcode
@@ -282,7 +300,7 @@ type worker struct {
 }
 
 func (s *Server) newWorker(c *counters) *worker {
-	return &worker{s: s, responder: responder{router: s.router, recursion: s.recursion, maxUDP: s.maxUDP}, counters: c}
+	return &worker{s: s, responder: responder{server: s, router: s.router, recursion: s.recursion, maxUDP: s.maxUDP}, counters: c}
 }
 
 // answerAndCount answers a request and updates the counters. A nil result means no response. If it sets w.deferred, nothing

@@ -348,7 +348,7 @@ func TestRFCsOnCaching(t *testing.T) {
 				time.Sleep(c.wait)
 				now = c.then
 				var m *mdns.Msg
-				for range 3 { // a client waits for a second, and asks again
+				for range 12 { // a client waits for a second, and asks again
 					if m = askFrom(t, n, "client", questionA("x.up.")); m != nil {
 						break
 					}

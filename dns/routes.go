@@ -38,6 +38,14 @@ func (t *suffixTable[T]) matchName(name string) (to T) {
 	}
 }
 
+// matchesBelowRoot reports whether a suffix of name other than the root has a value.
+func (t *suffixTable[T]) matchesBelowRoot(name string) bool {
+	return slices.ContainsFunc(mdns.Split(name), func(i int) bool {
+		_, ok := t.values[name[i:]]
+		return ok
+	})
+}
+
 // matchLabels is a faster matchName. starts holds the offsets of the name's labels and of its end.
 func (t *suffixTable[T]) matchLabels(name []byte, starts []uint8) (to T) {
 	labels := len(starts) - 1

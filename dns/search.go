@@ -31,7 +31,7 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 		if _, ok := mdns.IsDomainName(full); !ok || !mdns.IsSubDomain(s.origin, full) {
 			continue
 		}
-		found := slowReply{Msg: new(mdns.Msg).SetQuestion(full, qtype), view: m.view, maxRecords: m.maxRecords}
+		found := slowReply{Msg: new(mdns.Msg).SetQuestion(full, qtype), view: m.view, maxRecords: m.maxRecords, self: m.self}
 		found.Id = m.Id
 		s.Zone.answerSlow(&found, full, qtype)
 		if found.Rcode != mdns.RcodeNameError {

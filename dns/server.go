@@ -40,6 +40,7 @@ type Server struct {
 	log           *slog.Logger
 	queryLog      *slog.Logger // nil: none
 	queryLogEvery uint64
+	network       clusterparts.Network
 	addrs         []netip.AddrPort
 	sockets       []udpbatch.Socket
 	listeners     []net.Listener
@@ -100,13 +101,9 @@ func Open(cfg Config) (*Server, error) {
 // listenUDPAndTCP opens address for UDP and TCP. For port 0 it looks for one that is free for both.
 func (s *Server) listenUDPAndTCP(network clusterparts.Network, address string) error {
 	ctx := context.Background()
-	streams := network
-	if streams == nil {
-		streams = clusterparts.SystemNetwork{}
-	}
 	const tries = 20
 	for try := 1; ; try++ {
-		l, err := streams.Listen(ctx, "tcp", address)
+		l, err := s.network.Listen(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}

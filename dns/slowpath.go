@@ -25,6 +25,7 @@ const maxCNAMEChain = 8
 type slowReply struct {
 	*mdns.Msg
 	view       *View
+	self       nameServer
 	static     bool   // it contains static records
 	target     string // the last CNAME's target, if that is outside the zone
 	maxRecords int    // more records than can fit in the reply; 0: no limit
@@ -98,7 +99,7 @@ func (l *zoneLookup) answerName(owner, name string, depth int) nameStatus {
 		l.addAnswer(z.soaRecord(owner))
 		return nameExists
 	case name == l.apex && l.qtype == mdns.TypeNS:
-		l.addAnswer(&mdns.NS{Hdr: z.rrHeader(owner, mdns.TypeNS), Ns: "ns.dns." + z.origin})
+		l.answerNS(owner, node.rrs)
 		return nameExists
 	case node.rrs != nil:
 		return l.answerStatic(owner, node.rrs, depth)
@@ -165,9 +166,10 @@ func (l *zoneLookup) answerGenerated(owner, name string, depth int) nameStatus {
 }
 
 func (l *zoneLookup) answerStatic(owner string, rrs []mdns.RR, depth int) nameStatus {
+	direct := hasRecordType(rrs, l.qtype) // DNSSEC's records stand beside a CNAME
 	for _, rr := range rrs {
 		t := rr.Header().Rrtype
-		if t != l.qtype && t != mdns.TypeCNAME {
+		if t != l.qtype && (t != mdns.TypeCNAME || direct) {
 			continue
 		}
 		l.reply.static = true
@@ -216,6 +218,8 @@ func (l *zoneLookup) answerClusterName(owner string, labels []string, depth int)
 	switch {
 	case n == 1 && (labels[0] == "svc" || labels[0] == "pod"):
 		return nameExists
+	case labels[n-1] == "dns":
+		return l.answerNameServer(owner, labels[:n-1])
 	case labels[n-1] != "svc" && !pods:
 		return nameMissing
 	case n == 2:

@@ -3,7 +3,7 @@ package dns
 import (
 	"errors"
 	"fmt"
-	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,7 +17,7 @@ const maxTTL = 1<<31 - 1
 // Record is a static resource record.
 type Record struct {
 	Type string        // "A", "AAAA", "CNAME", "MX", "TXT" …: any type with a name and a text form
-	TTL  time.Duration // 0: the zone's; whole seconds, below 2³¹
+	TTL  time.Duration // 0: the zone's; whole seconds, below 2³¹, or [ZeroTTL]
 	Data string        // as in a zone file: "10.0.0.7", "10 mail.corp.test."
 }
 
@@ -28,8 +28,8 @@ type Record struct {
 // Static records are served even before the zone is synced, and take precedence over a service of the same name.
 //
 // Set returns a [*clusterparts.FieldError] and changes nothing if the records do not parse, conflict (a CNAME beside other
-// records, a duplicate, different TTLs for one type), or delegate (NS, DNAME). To delegate a name, route it to a
-// [Forwarder].
+// records, a duplicate, different TTLs for one type), or delegate (NS below an origin, DNAME). To delegate a name, route
+// it to a [Forwarder]. NS records at an origin replace the generated one.
 func (z *Zone) Set(name string, records ...Record) error {
 	owner, err := z.ownerName(name)
 	if err != nil {
@@ -41,10 +41,10 @@ func (z *Zone) Set(name string, records ...Record) error {
 		if err != nil {
 			return recordError(owner, fmt.Sprintf("[%d]", i), err)
 		}
+		if err := z.validateRecord(rr, rrs); err != nil {
+			return recordError(owner, "", err)
+		}
 		rrs = append(rrs, rr)
-	}
-	if err := validateRRsets(rrs); err != nil {
-		return recordError(owner, "", err)
 	}
 	z.setStaticRecords(owner, rrs)
 	return nil
@@ -53,44 +53,8 @@ func (z *Zone) Set(name string, records ...Record) error {
 // Delete removes all static records of a name. It is not an error if there are none.
 func (z *Zone) Delete(name string) error { return z.Set(name) }
 
-// Load replaces all static records with those of a zone file (RFC 1035, section 5). This syncs the zone, unless it also
-// receives services: then it waits for them. $INCLUDE is rejected, and the zone generates its own SOA and NS records. If the
-// file has faults nothing is changed, and the error joins a [*clusterparts.FieldError] for each.
-func (z *Zone) Load(zonefile io.Reader) error {
-	var errs []error
-	all := map[string][]mdns.RR{}
-	p := mdns.NewZoneParser(zonefile, z.origin, "")
-	p.SetDefaultTTL(z.ttl)
-	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
-		h := rr.Header()
-		owner, err := z.ownerName(h.Name)
-		switch {
-		case err != nil:
-			errs = append(errs, err)
-			continue
-		case h.Class != mdns.ClassINET:
-			errs = append(errs, recordError(owner, "class", errors.New("only IN is served")))
-			continue
-		case h.Ttl > maxTTL:
-			errs = append(errs, recordError(owner, "TTL", fmt.Errorf("%d s is more than %d", h.Ttl, maxTTL)))
-			continue
-		case h.Rrtype == mdns.TypeSOA || (h.Rrtype == mdns.TypeNS && owner == z.origin):
-			continue // the zone generates these
-		}
-		h.Name = owner
-		all[owner] = append(all[owner], rr)
-	}
-	if err := p.Err(); err != nil {
-		errs = append(errs, recordError(z.origin, "zone file", err))
-	}
-	for owner, rrs := range all {
-		if err := validateRRsets(rrs); err != nil {
-			errs = append(errs, recordError(owner, "", err))
-		}
-	}
-	if len(errs) > 0 {
-		return errors.Join(errs...)
-	}
+// replaceStaticRecords replaces all static records with those of a zone file, of which skipped were left out.
+func (z *Zone) replaceStaticRecords(all map[string][]mdns.RR, skipped int) {
 	z.replaceMu.Lock()
 	defer z.replaceMu.Unlock()
 	z.mu.Lock()
@@ -105,9 +69,8 @@ func (z *Zone) Load(zonefile io.Reader) error {
 	}
 	z.mu.Lock()
 	defer z.mu.Unlock()
-	z.staticLoaded = true
+	z.staticLoaded, z.skipped = true, skipped
 	z.updateSynced()
-	return nil
 }
 
 func recordError(object, path string, err error) error {
@@ -135,7 +98,7 @@ func (z *Zone) ownerName(name string) (string, error) {
 func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 	ttl := z.ttl
 	if r.TTL != 0 {
-		if r.TTL < 0 || r.TTL > maxTTL*time.Second || r.TTL%time.Second != 0 {
+		if r.TTL < 0 || r.TTL > maxTTL*time.Second || r.TTL%time.Second != 0 && r.TTL != ZeroTTL {
 			return nil, fmt.Errorf("TTL %v is not between 0 and %d s in whole seconds", r.TTL, maxTTL)
 		}
 		ttl = uint32(r.TTL / time.Second)
@@ -161,26 +124,43 @@ func (z *Zone) parseStaticRecord(owner string, r Record) (mdns.RR, error) {
 	return rr, nil
 }
 
-// validateRRsets rejects delegations, a CNAME beside other records (RFC 1034, section 3.6.2), duplicates, and different TTLs
-// within one type (RFC 2181, section 5).
-func validateRRsets(rrs []mdns.RR) error {
-	for i, rr := range rrs {
-		switch t := rr.Header().Rrtype; {
-		case t == mdns.TypeCNAME && len(rrs) > 1:
-			return errors.New("a CNAME must be the only record of its name")
-		case t == mdns.TypeNS || t == mdns.TypeDNAME:
-			return errors.New("delegation (NS, DNAME) is not supported: route the name to a Forwarder")
-		}
-		for _, other := range rrs[:i] {
-			switch {
-			case mdns.IsDuplicate(rr, other):
-				return fmt.Errorf("duplicate record: %v", rr)
-			case rr.Header().Rrtype == other.Header().Rrtype && rr.Header().Ttl != other.Header().Ttl:
-				return fmt.Errorf("records of type %s have different TTLs", mdns.TypeToString[rr.Header().Rrtype])
-			}
+// validateRecord rejects a record that cannot be served beside the others of its name.
+func (z *Zone) validateRecord(rr mdns.RR, others []mdns.RR) error {
+	if h := rr.Header(); h.Rrtype == mdns.TypeDNAME || h.Rrtype == mdns.TypeNS && h.Name != z.apexOf(h.Name) {
+		return errors.New("delegation (NS, DNAME) is not supported: route the name to a Forwarder")
+	}
+	if _, err := (&mdns.Msg{Answer: []mdns.RR{rr}}).Pack(); err != nil { // the parser does not check base64 and hex
+		return fmt.Errorf("invalid data: %w", err)
+	}
+	for _, other := range others {
+		if err := checkRecordConflict(rr, other); err != nil {
+			return err
 		}
 	}
 	return nil
+}
+
+// checkRecordConflict rejects a CNAME beside other records (RFC 1034, section 3.6.2), duplicates, and different TTLs within
+// one type (RFC 2181, section 5). Signatures have the TTL of what they sign (RFC 4034, section 3).
+func checkRecordConflict(rr, other mdns.RR) error {
+	switch a, b := rr.Header().Rrtype, other.Header().Rrtype; {
+	case a == mdns.TypeCNAME && !mayAccompanyCNAME(b), b == mdns.TypeCNAME && !mayAccompanyCNAME(a):
+		return errors.New("a CNAME must be the only record of its name")
+	case mdns.IsDuplicate(rr, other):
+		return fmt.Errorf("duplicate record: %v", rr)
+	case a == b && a != mdns.TypeRRSIG && rr.Header().Ttl != other.Header().Ttl:
+		return fmt.Errorf("records of type %v have different TTLs", mdns.Type(a))
+	}
+	return nil
+}
+
+// mayAccompanyCNAME reports whether a name may have records of a type beside a CNAME (RFC 4035, section 2.5).
+func mayAccompanyCNAME(rtype uint16) bool {
+	return rtype == mdns.TypeRRSIG || rtype == mdns.TypeNSEC || rtype == mdns.TypeKEY
+}
+
+func hasRecordType(rrs []mdns.RR, rtype uint16) bool {
+	return slices.ContainsFunc(rrs, func(rr mdns.RR) bool { return rr.Header().Rrtype == rtype })
 }
 
 // staticNode holds the static records of one name. An empty non-terminal is a node without records.

@@ -40,7 +40,7 @@ func (s *Server) serveTCPQueries(c *tcpConn) {
 	var q query
 	from, _ := netip.ParseAddrPort(c.RemoteAddr().String()) // on an error the client stays unknown
 	from = normalizeClient(from)
-	for {
+	for answers := 0; answers < crowdedMaxAnswers || !c.yieldSlot(); answers++ {
 		c.markIdle()
 		var length [2]byte
 		if _, err := io.ReadFull(c, length[:]); err != nil {

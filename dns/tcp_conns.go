@@ -10,6 +10,12 @@ import (
 // drainGrace is the time that a client has to finish its current request once draining starts.
 const drainGrace = 100 * time.Millisecond
 
+// While a new connection waits for a slot, these limits apply to the others.
+const (
+	crowdedIdleTimeout = time.Second // long enough for a request whose first segment was lost
+	crowdedMaxAnswers  = 128         // so that connections that are never idle take turns
+)
+
 // tcpConnSet limits the number of TCP connections, and evicts idle ones so that they cannot lock out new clients. Each
 // connection is served and closed by its own goroutine. The methods are safe for concurrent use.
 type tcpConnSet struct {
@@ -17,18 +23,20 @@ type tcpConnSet struct {
 	idleTimeout time.Duration
 
 	mu        sync.Mutex
-	change    sync.Cond // signaled when a connection ends or becomes idle, or the set is closed
+	change    sync.Cond // signaled when a connection ends or changes between idle and busy, or the set is closed
 	all       map[*tcpConn]struct{}
 	idleConns list.List // of *tcpConn, longest idle first
+	waiting   int       // new connections that wait for a slot
 	draining  bool
 	closed    bool
 }
 
-// tcpConn is a connection in a tcpConnSet. It is idle whenever the server waits for the client, and starts out so.
+// tcpConn is a connection in a tcpConnSet. It is idle whenever the server waits for the client.
 type tcpConn struct {
 	net.Conn
 	set         *tcpConnSet
 	idleElement *list.Element // nil while busy
+	idleSince   time.Time
 }
 
 func newTCPConnSet(maxConns int, idle time.Duration) *tcpConnSet {
@@ -37,24 +45,44 @@ func newTCPConnSet(maxConns int, idle time.Duration) *tcpConnSet {
 	return s
 }
 
-// admitConn adds a connection. If the set is full it evicts the longest idle connection, and waits if none is idle. It
-// returns nil if the set is closed.
+// admitConn adds a connection. If the set is full it waits, and shortens the timeout of the longest idle connection.
+// That one ends by itself, so a request that was read is always answered. admitConn returns nil if the set is closed.
 func (s *tcpConnSet) admitConn(c net.Conn) *tcpConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for len(s.all) >= s.maxConns && s.idleConns.Len() == 0 && !s.closed {
+	s.waiting++
+	for len(s.all) >= s.maxConns && !s.closed {
+		s.limitLongestIdleLocked(min(s.idleTimeout, crowdedIdleTimeout))
 		s.change.Wait()
+	}
+	if s.waiting--; s.waiting == 0 {
+		s.limitLongestIdleLocked(s.idleTimeout)
 	}
 	if s.closed {
 		return nil
 	}
-	if len(s.all) >= s.maxConns {
-		s.idleConns.Front().Value.(*tcpConn).evictLocked()
-	}
 	conn := &tcpConn{Conn: c, set: s}
 	s.all[conn] = struct{}{}
-	conn.markIdleLocked()
 	return conn
+}
+
+// limitLongestIdleLocked sets the timeout of the longest idle connection, if there is one.
+func (s *tcpConnSet) limitLongestIdleLocked(timeout time.Duration) {
+	if e := s.idleConns.Front(); e != nil && !s.draining {
+		c := e.Value.(*tcpConn)
+		c.SetDeadline(c.idleSince.Add(timeout)) //nolint:errcheck // Read and Write report the error
+	}
+}
+
+// yieldSlot evicts c if a new connection waits for a slot, and reports whether it did.
+func (c *tcpConn) yieldSlot() bool {
+	c.set.mu.Lock()
+	defer c.set.mu.Unlock()
+	crowded := len(c.set.all)+c.set.waiting > c.set.maxConns
+	if crowded {
+		c.evictLocked()
+	}
+	return crowded
 }
 
 // evictLocked removes c from the set and makes all its reads and writes fail. It does not close c, because that can block
@@ -63,14 +91,14 @@ func (c *tcpConn) evictLocked() {
 	c.markBusyLocked()
 	delete(c.set.all, c)
 	c.SetDeadline(time.Unix(1, 0)) //nolint:errcheck // a closed connection needs none
-	c.set.change.Signal()
+	c.set.change.Broadcast()
 }
 
 // markIdleLocked makes c the last candidate for eviction.
 func (c *tcpConn) markIdleLocked() {
 	c.markBusyLocked()
 	c.idleElement = c.set.idleConns.PushBack(c)
-	c.set.change.Signal()
+	c.set.change.Broadcast()
 }
 
 // markBusyLocked protects c from eviction.
@@ -78,6 +106,7 @@ func (c *tcpConn) markBusyLocked() {
 	if c.idleElement != nil {
 		c.set.idleConns.Remove(c.idleElement)
 		c.idleElement = nil
+		c.set.change.Broadcast()
 	}
 }
 
@@ -90,6 +119,7 @@ func (c *tcpConn) markIdle() {
 	}
 	c.markIdleLocked()
 	now := time.Now()
+	c.idleSince = now
 	c.SetDeadline(now.Add(c.set.idleTimeout)) //nolint:errcheck // Read and Write report the error
 	if c.set.draining {
 		c.SetReadDeadline(now) //nolint:errcheck // as above

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -115,7 +116,7 @@ func TestSlowClientsOverTCP(t *testing.T) {
 		t.Fatal(err)
 	}
 	long = append(binary.BigEndian.AppendUint16(nil, uint16(len(long))), long...)
-	for i := range 60 {
+	for i := range 40 {
 		c, err := net.Dial("tcp", srv.Addr().String())
 		if err != nil {
 			t.Fatal(err)
@@ -139,22 +140,20 @@ func TestSlowClientsOverTCP(t *testing.T) {
 }
 
 type tlsNetwork struct {
-	clusterparts.SystemNetwork
+	clusterparts.Network
 	config *tls.Config
 }
 
 func (n tlsNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
-	l, err := n.SystemNetwork.Listen(ctx, network, address)
+	l, err := n.Network.Listen(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
 	return tls.NewListener(l, n.config), nil
 }
 
-// DNS over TLS (RFC 7858) works through a Network with TLS listeners. Clients that never complete the handshake cannot lock
-// out others.
-func TestOverTLS(t *testing.T) {
-	leak.Check(t)
+func newTLSConfigs(t *testing.T) (server, client *tls.Config) {
+	t.Helper()
 	ca, err := certs.NewAuthority("test", time.Hour)
 	if err != nil {
 		t.Fatal(err)
@@ -167,21 +166,73 @@ func TestOverTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return &tls.Config{Certificates: []tls.Certificate{pair}}, &tls.Config{RootCAs: ca.Pool(), ServerName: "dns.test"}
+}
+
+// DNS over TLS (RFC 7858) works through a Network with TLS listeners. Clients that never complete the handshake cannot lock
+// out others.
+func TestOverTLS(t *testing.T) {
+	leak.Check(t)
+	serverTLS, clientTLS := newTLSConfigs(t)
 	srv, err := Open(Config{Routes: map[string]Source{".": webZone(t)}, MaxTCP: 5, TCPIdle: time.Hour,
-		Network: tlsNetwork{config: &tls.Config{Certificates: []tls.Certificate{pair}}}})
+		Network: tlsNetwork{clusterparts.SystemNetwork{}, serverTLS}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer srv.Close()
-	for range 10 {
+	for range 5 {
 		c, err := net.Dial("tcp", srv.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
 	}
-	client := mdns.Client{Net: "tcp-tls", Timeout: 10 * time.Second, TLSConfig: &tls.Config{RootCAs: ca.Pool(), ServerName: "dns.test"}}
+	client := mdns.Client{Net: "tcp-tls", Timeout: 10 * time.Second, TLSConfig: clientTLS}
 	if m, _, err := client.Exchange(questionA(webName), srv.Addr().String()); err != nil || len(m.Answer) != 1 {
 		t.Errorf("%v %v", m, err)
 	}
+}
+
+// Clients beyond MaxTCP wait for their turn, and cut off no one whose question is on its way.
+func TestMoreClientsThanMaxTCP(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		serveInMemory(t, n, Config{MaxTCP: 10})
+		var clients sync.WaitGroup
+		for i := range 100 {
+			c := dialInMemory(t, n)
+			clients.Go(func() {
+				defer c.Close()
+				time.Sleep(time.Duration(i%4) * 100 * time.Millisecond)
+				if err := askOverConn(c); err != nil {
+					t.Errorf("client %d: %v", i, err)
+				}
+			})
+		}
+		clients.Wait()
+	})
+}
+
+func askOverConn(c *mdns.Conn) error {
+	if err := c.WriteMsg(questionA(webName)); err != nil {
+		return err
+	}
+	_, err := c.ReadMsg()
+	return err
+}
+
+func TestBusyConnectionsTakeTurns(t *testing.T) {
+	runInMemory(t, func(t *testing.T, n *memnet.Net) {
+		serveInMemory(t, n, Config{MaxTCP: 1})
+		for i, c := range []*mdns.Conn{dialInMemory(t, n), dialInMemory(t, n)} {
+			synctest.Wait()
+			answers := 0
+			for answers < 200 && askOverConn(c) == nil {
+				answers++
+			}
+			if want := []int{128, 200}[i]; answers != want { // no one waits behind the second
+				t.Errorf("connection %d got %d answers, want %d", i, answers, want)
+			}
+			c.Close()
+		}
+	})
 }

@@ -11,15 +11,17 @@ import (
 )
 
 // All yields each name of the zone once, in lower case and with all its records, as a zone transfer needs them (RFC 5936).
-// Apart from the SOA and NS records of an origin, the records are valid input for [Zone.Set]. Topology zone names and the
-// names of [PodsInsecure] are omitted. A concurrent change may appear in its old state, its new state, or both.
+// Apart from the SOA record of an origin, the records are valid input for [Zone.Set]. Topology zone names, the names of
+// [PodsInsecure], and the addresses that a server supplies for ns.dns.<origin> are omitted.
+// A concurrent change may appear in its old state, its new state, or both.
 func (z *Zone) All() iter.Seq2[string, []Record] {
 	return func(yield func(string, []Record) bool) {
 		names := append(z.Origins(), "dns-version."+z.origin)
+		generated := slices.Clone(names)
 		var services []string
 		z.mu.Lock()
 		z.static.All(func(name string, p *staticNode) {
-			if len(p.rrs) > 0 && !slices.Contains(names, name) {
+			if len(p.rrs) > 0 && !slices.Contains(generated, name) {
 				names = append(names, name)
 			}
 		})
@@ -73,7 +75,7 @@ func (z *Zone) recordsAt(name string) (all []Record) {
 	rrs := z.staticNodeAt(name).rrs
 	set := rrs != nil
 	for _, t := range []uint16{mdns.TypeCNAME, mdns.TypeSOA, mdns.TypeNS, mdns.TypeA, mdns.TypeAAAA, mdns.TypeSRV, mdns.TypePTR, mdns.TypeTXT} {
-		if set && t != mdns.TypeSOA && t != mdns.TypeNS {
+		if set && (t != mdns.TypeSOA && t != mdns.TypeNS || name != z.apexOf(name) || hasRecordType(rrs, t)) {
 			continue
 		}
 		m := slowReply{Msg: new(mdns.Msg).SetQuestion(name, t)}
@@ -85,7 +87,7 @@ func (z *Zone) recordsAt(name string) (all []Record) {
 	}
 	for _, rr := range rrs {
 		h := rr.Header()
-		all = append(all, Record{Type: mdns.TypeToString[h.Rrtype], TTL: time.Duration(h.Ttl) * time.Second, Data: strings.TrimPrefix(rr.String(), h.String())})
+		all = append(all, Record{Type: mdns.TypeToString[h.Rrtype], TTL: max(time.Duration(h.Ttl)*time.Second, ZeroTTL), Data: strings.TrimPrefix(rr.String(), h.String())})
 	}
 	return all
 }

@@ -24,12 +24,18 @@ type ZoneConfig struct {
 	// Origin is the zone's name, such as "cluster.local.", of at most 80 characters. The trailing dot is optional.
 	Origin string
 
-	// TTL is how long clients may cache an answer, including a negative one. Default 5 s; 1 s to 24 h, whole seconds.
+	// TTL is how long clients may cache an answer, including a negative one. Default 5 s; 1 s to 24 h in whole seconds,
+	// or [ZeroTTL].
 	TTL time.Duration
 
 	// Reverse lists the prefixes for which the zone serves PTR records. The server needs routes for them; see
 	// [Zone.Origins]. Default none.
 	Reverse []netip.Prefix
+
+	// ReverseFallthrough passes reverse names that the synced zone does not have to the [Forwarder] or [Custom] source with
+	// the closest route, for prefixes that are shared with hosts outside the cluster. If there is none, or the client may
+	// not use it, they are NXDOMAIN, as they are by default.
+	ReverseFallthrough bool
 
 	// Namespaces limits the zone to these namespaces. Default all.
 	Namespaces []string
@@ -48,9 +54,13 @@ type ZoneConfig struct {
 	// its endpoints in that zone, if it has any. Default none.
 	NodeZone string
 
-	// Logger gets a line when a service is rejected, and again only if the reason changes. Default none.
+	// Logger gets a line when a service is rejected, and again only if the reason changes. At level Info it
+	// is told which parts of a zone file are not served as written. Default none.
 	Logger *slog.Logger
 }
+
+// ZeroTTL stands for a TTL of 0, which forbids caching, in ZoneConfig.TTL and Record.TTL, where 0 selects the default.
+const ZeroTTL = time.Nanosecond
 
 // PodNames selects which pod names a zone serves.
 type PodNames string
@@ -64,15 +74,17 @@ const (
 
 // Zone holds the names under one origin and the reverse names of its prefixes. It is safe for concurrent use.
 type Zone struct {
-	origin     string // lower case, with the trailing dot
-	wireOrigin []byte
-	ttl        uint32
-	reverse    []string // origins of the reverse prefixes
-	prefixes   []netip.Prefix
-	exposed    map[string]bool // ZoneConfig.Namespaces; nil: all
-	podNames   PodNames
-	reached    watch.Revision
-	following  atomic.Bool // Follow runs
+	origin      string // lower case, with the trailing dot
+	wireOrigin  []byte
+	ttl         uint32
+	reverse     []string // origins of the reverse prefixes
+	prefixes    []netip.Prefix
+	exposed     map[string]bool // ZoneConfig.Namespaces; nil: all
+	podNames    PodNames
+	fallThrough bool // ZoneConfig.ReverseFallthrough
+	log         *slog.Logger
+	reached     watch.Revision
+	following   atomic.Bool // Follow runs
 
 	// Queries read these fields without a lock. Writers hold mu.
 	services      *hashTable[serviceRecord] // by name.namespace
@@ -98,6 +110,7 @@ type Zone struct {
 	podAddrs        map[string][]netip.Addr // of pods, by key
 	servicesSynced  bool                    // Sync or Apply was called
 	staticLoaded    bool                    // Load was called
+	skipped         int                     // records of the zone file that LoadPartial left out
 	expectsServices bool                    // the zone receives services, so Load alone does not sync it
 }
 
@@ -106,6 +119,7 @@ type ZoneStats struct {
 	Services int    // services in the zone
 	Pods     int    // pods that have names
 	Static   int    // names with static records
+	Skipped  int    // records of the current zone file that [Zone.LoadPartial] left out
 	Refused  uint64 // rejected service updates since the zone was created
 	Synced   bool   // the zone is complete, so unknown names are NXDOMAIN
 	Revision uint64 // the store revision that the zone has reached; 0: none
@@ -121,10 +135,11 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		origin: canonicalName(cfg.Origin), ttl: uint32(cfg.TTL / time.Second), prefixes: cfg.Reverse, podNames: cfg.Pods,
 		services: newHashTable[serviceRecord](), namespaces: newHashTable[int](), pods: newHashTable[int](), static: newHashTable[staticNode](),
 		owners: newReverseIndex(), declared: map[string]bool{}, podAddrs: map[string][]netip.Addr{},
+		fallThrough: cfg.ReverseFallthrough, log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
 	}
 	z.builder = recordBuilder{originLen: len(z.origin), ignoreEmpty: cfg.IgnoreEmpty, podNames: cfg.EndpointPodNames, nodeZone: cfg.NodeZone}
 	z.serial.Store(1)
-	z.rejections = validation.NewRejections(cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), "dns: service rejected")
+	z.rejections = validation.NewRejections(z.log, "dns: service rejected")
 	if z.origin == "" || z.origin == "." || len(z.origin) > maxOrigin {
 		errs.Addf("Origin", "%q is not a domain name of 1 to %d characters below the root", cfg.Origin, maxOrigin)
 	} else {
@@ -137,6 +152,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 	switch {
 	case cfg.TTL == 0:
 		z.ttl = 5
+	case cfg.TTL == ZeroTTL:
 	case cfg.TTL < time.Second || cfg.TTL > 24*time.Hour || cfg.TTL%time.Second != 0:
 		errs.Addf("TTL", "%v is not between 1s and 24h in whole seconds", cfg.TTL)
 	}
@@ -419,6 +435,6 @@ func (z *Zone) Stats() ZoneStats {
 	defer z.mu.RUnlock()
 	return ZoneStats{
 		Services: z.services.Len(), Pods: len(z.podAddrs), Static: int(z.staticCount.Load()), Refused: z.rejected.Load(),
-		Synced: z.synced.Load(), Revision: rev,
+		Synced: z.synced.Load(), Revision: rev, Skipped: z.skipped,
 	}
 }

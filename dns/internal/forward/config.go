@@ -2,7 +2,9 @@ package forward
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
+	"log/slog"
 	"math"
 	"net/netip"
 	"slices"
@@ -12,13 +14,18 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Config configures the upstreams and the cache of a Forwarder. Only Upstreams is required.
-type Config struct {
-	Upstreams []netip.AddrPort     // 1 to 16 resolvers that serve the same names
-	Network   clusterparts.Network // nil: the operating system's
-	Sockets   int                  // UDP sockets per upstream, each with its own port and goroutine; 0: 4; at most 64
+const maxUpstreams = 16
 
-	Timeout     time.Duration // limit for one query; 0: 1.8 s (RFC 8767); 10 ms to 1 min
+// Config configures the upstreams and the cache of a Forwarder. Upstreams or ResolvConf is required.
+type Config struct {
+	Upstreams  []netip.AddrPort     // up to 16 resolvers that serve the same names
+	ResolvConf string               // a file that names further upstreams, and is followed
+	TLS        *tls.Config          // not nil: all queries go over TLS
+	Logger     *slog.Logger         // nil: none
+	Network    clusterparts.Network // nil: the operating system's
+	Sockets    int                  // UDP sockets per upstream, each with its own port and goroutine; 0: 4; at most 64
+
+	Timeout     time.Duration // limit for one query; 0: 10 s (RFC 8767); 10 ms to 1 min
 	MaxInFlight int           // limit for waiting callers and for flights, beyond which queries fail; 0: 4096; at most 32768
 	RandomCase  bool          // 0x20 encoding; if a reply changes the case, the query is repeated over TCP
 
@@ -32,7 +39,7 @@ type Config struct {
 // defaultAndValidate checks every field and fills in the defaults.
 func (c *Config) defaultAndValidate() error {
 	errs := validation.FieldErrors{Object: "dns.ForwardConfig"}
-	if n := len(c.Upstreams); n < 1 || n > 16 {
+	if n := len(c.Upstreams); n < 1 && c.ResolvConf == "" || n > maxUpstreams {
 		errs.Addf("Upstreams", "has %d entries, must have 1 to 16", n)
 	}
 	c.Upstreams = slices.Clone(c.Upstreams)
@@ -49,11 +56,12 @@ func (c *Config) defaultAndValidate() error {
 		}
 		c.Upstreams[i] = u
 	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
 	}
 	defaultInRange(&errs, "Sockets", &c.Sockets, 4, 1, 64)
-	defaultInRange(&errs, "Timeout", &c.Timeout, 1800*time.Millisecond, 10*time.Millisecond, time.Minute)
+	defaultInRange(&errs, "Timeout", &c.Timeout, 10*time.Second, 10*time.Millisecond, time.Minute)
 	defaultInRange(&errs, "MaxInFlight", &c.MaxInFlight, 4096, 1, 1<<15)
 	defaultInRange(&errs, "CacheBytes", &c.CacheBytes, 32<<20, math.MinInt, math.MaxInt)
 	defaultInRange(&errs, "MinTTL", &c.MinTTL, 0, 0, 24*time.Hour)

@@ -10,20 +10,23 @@ import (
 
 // exchange is one query to one upstream. The Forwarder's lock guards its mutable fields.
 type exchange struct {
-	flight  *flight
-	to      *upstream
-	overTCP bool
-	sent    time.Duration
-	query   []byte // changes only before it is sent
-	id      uint16
-	conn    *upstreamConn // nil until it is registered on a connection
-	resent  bool          // its first TCP connection closed before the reply
-	done    bool          // answered, failed or abandoned
+	flight    *flight
+	to        *upstream
+	overTCP   bool
+	noEDNS    bool // the query has no OPT record
+	avoidEDNS bool // its reply showed that further tries at this upstream should have none
+	sent      time.Duration
+	query     []byte // changes only before it is sent
+	id        uint16
+	conn      *upstreamConn // nil until it is registered on a connection
+	resent    bool          // its first TCP connection closed before the reply
+	done      bool          // answered, failed or abandoned
 }
 
 // upstreamConn is a TCP connection or a connected UDP socket, which receives packets only from its upstream.
 type upstreamConn struct {
 	conn          net.Conn
+	to            *upstream
 	raw           syscall.RawConn // of conn, if it has one
 	pending       map[uint16]*exchange
 	used          bool // it has carried a query
@@ -54,15 +57,16 @@ func (uc *upstreamConn) registerExchange(x *exchange) bool {
 	return true
 }
 
-// registerConn tracks conn so that Close will close it. It returns nil if Close has begun.
-func (f *Forwarder) registerConn(conn net.Conn) *upstreamConn {
+// registerConn tracks conn so that Close will close it. It returns nil if Close has begun or u was removed.
+func (f *Forwarder) registerConn(u *upstream, conn net.Conn) *upstreamConn {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.closed {
+	if f.closed || u.ctx.Err() != nil {
 		conn.Close()
 		return nil
 	}
 	uc := newUpstreamConn(conn)
+	uc.to = u
 	f.conns[uc] = struct{}{}
 	return uc
 }

@@ -259,8 +259,8 @@ func (w *testbed) wait(r *result) *result {
 	w.Helper()
 	select {
 	case <-r.ready:
-	case <-time.After(2 * time.Second):
-		w.Fatal("no answer after 2 s")
+	case <-time.After(w.f.cfg.Timeout + time.Second):
+		w.Fatal("no answer")
 	}
 	synctest.Wait()
 	return r

@@ -7,8 +7,10 @@ import (
 )
 
 const (
-	maxTries   = 10                     // exchanges per flight; after that it only waits
-	retryDelay = 250 * time.Millisecond // delay before a new round once all upstreams were tried; doubles each round
+	maxTries   = 10                      // exchanges per flight; after that it only waits
+	retryDelay = 250 * time.Millisecond  // delay before a new round once all upstreams were tried; doubles each round
+	staleDelay = 1800 * time.Millisecond // when callers get a stale answer, if there is one (RFC 8767, section 5)
+	udpTries   = 3                       // unanswered tries at one upstream after which TCP is tried once
 )
 
 // flight is the resolution of one question, shared by all callers that ask it. It lingers after its end while replies are
@@ -20,13 +22,14 @@ type flight struct {
 	tries          []*exchange
 	outstanding    int // number of tries that are not done
 	state          flightState
-	useTCP         bool   // a UDP reply was truncated
+	useTCP         bool   // for TLS, or because a UDP reply was truncated
 	truncatedReply []byte // that reply, as a fallback if TCP is blocked
-	noEDNS         bool   // an upstream did not understand EDNS
+	loopProbed     bool   // probeForLoops has looked at it
 	rcode          byte   // of the last error reply; 0: none
 
-	dueAt time.Duration // time of its next retry, timeout or release
-	index int           // in the timeline; negative if not in it
+	retryAt time.Duration // time of its next try
+	dueAt   time.Duration // time of its next retry, timeout or release
+	index   int           // in the timeline; negative if not in it
 }
 
 type flightState uint8
@@ -47,7 +50,7 @@ type effects struct {
 // startFlight queries the best upstream. An upstream that is due for a probe is queried in parallel, so that no caller waits
 // for one that may be dead.
 func (f *Forwarder) startFlight(key []byte, now time.Duration) *flight {
-	fl := &flight{key: slices.Clone(key), start: now, index: -1}
+	fl := &flight{key: slices.Clone(key), start: now, index: -1, useTCP: f.cfg.TLS != nil}
 	f.flights[string(key)] = fl
 	f.running++
 	f.stats.Asked++
@@ -83,18 +86,31 @@ func (fl *flight) triesTo(u *upstream) int {
 	return n
 }
 
+// unansweredTries returns the number of tries at u that still wait for a reply.
+func (fl *flight) unansweredTries(u *upstream) int {
+	n := 0
+	for _, x := range fl.tries {
+		if x.to == u && !x.done {
+			n++
+		}
+	}
+	return n
+}
+
 // startExchange adds an exchange with u, and schedules the next try.
 func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) effects {
-	x := &exchange{flight: fl, to: u, overTCP: fl.useTCP, sent: now, query: buildUpstreamQuery(fl.key, fl.noEDNS, f.cfg.RandomCase)}
+	x := &exchange{flight: fl, to: u, sent: now, noEDNS: fl.omitsEDNS(u, now)}
+	// A reply that is too long for UDP looks like silence where fragments are dropped.
+	x.overTCP = fl.useTCP || fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries
+	x.query = buildUpstreamQuery(fl.key, x.noEDNS, f.cfg.RandomCase)
 	fl.tries = append(fl.tries, x)
 	fl.outstanding++
 	u.noteQuery(now)
-	if uc := u.pickSocket(); uc != nil && !x.overTCP {
-		uc.registerExchange(x)
-	}
 	wait := u.hedgeDelay()
 	if x.overTCP {
 		wait *= 2 // connecting takes another round trip
+	} else if uc := u.pickSocket(); uc != nil {
+		uc.registerExchange(x)
 	}
 	if rounds := len(fl.tries) / len(f.upstreams); rounds > 0 {
 		wait = max(wait, retryDelay<<(rounds-1))
@@ -102,8 +118,18 @@ func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) ef
 	if len(fl.tries) >= maxTries {
 		wait = f.cfg.Timeout
 	}
-	f.timeline.scheduleFlight(fl, min(now+wait, fl.start+f.cfg.Timeout))
+	fl.retryAt = now + wait
+	f.scheduleOpenFlight(fl, now)
 	return effects{send: fl.tries[len(fl.tries)-1:]}
+}
+
+// scheduleOpenFlight makes fl due for its next try, a stale answer or its timeout, whichever comes first.
+func (f *Forwarder) scheduleOpenFlight(fl *flight, now time.Duration) {
+	at := min(fl.retryAt, fl.start+f.cfg.Timeout)
+	if now < fl.start+staleDelay {
+		at = min(at, fl.start+staleDelay)
+	}
+	f.timeline.scheduleFlight(fl, at)
 }
 
 // processReply advances the flight of x after a reply.
@@ -112,6 +138,9 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 	switch {
 	case fl.state == flightAnswered: // a second answer
 	case !r.isFailure():
+		if x.noEDNS && fl.wantsDNSSEC() { // it lacks the signatures, which a later query may get
+			r.ttl = min(r.ttl, uint32(ednsMemory/time.Second))
+		}
 		return f.acceptAnswer(fl, r, now)
 	case fl.state == flightFailed:
 	case r.truncated && !x.overTCP:
@@ -120,8 +149,8 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 			fl.truncatedReply = slices.Clone(r.msg)
 		}
 		return f.startExchange(fl, x.to, now)
-	case r.rcode == rcodeFormErr && !fl.noEDNS: // RFC 6891, section 7
-		fl.noEDNS = true
+	case x.mayHaveRejectedEDNS(r):
+		x.avoidEDNS = true
 		return f.startExchange(fl, x.to, now)
 	default:
 		if fl.rcode = rcodeServFail; r.rcode > 0 && r.rcode < 16 {
@@ -194,7 +223,7 @@ func (f *Forwarder) finishFlight(fl *flight, s flightState, reply []byte) effect
 // lingerOrRelease keeps a finished flight for late replies, unless none is outstanding or its slot is needed.
 func (f *Forwarder) lingerOrRelease(fl *flight) {
 	if fl.outstanding > 0 && f.running <= f.cfg.MaxInFlight/2 && !f.closed {
-		f.timeline.scheduleFlight(fl, fl.start+2*f.cfg.Timeout)
+		f.timeline.scheduleFlight(fl, fl.start+f.cfg.Timeout+min(f.cfg.Timeout, staleDelay))
 		return
 	}
 	f.releaseFlight(fl)
@@ -206,6 +235,7 @@ func (f *Forwarder) releaseFlight(fl *flight) {
 		f.closeExchange(x)
 	}
 	f.timeline.removeFlight(fl)
+	delete(f.loopProbes, string(firstLabel(fl.key)))
 	f.running--
 }
 
@@ -217,8 +247,18 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 		return effects{}
 	case now >= fl.start+f.cfg.Timeout:
 		return f.finishStaleOrFail(fl, now, true)
+	case now >= fl.start+staleDelay:
+		// Waiting longer is pointless if every try has failed, and not worth it if a part of the answer is at hand.
+		if e := f.finishStaleOrFail(fl, now, fl.outstanding == 0 || fl.truncatedReply != nil); fl.state != flightOpen {
+			return e
+		}
 	}
-	return f.startExchange(fl, f.pickUpstream(fl, now), now)
+	if now < fl.retryAt {
+		f.scheduleOpenFlight(fl, now)
+		return effects{}
+	}
+	probes := f.probeForLoops(fl, now)
+	return effects{send: append(probes, f.startExchange(fl, f.pickUpstream(fl, now), now).send...)}
 }
 
 // closeExchange ends x. Later replies to it are ignored.

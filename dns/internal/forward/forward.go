@@ -8,24 +8,25 @@ import (
 
 // Forwarder forwards queries to upstreams and caches the answers. Its methods are safe for concurrent use.
 type Forwarder struct {
-	cfg       Config
-	start     time.Time
-	cache     *cache
-	upstreams []*upstream
+	cfg   Config
+	start time.Time
+	cache *cache
 
 	ctx  context.Context // ends with Close
 	stop context.CancelFunc
 	work sync.WaitGroup
 
 	// mu guards the fields below, and all flights, exchanges, connections and upstreams. Cache hits do not take it.
-	mu       sync.Mutex
-	closed   bool
-	conns    map[*upstreamConn]struct{}
-	flights  map[string]*flight // open flights by key
-	running  int                // number of open and lingering flights
-	waiting  int                // number of waiting callers
-	timeline timeline           // open and lingering flights
-	stats    Stats
+	mu         sync.Mutex
+	closed     bool
+	upstreams  []*upstream          // never empty
+	loopProbes map[string]loopProbe // by the first label of their names
+	conns      map[*upstreamConn]struct{}
+	flights    map[string]*flight // open flights by key
+	running    int                // number of open and lingering flights
+	waiting    int                // number of waiting callers
+	timeline   timeline           // open and lingering flights
+	stats      Stats
 }
 
 // New starts a Forwarder. It does not wait for the upstreams, and succeeds even if they are unreachable.
@@ -33,15 +34,21 @@ func New(cfg Config) (*Forwarder, error) {
 	if err := cfg.defaultAndValidate(); err != nil {
 		return nil, err
 	}
+	file := resolvConf{cfg: &cfg}
+	addrs, err := file.readUpstreams()
+	if err != nil {
+		return nil, err
+	}
 	f := &Forwarder{
 		cfg: cfg, start: time.Now(), cache: newAnswerCache(cfg.CacheBytes, cfg.MaxStale, cfg.Prefetch),
-		conns: map[*upstreamConn]struct{}{}, flights: map[string]*flight{},
+		conns: map[*upstreamConn]struct{}{}, flights: map[string]*flight{}, loopProbes: map[string]loopProbe{},
 	}
 	f.ctx, f.stop = context.WithCancel(context.Background())
 	f.timeline = timeline{timer: time.NewTimer(time.Hour), now: f.sinceStart}
 	f.work.Go(f.runTimeline)
-	for _, addr := range cfg.Upstreams {
-		f.upstreams = append(f.upstreams, f.newUpstream(addr))
+	f.setUpstreams(addrs)
+	if cfg.ResolvConf != "" {
+		f.work.Go(func() { f.followResolvConf(&file) })
 	}
 	return f, nil
 }
@@ -86,6 +93,12 @@ func (f *Forwarder) Resolve(q Question, done func(reply []byte)) {
 func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	f.mu.Lock()
 	now := f.sinceStart()
+	if p, ok := f.loopProbes[string(firstLabel(key))]; ok && done != nil {
+		f.mu.Unlock()
+		f.breakLoop(p)
+		done(appendFailure(nil, key, rcodeServFail))
+		return
+	}
 	fl := f.flights[string(key)]
 	if f.closed || f.waiting >= f.cfg.MaxInFlight || fl == nil && f.running >= f.cfg.MaxInFlight {
 		f.stats.Refused++
@@ -141,7 +154,7 @@ func (f *Forwarder) sendExchange(x *exchange) {
 	if x.overTCP {
 		sent = x.to.tcp.enqueueQuery(x)
 	} else if x.conn != nil {
-		sent = x.conn.writePacket(x.query) == nil
+		sent = x.conn.sendPacket(x.query)
 	}
 	if !sent {
 		f.failExchange(x)
@@ -167,11 +180,12 @@ func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
 	}
 	now := f.sinceStart()
 	uc.replied, uc.awaitingReply = true, false
-	if !x.overTCP {
+	if !x.overTCP || f.cfg.TLS != nil {
 		x.to.observeRTT(now - x.sent)
 	}
 	if !r.isFailure() || r.truncated {
 		x.to.noteAnswer(now)
+		x.noteEDNSSupport(now)
 	}
 	f.closeExchange(x)
 	e := f.processReply(x, r, now)
@@ -192,14 +206,14 @@ func (f *Forwarder) failExchange(x *exchange) {
 	f.runEffects(e)
 }
 
-// sleepUnlessClosed returns false if the Forwarder is closed before d has passed.
-func (f *Forwarder) sleepUnlessClosed(d time.Duration) bool {
+// sleepUnlessDone returns false if ctx ends before d has passed.
+func sleepUnlessDone(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
 		return true
-	case <-f.ctx.Done():
+	case <-ctx.Done():
 		return false
 	}
 }

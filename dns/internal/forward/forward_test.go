@@ -284,7 +284,7 @@ func TestRestart(t *testing.T) {
 }
 
 func TestTimeout(t *testing.T) {
-	runTestbed(t, Config{}, []func(query){silent, silent}, func(w *testbed) {
+	runTestbed(t, Config{Timeout: 1800 * time.Millisecond}, []func(query){silent, silent}, func(w *testbed) {
 		for _, u := range w.ups {
 			u.set(func(q query) { time.AfterFunc(2*time.Second, func() { answerWithAddr(q) }) })
 		}
@@ -499,5 +499,20 @@ func TestLoopback(t *testing.T) {
 	work.Wait()
 	if s := f.Stats(); s.Bytes > 50_000 || s.Hits == 0 {
 		t.Errorf("%+v", s)
+	}
+}
+
+// Without a stale answer, a slow upstream is waited for. Clients that ask again meanwhile are no loop.
+func TestSlowUpstream(t *testing.T) {
+	for _, delay := range []time.Duration{2500 * time.Millisecond, 8 * time.Second} {
+		runTestbed(t, Config{}, []func(query){func(q query) { time.AfterFunc(delay, func() { answerWithAddr(q) }) }}, func(w *testbed) {
+			first := w.ask(question("www.example.org.", mdns.TypeA))
+			w.want(w.resolve("www.example.org.", mdns.TypeA), mdns.RcodeSuccess, addr)
+			w.want(first, mdns.RcodeSuccess, addr)
+			time.Sleep(2 * time.Second)
+			if s := w.f.Stats(); s.Upstreams[0].Loop || s.Upstreams[0].NoEDNS || s.Answers != 1 {
+				w.Errorf("%+v", s)
+			}
+		})
 	}
 }

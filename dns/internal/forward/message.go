@@ -9,12 +9,13 @@ const (
 	headerLen = 12
 	maxName   = 255
 	udpSize   = 1232 // avoids IP fragmentation (DNS flag day 2020)
+	plainSize = 512  // the limit for UDP without EDNS
 
 	typeSOA, typeOPT, typeANY = 6, 41, 255
 
 	sectionAnswer, sectionAuthority, sectionAdditional = 0, 1, 2
 
-	rcodeSuccess, rcodeFormErr, rcodeServFail, rcodeNXDomain = 0, 1, 2, 3
+	rcodeSuccess, rcodeFormErr, rcodeServFail, rcodeNXDomain, rcodeNotImp = 0, 1, 2, 3, 4
 )
 
 // Question identifies a query and its cache entry.
@@ -116,8 +117,9 @@ type reply struct {
 	ttls      []uint16 // offsets of the TTLs in msg
 	ttl       uint32   // the lowest TTL
 	answered  bool     // it has a record of the query type
-	hasSOA    bool     // the authority section has an SOA record
-	minimum   uint32   // the SOA's negative TTL
+	hasOPT    bool
+	hasSOA    bool   // the authority section has an SOA record
+	minimum   uint32 // the SOA's negative TTL
 }
 
 func (r *reply) messageID() uint16 { return binary.BigEndian.Uint16(r.msg) }
@@ -128,15 +130,15 @@ func (r *reply) isFailure() bool {
 }
 
 // parseReply parses msg and rewrites it in place for clients. It returns false unless msg is a well-formed reply to one
-// question. A FORMERR may lack the question, and a truncated reply may be malformed after it.
+// question. A rejection of EDNS may lack the question, and a truncated reply may be malformed after it.
 func (r *reply) parseReply(msg []byte) bool {
 	*r = reply{msg: msg, ttls: r.ttls[:0], ttl: 1<<32 - 1}
 	if len(msg) < headerLen || msg[2]>>3 != 0x10 { // QR, opcode QUERY
 		return false
 	}
 	switch n := binary.BigEndian.Uint16(msg[4:]); {
-	case n == 0 && msg[3]&0xf == rcodeFormErr: // how some servers reject EDNS
-		r.rcode = rcodeFormErr
+	case n == 0 && isEDNSRejection(int(msg[3]&0xf)):
+		r.rcode = int(msg[3] & 0xf)
 		return true
 	case n != 1:
 		return false
@@ -149,6 +151,8 @@ func (r *reply) parseReply(msg []byte) bool {
 	r.rcode = int(msg[3] & 0xf)
 	r.truncated = msg[2]&0x02 != 0
 	if !r.parseSections(off + 4) {
+		// A long reply may have been cut without TC: by its sender, on the way, or by the receive buffer.
+		r.truncated = r.truncated || len(msg) >= plainSize
 		return r.truncated
 	}
 	r.partial = r.truncated && r.answered
@@ -170,6 +174,7 @@ func (r *reply) parseSections(off int) bool {
 				if section != sectionAdditional || cut > 0 {
 					return false
 				}
+				r.hasOPT = true
 				r.rcode |= int(msg[rec.ttl]) << 4
 				// Later records are cut too, since their names may point past OPT. They are only additional records.
 				cut = off

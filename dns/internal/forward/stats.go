@@ -19,16 +19,21 @@ type Stats struct {
 	Answers  int // in the cache
 	Bytes    int // size of the cached answers
 
+	ResolvConfFailed bool // ResolvConf is unreadable or names no server, so the previous upstreams are in use
+
 	Upstreams []UpstreamStats // in the order of Config.Upstreams
 }
 
 // UpstreamStats are the statistics for one upstream.
 type UpstreamStats struct {
-	Addr     netip.AddrPort
-	Asked    uint64
-	Answered uint64        // error replies do not count
-	RTT      time.Duration // moving average; 0: unknown
-	Silent   bool          // it has stopped answering, and is probed with backoff
+	Addr      netip.AddrPort
+	Asked     uint64
+	Answered  uint64        // error replies do not count
+	RTT       time.Duration // moving average; 0: unknown
+	Silent    bool          // it has stopped answering, and is probed with backoff
+	NoEDNS    bool          // it answered only without EDNS, and is queried so for a minute
+	Loop      bool          // it has sent a query back to this forwarder in the last 10 s
+	TLSFailed bool          // the last TLS handshake with it failed
 }
 
 // Stats returns the current statistics.
@@ -38,7 +43,10 @@ func (f *Forwarder) Stats() Stats {
 	s := f.stats
 	s.InFlight = f.running
 	for _, u := range f.upstreams {
-		s.Upstreams = append(s.Upstreams, UpstreamStats{u.addr, u.asked, u.answered, u.rtt, u.isSilent(now)})
+		s.Upstreams = append(s.Upstreams, UpstreamStats{
+			Addr: u.addr, Asked: u.asked, Answered: u.answered, RTT: u.rtt, Silent: u.isSilent(now),
+			NoEDNS: now < u.noEDNSUntil, Loop: now < u.loopsUntil, TLSFailed: u.tlsFailed,
+		})
 	}
 	f.mu.Unlock()
 	f.cache.addCacheStats(&s)

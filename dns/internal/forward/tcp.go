@@ -8,25 +8,24 @@ import (
 	"time"
 )
 
-const (
-	tcpIdleTimeout = 5 * time.Second // a connection is closed after this long without a query, or without a reply to one
-	tcpQueueLen    = 64              // queries that wait for one upstream's connection
-)
+// tcpIdleTimeout ends a connection after this long without a query, without a reply to one, or without being established.
+const tcpIdleTimeout = 5 * time.Second
 
-// tcpClient manages the single TCP connection to an upstream, for answers that are too long for UDP. It connects on demand,
-// pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
+// tcpClient manages the single TCP connection to an upstream, for TLS and for answers that are too long for UDP. It
+// connects on demand, pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
 type tcpClient struct {
 	f     *Forwarder
 	up    *upstream
 	queue chan *exchange
 	conns chan *upstreamConn // passes new connections from the writer to the reader
+	tls   *tlsClient         // nil: plain TCP
 }
 
 func (s *tcpClient) runTCPWriter() {
 	var uc *upstreamConn
 	for {
 		select {
-		case <-s.f.ctx.Done():
+		case <-s.up.ctx.Done():
 			return
 		case x := <-s.queue:
 			if s.writeQuery(uc, x) {
@@ -41,13 +40,17 @@ func (s *tcpClient) runTCPWriter() {
 
 // dialUpstream returns a new connection, or nil.
 func (s *tcpClient) dialUpstream() *upstreamConn {
-	ctx, cancel := context.WithTimeout(s.f.ctx, s.f.cfg.Timeout)
+	ctx, cancel := context.WithTimeout(s.up.ctx, min(s.f.cfg.Timeout, tcpIdleTimeout))
 	defer cancel()
-	conn, err := s.f.cfg.Network.DialContext(ctx, "tcp", s.up.addr.String())
+	dial := s.f.cfg.Network.DialContext
+	if s.tls != nil {
+		dial = s.tls.dialTLS
+	}
+	conn, err := dial(ctx, "tcp", s.up.addr.String())
 	if err != nil {
 		return nil
 	}
-	uc := s.f.registerConn(conn)
+	uc := s.f.registerConn(s.up, conn)
 	if uc == nil {
 		return nil
 	}
@@ -55,7 +58,8 @@ func (s *tcpClient) dialUpstream() *upstreamConn {
 	select {
 	case s.conns <- uc:
 		return uc
-	case <-s.f.ctx.Done():
+	case <-s.up.ctx.Done():
+		s.f.closeUpstreamConn(uc)
 		return nil
 	}
 }
@@ -88,7 +92,7 @@ func extendIdleDeadline(uc *upstreamConn) {
 func (s *tcpClient) runTCPReader() {
 	for {
 		select {
-		case <-s.f.ctx.Done():
+		case <-s.up.ctx.Done():
 			return
 		case uc := <-s.conns:
 			s.readTCPReplies(uc)

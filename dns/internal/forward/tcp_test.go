@@ -118,7 +118,7 @@ func TestTCPFaults(t *testing.T) {
 			}
 			runTestbed(t, Config{}, []func(query){faulty, faulty}, func(w *testbed) {
 				r := w.resolve("a.example.org.", mdns.TypeTXT)
-				if w.want(r, mdns.RcodeServerFailure); r.took > 1800*time.Millisecond {
+				if w.want(r, mdns.RcodeServerFailure); r.took > w.f.cfg.Timeout {
 					w.Errorf("took %v", r.took)
 				}
 				w.ups[1].set(answerTooLongForUDP)

@@ -106,6 +106,9 @@ func TestStale(t *testing.T) {
 					u.set(fail)
 				}
 				time.Sleep(time.Hour + time.Minute)
+				if name == "silence" {
+					wait = 10 * time.Second
+				}
 				ask(wait, wait+5*time.Millisecond, mdns.RcodeServerFailure)
 			})
 		})

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"os"
+	"syscall"
 	"time"
 )
 
@@ -26,11 +27,11 @@ type udpSlot struct {
 
 // dialUDP opens a new socket. This sends nothing, so it does not wait for the upstream.
 func (s *udpSlot) dialUDP() *upstreamConn {
-	conn, err := s.f.cfg.Network.DialContext(s.f.ctx, "udp", s.up.addr.String())
+	conn, err := s.f.cfg.Network.DialContext(s.up.ctx, "udp", s.up.addr.String())
 	if err != nil {
 		return nil
 	}
-	uc := s.f.registerConn(conn)
+	uc := s.f.registerConn(s.up, conn)
 	s.f.mu.Lock()
 	s.conn, s.retiring = uc, false
 	s.f.mu.Unlock()
@@ -44,7 +45,7 @@ func (s *udpSlot) rotateSockets(uc *upstreamConn) {
 		if uc != nil {
 			wait = s.readUDPReplies(uc, buf)
 		}
-		if !s.f.sleepUnlessClosed(wait) {
+		if !sleepUnlessDone(s.up.ctx, wait) {
 			return
 		}
 		uc = s.dialUDP()
@@ -69,7 +70,7 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 			if errors.Is(err, os.ErrDeadlineExceeded) {
 				break
 			}
-			if err != nil {
+			if err != nil && n < len(buf) { // Windows reports a packet that exceeds the buffer as an error
 				return redialDelay
 			}
 			s.f.receiveReply(uc, buf[:n], &r)
@@ -85,4 +86,14 @@ func (s *udpSlot) readUDPReplies(uc *upstreamConn, buf []byte) (wait time.Durati
 			wait = drainInterval
 		}
 	}
+}
+
+// sendPacket reports whether a packet was sent. A connected socket keeps its source address, so it is closed, and thereby
+// replaced, if the host may have lost that address.
+func (uc *upstreamConn) sendPacket(b []byte) bool {
+	err := uc.writePacket(b)
+	if errors.Is(err, syscall.ENETUNREACH) || errors.Is(err, syscall.EINVAL) || errors.Is(err, syscall.EADDRNOTAVAIL) {
+		uc.conn.Close()
+	}
+	return err == nil
 }

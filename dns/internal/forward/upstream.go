@@ -1,8 +1,10 @@
 package forward
 
 import (
+	"context"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"time"
 )
 
@@ -21,6 +23,8 @@ type upstream struct {
 	addr    netip.AddrPort
 	sockets []*udpSlot
 	tcp     *tcpClient
+	ctx     context.Context // ends when it is removed, or with Close
+	stop    context.CancelFunc
 
 	rtt time.Duration // moving average; 0: unknown
 	p95 time.Duration // estimated 95th percentile
@@ -30,21 +34,60 @@ type upstream struct {
 	nextProbe       time.Duration // when it is queried even though another upstream is better
 	backoff         time.Duration // between probes while it does not answer
 
+	ednsWorksUntil time.Duration // ednsMemory after its last answer to a query with EDNS; 0: it has given none
+	noEDNSUntil    time.Duration // until then, queries start without EDNS
+	loopsUntil     time.Duration // until then, it counts as part of a loop
+	nextLoopProbe  time.Duration
+	tlsFailed      bool // its last handshake failed
+
 	asked, answered uint64
 }
 
 func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 	u := &upstream{addr: addr}
-	u.tcp = &tcpClient{f: f, up: u, queue: make(chan *exchange, tcpQueueLen), conns: make(chan *upstreamConn)}
+	u.ctx, u.stop = context.WithCancel(f.ctx)
+	u.tcp = &tcpClient{f: f, up: u, queue: make(chan *exchange, f.cfg.MaxInFlight), conns: make(chan *upstreamConn)}
+	sockets := f.cfg.Sockets
+	if f.cfg.TLS != nil {
+		u.tcp.tls, sockets = f.newTLSClient(u), 0
+	}
 	f.work.Go(u.tcp.runTCPWriter)
 	f.work.Go(u.tcp.runTCPReader)
-	for range f.cfg.Sockets {
+	for range sockets {
 		s := &udpSlot{f: f, up: u}
 		u.sockets = append(u.sockets, s)
 		uc := s.dialUDP() // now, so that the first query has a socket
 		f.work.Go(func() { s.rotateSockets(uc) })
 	}
 	return u
+}
+
+// setUpstreams replaces the upstreams, and reports whether they differ. Those that stay keep their sockets and history;
+// queries to the others fail over. Calls must not overlap.
+func (f *Forwarder) setUpstreams(addrs []netip.AddrPort) (changed bool) {
+	old := f.upstreams
+	var next []*upstream
+	for _, addr := range addrs {
+		if i := slices.IndexFunc(old, func(u *upstream) bool { return u.addr == addr }); i >= 0 {
+			next = append(next, old[i])
+		} else {
+			next = append(next, f.newUpstream(addr))
+		}
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.upstreams = next
+	for _, u := range old {
+		if !slices.Contains(next, u) {
+			u.stop()
+		}
+	}
+	for uc := range f.conns {
+		if uc.to.ctx.Err() != nil {
+			uc.conn.Close()
+		}
+	}
+	return !slices.Equal(old, next)
 }
 
 // noteQuery records that a query is being sent.

@@ -1,0 +1,144 @@
+package forward
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+const (
+	resolvConfInterval = 2 * time.Second // between reads of the file
+	maxResolvConf      = 1 << 20         // bytes
+)
+
+// resolvConf reads Config.ResolvConf.
+type resolvConf struct {
+	cfg  *Config
+	text string // of the last successful read, whose skipped lines were logged
+}
+
+// readUpstreams returns Config.Upstreams and the name servers of the file, if there is one.
+func (r *resolvConf) readUpstreams() ([]netip.AddrPort, error) {
+	path := r.cfg.ResolvConf
+	if path == "" {
+		return r.cfg.Upstreams, nil
+	}
+	text, err := readResolvConf(path)
+	if err != nil {
+		return nil, resolvConfError(err.Error())
+	}
+	port := uint16(53)
+	if r.cfg.TLS != nil {
+		port = 853
+	}
+	addrs, skipped := appendNameServers(slices.Clone(r.cfg.Upstreams), text, port)
+	if len(addrs) == 0 {
+		return nil, resolvConfError(strings.Join(append([]string{path + " has no usable nameserver line"}, skipped[:min(len(skipped), 3)]...), "; "))
+	}
+	if text != r.text {
+		for _, why := range skipped {
+			r.cfg.Logger.Warn("dns: line of resolv.conf skipped", "file", path, "error", why)
+		}
+	}
+	r.text = text
+	return addrs, nil
+}
+
+func resolvConfError(reason string) error {
+	return &clusterparts.FieldError{Object: "dns.ForwardConfig", Path: "ResolvConf", Reason: reason}
+}
+
+func readResolvConf(path string) (string, error) {
+	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxResolvConf) { // a pipe would block Close
+		return "", fmt.Errorf("%s is not a regular file of up to %d bytes", path, maxResolvConf)
+	}
+	data, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	text, err := NormalizeText(data)
+	if err != nil {
+		return "", fmt.Errorf("%s: %w", path, err)
+	}
+	return text, nil
+}
+
+// NormalizeText returns the text of a file without a byte order mark, and with line feeds as line ends.
+func NormalizeText(data []byte) (string, error) {
+	if slices.Contains(data[:min(len(data), 4)], 0) {
+		return "", errors.New("it is UTF-16 or binary: save it as UTF-8")
+	}
+	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(data), "\ufeff")), nil
+}
+
+// stubKeywords begin the lines of resolv.conf that concern only a stub resolver.
+var stubKeywords = []string{"search", "domain", "options", "sortlist", "lookup", "family"}
+
+// appendNameServers appends the servers in text that addrs lacks, and says which lines it cannot use. The host works with the
+// file as it is, so one bad line does not discredit the others.
+func appendNameServers(addrs []netip.AddrPort, text string, port uint16) (all []netip.AddrPort, skipped []string) {
+	for i, line := range strings.Split(text, "\n") {
+		if comment := strings.IndexAny(line, "#;"); comment >= 0 {
+			line = line[:comment]
+		}
+		words := strings.Fields(line)
+		if len(words) == 0 || slices.Contains(stubKeywords, words[0]) {
+			continue
+		}
+		if words[0] != "nameserver" || len(words) == 1 {
+			skipped = append(skipped, fmt.Sprintf("line %d: %.60q is not of the form \"nameserver ADDRESS\"", i+1, line))
+			continue
+		}
+		switch addr, ok := parseNameServer(words[1], port); {
+		case !ok:
+			skipped = append(skipped, fmt.Sprintf("line %d: %q is not a unicast address", i+1, words[1]))
+		case slices.Contains(addrs, addr):
+		case len(addrs) == maxUpstreams:
+			skipped = append(skipped, fmt.Sprintf("line %d: more than %d upstreams", i+1, maxUpstreams))
+		default:
+			addrs = append(addrs, addr)
+		}
+		if len(words) > 2 {
+			skipped = append(skipped, fmt.Sprintf("line %d: only the first address of a line counts", i+1))
+		}
+	}
+	return addrs, skipped
+}
+
+// parseNameServer parses an address with an optional port. The unspecified address means this host.
+func parseNameServer(word string, port uint16) (netip.AddrPort, bool) {
+	a, _ := netip.ParseAddr(word)
+	if withPort, err := netip.ParseAddrPort(word); err == nil {
+		a, port = withPort.Addr(), withPort.Port()
+	}
+	switch a = a.Unmap(); a {
+	case netip.IPv4Unspecified():
+		a = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	case netip.IPv6Unspecified():
+		a = netip.IPv6Loopback()
+	}
+	return netip.AddrPortFrom(a, port), a.IsValid() && !a.IsMulticast() && port != 0
+}
+
+// followResolvConf keeps the upstreams in step with the file until Close.
+func (f *Forwarder) followResolvConf(file *resolvConf) {
+	for sleepUnlessDone(f.ctx, resolvConfInterval) {
+		addrs, err := file.readUpstreams()
+		f.mu.Lock()
+		known := f.stats.ResolvConfFailed
+		f.stats.ResolvConfFailed = err != nil
+		f.mu.Unlock()
+		switch {
+		case err != nil && !known:
+			f.cfg.Logger.Warn("dns: keeping the previous upstreams", "error", err)
+		case err == nil && f.setUpstreams(addrs):
+			f.cfg.Logger.Info("dns: upstreams changed", "upstreams", addrs)
+		}
+	}
+}

@@ -1,0 +1,236 @@
+package dns
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"unicode"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/dns/internal/forward"
+	mdns "github.com/miekg/dns"
+)
+
+// Load replaces all static records with those of a zone file (RFC 1035, section 5). This syncs the zone, unless it also
+// receives services: then it waits for them. $INCLUDE is rejected, and the zone generates its own SOA record. The DNSSEC
+// records of a signed file are served only to queries for their types.
+//
+// If the file has faults nothing is changed, and the error joins a [*clusterparts.FieldError] for each, which names its line.
+func (z *Zone) Load(zonefile io.Reader) error {
+	f, err := z.parseZoneFile(zonefile)
+	if err != nil || len(f.skipped) > 0 {
+		return errors.Join(append(f.skipped, err)...)
+	}
+	f.publishRecords()
+	return nil
+}
+
+// LoadPartial is like [Zone.Load], but leaves out invalid records and serves the rest. Of two records that conflict, the
+// first is served. skipped has a [*clusterparts.FieldError] for each record that was left out.
+//
+// It fails and changes nothing if all records are invalid, or if a fault puts the following lines in doubt: a read error, an
+// invalid $ORIGIN or $TTL, or a quote or parenthesis that is never closed.
+func (z *Zone) LoadPartial(zonefile io.Reader) (skipped []error, err error) {
+	f, err := z.parseZoneFile(zonefile)
+	if err != nil || len(f.skipped) > 0 && len(f.records) == 0 {
+		return nil, errors.Join(append(f.skipped, err)...)
+	}
+	f.publishRecords()
+	return f.skipped, nil
+}
+
+// zoneFile is a zone file as far as it was parsed. The parser of miekg/dns stops at the first fault and tells no record's
+// line, so each entry gets its own, and the state between entries is kept here.
+type zoneFile struct {
+	zone           *Zone
+	records        map[string][]mdns.RR
+	skipped        []error
+	hasSOA, signed bool
+
+	line     int // where the current entry begins
+	origin   string
+	owner    string // for entries that begin with a blank; "" after an invalid one
+	ttl      uint32 // for entries without one
+	fixedTTL bool   // ttl is from $TTL, and not from the previous record
+}
+
+func (z *Zone) parseZoneFile(r io.Reader) (*zoneFile, error) {
+	f := &zoneFile{zone: z, records: map[string][]mdns.RR{}, line: 1, origin: z.origin, owner: z.origin, ttl: z.ttl}
+	data, readErr := io.ReadAll(r)
+	text, err := forward.NormalizeText(data)
+	if err := errors.Join(readErr, err); err != nil {
+		return f, recordError(z.origin, "zone file", err)
+	}
+	for text != "" {
+		n, err := zoneEntryLen(text)
+		if err == nil {
+			err = f.parseEntry(text[:n])
+		}
+		if err != nil {
+			return f, f.errorAtLine(err)
+		}
+		f.line += strings.Count(text[:n], "\n")
+		text = text[n:]
+	}
+	return f, nil
+}
+
+// zoneEntryLen returns the length of the first entry: up to the first line end outside parentheses and quotes.
+func zoneEntryLen(text string) (int, error) {
+	depth, quoted, comment := 0, false, false
+	for i := 0; i < len(text); i++ {
+		switch c := text[i]; {
+		case c == '\n' && depth <= 0 && !quoted:
+			return i + 1, nil
+		case comment:
+			comment = c != '\n'
+		case c == '\\' && !strings.HasPrefix(text[i+1:], "\n"):
+			i++
+		case c == '"':
+			quoted = !quoted
+		case quoted:
+		case c == ';':
+			comment = true
+		case c == '(':
+			depth++
+		case c == ')':
+			depth--
+		}
+	}
+	if depth > 0 || quoted {
+		return 0, errors.New("a quote or parenthesis is never closed")
+	}
+	return len(text), nil
+}
+
+// parseEntry applies a directive or adds records. It fails only if the following entries cannot be understood.
+func (f *zoneFile) parseEntry(entry string) error {
+	words := strings.Fields(entry)
+	if len(words) == 0 || words[0][0] == ';' {
+		return nil
+	}
+	switch directive := strings.ToUpper(words[0]); {
+	case directive == "$ORIGIN" || directive == "$TTL":
+		h, err := f.parseOwner(strings.TrimSpace(entry) + "\n@")
+		f.origin, f.ttl, f.fixedTTL = h.Name, h.Ttl, f.fixedTTL || directive == "$TTL"
+		return err
+	case directive == "$GENERATE" || directive == "$INCLUDE":
+		f.addEntry(entry)
+	case entry[0] != ' ' && entry[0] != '\t':
+		f.addOwnedEntry(words[0], entry)
+	case f.owner == "":
+		f.skipRecord(errors.New("it continues an invalid name"))
+	default:
+		f.addOwnedEntry(f.owner, f.owner+entry)
+	}
+	return nil
+}
+
+// addOwnedEntry adds a record, and notes the name and TTL that the next may inherit.
+func (f *zoneFile) addOwnedEntry(owner, entry string) {
+	if strings.ContainsFunc(entry[:max(strings.IndexAny(entry, " \t"), 0)], isInvisible) {
+		f.owner = ""
+		f.skipRecord(fmt.Errorf("the name has an invisible character: %+.60q", entry))
+		return
+	}
+	rrs := f.addEntry(entry)
+	if len(rrs) == 0 {
+		h, _ := f.parseOwner(owner) // the entry is reported already
+		f.owner = h.Name
+		return
+	}
+	h := rrs[0].Header()
+	if f.owner = h.Name; !f.fixedTTL {
+		f.ttl = h.Ttl
+	}
+}
+
+// isInvisible reports whether r is a character, such as a no-break space, that gets into a name only by accident.
+func isInvisible(r rune) bool { return r > unicode.MaxASCII && !unicode.IsPrint(r) }
+
+// addEntry adds or skips the records of an entry, and returns those that parse.
+func (f *zoneFile) addEntry(entry string) []mdns.RR {
+	rrs, err := f.parseRecords(entry)
+	if err != nil {
+		f.skipRecord(err)
+	}
+	for _, rr := range rrs {
+		if err := f.addRecord(rr); err != nil {
+			f.skipRecord(err)
+		}
+	}
+	return rrs
+}
+
+// parseOwner returns the name and TTL that a record would have after text, which ends in its owner.
+func (f *zoneFile) parseOwner(text string) (mdns.RR_Header, error) {
+	rrs, err := f.parseRecords(text + " TXT x")
+	if err != nil {
+		return mdns.RR_Header{}, err
+	}
+	return *rrs[0].Header(), nil
+}
+
+// parseRecords returns at least one record, or an error.
+func (f *zoneFile) parseRecords(text string) (rrs []mdns.RR, err error) {
+	// At the very end of its input, the parser would accept a record without data.
+	p := mdns.NewZoneParser(strings.NewReader(text+"\n\n"), f.origin, "")
+	p.SetDefaultTTL(f.ttl)
+	for rr, ok := p.Next(); ok; rr, ok = p.Next() {
+		rrs = append(rrs, rr)
+	}
+	switch {
+	case p.Err() != nil:
+		reason, _, _ := strings.Cut(p.Err().Error(), " at line: ") // which counts from the entry
+		return nil, errors.New(strings.TrimPrefix(reason, "dns: "))
+	case len(rrs) == 0:
+		return nil, fmt.Errorf("%.60q is not a record", strings.TrimSpace(text))
+	}
+	return rrs, nil
+}
+
+func (f *zoneFile) addRecord(rr mdns.RR) error {
+	h := rr.Header()
+	owner, err := f.zone.ownerName(h.Name)
+	switch {
+	case err != nil:
+		return err
+	case h.Class != mdns.ClassINET:
+		return recordError(owner, "class", errors.New("only IN is served"))
+	case h.Ttl > maxTTL:
+		return recordError(owner, "TTL", fmt.Errorf("%d s is more than %d", h.Ttl, maxTTL))
+	case h.Rrtype == mdns.TypeSOA:
+		f.hasSOA = true
+		return nil
+	}
+	h.Name = owner
+	if err := f.zone.validateRecord(rr, f.records[owner]); err != nil {
+		return recordError(owner, "", err)
+	}
+	f.records[owner], f.signed = append(f.records[owner], rr), f.signed || h.Rrtype == mdns.TypeRRSIG
+	return nil
+}
+
+func (f *zoneFile) skipRecord(err error) { f.skipped = append(f.skipped, f.errorAtLine(err)) }
+
+// errorAtLine returns err as a FieldError that names the current line.
+func (f *zoneFile) errorAtLine(err error) error {
+	field, ok := errors.AsType[*clusterparts.FieldError](err)
+	if !ok {
+		field = &clusterparts.FieldError{Object: f.zone.origin, Path: "zone file", Reason: err.Error()}
+	}
+	field.Reason = fmt.Sprintf("line %d: %s", f.line, field.Reason)
+	return field
+}
+
+func (f *zoneFile) publishRecords() {
+	z := f.zone
+	z.replaceStaticRecords(f.records, len(f.skipped))
+	if f.hasSOA {
+		z.log.Info("dns: the zone file's SOA record is replaced by a generated one", "zone", z.origin)
+	}
+	if f.signed {
+		z.log.Info("dns: the zone file is signed, but answers carry no signatures", "zone", z.origin)
+	}
+}
