@@ -8,24 +8,30 @@ package main
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/netip"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
 
 func main() {
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(40) // bounds the peak while loading; answers hardly allocate
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := runResolve(ctx, os.Args[1:], os.Stdin, os.Stdout, os.Stderr)
 	stop()
@@ -35,9 +41,11 @@ func main() {
 type options struct {
 	zone         dns.ZoneConfig
 	listen       []string
-	forward      map[string][]netip.AddrPort // upstreams by domain
-	recursion    []netip.Prefix              // clients that may use the upstreams
+	forward      map[string]dns.ForwardConfig // by domain
+	recursion    []netip.Prefix               // clients that may use the upstreams
 	zoneFile     string
+	skipInvalid  bool
+	asJSON       bool
 	unsynced     bool
 	autopath     bool
 	metrics      string
@@ -47,6 +55,10 @@ type options struct {
 }
 
 func runResolve(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	return cli.Tool{Name: "resolve", Dispatch: parseAndServe}.Run(ctx, args, stdin, stdout, stderr)
+}
+
+func parseAndServe(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	opt, err := parseResolveFlags(args, stderr)
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -63,16 +75,17 @@ func runResolve(ctx context.Context, args []string, stdin io.Reader, stdout, std
 }
 
 func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
-	opt := options{pollInterval: time.Second / 2}
+	opt := options{pollInterval: time.Second / 2, forward: map[string]dns.ForwardConfig{}}
 	f := flag.NewFlagSet("resolve", flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.StringVar(&opt.zone.Origin, "zone", "cluster.local.", "the zone's `name`")
-	f.DurationVar(&opt.zone.TTL, "ttl", 5*time.Second, "how long answers may be cached")
+	f.DurationVar(&opt.zone.TTL, "ttl", 5*time.Second, "how long answers may be cached; 0: not at all")
 	f.Func("reverse", "`prefix` to serve PTR records for; repeatable", func(s string) error {
 		p, err := netip.ParsePrefix(s)
 		opt.zone.Reverse = append(opt.zone.Reverse, p)
 		return err
 	})
+	f.BoolVar(&opt.zone.ReverseFallthrough, "fallthrough", false, "forward reverse names of -reverse that the zone does not have")
 	f.Func("listen", "`address` for UDP and TCP; repeatable (default: 127.0.0.1, any port)", func(s string) error {
 		opt.listen = append(opt.listen, s)
 		return nil
@@ -95,10 +108,13 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 	f.BoolVar(&opt.unsynced, "unsynced", false, "leave the zone unsynced: unknown names get SERVFAIL")
 	f.StringVar(&opt.metrics, "metrics", "", "`address` for Prometheus metrics (/metrics) and readiness (/ready)")
 	f.StringVar(&opt.zoneFile, "zonefile", "", "`file` with static records of the zone (RFC 1035)")
-	f.Func("upstream", "`address` of a resolver for all other names; repeatable", func(s string) error {
+	f.BoolVar(&opt.skipInvalid, "skip-invalid", false, "report invalid records of -zonefile and serve the rest")
+	caFile := f.String("tls-ca", "", "PEM `file` with the authorities of tls:// upstreams (default: the system's)")
+	serverName := f.String("tls-servername", "", "`name` in the certificates of tls:// upstreams without #NAME (default: their addresses)")
+	f.Func("upstream", "`resolver` for all other names: ADDRESS[:PORT], tls://ADDRESS[:PORT][#NAME], or a file like /etc/resolv.conf; repeatable", func(s string) error {
 		return opt.addUpstream(".", s)
 	})
-	f.Func("stub", "`domain=address` of a resolver for a domain; repeatable, also for one domain", func(s string) error {
+	f.Func("stub", "`domain=resolver`, like -upstream for one domain; repeatable", func(s string) error {
 		domain, address, _ := strings.Cut(s, "=")
 		return opt.addUpstream(domain, address)
 	})
@@ -108,38 +124,32 @@ func parseResolveFlags(args []string, stderr io.Writer) (options, error) {
 		return err
 	})
 	f.StringVar(&opt.query, "query", "", "look up this `name` with Go's resolver, print the result and exit")
+	cli.OutputFlag(f, &opt.asJSON, "one object: the result of -query, or what is served where")
 	f.Usage = func() {
 		fmt.Fprint(f.Output(), "usage: resolve [flags] [manifest…]\n\nServes the names of the services in manifests: files, folders, or standard input as - "+
 			"(the default unless there is a zone file).\nFiles are read again when they change. Services without EndpointSlices among the manifests have no endpoints.\n\n")
 		f.PrintDefaults()
 	}
-	if err := f.Parse(args); err != nil {
+	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
-	if opt.paths = f.Args(); opt.zone.TTL == 0 {
-		return opt, errors.New("-ttl: must be at least 1s")
+	opt.paths, opt.zone.TTL = f.Args(), cmp.Or(opt.zone.TTL, dns.ZeroTTL)
+	if opt.zone.ReverseFallthrough && (len(opt.zone.Reverse) == 0 || len(opt.forward) == 0) {
+		return opt, errors.New("-fallthrough needs -reverse, and -upstream or -stub")
 	}
 	if opt.recursion == nil {
 		opt.recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}
 	}
-	return opt, nil
+	return opt, opt.applyTLSFlags(*caFile, *serverName)
 }
 
-// addUpstream adds a resolver for a domain. The default port is 53.
-func (opt *options) addUpstream(domain, address string) error {
-	ap, err := netip.ParseAddrPort(address)
-	if a, noPort := netip.ParseAddr(address); noPort == nil {
-		ap, err = netip.AddrPortFrom(a, 53), nil
+func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr io.Writer) error {
+	level := slog.LevelInfo
+	if opt.query != "" {
+		level = slog.LevelWarn
 	}
-	if opt.forward == nil {
-		opt.forward = map[string][]netip.AddrPort{}
-	}
-	domain = strings.ToLower(strings.TrimSuffix(domain, ".")) + "."
-	opt.forward[domain] = append(opt.forward[domain], ap)
-	return err
-}
-
-func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr io.Writer) (err error) {
+	log := slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
+	opt.zone.Logger = log
 	zone, err := dns.NewZone(opt.zone)
 	if err != nil {
 		return err
@@ -153,11 +163,12 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 		routes[name] = source
 	}
 	forwarders := map[string]*dns.Forwarder{}
-	for domain, upstreams := range opt.forward {
+	for domain, cfg := range opt.forward {
 		if routes[domain] != nil {
 			return fmt.Errorf("%s is already served by the zone", domain)
 		}
-		f, err := dns.NewForwarder(dns.ForwardConfig{Upstreams: upstreams})
+		cfg.Logger = log
+		f, err := dns.NewForwarder(cfg)
 		if err != nil {
 			return fmt.Errorf("for %s: %w", domain, err)
 		}
@@ -169,48 +180,69 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 		return err
 	}
 	defer srv.Close()
-	metricsNote := ""
 	if opt.metrics != "" {
 		m, err := serveDNSMetrics(opt.metrics, srv, zone, forwarders)
 		if err != nil {
 			return err
 		}
 		defer m.Close()
-		metricsNote = ", metrics on " + m.Addr
+		opt.metrics = m.Addr
 	}
-
-	feeding, stop := context.WithCancel(ctx)
-	loaded, fed := make(chan struct{}), make(chan error, 1)
-	go func() {
-		fed <- syncZoneFromFiles(feeding, zone, opt, stdin, stderr, sync.OnceFunc(func() { close(loaded) }))
-	}()
-	defer func() {
-		stop()
-		err = cmp.Or(err, <-fed)
-	}()
-	select {
-	case <-loaded:
-	case err := <-fed:
-		fed <- nil
+	loader, err := newZoneLoader(zone, opt, stdin, stderr)
+	if err == nil {
+		err = loader.loadZone(ctx)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return nil
+	case err != nil:
+		return err
+	case opt.query != "":
+		return printLookup(ctx, srv.Addr(), opt.query, opt.asJSON, stdout)
+	}
+	if err := printServing(zone, srv, opt, stdout); err != nil {
 		return err
 	}
-	if opt.query != "" {
-		return printLookup(ctx, srv.Addr(), opt.query, stdout)
-	}
-	st := zone.Stats()
-	fmt.Fprintf(stdout, "%d services and %d other names of %s on %v%s\n", st.Services, st.Static, zone.Origins()[0], srv.Addrs(), metricsNote)
-	select {
-	case <-ctx.Done():
-	case <-srv.Done():
-		return srv.Err()
+	return reloadUntilStopped(ctx, srv, loader)
+}
+
+// reloadUntilStopped follows the files until the server fails, or ctx ends and the server has shut down.
+func reloadUntilStopped(ctx context.Context, srv *dns.Server, loader *zoneLoader) error {
+	for ctx.Err() == nil {
+		select {
+		case <-time.After(loader.opt.pollInterval):
+			loader.reloadIfChanged(ctx)
+		case <-ctx.Done():
+		case <-srv.Done():
+			return srv.Err()
+		}
 	}
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
 	defer cancel()
 	return srv.Shutdown(bye)
 }
 
+// printServing prints what is served where.
+func printServing(zone *dns.Zone, srv *dns.Server, opt options, stdout io.Writer) error {
+	st, origin := zone.Stats(), zone.Origins()[0]
+	if opt.asJSON {
+		return json.NewEncoder(stdout).Encode(map[string]any{
+			"zone": origin, "services": st.Services, "static": st.Static, "skipped": st.Skipped, "listen": srv.Addrs(), "metrics": opt.metrics,
+		})
+	}
+	line := fmt.Sprintf("%d services and %d other names of %s on %v", st.Services, st.Static, origin, srv.Addrs())
+	if st.Skipped > 0 {
+		line += fmt.Sprintf(", %d records skipped", st.Skipped)
+	}
+	if opt.metrics != "" {
+		line += ", metrics on " + opt.metrics
+	}
+	_, err := fmt.Fprintln(stdout, line)
+	return err
+}
+
 // printLookup prints the addresses of a name, or the names of an address, as Go's resolver gets them.
-func printLookup(ctx context.Context, server netip.AddrPort, query string, stdout io.Writer) error {
+func printLookup(ctx context.Context, server netip.AddrPort, query string, asJSON bool, stdout io.Writer) error {
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, server.String())
 	}}
@@ -228,6 +260,9 @@ func printLookup(ctx context.Context, server netip.AddrPort, query string, stdou
 		return err
 	}
 	slices.Sort(got)
+	if asJSON {
+		return json.NewEncoder(stdout).Encode(map[string]any{"query": query, "answers": got})
+	}
 	for _, g := range got {
 		fmt.Fprintln(stdout, g)
 	}

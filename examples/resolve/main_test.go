@@ -42,6 +42,7 @@ func TestQuery(t *testing.T) {
 		{"", []string{"-query", "db.shop.svc.cluster.local", "testdata/shop.yaml"}, "10.244.1.5\n10.244.2.7\n"},
 		{string(manifest), []string{"-query", "db-1.db.shop.svc.corp.test", "-zone", "corp.test"}, "10.244.2.7\n"},
 		{"", []string{"-query", "10.96.0.10", "-reverse", "10.96.0.0/16", "testdata"}, "web.shop.svc.cluster.local.\n"},
+		{"", []string{"testdata", "-ttl", "0", "-o", "json", "-query", "web.shop.svc.cluster.local"}, `{"answers":["10.96.0.10"],"query":"web.shop.svc.cluster.local"}` + "\n"},
 		{"", []string{"-query", "www.cluster.local", "-zonefile", zonefile}, "10.0.0.1\n"},
 	} {
 		if status, out, errs := resolve(t, c.stdin, c.args...); status != 0 || out != c.want || errs != "" {
@@ -64,11 +65,13 @@ func TestFaults(t *testing.T) {
 	}{
 		{[]string{"-query", "nothing.shop.svc.cluster.local", "testdata"}, 1, "on 127.0.0.1:"},
 		{[]string{"/nonexistent"}, 1, "nonexistent"}, {[]string{"-zonefile", "/nonexistent"}, 1, "nonexistent"},
-		{[]string{"-ttl", "1ms", "testdata"}, 1, "TTL"}, {[]string{"-ttl", "0", "testdata"}, 2, "ttl"}, {[]string{"-pods", "offverified", "testdata"}, 1, "Pods"}, {[]string{"-listen", "nonsense", "testdata"}, 1, "Listen"},
+		{[]string{"-ttl", "1ms", "testdata"}, 1, "TTL"}, {[]string{"-pods", "offverified", "testdata"}, 1, "Pods"}, {[]string{"-listen", "nonsense", "testdata"}, 1, "Listen"},
 		{[]string{"-upstream", "x"}, 2, "upstream"}, {[]string{"-stub", "corp.test"}, 2, "stub"}, {[]string{"-recursion", "x"}, 2, "recursion"},
 		{[]string{"-stub", "corp.test=127.0.0.1:0", "testdata"}, 1, "corp.test.: dns.ForwardConfig: Upstreams[0]"},
 		{[]string{"-stub", "cluster.local=127.0.0.1", "testdata"}, 1, "served by the zone"},
-		{[]string{"-reverse", "x"}, 2, "reverse"}, {[]string{"-x"}, 2, "-x"}, {[]string{"-h"}, 0, "usage"},
+		{[]string{"-reverse", "x"}, 2, "reverse"}, {[]string{"-x"}, 2, "-x"},
+		{[]string{"-fallthrough"}, 2, "needs -reverse"}, {[]string{"-tls-servername", "a.test"}, 2, "tls://"},
+		{[]string{"-upstream", "tls://127.0.0.1:0", "-upstream", "127.0.0.1:0"}, 2, "all use TLS"},
 	} {
 		if status, _, errs := resolve(t, "", c.args...); status != c.status || !strings.Contains(errs, c.says) {
 			t.Errorf("%v: status %d, %q", c.args, status, errs)
@@ -260,4 +263,31 @@ func TestServe(t *testing.T) {
 	if _, srv, err := resolver.LookupSRV(t.Context(), "sql", "tcp", "db.shop.svc.cluster.local."); err != nil || len(srv) != 2 {
 		t.Errorf("%v %v", srv, err)
 	}
+}
+
+func TestCommandLine(t *testing.T) {
+	for args, want := range map[string]string{"version": "resolve ", "help": "usage:", "-h": "usage:", "completion bash": "-zonefile"} {
+		if status, out, errs := resolve(t, "", strings.Fields(args)...); status != 0 || !strings.Contains(out, want) || errs != "" {
+			t.Errorf("%s: status %d, %q, %q", args, status, out, errs)
+		}
+	}
+	if _, _, errs := resolve(t, "", "-bogus"); strings.Count(errs, "bogus") != 1 {
+		t.Errorf("not said once: %q", errs)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	out, status := make(lines, 1), make(chan int)
+	go func() { status <- runResolve(ctx, []string{"testdata", "-o", "json"}, nil, out, out) }()
+	got := <-out
+	if cancel(); <-status != 0 || !strings.HasPrefix(got, `{"listen":["127.0.0.1:`) || !strings.Contains(got, `"zone":"cluster.local."`) {
+		t.Errorf("serving: %q", got)
+	}
+}
+
+func writeTempFile(t *testing.T, text string) string {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return file
 }

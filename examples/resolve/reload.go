@@ -1,136 +1,103 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"iter"
-	"maps"
-	"os"
+	"runtime/debug"
 	"slices"
-	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 )
 
-// zoneObjects are the objects from the manifests that have DNS names.
-type zoneObjects struct {
-	namespaces []clusterparts.Namespace
-	services   []clusterparts.Service // with their slices
-	pods       []clusterparts.Pod
+// zoneLoader fills a zone from the manifests and the zone file.
+type zoneLoader struct {
+	zone    *dns.Zone
+	opt     options
+	stderr  io.Writer
+	files   *manifests.Files
+	in      *manifests.Input              // nil: there is only a zone file
+	objects map[string]clusterparts.Keyed // those in the zone
 }
 
-// syncZoneFromFiles loads the manifests and the zone file into the zone, and reloads them on every change until ctx ends. It
-// calls loaded after each load.
-func syncZoneFromFiles(ctx context.Context, zone *dns.Zone, opt options, stdin io.Reader, stderr io.Writer, loaded func()) error {
+func newZoneLoader(zone *dns.Zone, opt options, stdin io.Reader, stderr io.Writer) (l *zoneLoader, err error) {
 	files := opt.paths
-	var in *manifests.Input
 	if opt.zoneFile != "" {
 		files = append(slices.Clip(files), opt.zoneFile)
 	}
+	l = &zoneLoader{zone: zone, opt: opt, stderr: stderr, files: manifests.NewFiles(files...)}
 	if opt.zoneFile == "" || len(opt.paths) > 0 {
-		var err error
-		if in, err = manifests.NewInput("resolve", opt.paths, manifests.Kinds{
-			"Namespace": manifests.As[clusterparts.Namespace], "Service": manifests.As[clusterparts.Service],
-			"EndpointSlice": manifests.As[clusterparts.EndpointSlice], "Pod": manifests.As[clusterparts.Pod],
-		}, stdin, stderr); err != nil {
-			return err
-		}
+		l.in, err = manifests.NewInput("resolve", opt.paths, manifests.Kinds{
+			"Namespace": manifests.As[clusterparts.Namespace], "Service": l.decodeService, "EndpointSlice": l.decodeSlice, "Pod": l.decodePod,
+		}, stdin, stderr)
 	}
-	var now zoneObjects
-	inputs := []clusterparts.Input{
-		clusterparts.In(watchSlice(&now.namespaces), zone.SetNamespace, zone.DeleteNamespace),
-		clusterparts.In(watchSlice(&now.services), zone.SetService, zone.DeleteService),
-		clusterparts.In(watchSlice(&now.pods), zone.SetPod, zone.DeletePod),
-	}
-	synced := func(rev uint64) error {
-		defer loaded()
-		if opt.unsynced {
-			return nil
-		}
-		return zone.Sync(rev)
-	}
-	changes := manifests.NewFiles(files...)
-	for first := true; ctx.Err() == nil; first = false {
-		err := errors.Join(loadZoneFile(zone, opt.zoneFile), now.loadManifests(ctx, in))
-		switch {
-		case ctx.Err() != nil:
-			return nil
-		case first && err != nil:
-			return err
-		case err != nil:
-			fmt.Fprintln(stderr, "resolve: reload failed, serving the previous data:", err)
-		}
-		turn, change := context.WithCancel(ctx)
-		done := make(chan struct{})
-		go func() {
-			defer close(done)
-			defer change()
-			for turn.Err() == nil && !changes.Changed() {
-				select {
-				case <-time.After(opt.pollInterval):
-				case <-turn.Done():
-				}
-			}
-		}()
-		err = clusterparts.Follow(turn, synced, inputs...)
-		change()
-		if <-done; err != nil {
-			return err
-		}
-	}
-	return nil
+	return l, err
 }
 
-// watchSlice returns a watch of the values that *list has when the watch starts.
-func watchSlice[T clusterparts.Keyed](list *[]T) clusterparts.Watch[T] {
-	return func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-		return clusterparts.Of(T.Key, *list...)(ctx)
+// loadZone reads all files. The zone file comes last: alone in the zone, it would sync it, and services would be denied.
+func (l *zoneLoader) loadZone(ctx context.Context) error {
+	defer debug.FreeOSMemory() // serving allocates too little for the files' text to be collected soon
+	if err := errors.Join(l.loadManifests(ctx), l.loadZoneFile()); err != nil || l.opt.unsynced {
+		return err
+	}
+	return l.zone.Sync(0)
+}
+
+func (l *zoneLoader) reloadIfChanged(ctx context.Context) {
+	if ctx.Err() != nil || !l.files.Changed() {
+		return
+	}
+	if err := l.loadZone(ctx); err != nil && ctx.Err() == nil {
+		fmt.Fprintln(l.stderr, "resolve: reload failed, serving the previous data:", err)
 	}
 }
 
 // loadZoneFile reads the zone file, if there is one.
-func loadZoneFile(zone *dns.Zone, file string) error {
-	if file == "" {
+func (l *zoneLoader) loadZoneFile() error {
+	if l.opt.zoneFile == "" {
 		return nil
 	}
-	f, err := os.Open(file)
+	text, err := cli.ReadText(l.opt.zoneFile)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	return zone.Load(f)
+	var skipped []error
+	if l.opt.skipInvalid {
+		skipped, err = l.zone.LoadPartial(bytes.NewReader(text))
+	} else {
+		err = l.zone.Load(bytes.NewReader(text))
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", l.opt.zoneFile, err)
+	}
+	for _, fault := range skipped {
+		fmt.Fprintf(l.stderr, "resolve: %s: skipped: %v\n", l.opt.zoneFile, fault)
+	}
+	return nil
 }
 
-// loadManifests reads the manifests, if there are any. On an error o is unchanged.
-func (o *zoneObjects) loadManifests(ctx context.Context, in *manifests.Input) error {
-	if in == nil {
+// loadManifests reads the manifests, if there are any. On an error the zone is unchanged.
+func (l *zoneLoader) loadManifests(ctx context.Context) error {
+	if l.in == nil {
 		return nil
 	}
-	all, err := in.Read(ctx, false)
+	objects, err := l.in.Read(ctx, false)
 	if err != nil {
 		return err
 	}
-	*o = zoneObjects{}
-	endpoints := map[string][]*clusterparts.EndpointSlice{} // by the service's key
-	for _, key := range slices.Sorted(maps.Keys(all)) {
-		switch v := all[key].(type) {
-		case clusterparts.Namespace:
-			o.namespaces = append(o.namespaces, v)
-		case clusterparts.Service:
-			o.services = append(o.services, v)
-		case clusterparts.EndpointSlice:
-			key := v.Namespace + "/" + v.Service
-			endpoints[key] = append(endpoints[key], &v)
-		case clusterparts.Pod:
-			o.pods = append(o.pods, v)
+	rejected := setZoneObjects(l.zone, objects)
+	for key, old := range l.objects {
+		if objects[key] == nil {
+			rejected = errors.Join(rejected, deleteZoneObject(l.zone, old))
 		}
 	}
-	for i := range o.services {
-		o.services[i].Slices = endpoints[o.services[i].Key()]
+	if l.objects = objects; rejected != nil {
+		l.in.Fault(rejected)
 	}
 	return nil
 }

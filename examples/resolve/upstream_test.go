@@ -2,15 +2,20 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"io"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/leak"
 )
 
@@ -76,5 +81,47 @@ func TestUpstreams(t *testing.T) {
 	cancel()
 	if s := <-status; s != 0 {
 		t.Errorf("status %d", s)
+	}
+}
+
+func TestUpstreamsFromFile(t *testing.T) {
+	file := writeTempFile(t, "search test\nnameserver "+upstream(t, "test.", "www", "192.0.2.1").String())
+	if status, out, errs := resolve(t, "", "-upstream", file, "-query", "www.test", "testdata"); status != 0 || out != "192.0.2.1\n" || errs != "" {
+		t.Errorf("status %d, %q, %q", status, out, errs)
+	}
+}
+
+type tlsNetwork struct {
+	clusterparts.SystemNetwork
+	cert tls.Certificate
+}
+
+func (n tlsNetwork) Listen(_ context.Context, network, address string) (net.Listener, error) {
+	return tls.Listen(network, address, &tls.Config{Certificates: []tls.Certificate{n.cert}})
+}
+
+func TestFallthroughOverTLS(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	ca, err := certs.NewAuthority("test", time.Hour)
+	must(err)
+	cert, key, err := ca.Issue("dns.test", time.Hour)
+	must(err)
+	pair, err := tls.X509KeyPair(cert, key)
+	must(err)
+	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "in-addr.arpa"})
+	must(err)
+	must(zone.Load(strings.NewReader("9.9.96.10 PTR printer.test.")))
+	up, err := dns.Open(dns.Config{Routes: map[string]dns.Source{".": zone}, Network: tlsNetwork{cert: pair}})
+	must(err)
+	defer up.Close()
+	status, out, errs := resolve(t, "", "-upstream", "tls://"+up.Addr().String()+"#dns.test", "-tls-ca", writeTempFile(t, string(cert)),
+		"-reverse", "10.96.0.0/16", "-fallthrough", "-query", "10.96.9.9", "testdata")
+	if status != 0 || out != "printer.test.\n" || up.Stats().UDP > 0 {
+		t.Errorf("status %d, %q, %q", status, out, errs)
 	}
 }

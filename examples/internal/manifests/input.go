@@ -1,7 +1,6 @@
 package manifests
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -29,12 +28,11 @@ func As[T clusterparts.Keyed](obj Object) (clusterparts.Keyed, error) {
 // missing object is retained while some input is unreadable, because it may be in there. Problems are printed on standard
 // error.
 type Input struct {
-	program   string
-	paths     []string
-	kinds     Kinds
-	stdin     io.Reader
-	stdinCopy bytes.Buffer // replayed on each reload
-	stderr    io.Writer
+	program string
+	paths   []string
+	kinds   Kinds
+	stdin   io.Reader
+	stderr  io.Writer
 
 	lastValid map[string]clusterparts.Keyed // by kind and key; nil before the first read
 	faults    int                           // problems since the last read began
@@ -48,8 +46,7 @@ func NewInput(program string, paths []string, kinds Kinds, stdin io.Reader, stde
 			return nil, err
 		}
 	}
-	in := &Input{program: program, paths: paths, kinds: kinds, stderr: stderr}
-	in.stdin = io.TeeReader(stdin, &in.stdinCopy)
+	in := &Input{program: program, paths: paths, kinds: kinds, stdin: newReplayedStdin(stdin), stderr: stderr}
 	if f, ok := stdin.(*os.File); ok && cli.IsTerminal(f) && (len(paths) == 0 || slices.Contains(paths, "-")) {
 		fmt.Fprintf(stderr, "%s: reading manifests from the terminal; end with Ctrl-D\n", program)
 	}
@@ -92,70 +89,91 @@ func (in *Input) Read(ctx context.Context, careful bool) (map[string]clusterpart
 }
 
 func (in *Input) reloadManifests(careful bool) (map[string]clusterparts.Keyed, error) {
-	objects, unread := in.readObjects()
-	first := in.lastValid == nil
+	r := in.readObjects()
+	first, unread := in.lastValid == nil, r.unread
 	switch {
-	case first && unread && len(objects) == 0:
+	case first && unread && r.count == 0:
 		return nil, errors.New("the manifests cannot be read")
 	case first && unread && careful:
 		return nil, fmt.Errorf("some manifests cannot be read: state left by an earlier %s could be removed", in.program)
-	case len(objects) == 0 && !unread && (careful || !first):
+	case r.count == 0 && !unread && (careful || !first):
 		return nil, errors.New("there is nothing in the manifests")
 	}
-	in.lastValid = in.decodeObjects(objects, unread)
+	for _, key := range slices.Sorted(maps.Keys(r.others)) {
+		if r.objects[key] != nil {
+			places := slices.Insert(r.others[key], r.rank[key], r.from[key])
+			in.Fault(fmt.Errorf("%s is in %s: only the one in %s counts", key, strings.Join(places, " and in "), r.from[key]))
+		}
+	}
+	if unread || r.renamed {
+		in.keepMissingObjects(r.objects)
+	}
+	in.lastValid = r.objects
 	return in.lastValid, nil
 }
 
-// readObjects parses the manifests, and reports whether some input was unreadable.
-func (in *Input) readObjects() (all []Object, unread bool) {
-	in.faults = 0
-	for obj, err := range All(in.stdin, in.paths...) {
-		if err != nil {
-			unread = true
-			in.Fault(err)
-			continue
-		}
-		all = append(all, obj)
-	}
-	in.stdin = bytes.NewReader(in.stdinCopy.Bytes())
-	return all, unread
+// reading is the result of one pass over the manifests. Its maps are by kind and key.
+type reading struct {
+	objects map[string]clusterparts.Keyed // the effective ones
+	from    map[string]string             // where each of them is
+	others  map[string][]string           // places with a version that does not count
+	rank    map[string]int                // how many of those precede the one that counts
+
+	count   int  // objects of any kind
+	unread  bool // some input was unreadable
+	renamed bool // the name of a rejected object may be wrong
 }
 
-// decodeObjects returns the effective objects, falling back on last valid values.
-func (in *Input) decodeObjects(objects []Object, unread bool) map[string]clusterparts.Keyed {
-	all, from, places := map[string]clusterparts.Keyed{}, map[string]string{}, map[string][]string{}
-	for _, obj := range objects {
-		decode := in.kinds[obj.Kind]
-		if decode == nil || obj.isForeignKind() {
+// readObjects decodes each object as soon as it is parsed, so that its text can be freed.
+func (in *Input) readObjects() *reading {
+	in.faults = 0
+	r := &reading{objects: map[string]clusterparts.Keyed{}, from: map[string]string{}, others: map[string][]string{}, rank: map[string]int{}}
+	for obj, err := range All(in.stdin, in.paths...) {
+		if err != nil {
+			r.unread = true
+			in.Fault(err)
 			continue
 		}
-		v, err := decode(obj)
-		var key string
-		if err != nil {
-			in.Fault(err)
-			var renamed bool
-			key, renamed = rejectedObjectKey(err)
-			if last := in.lastValid[key]; last == nil {
-				unread = unread || renamed
-			} else if all[key] == nil {
-				all[key], from[key] = last, obj.Source
-				in.Fault(fmt.Errorf("%s: %s keeps its last valid version", obj.Source, key))
-			}
-		} else if key = obj.Kind + " " + v.Key(); all[key] == nil {
-			all[key], from[key] = v, obj.Source
-		}
-		if !slices.Contains(places[key], obj.Source) {
-			places[key] = append(places[key], obj.Source)
+		if r.count++; in.kinds[obj.Kind] != nil && !obj.isForeignKind() {
+			in.decodeObject(r, obj)
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(places)) {
-		if all[key] != nil && len(places[key]) > 1 {
-			in.Fault(fmt.Errorf("%s is in %s: only the one in %s counts", key, strings.Join(places[key], " and in "), from[key]))
+	return r
+}
+
+// decodeObject adds an object to r, falling back on its last valid value.
+func (in *Input) decodeObject(r *reading, obj Object) {
+	v, err := in.kinds[obj.Kind](obj)
+	if err == nil {
+		r.addVersion(obj.Kind+" "+v.Key(), v, obj.Source)
+		return
+	}
+	in.Fault(err)
+	key, renamed := rejectedObjectKey(err)
+	last := in.lastValid[key]
+	r.renamed = r.renamed || renamed && last == nil
+	if r.addVersion(key, last, obj.Source) {
+		in.Fault(fmt.Errorf("%s: %s keeps its last valid version", obj.Source, key))
+	}
+}
+
+// addVersion records a version of an object, and reports whether it counts: the first that is not nil does.
+func (r *reading) addVersion(key string, v clusterparts.Keyed, source string) bool {
+	if v == nil || r.objects[key] != nil {
+		if source != r.from[key] && !slices.Contains(r.others[key], source) {
+			r.others[key] = append(r.others[key], source)
 		}
+		return false
 	}
-	if !unread {
-		return all
+	r.objects[key], r.from[key] = v, source
+	if n := len(r.others[key]); n > 0 {
+		r.rank[key] = n
 	}
+	return true
+}
+
+// keepMissingObjects adds the last valid objects that all lacks.
+func (in *Input) keepMissingObjects(all map[string]clusterparts.Keyed) {
 	var missing []string
 	for _, key := range slices.Sorted(maps.Keys(in.lastValid)) {
 		if all[key] == nil {
@@ -165,7 +183,6 @@ func (in *Input) decodeObjects(objects []Object, unread bool) map[string]cluster
 	if n := len(missing); n > 0 {
 		in.Fault(fmt.Errorf("missing objects are kept until all files can be read: %s", strings.Join(missing[:min(n, 5)], ", ")+andMoreSuffix(n-5)))
 	}
-	return all
 }
 
 func andMoreSuffix(n int) string {

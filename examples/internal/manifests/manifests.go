@@ -3,7 +3,6 @@
 package manifests
 
 import (
-	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -14,10 +13,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"sigs.k8s.io/yaml"
 )
 
 // Object is one object, as JSON.
@@ -66,7 +65,7 @@ func All(stdin io.Reader, paths ...string) iter.Seq2[Object, error] {
 func readPath(stdin io.Reader, p string) iter.Seq2[Object, error] {
 	return func(yield func(Object, error) bool) {
 		if p == "-" {
-			b, err := io.ReadAll(stdin)
+			b, err := readStdin(stdin)
 			if err != nil {
 				yield(Object{}, fmt.Errorf("reading standard input: %w", err))
 				return
@@ -93,6 +92,23 @@ func readPath(stdin io.Reader, p string) iter.Seq2[Object, error] {
 			}
 		}
 	}
+}
+
+// replayedStdin is standard input that is read once and kept for reloads.
+type replayedStdin struct {
+	io.Reader
+	readAll func() ([]byte, error)
+}
+
+func newReplayedStdin(r io.Reader) replayedStdin {
+	return replayedStdin{r, sync.OnceValues(func() ([]byte, error) { return io.ReadAll(r) })}
+}
+
+func readStdin(r io.Reader) ([]byte, error) {
+	if replayed, ok := r.(replayedStdin); ok {
+		return replayed.readAll()
+	}
+	return io.ReadAll(r)
 }
 
 // listManifestFiles returns the manifests in a directory, or p itself if it is not a directory.
@@ -145,7 +161,7 @@ func Parse(name string, text []byte) iter.Seq2[Object, error] {
 					}
 					continue
 				}
-				objects, faults := manifest.Objects(v.text)
+				objects, faults := v.listObjects()
 				for _, o := range objects {
 					at := source
 					if o.Path != "" {
@@ -198,105 +214,4 @@ func checkKind(kind, version string) string {
 		return fmt.Sprintf("there is no %q in %s", kind, version)
 	}
 	return ""
-}
-
-// document is one YAML document or JSON value, with the number of its first line.
-type document struct {
-	text []byte
-	line int
-}
-
-// splitDocuments splits text at YAML document markers. YAML forbids these at the start of any content line, so no parsing is
-// needed.
-func splitDocuments(text []byte) iter.Seq[document] {
-	return func(yield func(document) bool) {
-		d := document{line: 1}
-		for n := 1; len(text) > 0; n++ {
-			line := text
-			if i := bytes.IndexByte(text, '\n'); i >= 0 {
-				line = text[:i+1]
-			}
-			text = text[len(line):]
-			switch {
-			case isDocumentMarker(line, "---"):
-				if !yield(d) {
-					return
-				}
-				d = document{text: append([]byte("   "), line[3:]...), line: n} // "--- {kind: Pod}" is content
-			case isDocumentMarker(line, "..."):
-				if !yield(d) {
-					return
-				}
-				d = document{line: n + 1}
-			case line[0] == '%' && len(bytes.TrimSpace(d.text)) == 0: // a directive
-				d = document{line: n + 1}
-			default:
-				d.text = append(d.text, line...)
-			}
-		}
-		yield(d)
-	}
-}
-
-func isDocumentMarker(line []byte, m string) bool {
-	rest, ok := bytes.CutPrefix(line, []byte(m))
-	return ok && (len(rest) == 0 || strings.ContainsRune(" \t\r\n", rune(rest[0])))
-}
-
-// jsonValues yields a YAML document as one JSON value, or each value of a JSON stream. Empty and null documents yield
-// nothing.
-func (d document) jsonValues() iter.Seq2[document, error] {
-	return func(yield func(document, error) bool) {
-		if t := bytes.TrimSpace(d.text); len(t) == 0 || t[0] != '{' || !d.yieldJSON(yield) {
-			d.yieldYAML(yield)
-		}
-	}
-}
-
-// yieldJSON yields the values of a document that is entirely JSON. Otherwise it yields nothing and returns false.
-func (d document) yieldJSON(yield func(document, error) bool) bool {
-	var all []document
-	dec := json.NewDecoder(bytes.NewReader(d.text))
-	line, counted := d.line, 0
-	for {
-		var v json.RawMessage
-		err := dec.Decode(&v)
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return false
-		}
-		start := int(dec.InputOffset()) - len(v)
-		line, counted = line+bytes.Count(d.text[counted:start], []byte("\n")), start
-		all = append(all, document{v, line})
-	}
-	for _, v := range all {
-		if !yield(v, nil) {
-			break
-		}
-	}
-	return true
-}
-
-func (d document) yieldYAML(yield func(document, error) bool) {
-	skipped := len(d.text) - len(bytes.TrimLeft(d.text, " \t\r\n"))
-	first := d.line + bytes.Count(d.text[:skipped], []byte("\n"))
-	b, err := yaml.YAMLToJSONStrict(d.text)
-	if err != nil {
-		// Parse again with leading blank lines, so that the error has the file's line numbers.
-		if _, e := yaml.YAMLToJSONStrict(append(bytes.Repeat([]byte("\n"), d.line-1), d.text...)); e != nil {
-			err = e
-		}
-		// Multiple errors come as indented lines below a heading.
-		for _, fault := range strings.Split(strings.TrimPrefix(err.Error(), "yaml: unmarshal errors:\n  "), "\n  ") {
-			if !yield(document{line: first}, errors.New("yaml: "+strings.TrimPrefix(fault, "yaml: "))) {
-				return
-			}
-		}
-		return
-	}
-	if string(b) != "null" {
-		yield(document{b, first}, nil)
-	}
 }

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 )
 
 // Files detects, by polling, when manifests need to be reloaded.
@@ -40,7 +41,7 @@ func (f *Files) shouldReload(now string) bool {
 
 // fingerprintFiles returns a string that changes with the name, size or modification time of any file under paths.
 func fingerprintFiles(paths []string) string {
-	text := ""
+	var text strings.Builder
 	for _, path := range paths {
 		if to, err := filepath.EvalSymlinks(path); err == nil {
 			path = to
@@ -50,10 +51,10 @@ func fingerprintFiles(paths []string) string {
 				return nil // its absence changes the fingerprint
 			}
 			if info, err := os.Stat(path); err == nil { // follows symbolic links
-				text += fmt.Sprintln(path, info.Size(), info.ModTime().UnixNano())
+				fmt.Fprintln(&text, path, info.Size(), info.ModTime().UnixNano())
 			}
 			return nil
 		})
 	}
-	return text
+	return text.String()
 }

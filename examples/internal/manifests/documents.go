@@ -1,0 +1,125 @@
+package manifests
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"io"
+	"iter"
+	"strings"
+
+	"sigs.k8s.io/yaml"
+)
+
+// document is one YAML document or JSON value, with the number of its first line.
+type document struct {
+	text  []byte
+	line  int
+	items [][]byte // of a List, as JSON, if they were cut out of text
+}
+
+// splitDocuments splits text at YAML document markers. YAML forbids these at the start of any content line, so no parsing is
+// needed.
+func splitDocuments(text []byte) iter.Seq[document] {
+	return func(yield func(document) bool) {
+		first, start, end, n := 1, 0, 0, 0 // the current document begins in line first, and is text[start:end]
+		for line := range bytes.Lines(text) {
+			n++
+			begins, ends := isDocumentMarker(line, "---"), isDocumentMarker(line, "...")
+			if (begins || ends) && !yield(newDocument(text[start:end], first)) {
+				return
+			}
+			switch {
+			case begins && len(bytes.TrimSpace(line[3:])) > 0: // "--- {kind: Pod}" is content
+				first, start = n, end
+			case begins, ends, line[0] == '%' && len(bytes.TrimSpace(text[start:end])) == 0: // or a directive
+				first, start = n+1, end+len(line)
+			}
+			end += len(line)
+		}
+		yield(newDocument(text[start:], first))
+	}
+}
+
+// newDocument copies text only if a marker before its content must be blanked.
+func newDocument(text []byte, line int) document {
+	if isDocumentMarker(text, "---") {
+		text = append([]byte("   "), text[3:]...)
+	}
+	return document{text: text, line: line}
+}
+
+func isDocumentMarker(line []byte, m string) bool {
+	rest, ok := bytes.CutPrefix(line, []byte(m))
+	return ok && (len(rest) == 0 || strings.ContainsRune(" \t\r\n", rune(rest[0])))
+}
+
+// jsonValues yields a YAML document as one JSON value, or each value of a JSON stream. Empty and null documents yield
+// nothing.
+func (d document) jsonValues() iter.Seq2[document, error] {
+	return func(yield func(document, error) bool) {
+		if t := bytes.TrimSpace(d.text); len(t) == 0 || t[0] != '{' || !d.yieldJSON(yield) {
+			d.yieldYAML(yield)
+		}
+	}
+}
+
+// yieldJSON yields the values of a document that is entirely JSON. Otherwise it yields nothing and returns false.
+func (d document) yieldJSON(yield func(document, error) bool) bool {
+	if json.Valid(d.text) { // a Decoder would buffer the whole value
+		yield(splitJSONList(document{text: bytes.TrimSpace(d.text), line: d.firstContentLine()}), nil)
+		return true
+	}
+	var all []document
+	var v json.RawMessage
+	dec := json.NewDecoder(bytes.NewReader(d.text))
+	line, counted := d.line, 0
+	for {
+		err := dec.Decode(&v)
+		if errors.Is(err, io.EOF) {
+			break
+		}
+		if err != nil {
+			return false
+		}
+		start := int(dec.InputOffset()) - len(v)
+		line, counted = line+bytes.Count(d.text[counted:start], []byte("\n")), start
+		all = append(all, document{text: d.text[start:dec.InputOffset()], line: line})
+	}
+	for _, v := range all {
+		if !yield(splitJSONList(v), nil) {
+			break
+		}
+	}
+	return true
+}
+
+func (d document) firstContentLine() int {
+	skipped := len(d.text) - len(bytes.TrimLeft(d.text, " \t\r\n"))
+	return d.line + bytes.Count(d.text[:skipped], []byte("\n"))
+}
+
+func (d document) yieldYAML(yield func(document, error) bool) {
+	first := d.firstContentLine()
+	if envelope, items, ok := convertYAMLList(d.text); ok {
+		yield(document{envelope, first, items}, nil)
+		return
+	}
+	b, err := yaml.YAMLToJSONStrict(d.text)
+	if err != nil {
+		// Parse again with leading blank lines, so that the error has the file's line numbers.
+		if _, e := yaml.YAMLToJSONStrict(append(bytes.Repeat([]byte("\n"), d.line-1), d.text...)); e != nil {
+			err = e
+		}
+		// Multiple errors come as indented lines below a heading.
+		for _, fault := range strings.Split(strings.TrimPrefix(err.Error(), "yaml: unmarshal errors:\n  "), "\n  ") {
+			if !yield(document{line: first}, errors.New("yaml: "+strings.TrimPrefix(fault, "yaml: "))) {
+				return
+			}
+		}
+		return
+	}
+	if string(b) != "null" {
+		yield(document{text: b, line: first}, nil)
+	}
+}
