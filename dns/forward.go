@@ -27,7 +27,8 @@ type ForwardConfig struct {
 	TLS *tls.Config
 
 	// Timeout limits the time for one query, which clients' retries share. After 1.8 s a query ends early if there is a stale
-	// answer, or if no upstream can be reached. Default 10 s (RFC 8767, section 5); 10 ms to 1 min.
+	// answer, if no upstream can be reached, or if more than 2,048 queries wait. Default 10 s (RFC 8767, section 5);
+	// 10 ms to 1 min.
 	Timeout time.Duration
 
 	// RandomCase randomizes the case of query names to detect spoofed replies (0x20 encoding). If a reply does not preserve

@@ -249,7 +249,9 @@ func (f *Forwarder) advanceDueFlight(fl *flight, now time.Duration) effects {
 		return f.finishStaleOrFail(fl, now, true)
 	case now >= fl.start+staleDelay:
 		// Waiting longer is pointless if every try has failed, and not worth it if a part of the answer is at hand.
-		if e := f.finishStaleOrFail(fl, now, fl.outstanding == 0 || fl.truncatedReply != nil); fl.state != flightOpen {
+		// Nor may names that get no answer take all the room.
+		crowded := f.waiting > f.cfg.MaxInFlight/2
+		if e := f.finishStaleOrFail(fl, now, fl.outstanding == 0 || fl.truncatedReply != nil || crowded); fl.state != flightOpen {
 			return e
 		}
 	}

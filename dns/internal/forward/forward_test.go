@@ -306,6 +306,11 @@ func TestTimeout(t *testing.T) {
 			w.Errorf("%+v", s)
 		}
 	})
+	runTestbed(t, Config{}, []func(query){silent}, func(w *testbed) {
+		if r := w.resolve("www.example.org.", mdns.TypeA); r.took != 10*time.Second {
+			w.Errorf("by default, took %v", r.took)
+		}
+	})
 }
 
 // After an error reply the next upstream is tried.
@@ -395,7 +400,7 @@ func TestMaxInFlight(t *testing.T) {
 				w.Errorf("question %d: %v", i, r)
 			}
 		}
-		time.Sleep(w.f.cfg.Timeout + time.Millisecond)
+		time.Sleep(staleDelay + time.Millisecond) // unanswered names make room long before Timeout
 		w.ups[0].set(answerWithAddr)
 		w.want(w.resolve("d.", mdns.TypeA), mdns.RcodeSuccess, addr)
 		if s := w.f.Stats(); s.Refused != 2 {
