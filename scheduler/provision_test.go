@@ -3,11 +3,13 @@ package scheduler
 import (
 	"encoding/json"
 	"fmt"
+	"math/rand"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestProvision(t *testing.T) {
@@ -131,6 +133,40 @@ func TestProvisionLeavesRoomForDaemonSets(t *testing.T) {
 		shapes[0].DaemonSets, shapes[1].DaemonSets = c.listed, c.listed
 		if got, err := s.Provision(shapes, nil); err != nil || formatAdditions(got) != c.want {
 			t.Errorf("%s: %v, %v; want %s", name, got, err, c.want)
+		}
+	}
+}
+
+func TestProvisionOfRandomClusters(t *testing.T) {
+	for seed := range scale.Seeds(t, 300) {
+		r, s := rand.New(rand.NewSource(int64(seed))), newTestState(t)
+		must(t, s.SetNode(randomNode(r)))
+		for range 20 {
+			p := randomPod(r)
+			p.DaemonSet = pickRandom(r, "", "", "", "", "", "agent")
+			must(t, s.SetPod(p))
+		}
+		var shapes []Shape
+		for range 4 {
+			shapes = append(shapes, Shape{Node: randomNode(r), Price: 1 + r.Float64(), Most: r.Intn(3)})
+		}
+		before := s.Plan(nil, PlanOptions{})
+		plan, err := s.PlanProvision(shapes, nil)
+		must(t, err)
+		listed := slices.Clone(plan.Unplaced)
+		for _, a := range plan.Additions {
+			if listed = append(listed, a.Pods...); len(a.Pods) < a.Count {
+				t.Errorf("seed %d: an empty node in %v", seed, a)
+			}
+		}
+		for _, ref := range listed {
+			if _, waits := before.Unplaced[ref]; !waits {
+				t.Errorf("seed %d: %v needs no node, or is listed twice", seed, ref)
+			}
+			delete(before.Unplaced, ref)
+		}
+		if after := s.Plan(nil, PlanOptions{}); !slices.Equal(after.Bind, before.Bind) {
+			t.Errorf("seed %d: the State planned %v before, and %v after", seed, before.Bind, after.Bind)
 		}
 	}
 }
