@@ -66,6 +66,12 @@ func (l *zoneLoader) loadZoneFile() error {
 	if err != nil {
 		return err
 	}
+	if len(bytes.TrimSpace(text)) == 0 {
+		if l.zone.Stats().Static > 0 { // it may be half written
+			return fmt.Errorf("%s is empty; to remove all records, leave a comment in it", l.opt.zoneFile)
+		}
+		fmt.Fprintf(l.stderr, "resolve: %s is empty\n", l.opt.zoneFile)
+	}
 	var skipped []error
 	if l.opt.skipInvalid {
 		skipped, err = l.zone.LoadPartial(bytes.NewReader(text))
@@ -89,6 +95,9 @@ func (l *zoneLoader) loadManifests(ctx context.Context) error {
 	objects, err := l.in.Read(ctx, false)
 	if err != nil {
 		return err
+	}
+	if len(objects) == 0 {
+		l.in.Say("the manifests have no valid Service, EndpointSlice, Pod or Namespace")
 	}
 	rejected := setZoneObjects(l.zone, objects)
 	for key, old := range l.objects {

@@ -103,3 +103,17 @@ func TestFilesAsEditorsSaveThem(t *testing.T) {
 		}
 	}
 }
+
+func TestEmptyFilesAreNamed(t *testing.T) {
+	empty := writeTempFile(t, "")
+	_, _, errs := resolve(t, "", empty, "-zonefile", empty, "-query", "www.cluster.local")
+	if !strings.Contains(errs, "is empty") || !strings.Contains(errs, "no valid Service") {
+		t.Errorf("%q", errs)
+	}
+	l := newTestLoader(t, options{zoneFile: writeTempFile(t, "www A 10.0.0.1")}, nil)
+	first := l.loadZone(t.Context())
+	l.opt.zoneFile = empty
+	if err := l.loadZone(t.Context()); first != nil || err == nil || l.zone.Stats().Static != 1 {
+		t.Errorf("%v, then %v: %+v", first, err, l.zone.Stats())
+	}
+}
