@@ -13,8 +13,9 @@ type exchange struct {
 	flight    *flight
 	to        *upstream
 	overTCP   bool
-	noEDNS    bool // the query has no OPT record
-	avoidEDNS bool // its reply showed that further tries at this upstream should have none
+	tcp       *tcpClient // that carries it, if overTCP
+	noEDNS    bool       // the query has no OPT record
+	avoidEDNS bool       // its reply showed that further tries at this upstream should have none
 	sent      time.Duration
 	query     []byte // changes only before it is sent
 	id        uint16

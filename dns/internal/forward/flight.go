@@ -99,9 +99,11 @@ func (fl *flight) unansweredTries(u *upstream) int {
 
 // startExchange adds an exchange with u, and schedules the next try.
 func (f *Forwarder) startExchange(fl *flight, u *upstream, now time.Duration) effects {
-	x := &exchange{flight: fl, to: u, sent: now, noEDNS: fl.omitsEDNS(u, now)}
+	x := &exchange{flight: fl, to: u, overTCP: fl.useTCP, tcp: u.tcp, sent: now, noEDNS: fl.omitsEDNS(u, now)}
 	// A reply that is too long for UDP looks like silence where fragments are dropped.
-	x.overTCP = fl.useTCP || fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries
+	if !fl.useTCP && fl.triesTo(u) == udpTries && fl.unansweredTries(u) == udpTries {
+		x.overTCP, x.tcp = true, u.spareTCP
+	}
 	x.query = buildUpstreamQuery(fl.key, x.noEDNS, f.cfg.RandomCase)
 	fl.tries = append(fl.tries, x)
 	fl.outstanding++

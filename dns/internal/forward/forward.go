@@ -152,7 +152,7 @@ func (f *Forwarder) runEffects(e effects) {
 func (f *Forwarder) sendExchange(x *exchange) {
 	sent := false
 	if x.overTCP {
-		sent = x.to.tcp.enqueueQuery(x)
+		sent = x.tcp.enqueueQuery(x)
 	} else if x.conn != nil {
 		sent = x.conn.sendPacket(x.query)
 	}

@@ -11,14 +11,24 @@ import (
 // tcpIdleTimeout ends a connection after this long without a query, without a reply to one, or without being established.
 const tcpIdleTimeout = 5 * time.Second
 
-// tcpClient manages the single TCP connection to an upstream, for TLS and for answers that are too long for UDP. It
-// connects on demand, pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
+// tcpClient manages one TCP connection to an upstream, for TLS and for answers that are too long for UDP. It connects on
+// demand, pipelines queries (RFC 7766, section 6.2.1), and has a writer and a reader goroutine.
 type tcpClient struct {
 	f     *Forwarder
 	up    *upstream
 	queue chan *exchange
 	conns chan *upstreamConn // passes new connections from the writer to the reader
 	tls   *tlsClient         // nil: plain TCP
+}
+
+func (f *Forwarder) startTCPClient(u *upstream) *tcpClient {
+	s := &tcpClient{f: f, up: u, queue: make(chan *exchange, f.cfg.MaxInFlight), conns: make(chan *upstreamConn)}
+	if f.cfg.TLS != nil {
+		s.tls = f.newTLSClient(u)
+	}
+	f.work.Go(s.runTCPWriter)
+	f.work.Go(s.runTCPReader)
+	return s
 }
 
 func (s *tcpClient) runTCPWriter() {

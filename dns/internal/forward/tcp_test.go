@@ -186,3 +186,22 @@ func TestStalledConnection(t *testing.T) {
 		}
 	})
 }
+
+// Many servers answer the queries of a connection in order.
+func TestSlowNameDelaysNoLongAnswer(t *testing.T) {
+	runTestbed(t, Config{}, []func(query){func(q query) {
+		if q.name() != "slow.example.org." {
+			answerTooLongForUDP(q)
+		} else if q.tcp {
+			time.Sleep(3 * time.Second)
+		}
+	}}, func(w *testbed) {
+		slow := w.ask(question("slow.example.org.", mdns.TypeA))
+		time.Sleep(2 * time.Second)
+		r := w.resolve("long.example.org.", mdns.TypeTXT)
+		if w.wantLong(r); r.took > 10*time.Millisecond {
+			w.Errorf("took %v", r.took)
+		}
+		w.wait(slow)
+	})
+}

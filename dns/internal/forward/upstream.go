@@ -20,11 +20,12 @@ const (
 
 // upstream is a resolver with its latency and health. The Forwarder's lock guards its mutable fields.
 type upstream struct {
-	addr    netip.AddrPort
-	sockets []*udpSlot
-	tcp     *tcpClient
-	ctx     context.Context // ends when it is removed, or with Close
-	stop    context.CancelFunc
+	addr     netip.AddrPort
+	sockets  []*udpSlot
+	tcp      *tcpClient
+	spareTCP *tcpClient      // for names that UDP left unanswered, which would block tcp at a server that replies in order
+	ctx      context.Context // ends when it is removed, or with Close
+	stop     context.CancelFunc
 
 	rtt time.Duration // moving average; 0: unknown
 	p95 time.Duration // estimated 95th percentile
@@ -46,14 +47,11 @@ type upstream struct {
 func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 	u := &upstream{addr: addr}
 	u.ctx, u.stop = context.WithCancel(f.ctx)
-	u.tcp = &tcpClient{f: f, up: u, queue: make(chan *exchange, f.cfg.MaxInFlight), conns: make(chan *upstreamConn)}
-	sockets := f.cfg.Sockets
-	if f.cfg.TLS != nil {
-		u.tcp.tls, sockets = f.newTLSClient(u), 0
+	if u.tcp = f.startTCPClient(u); f.cfg.TLS != nil {
+		return u
 	}
-	f.work.Go(u.tcp.runTCPWriter)
-	f.work.Go(u.tcp.runTCPReader)
-	for range sockets {
+	u.spareTCP = f.startTCPClient(u)
+	for range f.cfg.Sockets {
 		s := &udpSlot{f: f, up: u}
 		u.sockets = append(u.sockets, s)
 		uc := s.dialUDP() // now, so that the first query has a socket
