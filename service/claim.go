@@ -82,6 +82,10 @@ func (c Claim) conflictWith(h allocation) error {
 	if h.owner.name == c.Owner {
 		return nil
 	}
+	return c.takenBy(h)
+}
+
+func (c Claim) takenBy(h allocation) error {
 	held := c
 	held.Owner = h.owner.name
 	return &TakenError{Asked: c, Held: held}

@@ -2,7 +2,7 @@
 //
 // A [Tracker] takes services, pods and nodes as input and publishes services with their endpoint slices. Data planes
 // (service/proxy) and package dns follow its Watch. A change to a pod touches only the services that select it, and rewrites
-// one slice of at most 100 endpoints in each.
+// one slice of at most 100 endpoints in each. [Tracker.Apply] takes many changes at once, and writes each slice at most once.
 //
 //	tracker, err := service.NewTracker(service.TrackerConfig{})
 //	...
@@ -19,7 +19,11 @@
 // of each, survives restarts through Snapshot and Restore, and finds leaks with Repair. Several pools can share a store: Take
 // proposes, a conditional write to the store decides, and every pool follows the committed claims.
 //
-// [LoadBalancers] assigns addresses to services of type LoadBalancer, from the pool of their class.
+// An [Allocator] completes a service before it is stored, as the API server does: families, cluster IPs and node ports, all
+// or nothing. It also decides what an update may change.
+//
+// [LoadBalancers] assigns addresses to services of type LoadBalancer, from the pool of their class. It honours
+// spec.loadBalancerIP and MetalLB's annotations for addresses, pools and sharing.
 //
 // None of these uses a goroutine, a clock or I/O. Only [HostRoutes] queries the operating system, for the ranges that a pool
 // must not overlap.

@@ -103,3 +103,27 @@ func ExampleLoadBalancers() {
 	// [203.0.113.2] <nil>
 	// [203.0.113.1] <nil>
 }
+
+func ExampleAllocator() {
+	pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{netip.MustParsePrefix("10.96.0.1/32")}, Ports: [2]uint16{30080, 30080}})
+	if err != nil {
+		panic(err)
+	}
+	allocator := service.Allocator{ClusterIPs: pool}
+	web := clusterparts.Service{Namespace: "shop", Name: "web", Type: clusterparts.TypeNodePort, Ports: []clusterparts.ServicePort{{Port: 80}}}
+	created, err := allocator.Create(web)
+	if err != nil {
+		panic(err)
+	}
+	defer created.Rollback()
+	stored := created.Service // write it to the store here
+	created.Commit()
+	fmt.Println(stored.Families, stored.VIPs, stored.Ports[0].NodePort)
+
+	web.VIPs = []netip.Addr{netip.MustParseAddr("10.96.0.2")}
+	_, err = allocator.Update(stored, web)
+	fmt.Println(err)
+	// Output:
+	// [IPv4] [10.96.0.1] 30080
+	// Service shop/web: spec.clusterIPs[0]: must stay 10.96.0.1
+}

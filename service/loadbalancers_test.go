@@ -177,3 +177,67 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 		}
 	}
 }
+
+func TestLoadBalancersHonourRequests(t *testing.T) {
+	const ips, pool = "metadata.annotations[metallb.io/loadBalancerIPs]", "metadata.annotations[metallb.io/address-pool]"
+	for _, c := range []struct{ annotations, spec, want string }{
+		{"", `,"loadBalancerIP":"192.0.2.50"`, "[192.0.2.50]"},
+		{"", `,"loadBalancerIP":"2001:db8::5"`, "[2001:db8::5]"},
+		{"", `,"loadBalancerIP":"10.9.0.1"`, "[10.9.0.1]"},
+		{"", `,"loadBalancerIP":"10.0.0.1"`, "spec.loadBalancerIP"},
+		{"", `,"loadBalancerIP":"x"`, "spec.loadBalancerIP"},
+		{"", `,"loadBalancerIP":"2001:db8::5","clusterIP":"10.96.0.1"`, "spec.loadBalancerIP"},
+		{`"metallb.universe.tf/loadBalancerIPs":"192.0.2.50"`, "", "[192.0.2.50]"},
+		{`"metallb.io/loadBalancerIPs":"192.0.2.50, 2001:db8::5"`, `,"ipFamilyPolicy":"RequireDualStack"`, "[192.0.2.50 2001:db8::5]"},
+		{`"metallb.io/loadBalancerIPs":"192.0.2.50,fd00::5"`, `,"ipFamilyPolicy":"PreferDualStack"`, ips},
+		{`"metallb.io/loadBalancerIPs":"192.0.2.50,192.0.2.51"`, "", ips},
+		{`"metallb.io/loadBalancerIPs":"192.0.2.50"`, `,"loadBalancerIP":"192.0.2.50"`, ips},
+		{`"metallb.io/address-pool":"inside"`, "", "[10.9.0.1]"},
+		{`"metallb.io/address-pool":"other"`, "", pool},
+	} {
+		b := newTestBalancers(t, map[string][]string{"": {"192.0.2.0/24", "2001:db8::/64"}})
+		b.NamedPools = map[string]*Pool{"inside": newTestPool(t, "10.9.0.1/32")}
+		s := decodeService(t, "web", c.annotations, localBalancer+c.spec)
+		s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("192.0.2.9")}
+		s, err := b.Assign(s)
+		got := fmt.Sprint(s.LoadBalancerIPs)
+		if err != nil && got == "[192.0.2.9]" { // a rejected request leaves the present address
+			got = rejectedPath(err)
+		}
+		if held := b.Pools[""].Stats().Addrs + b.NamedPools["inside"].Stats().Addrs; got != c.want || held != len(s.LoadBalancerIPs) {
+			t.Errorf("%s%s: %s with %d claims, want %s (%v)", c.annotations, c.spec, got, held, c.want, err)
+		}
+	}
+}
+
+func TestLoadBalancersShareAddress(t *testing.T) {
+	b := newTestBalancers(t, map[string][]string{"": {"192.0.2.0/24"}})
+	const tcp, udp, fixed = `"ports":[{"port":53}]`, `"ports":[{"port":53,"protocol":"UDP"}]`, `,"loadBalancerIP":"192.0.2.3"`
+	assign := func(name, key, spec string, wantErr error, wantShared bool) {
+		t.Helper()
+		s, err := b.Assign(decodeService(t, name, `"metallb.io/allow-shared-ip":"`+key+`"`, `"type":"LoadBalancer",`+spec))
+		if !errors.Is(err, wantErr) || (fmt.Sprint(s.LoadBalancerIPs) == "[192.0.2.3]") != wantShared {
+			t.Fatalf("%s with key %q: %v, %v", name, key, s.LoadBalancerIPs, err)
+		}
+	}
+	assign("tcp", "", tcp+fixed, nil, true)
+	assign("udp", "dns", udp+fixed, ErrTaken, false)
+	assign("tcp", "dns", tcp+fixed, nil, true)
+	assign("udp", "other", udp+fixed, ErrTaken, false)
+	assign("udp", "dns", udp+fixed+`,"externalTrafficPolicy":"Local"`, ErrTaken, false)
+	assign("udp", "dns", udp, nil, true)
+	assign("twin", "dns", tcp+fixed, ErrTaken, false)
+	assign("udp", "", udp+fixed, ErrTaken, true)
+
+	b = &LoadBalancers{Pools: b.Pools} // a restart that keeps the claims
+	assign("udp", "dns", udp+fixed, nil, true)
+	assign("tcp", "dns", tcp+fixed, nil, true)
+	assign("twin", "dns", tcp, nil, false)
+	must(t, b.Delete("default/tcp"))
+	assign("web", "", httpPort+fixed, ErrTaken, false)
+	assign("udp", "", udp+fixed, nil, true)
+	must(t, errors.Join(b.Delete("default/udp"), b.Delete("default/twin")))
+	if left := b.Pools[""].Snapshot(); len(left) > 0 {
+		t.Errorf("claims are left: %v", left)
+	}
+}

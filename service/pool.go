@@ -78,6 +78,10 @@ func (p *Pool) allocateNext(owner string, ipv6 bool) (netip.Addr, error) {
 			}
 		}
 	}
+	return p.proposeFreeAddr(owner, ipv6)
+}
+
+func (p *Pool) proposeFreeAddr(owner string, ipv6 bool) (netip.Addr, error) {
 	hasFamily := false
 	for _, r := range p.ranges {
 		if r.prefix.Addr().Is6() != ipv6 {
@@ -122,6 +126,10 @@ func (p *Pool) TakePort(owner string) (uint16, error) {
 	if o := p.owners[owner]; o != nil && len(o.ports) > 0 {
 		return o.ports[0], nil
 	}
+	return p.proposeFreePort(owner)
+}
+
+func (p *Pool) proposeFreePort(owner string) (uint16, error) {
 	r := p.ports
 	if r == nil {
 		return 0, fmt.Errorf("service: taking a port for %s: the pool gives none: %w", owner, ErrOutside)

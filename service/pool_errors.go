@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+
+	"github.com/clusterparts/clusterparts"
 )
 
 // Errors of allocation. Compare with errors.Is.
@@ -43,3 +45,17 @@ type OverlapError struct {
 func (e *OverlapError) Error() string {
 	return fmt.Sprintf("service: pool range %s overlaps %s of %s", e.Prefix, e.With, e.Name)
 }
+
+func rejectField(s *clusterparts.Service, path, format string, args ...any) error {
+	return &clusterparts.FieldError{Object: "Service " + s.Key(), Path: path, Reason: fmt.Sprintf(format, args...)}
+}
+
+// blameField returns a FieldError for the field that a pool could not satisfy. It also matches the pool's error.
+func blameField(s *clusterparts.Service, path string, cause error) error {
+	return &allocationError{rejectField(s, path, "%v", cause), cause}
+}
+
+type allocationError struct{ field, cause error }
+
+func (e *allocationError) Error() string   { return e.field.Error() }
+func (e *allocationError) Unwrap() []error { return []error{e.field, e.cause} }

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -36,7 +37,7 @@ type TrackerConfig struct {
 	// namespaces: deleting one then withdraws all its services at once. By default namespaces are ignored.
 	NeedNamespace bool
 
-	// Logger gets one line for each rejected version of an object. Default: no logging.
+	// Logger gets one line for each rejected version of an object, and for Unread fields. Default: no logging.
 	Logger *slog.Logger
 }
 
@@ -46,6 +47,7 @@ type TrackerStats struct {
 	Slices, Endpoints                 int    // published, without manually managed slices
 	Refused                           uint64 // invalid objects that were rejected
 	SliceWrites                       uint64 // slices created, rewritten and deleted since the first Sync
+	Unread                            int    // pods and nodes in use that have Unread fields
 }
 
 // Tracker turns services, pods and nodes into services with endpoint slices, by the rules of Kubernetes' endpoint slice
@@ -65,6 +67,8 @@ type Tracker struct {
 	namespaces map[string]*namespace
 	nodes      map[string]*node
 	rejections *validation.Rejections
+	unread     *validation.Rejections       // the pods and nodes with Unread fields
+	batch      map[string]map[*pod]struct{} // during Apply, the pods to reconcile by service key; otherwise nil
 	stats      TrackerStats
 }
 
@@ -88,6 +92,7 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	}
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Tracker{cfg: cfg, namespaces: map[string]*namespace{}, nodes: map[string]*node{},
+		unread:     validation.NewRejections(log, "service: object is used without the fields that could not be read"),
 		rejections: validation.NewRejections(log, "service: invalid object rejected, keeping its last valid version")}, nil
 }
 
@@ -106,7 +111,7 @@ func (t *Tracker) Stats() TrackerStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	stats := t.stats
-	stats.Refused = t.rejections.Total()
+	stats.Refused, stats.Unread = t.rejections.Total(), t.unread.Len()
 	return stats
 }
 
@@ -146,6 +151,10 @@ func (t *Tracker) publishNamespace(sp *namespace) {
 func (t *Tracker) SetNamespace(new clusterparts.Namespace) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.setNamespaceLocked(new)
+}
+
+func (t *Tracker) setNamespaceLocked(new clusterparts.Namespace) error {
 	if err := t.rejections.Record("Namespace "+new.Name, new.Validate()); err != nil {
 		return err
 	}
@@ -167,6 +176,10 @@ func (t *Tracker) SetNamespace(new clusterparts.Namespace) error {
 func (t *Tracker) DeleteNamespace(name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.deleteNamespaceLocked(name)
+}
+
+func (t *Tracker) deleteNamespaceLocked(name string) error {
 	t.rejections.Forget("Namespace " + name)
 	sp := t.namespaces[name]
 	if sp == nil || !sp.known {
@@ -192,7 +205,7 @@ func (t *Tracker) withdrawService(sp *namespace, v *service) {
 		}
 		t.deleteManagedSlice(sp, sl)
 	}
-	v.slices = nil
+	v.slices, v.listed = nil, nil
 	t.services.Delete(v.Key(), 0)
 }
 
@@ -201,6 +214,10 @@ func (t *Tracker) withdrawService(sp *namespace, v *service) {
 func (t *Tracker) SetService(s clusterparts.Service) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.setServiceLocked(s)
+}
+
+func (t *Tracker) setServiceLocked(s clusterparts.Service) error {
 	if err := t.rejections.Record("Service "+s.Key(), s.Validate()); err != nil {
 		return err
 	}
@@ -240,6 +257,10 @@ func (t *Tracker) SetService(s clusterparts.Service) error {
 func (t *Tracker) DeleteService(key string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.deleteServiceLocked(key)
+}
+
+func (t *Tracker) deleteServiceLocked(key string) error {
 	t.rejections.Forget("Service " + key)
 	sp, name := t.splitObjectKey(key)
 	if sp == nil || sp.services[name] == nil {
@@ -260,9 +281,14 @@ func (t *Tracker) DeleteService(key string) error {
 func (t *Tracker) SetPod(new clusterparts.Pod) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.setPodLocked(new)
+}
+
+func (t *Tracker) setPodLocked(new clusterparts.Pod) error {
 	if err := t.rejections.Record("Pod "+new.Key(), new.Validate()); err != nil {
 		return err
 	}
+	t.recordUnread("Pod ", new.Key(), new.Unread)
 	sp := t.ensureNamespace(new.Namespace)
 	p := sp.pods[new.Name]
 	if p != nil && p.isUnchanged(&new) {
@@ -287,11 +313,25 @@ func (t *Tracker) SetPod(new clusterparts.Pod) error {
 	return nil
 }
 
+// recordUnread logs the unread fields of an object when they change.
+func (t *Tracker) recordUnread(kind, key string, unread []string) {
+	if len(unread) > 0 {
+		_ = t.unread.Record(kind+key, errors.New(strings.Join(unread, "; ")))
+	} else if t.unread.Len() > 0 {
+		t.unread.Forget(kind + key)
+	}
+}
+
 // DeletePod removes a pod. An unknown key is not an error.
 func (t *Tracker) DeletePod(key string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.deletePodLocked(key)
+}
+
+func (t *Tracker) deletePodLocked(key string) error {
 	t.rejections.Forget("Pod " + key)
+	t.unread.Forget("Pod " + key)
 	sp, name := t.splitObjectKey(key)
 	if sp == nil || sp.pods[name] == nil {
 		return nil
@@ -313,9 +353,14 @@ func (t *Tracker) DeletePod(key string) error {
 func (t *Tracker) SetNode(new clusterparts.Node) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.setNodeLocked(new)
+}
+
+func (t *Tracker) setNodeLocked(new clusterparts.Node) error {
 	if err := t.rejections.Record("Node "+new.Name, new.Validate()); err != nil {
 		return err
 	}
+	t.recordUnread("Node ", new.Name, new.Unread)
 	n := t.ensureNode(new.Name)
 	if n.known && n.zone == new.Zone() {
 		return nil
@@ -333,7 +378,12 @@ func (t *Tracker) SetNode(new clusterparts.Node) error {
 func (t *Tracker) DeleteNode(name string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.deleteNodeLocked(name)
+}
+
+func (t *Tracker) deleteNodeLocked(name string) error {
 	t.rejections.Forget("Node " + name)
+	t.unread.Forget("Node " + name)
 	n := t.nodes[name]
 	if n == nil || !n.known {
 		return nil
@@ -354,6 +404,10 @@ func (t *Tracker) DeleteNode(name string) error {
 func (t *Tracker) SetSlice(s clusterparts.EndpointSlice) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.setSliceLocked(s)
+}
+
+func (t *Tracker) setSliceLocked(s clusterparts.EndpointSlice) error {
 	sp := t.namespaces[s.Namespace]
 	var old *clusterparts.EndpointSlice
 	if sp != nil {
@@ -410,6 +464,10 @@ func (t *Tracker) SetSlice(s clusterparts.EndpointSlice) error {
 func (t *Tracker) DeleteSlice(key string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.deleteSliceLocked(key)
+}
+
+func (t *Tracker) deleteSliceLocked(key string) error {
 	t.rejections.Forget("EndpointSlice " + key)
 	sp, name := t.splitObjectKey(key)
 	if sp == nil {

@@ -15,9 +15,9 @@ const labelHeadless = "service.kubernetes.io/headless"
 // by the CPUs of their nodes. As in Kubernetes it overrides Distribution, and yields no hints because the tracker does not
 // know the nodes' CPUs.
 func usesTopologyMode(s *clusterparts.Service) bool {
-	mode, has := s.Annotations["service.kubernetes.io/topology-aware-hints"]
+	mode, has := s.Annotations[clusterparts.AnnotationTopologyHints]
 	if !has {
-		mode = s.Annotations["service.kubernetes.io/topology-mode"]
+		mode = s.Annotations[clusterparts.AnnotationTopologyMode]
 	}
 	return mode == "Auto" || mode == "auto"
 }

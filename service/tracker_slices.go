@@ -27,8 +27,9 @@ type service struct {
 	labels        clusterparts.Labels // of its slices
 	dirty         bool                // changed since it was last published
 
-	slices      []*managedSlice // in order of creation
-	nameCounter uint64          // counter from which slice names are generated
+	slices      []*managedSlice               // in order of creation
+	listed      []*clusterparts.EndpointSlice // the Slices of the service as last published
+	nameCounter uint64                        // counter from which slice names are generated
 }
 
 // portSet is the resolved ports of a group of endpoints, with a key for comparing.
@@ -46,6 +47,7 @@ type managedSlice struct {
 	published *clusterparts.EndpointSlice // nil until first published
 	draft     *clusterparts.EndpointSlice // nil if unchanged
 	inWatch   bool                        // published is in Tracker.slices
+	listIndex int                         // the index of published in service.listed
 	pods      []*pod                      // the pod of each endpoint, by index
 }
 
@@ -209,6 +211,13 @@ type endpointGroup struct {
 // Kubernetes' reconciler: update and remove in place; fill the slices that are rewritten anyway, fullest first; use one more
 // slice if it takes all the rest; only then create slices. Slices are never rebalanced, because that would cost writes.
 func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
+	if t.batch != nil {
+		t.deferToBatch(v.Key(), pods)
+		return
+	}
+	if len(pods) == 1 && !v.dirty && t.updateInPlace(v, pods[0]) {
+		return
+	}
 	before := 0
 	for _, sl := range v.slices {
 		before += len(sl.pods)
@@ -222,9 +231,7 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 			e, ports, want := v.desiredEndpoint(t, p, ipv6)
 			s, has := p.endpointIn(v, ipv6)
 			if has && want && s.slice.portsKey == ports.key {
-				if !sameEndpoint(&s.slice.latestVersion().Endpoints[s.index], &e) {
-					s.slice.editDraft().Endpoints[s.index] = e
-				}
+				s.updateEndpoint(&e)
 				continue
 			}
 			if has {
@@ -240,6 +247,41 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 	}
 	t.reconcilePlaceholders(sp, v)
 	t.publishChanges(sp, v, before)
+}
+
+// updateInPlace is the fast path for a pod whose endpoints stay in their slices, as when its readiness changes. It visits no
+// other slice. If it returns false, it has published nothing.
+func (t *Tracker) updateInPlace(v *service, p *pod) bool {
+	edited := make([]*managedSlice, 0, 2)
+	for _, ipv6 := range [2]bool{false, true} {
+		e, ports, want := v.desiredEndpoint(t, p, ipv6)
+		ref, has := p.endpointIn(v, ipv6)
+		if has != want || has && ref.slice.portsKey != ports.key {
+			return false
+		}
+		if has && ref.updateEndpoint(&e) {
+			edited = append(edited, ref.slice)
+		}
+	}
+	if len(edited) == 0 {
+		return true
+	}
+	listed := slices.Clone(v.listed)
+	for _, sl := range edited {
+		listed[sl.listIndex] = sl.draft
+		t.publishSlice(sl)
+	}
+	t.publishWithSlices(v, listed)
+	return true
+}
+
+// updateEndpoint writes e to the slice's draft if it differs, and reports whether it did.
+func (ref endpointRef) updateEndpoint(e *clusterparts.Endpoint) bool {
+	if sameEndpoint(&ref.slice.latestVersion().Endpoints[ref.index], e) {
+		return false
+	}
+	ref.slice.editDraft().Endpoints[ref.index] = *e
+	return true
 }
 
 func addToGroup(l []*endpointGroup, ports portSet, ipv6 bool, p *pod, e clusterparts.Endpoint) []*endpointGroup {
@@ -356,14 +398,8 @@ func (t *Tracker) publishChanges(sp *namespace, v *service, before int) {
 	changed, after := v.dirty, 0
 	for _, sl := range v.slices {
 		after += len(sl.pods)
-		if sl.draft != nil {
-			sl.published, sl.draft = sl.draft, nil
-			sl.inWatch = false
-			t.stats.SliceWrites++
-		}
-		if !sl.inWatch {
-			sl.inWatch = true
-			t.slices.Put(sl.published.Key(), *sl.published, 0)
+		if sl.draft != nil || !sl.inWatch {
+			t.publishSlice(sl)
 			changed = true
 		}
 	}
@@ -374,22 +410,38 @@ func (t *Tracker) publishChanges(sp *namespace, v *service, before int) {
 	}
 }
 
+func (t *Tracker) publishSlice(sl *managedSlice) {
+	if sl.draft != nil {
+		sl.published, sl.draft = sl.draft, nil
+		t.stats.SliceWrites++
+	}
+	sl.inWatch = true
+	t.slices.Put(sl.published.Key(), *sl.published, 0)
+}
+
 func (t *Tracker) publishService(sp *namespace, v *service) {
-	out := v.Service
+	var listed []*clusterparts.EndpointSlice
 	if v.ExternalName == "" {
 		manual := sp.manualByService[v.Name]
-		out.Slices = make([]*clusterparts.EndpointSlice, 0, len(v.slices)+len(manual))
-		for _, sl := range v.slices {
-			out.Slices = append(out.Slices, sl.published)
+		listed = make([]*clusterparts.EndpointSlice, 0, len(v.slices)+len(manual))
+		for i, sl := range v.slices {
+			sl.listIndex, listed = i, append(listed, sl.published)
 		}
-		out.Slices = append(out.Slices, manual...)
+		listed = append(listed, manual...)
 	}
+	t.publishWithSlices(v, listed)
+}
+
+func (t *Tracker) publishWithSlices(v *service, listed []*clusterparts.EndpointSlice) {
+	out := v.Service
+	out.Slices, v.listed = listed, listed
 	t.services.Put(out.Key(), out, 0)
 }
 
 func (t *Tracker) republishService(sp *namespace, name string) {
 	if v := sp.services[name]; v != nil && t.isPublished(sp) {
-		t.publishService(sp, v)
+		v.dirty = true
+		t.reconcileSlices(sp, v, nil)
 	}
 }
 

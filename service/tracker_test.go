@@ -277,6 +277,19 @@ func TestRefusedValueKeepsTheLastGoodOne(t *testing.T) {
 	}
 }
 
+func TestUnreadFieldsAreReported(t *testing.T) {
+	var log bytes.Buffer
+	tr, p := newTestTracker(t, TrackerConfig{Logger: slog.New(slog.NewTextHandler(&log, nil))}), webPod(1)
+	p.Unread = []string{"spec.later: unknown field"}
+	must(t, errors.Join(tr.SetService(webService()), tr.SetPod(p), tr.SetPod(p), tr.Sync(0)))
+	if s := tr.Stats(); s.Unread != 1 || s.Endpoints != 1 || strings.Count(log.String(), "spec.later") != 1 {
+		t.Errorf("%+v\n%s", s, &log)
+	}
+	if must(t, tr.SetPod(webPod(1))); tr.Stats().Unread != 0 {
+		t.Error("the pod still counts as unread")
+	}
+}
+
 func TestCallersMayReuseTheirMaps(t *testing.T) {
 	tr := newTestTracker(t, TrackerConfig{})
 	s, p := webService(), webPod(1)
