@@ -56,6 +56,7 @@ type Stats struct {
 	Announced  uint64 // announcements, each of one address on one link
 	Conflicts  uint64 // conflicting claims received
 	Unsent     uint64 // packets that could not be sent
+	Unjoined   int    // IPv6 multicast groups that could not be joined, whose addresses neighbours may not find
 }
 
 // Announcer answers for addresses on this machine's links. All methods are safe for concurrent use.

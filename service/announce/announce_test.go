@@ -186,6 +186,10 @@ func TestAnnouncements(t *testing.T) {
 		f.changeLinks(nil, moved, two)
 		time.Sleep(time.Minute)
 		expect(t, "another MAC", f.drainSent(t), map[string]int{"10.0.0.5 02:00:00:00:00:09": 10})
+		moved.carrierChanges += 2
+		f.changeLinks(nil, moved, two)
+		time.Sleep(time.Minute)
+		expect(t, "a short loss of carrier", f.drainSent(t), map[string]int{"10.0.0.5 02:00:00:00:00:09": 10})
 		down := one
 		down.active = false
 		f.changeLinks(nil, down, two)
@@ -390,5 +394,22 @@ func TestMisuse(t *testing.T) {
 	wg.Wait()
 	if err := a.Set(t.Context(), nil); !errors.Is(err, clusterparts.ErrClosed) || !errors.Is(a.Err(), clusterparts.ErrClosed) {
 		t.Error(err, a.Err())
+	}
+}
+
+type transportWithoutGroups struct{ *fakeTransport }
+
+func (transportWithoutGroups) joinGroup(netip.Addr, int) error { return errors.ErrUnsupported }
+
+func TestUnjoinedGroupsAreCounted(t *testing.T) {
+	a, err := startAnnouncer(Config{}, transportWithoutGroups{newFake(eth(1, "one", 1, "fd00::/64"))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer a.Close()
+	for _, all := range [][]netip.Addr{addrs("fd00::5", "fd00::6"), nil} {
+		if err := a.Set(t.Context(), all); err != nil || a.Stats().Unjoined != len(all) {
+			t.Errorf("%v: %+v, %v", all, a.Stats(), err)
+		}
 	}
 }

@@ -49,7 +49,7 @@
 // # Requirements and limits
 //
 // The package needs Linux, CAP_NET_RAW in the network namespace, and Ethernet, which includes bridges, bonds, VLANs and veth.
-// It follows interfaces as they appear, disappear, or change their MAC or subnets.
+// It follows interfaces as they appear, disappear, or change their MAC or subnets, and announces again after a loss of carrier.
 //
 // The addresses must not be assigned to an interface of any node, or the kernel would answer for them itself. The exception is
 // a program that listens on them, such as service/proxy in Userspace mode. Put them on the loopback interface of every node,
@@ -61,4 +61,5 @@
 //
 // Each IPv6 address needs a multicast group, which addresses with the same last 24 bits share. net.core.optmem_max limits the
 // groups of a socket: to 2,340 with the default of 128 KiB, and to about 360 with the 20 KiB of older kernels.
+// Stats.Unjoined counts the groups beyond that.
 package announce

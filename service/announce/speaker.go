@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -29,6 +30,8 @@ type link struct {
 	active   bool // Ethernet, up, with a carrier, and ARP enabled
 	addrs    []netip.Addr
 	networks []netip.Prefix // the subnets of addrs
+
+	carrierChanges uint32 // reveals an outage that began and ended between two listings
 }
 
 // linkAddr is an address on a link.
@@ -93,10 +96,13 @@ func (s *speaker) refreshLinks(now time.Time) error {
 	if err != nil {
 		return err
 	}
+	before := s.links
 	s.links = map[int]link{}
 	for _, l := range all {
 		s.links[l.index] = l
 	}
+	// A link that has lost its carrier may be on another switch port, so its addresses count as new.
+	maps.DeleteFunc(s.bindings, func(p linkAddr, _ mac) bool { return before[p.link].carrierChanges != s.links[p.link].carrierChanges })
 	s.reconcileBindings(now)
 	return nil
 }
@@ -107,6 +113,13 @@ func (s *speaker) answersOn(l *link, a netip.Addr) bool {
 		return slices.Contains(s.interfaces, l.name)
 	}
 	return slices.ContainsFunc(l.networks, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+func (s *speaker) noInterfaceReason() string {
+	if len(s.interfaces) > 0 {
+		return fmt.Sprintf("none of %q is an active Ethernet interface", s.interfaces)
+	}
+	return "no active interface is in its subnet"
 }
 
 // unusableReason says why an address must not be answered for, given the current interfaces, or returns "". An address on
@@ -150,7 +163,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			}
 		}
 		if silent[a] && !s.silent[a] {
-			s.log.Warn("announce: no interface answers for the address now", "address", a, "reason", cmp.Or(why, "no active interface is in its subnet"))
+			s.log.Warn("announce: no interface answers for the address now", "address", a, "reason", cmp.Or(why, s.noInterfaceReason()))
 		}
 	}
 	s.silent = silent
@@ -174,7 +187,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 		}
 		s.groups[g] = true
 	}
-	if why != nil {
+	if s.stats.Unjoined = missing; why != nil {
 		s.log.Warn("announce: neighbours may not find some IPv6 addresses: their groups cannot be joined", "groups", missing, "error", why)
 	}
 

@@ -224,6 +224,8 @@ func (s *socketTransport) dumpLinks() (all []link, complete bool, err error) {
 				switch attrs.Type() {
 				case unix.IFLA_IFNAME:
 					l.name = attrs.String()
+				case unix.IFLA_CARRIER_CHANGES:
+					l.carrierChanges = attrs.Uint32()
 				case unix.IFLA_ADDRESS:
 					if b := attrs.Bytes(); len(b) == len(l.mac) {
 						l.mac = mac(b)
