@@ -71,7 +71,8 @@ type Config struct {
 	VIPs []netip.Prefix
 	// Inside lists the pod networks, like kube-proxy's cluster CIDR. Traffic from elsewhere to an external IP, a
 	// load-balancer address or a node port is external: the service's ExternalPolicy applies, and it is masqueraded if its
-	// endpoint is on another node. Default: none, so all traffic except the node's own is external.
+	// endpoint is on another node. Default: none, so all traffic except the node's own is external. A family without
+	// prefixes has that default.
 	Inside []netip.Prefix
 
 	// NetNS is the path of the network namespace to work in (/run/netns/x, /proc/self/fd/7). Default empty: that of

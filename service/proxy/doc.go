@@ -48,8 +48,9 @@
 // Services are also served at their load-balancer addresses, at the external IPs that Config.External allows, and at their node
 // ports on Config.NodeAddrs. For clients outside Config.Inside the service's ExternalPolicy applies. With Local, only this
 // node's endpoints are used and see the client's address; if it has none, the traffic is dropped. With Cluster, all endpoints
-// are used, and those on other nodes see this node's address. SourceRanges restrict the clients of load-balancer addresses. A
-// service's HealthCheckNodePort reports whether this node has endpoints.
+// are used, and those on other nodes see this node's address. SourceRanges restrict the clients of load-balancer addresses, as
+// does the older annotation. As with kube-proxy, an address is open to all if no range is of its family. A service's
+// HealthCheckNodePort reports whether this node has endpoints in the family of the address that is asked.
 //
 // # Limits
 //
@@ -57,7 +58,12 @@
 // still work. Stats.Unserved counts it, and it is logged once.
 //
 // In the NFTables mode a VIP captures all traffic to its address, on any port. A service is therefore rejected if a VIP is a
-// loopback, link-local, broadcast or local address, or is outside Config.VIPs when that is set.
+// loopback, link-local, or the limited broadcast address, or is outside Config.VIPs when that is set. Without Config.VIPs, a
+// new VIP that is a local address is withheld: the rest of the service works, and the VIP follows a second after the machine
+// has given it up. A VIP that is already served stays so if the machine gets that address.
+//
+// A service with the label clusterparts.LabelServiceProxyName is left to the other proxy. Keep its VIPs out of Config.VIPs,
+// where traffic to addresses that this proxy does not serve is rejected.
 //
 // With session affinity, a client address returns to its endpoint for Service.Affinity after its last new connection to the
 // same frontend, as long as that endpoint takes new connections. The NFTables mode remembers 1,048,576 clients per address
@@ -65,10 +71,14 @@
 //
 // # Requirements of the NFTables mode
 //
-// It needs CAP_NET_ADMIN in the network namespace, and nf_tables with NAT (Linux 5.8 or later). Kernels before 6.17 may drop
+// It needs CAP_NET_ADMIN in the network namespace, and nf_tables with NAT (Linux 5.9 or later). Kernels before 6.17 may drop
 // the first packet of a connection that coincides with a change; the client retransmits it. The host must enable forwarding
 // (net.ipv4.ip_forward). The node's own connections need a route that covers the VIPs, such as a default route, which
 // determines only their initial source address.
+//
+// Open has the kernel check every kind of rule that the proxy uses. The least version follows from those rules; it has not
+// been tested. Open also checks forwarding, other tables that drop forwarded packets, bridges with pods (br_netfilter, hairpin)
+// and the room in conntrack, and repeats that every 30 s. Problems are logged and listed in Stats.HostWarnings.
 //
 // # Requirements of the Userspace mode
 //

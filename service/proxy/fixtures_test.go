@@ -42,8 +42,6 @@ func web(endpoints ...clusterparts.Endpoint) clusterparts.Service {
 
 const vip4, vip6 = "10.96.0.1:80", "[fd96::1]:80"
 
-func noSlots(frontendKey) []netip.AddrPort { return nil }
-
 // podNetworks are the pod CIDRs. Clients in them count as internal.
 var podNetworks = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/8")}
 

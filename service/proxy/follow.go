@@ -68,6 +68,7 @@ func (p *Proxy) applySnapshot(ctx context.Context, snapshot map[string]bool) err
 		return fmt.Errorf("proxy: applying the first snapshot: %w", err)
 	}
 	p.table.markApplied()
+	p.deferring = false
 	p.updateStats(func(s *Stats) { s.Changes++ })
 	p.publishSizes()
 	return nil

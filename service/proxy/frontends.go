@@ -20,7 +20,7 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 	if s.Name == "" {
 		bad("must not be empty", "metadata.name")
 	}
-	if s.Headless || s.ExternalName != "" {
+	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
 		return nil, faults
 	}
 	for j, p := range s.Ports {
@@ -31,11 +31,20 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 			bad("must be 1 to 65535", "spec.ports[%d].port", j)
 		}
 	}
+	sources, err := s.EffectiveSourceRanges()
+	if err != nil {
+		faults = append(faults, err)
+	}
+	for i, p := range sources {
+		if !p.IsValid() || p.Addr().Is4In6() { // it would leave its family open to all
+			bad("must be an IPv4 or IPv6 prefix", "spec.loadBalancerSourceRanges[%d]", i)
+		}
+	}
 	if len(faults) > 0 {
 		return nil, faults
 	}
 	extra, taken := cfg.extraFor(s), map[frontendKey]bool{}
-	for _, at := range servedAddrs(s, cfg) {
+	for _, at := range servedAddrs(s, cfg, sources) {
 		if a := at.addr; !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Zone() != "" {
 			bad("must be a unicast address", "%s", at.field)
 			continue
@@ -74,6 +83,19 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 	return sortFrontends(out), faults
 }
 
+func hasOtherProxy(s *clusterparts.Service) bool {
+	_, has := s.Labels[clusterparts.LabelServiceProxyName]
+	return has
+}
+
+// familyIndex is 0 for IPv4 and 1 for IPv6.
+func familyIndex(a netip.Addr) int {
+	if a.Unmap().Is6() {
+		return 1
+	}
+	return 0
+}
+
 func serviceFieldError(key, path, reason string) error {
 	return &clusterparts.FieldError{Object: "Service " + key, Path: path, Reason: reason}
 }
@@ -88,7 +110,7 @@ type serviceAddr struct {
 }
 
 // servedAddrs lists the addresses of a service that cfg allows.
-func servedAddrs(s *clusterparts.Service, cfg *Config) (all []serviceAddr) {
+func servedAddrs(s *clusterparts.Service, cfg *Config, sources []netip.Prefix) (all []serviceAddr) {
 	for i, a := range s.VIPs {
 		all = append(all, serviceAddr{addr: a.Unmap(), field: "spec.clusterIPs[" + strconv.Itoa(i) + "]"})
 	}
@@ -96,7 +118,7 @@ func servedAddrs(s *clusterparts.Service, cfg *Config) (all []serviceAddr) {
 		if isSpecialAddr(a) {
 			continue
 		}
-		all = append(all, serviceAddr{addr: a.Unmap(), field: fmt.Sprintf("status.loadBalancer.ingress[%d]", i), published: true, sources: disjointPrefixes(s.SourceRanges, a.Unmap().Is6())})
+		all = append(all, serviceAddr{addr: a.Unmap(), field: fmt.Sprintf("status.loadBalancer.ingress[%d]", i), published: true, sources: disjointPrefixes(sources, a.Unmap().Is6())})
 	}
 	for i, a := range s.ExternalIPs {
 		if inAnyPrefix(cfg.External, a.Unmap()) && !isSpecialAddr(a) {
@@ -132,8 +154,7 @@ func inAnyPrefix(ps []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(ps, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// disjointPrefixes returns the prefixes of one family, sorted, without those contained in others. If ps has only prefixes of
-// the other family, it returns one that matches no client.
+// disjointPrefixes returns the prefixes of one family, sorted, without those contained in others.
 func disjointPrefixes(ps []netip.Prefix, ipv6 bool) (out []netip.Prefix) {
 	sorted := slices.SortedFunc(slices.Values(ps), func(a, b netip.Prefix) int {
 		return cmp.Or(a.Masked().Addr().Compare(b.Masked().Addr()), cmp.Compare(a.Bits(), b.Bits()))
@@ -142,13 +163,6 @@ func disjointPrefixes(ps []netip.Prefix, ipv6 bool) (out []netip.Prefix) {
 		if n := len(out); p.Addr().Is6() == ipv6 && (n == 0 || !out[n-1].Overlaps(p)) {
 			out = append(out, p.Masked())
 		}
-	}
-	if len(ps) > 0 && len(out) == 0 {
-		nobody := netip.IPv4Unspecified()
-		if ipv6 {
-			nobody = netip.IPv6Unspecified()
-		}
-		out = []netip.Prefix{netip.PrefixFrom(nobody, nobody.BitLen())}
 	}
 	return out
 }
@@ -177,6 +191,12 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 // unservedFields names the fields of a service that are not served with this configuration.
 func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
 	if s.Headless || s.ExternalName != "" {
+		return nil
+	}
+	if hasOtherProxy(s) {
+		if cfg.Mode == NFTables && slices.ContainsFunc(s.VIPs, func(a netip.Addr) bool { return inAnyPrefix(cfg.VIPs, a) }) {
+			return []string{"spec.clusterIPs (of another proxy, but in Config.VIPs: rejected unless that proxy's rules run first)"}
+		}
 		return nil
 	}
 	for _, f := range [...]struct {

@@ -19,7 +19,7 @@ import (
 // traffic to this node, which with ExternalPolicy Local can serve it only if it has endpoints.
 type healthChecks struct {
 	cfg     *Config
-	failing atomic.Bool // the data plane failed to apply the last change
+	failing atomic.Bool // the data plane failed to apply the last change, or waits for its first snapshot
 	wg      sync.WaitGroup
 
 	mu     sync.Mutex
@@ -31,7 +31,7 @@ type healthChecks struct {
 type healthCheck struct {
 	service clusterparts.Service // only namespace and name
 	port    uint16
-	local   atomic.Int64 // ready endpoints on this node
+	local   [2]atomic.Int64 // ready endpoints on this node, by familyIndex
 	server  *http.Server
 	failing *atomic.Bool
 	ctx     context.Context
@@ -61,7 +61,9 @@ func (h *healthChecks) setHealthCheck(s *clusterparts.Service) {
 		h.startServer(c)
 	}
 	if c != nil {
-		c.local.Store(int64(countLocalEndpoints(s, h.cfg.Node)))
+		for family, n := range countLocalEndpoints(s, h.cfg.Node) {
+			c.local[family].Store(n)
+		}
 	}
 }
 
@@ -127,8 +129,8 @@ func (h *healthChecks) serveOrRetry(c *healthCheck, at string, l net.Listener, e
 	}
 }
 
-// countLocalEndpoints counts the ready endpoints on a node, or on all nodes if node is empty.
-func countLocalEndpoints(s *clusterparts.Service, node string) int {
+// countLocalEndpoints counts the ready endpoints on a node, or on all nodes if node is empty, by familyIndex.
+func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) {
 	here := map[netip.Addr]bool{}
 	for _, sl := range s.Slices {
 		if sl == nil {
@@ -140,13 +142,17 @@ func countLocalEndpoints(s *clusterparts.Service, node string) int {
 			}
 		}
 	}
-	return len(here)
+	for a := range here {
+		count[familyIndex(a)]++
+	}
+	return count
 }
 
-// ServeHTTP answers as kube-proxy does, with the number of local endpoints: 200 if there are any and the rules are up to
-// date, otherwise 503.
-func (c *healthCheck) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
-	n, healthy := c.local.Load(), !c.failing.Load()
+// ServeHTTP answers as kube-proxy does, with the number of local endpoints in the family of the request: 200 if there are
+// any and the rules are up to date, otherwise 503.
+func (c *healthCheck) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	at, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	n, healthy := c.local[familyIndex(unmappedAddrPort(at).Addr())].Load(), !c.failing.Load()
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("X-Load-Balancing-Endpoint-Weight", strconv.FormatInt(n, 10))
 	if n == 0 || !healthy {
@@ -162,5 +168,5 @@ func (c *healthCheck) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
 // servesHealthCheck reports whether the service has a health check node port that this proxy can serve.
 func servesHealthCheck(s *clusterparts.Service, cfg *Config) bool {
 	return s.HealthCheckNodePort != 0 && s.ExternalPolicy == clusterparts.PolicyLocal && len(cfg.NodeAddrs) > 0 &&
-		(cfg.NetNS == "" || cfg.Network != nil)
+		(cfg.NetNS == "" || cfg.Network != nil) && !hasOtherProxy(s)
 }

@@ -67,11 +67,32 @@ func TestKernelHealthWithoutNode(t *testing.T) {
 	l.wantHealth(`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`)
 }
 
+// A health check succeeds only in a family with local endpoints, and only once the rules are in effect.
+func TestKernelHealthByFamily(t *testing.T) {
+	l := newLab(t, 1)
+	p := l.open(Config{NodeAddrs: []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("fd09::1")}, Network: l.node})
+	s := web(l.endpoints...)
+	s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.PolicyLocal, 30081
+	if err := p.setServices(t.Context(), []clusterparts.Service{s}, true); err != nil {
+		t.Fatal(err)
+	}
+	const rest = `,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":`
+	l.wantHealth(`503 Service Unavailable {"localEndpoints":1` + rest + "false}")
+	l.apply(p, s)
+	l.wantHealth(`200 OK {"localEndpoints":1` + rest + "true}")
+	l.wantHealthAt("[fd09::1]", `503 Service Unavailable {"localEndpoints":0`+rest+"true}")
+}
+
 // wantHealth queries the health check port as a load balancer would.
 func (l *lab) wantHealth(want string) {
 	l.t.Helper()
+	l.wantHealthAt("10.9.0.1", want)
+}
+
+func (l *lab) wantHealthAt(host, want string) {
+	l.t.Helper()
 	web := http.Client{Transport: &http.Transport{DialContext: l.client.DialContext, DisableKeepAlives: true}}
-	r, err := web.Get("http://10.9.0.1:30081/healthz")
+	r, err := web.Get("http://" + host + ":30081/healthz")
 	if err != nil {
 		l.t.Fatal(err)
 	}

@@ -7,13 +7,31 @@ import (
 	"net/netip"
 	"testing"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/nstest"
 )
 
 // A packet that conntrack finds invalid must not reach the client untranslated: the client's reset would break the real
 // connection.
 func TestKernelInvalid(t *testing.T) {
-	l := newLab(t, 1)
-	p := l.open(Config{Node: "here"})
+	t.Parallel()
+	t.Run("forwarded", func(t *testing.T) {
+		l := newLab(t, 1)
+		l.checkInvalidIsDropped(Config{Node: "here"}, l.client, l.client)
+	})
+	t.Run("the node is the client", func(t *testing.T) {
+		l := newLab(t, 1)
+		l.checkInvalidIsDropped(Config{Node: "here"}, l.node, l.node)
+	})
+	t.Run("masqueraded", func(t *testing.T) {
+		l := newLab(t, 1)
+		l.checkInvalidIsDropped(Config{Node: "other", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}}, l.client, l.node)
+	})
+}
+
+// checkInvalidIsDropped connects from origin to an endpoint on node "here", which sees peer as its client.
+func (l *lab) checkInvalidIsDropped(cfg Config, origin, peer *nstest.Host) {
+	t, p := l.t, l.open(cfg)
 	l.endpoints[0].Node = "here"
 	l.apply(p, web(l.endpoints...))
 	at := netip.AddrPortFrom(l.endpoints[0].Addr, port+1)
@@ -25,7 +43,7 @@ func TestKernelInvalid(t *testing.T) {
 	s := web(l.endpoints...)
 	s.Slices[0].Ports[0].Port = at.Port()
 	l.set(p, s)
-	client, err := l.client.DialContext(t.Context(), "tcp", vip4)
+	client, err := origin.DialContext(t.Context(), "tcp", vip4)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +54,7 @@ func TestKernelInvalid(t *testing.T) {
 	}
 	defer server.Close()
 
-	seen, err := l.client.ListenPacket(t.Context(), "ip4:tcp", "0.0.0.0")
+	seen, err := peer.ListenPacket(t.Context(), "ip4:tcp", "0.0.0.0")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +64,7 @@ func TestKernelInvalid(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer raw.Close()
-	to := unmappedAddrPort(client.LocalAddr())
+	to := unmappedAddrPort(server.RemoteAddr())
 	segment := func(from, to netip.AddrPort, flags byte) []byte {
 		b := make([]byte, 20)
 		binary.BigEndian.PutUint16(b, from.Port())

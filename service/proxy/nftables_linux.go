@@ -24,6 +24,7 @@ type nftablesPlane struct {
 	cleanup     udpCleanup
 
 	repairs, flowsDeleted atomic.Uint64
+	usedFamilies          [2]atomic.Bool // by familyIndex
 
 	mu               sync.Mutex
 	slots            int
@@ -35,7 +36,7 @@ type nftablesPlane struct {
 func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 	owner, err := nft.OpenOwner(nft.OwnerConfig{
 		Component: "proxy", NetNS: cfg.NetNS, Table: cfg.Table, Conntrack: true, RollsBackOnCancel: true,
-		RemoveOnClose: cfg.OnClose == Remove, VerifyEvery: cfg.VerifyEvery, Logger: cfg.Logger,
+		RemoveOnClose: cfg.OnClose == Remove, VerifyEvery: cfg.VerifyEvery, Logger: cfg.Logger, Trial: buildTrialPlan(&cfg),
 	})
 	if err != nil {
 		return nil, err
@@ -48,6 +49,7 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 	if err := p.adoptOrCreateTable(context.Background()); err != nil {
 		return nil, owner.Abort(err)
 	}
+	p.startHostChecks(&cfg)
 	owner.StartRepairLoop(func(ctx context.Context) error { return p.repairDrift(ctx, lock) })
 	return p, nil
 }
@@ -81,6 +83,7 @@ func (p *nftablesPlane) adoptOrCreateTable(ctx context.Context) error {
 }
 
 func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
+	defer p.checkNewFamilies(c.set)
 	if c.fullSync {
 		return p.syncTable(ctx, c)
 	}
@@ -288,6 +291,7 @@ func (p *nftablesPlane) publishSizes() {
 }
 
 func (p *nftablesPlane) addPlaneStats(s *Stats) {
+	s.HostProblems, s.HostWarnings = p.owner.HostWarnings()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.Slots, s.Moduli, s.Imbalance, s.Forgotten = p.slots, p.moduli, p.imbalance, p.affinityOverflow

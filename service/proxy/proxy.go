@@ -40,7 +40,11 @@ type Proxy struct {
 	changeLock chan struct{}          // holds a token while unlocked; see lockChanges
 	table      serviceTable           // guarded by changeLock
 	rejections *validation.Rejections // guarded by changeLock
+	withheld   map[string][]frontend  // frontends at local VIPs, by service; guarded by changeLock
+	retrying   bool                   // retryWithheld is running; guarded by changeLock
+	deferring  bool                   // table has part of a snapshot, which must not be applied yet; guarded by changeLock
 
+	retries   sync.WaitGroup
 	following atomic.Bool
 	health    healthChecks
 
@@ -59,7 +63,7 @@ type Proxy struct {
 //
 // For an invalid Config the error joins a *clusterparts.FieldError for each problem. If NFTables is unavailable, the error
 // matches os.ErrPermission or errors.ErrUnsupported; Auto falls back to Userspace instead. [ErrInUse] means that another
-// Proxy owns the table.
+// Proxy owns the table. A host that is not set up for forwarding is no error; see Stats.HostWarnings.
 func Open(cfg Config) (*Proxy, error) {
 	if err := cfg.validateConfig(); err != nil {
 		return nil, err
@@ -67,26 +71,34 @@ func Open(cfg Config) (*Proxy, error) {
 	if cfg.Table == "" {
 		cfg.Table = nft.ProxyTable
 	}
-	mode := cfg.Mode
-	if mode == Auto {
-		mode = NFTables
-		if why := nft.Available(cfg.NetNS); why != nil {
-			if cfg.NetNS != "" { // a userspace proxy would listen in the wrong namespace
-				return nil, fmt.Errorf("proxy: %w", why)
-			}
-			mode = Userspace
-			if cfg.Logger != nil {
-				cfg.Logger.Info("proxy: nftables is unavailable, relaying connections in userspace", "reason", why)
-			}
+	switch cfg.Mode {
+	case NFTables:
+		return openInKernel(cfg)
+	case Userspace:
+		return openWithPlane(cfg, Userspace, openUserspace)
+	}
+	why := nft.Available(cfg.NetNS)
+	if why == nil {
+		p, err := openInKernel(cfg)
+		if cfg.NetNS != "" || !errors.Is(err, errors.ErrUnsupported) {
+			return p, err
 		}
+		why = err
 	}
-	switch {
-	case mode == NFTables && slices.ContainsFunc(cfg.NodeAddrs, netip.Addr.IsLoopback):
-		return openWithPlane(cfg, mode, openWithLoopback)
-	case mode == NFTables:
-		return openWithPlane(cfg, mode, openNFTables)
+	if cfg.NetNS != "" { // a userspace proxy would listen in the wrong namespace
+		return nil, fmt.Errorf("proxy: %w", why)
 	}
-	return openWithPlane(cfg, mode, openUserspace)
+	if cfg.Logger != nil {
+		cfg.Logger.Info("proxy: nftables is unavailable, relaying connections in userspace", "reason", why)
+	}
+	return openWithPlane(cfg, Userspace, openUserspace)
+}
+
+func openInKernel(cfg Config) (*Proxy, error) {
+	if slices.ContainsFunc(cfg.NodeAddrs, netip.Addr.IsLoopback) {
+		return openWithPlane(cfg, NFTables, openWithLoopback)
+	}
+	return openWithPlane(cfg, NFTables, openNFTables)
 }
 
 func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (dataPlane, error)) (*Proxy, error) {
@@ -95,6 +107,7 @@ func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (data
 	p := &Proxy{
 		cfg: cfg, log: cfg.Logger, done: make(chan struct{}),
 		changeLock: make(chan struct{}, 1), table: newServiceTable(),
+		withheld:   map[string][]frontend{},
 		unserved:   map[string]string{},
 		rejections: validation.NewRejections(cfg.Logger, "proxy: service rejected in whole or in part"),
 	}
@@ -141,6 +154,7 @@ func (p *Proxy) Close() error {
 	p.cancel(errClosed)
 	p.reached.Close(errClosed)
 	<-p.changeLock // the holder returns soon, because its ctx is cancelled
+	p.retries.Wait()
 	p.health.stopAllChecks()
 	p.closeErr = p.plane.closePlane()
 	close(p.done)

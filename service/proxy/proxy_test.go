@@ -349,7 +349,7 @@ func TestVIPsOfOthers(t *testing.T) {
 				t.Errorf("%s with the ranges %v: %v, want one FieldError for spec.clusterIPs[1]", c.vip, c.ranges, err)
 			}
 		}
-		if n := len(f.have); c.fits != (n > 0) {
+		if n := len(f.have); c.fits != (n == 4) || !c.fits && (n > 0) != (c.vip == f.ours.String()) { // a local VIP is withheld alone
 			t.Errorf("%s with the ranges %v: %d frontends", c.vip, c.ranges, n)
 		}
 	}

@@ -189,7 +189,7 @@ func TestKernelPublished(t *testing.T) {
 
 	s.ExternalPolicy, s.HealthCheckNodePort = clusterparts.PolicyLocal, 30081
 	l.set(p, s)
-	l.wantHealth(`200 OK {"localEndpoints":2,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`)
+	l.wantHealth(`200 OK {"localEndpoints":1,"service":{"name":"web","namespace":"default"},"serviceProxyHealthy":true}`)
 	for _, a := range v4 {
 		check(l.client, a, map[string]string{"10.10.0.2": "10.9.0.2"})
 		check(l.pods[0], a, map[string]string{"10.10.0.2": "10.10.0.1", "10.10.1.2": "10.10.1.1", "10.10.2.2": "10.10.2.1"})
@@ -215,8 +215,8 @@ func TestKernelPublished(t *testing.T) {
 		}
 	}
 	silent(l.client, "203.0.113.7:80")
-	silent(l.client, "[2001:db8::7]:80")
-	silent(l.node, "203.0.113.7:80") // its address is in no source range
+	check(l.client, "[2001:db8::7]:80", map[string]string{"fd10::2": "fd09::2"}) // its family has no ranges
+	silent(l.node, "203.0.113.7:80")                                             // its address is in no source range
 	check(l.client, v4[0], map[string]string{"10.10.0.2": "10.9.0.2"})
 	if got := ask(l.pods[0], "203.0.113.7:80"); len(got) != 3 {
 		t.Errorf("from a range that may: %v", got)
@@ -241,6 +241,18 @@ func TestKernelPublished(t *testing.T) {
 	for _, set := range l.table(nft.ProxyTable).Sets {
 		if len(set.Elements) > 0 && set.Name != "classes" && set.Name != "inside4" && set.Name != "inside6" {
 			t.Errorf("left after Delete: %s: %v", set.Name, set.Elements)
+		}
+	}
+}
+
+// Clients of a family without pod networks are not taken for external ones.
+func TestKernelInsideByFamily(t *testing.T) {
+	l := newLab(t, 1)
+	l.endpoints[0].Node, l.endpoints6[0].Node = "there", "there"
+	l.set(l.open(Config{Node: "here", Inside: []netip.Prefix{netip.MustParsePrefix("10.10.0.0/16")}}), web(l.endpoints[0], l.endpoints6[0]))
+	for vip, want := range map[string]string{vip4: "10.10.0.1", vip6: "fd09::2"} {
+		if _, saw, err := askTCP(l.client, vip); saw != want {
+			t.Errorf("%s: the endpoint saw %s, want %s: %v", vip, saw, want, err)
 		}
 	}
 }

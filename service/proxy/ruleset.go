@@ -95,7 +95,7 @@ func addRefCount[K comparable](m map[K]int, k K, n int) {
 
 // buildPlan returns the complete table.
 func (r *ruleset) buildPlan() *nft.Plan {
-	p, sets, at := rules.Table(r.table, len(r.ranges.inside) > 0), map[*rules.Family][]nft.Set{}, 0
+	p, sets, at := rules.Table(r.table, r.ranges.inside), map[*rules.Family][]nft.Set{}, 0
 	for _, f := range rules.Families {
 		n := len(rules.Sets[f])
 		sets[f] = p.Sets[at : at+n]
@@ -118,9 +118,7 @@ func (r *ruleset) buildPlan() *nft.Plan {
 	}
 	for set, all := range map[int][]netip.Prefix{rules.SetInside: r.ranges.inside, rules.SetVIPRanges: r.ranges.virtual} {
 		for _, p := range slices.Concat(disjointPrefixes(all, false), disjointPrefixes(all, true)) {
-			if inAnyPrefix(all, p.Addr()) { // skip the placeholder for a family without prefixes
-				put(rules.FamilyOf(p.Addr()), set, nft.Element{Key: string(nft.Bytes(nil).Addr(p.Addr())), End: string(nft.Bytes(nil).Addr(lastAddrOf(p)))})
-			}
+			put(rules.FamilyOf(p.Addr()), set, nft.Element{Key: string(nft.Bytes(nil).Addr(p.Addr())), End: string(nft.Bytes(nil).Addr(lastAddrOf(p)))})
 		}
 	}
 	for _, c := range slices.SortedFunc(maps.Keys(r.classes), compareClasses) {
@@ -159,9 +157,11 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	for _, key := range slices.Sorted(maps.Keys(t.services)) {
 		rejections = append(rejections, t.conflictErrors(t.services[key])...)
 	}
-	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), addrRanges{cfg.Inside, cfg.VIPs}, loopbackFrontends(t.allFrontends(), false), func(frontendKey) []netip.AddrPort { return nil })
+	r := buildRuleset(cmp.Or(cfg.Table, nft.ProxyTable), addrRanges{cfg.Inside, cfg.VIPs}, loopbackFrontends(t.allFrontends(), false), noSlots)
 	return r.buildPlan().String(), errors.Join(rejections...)
 }
+
+func noSlots(frontendKey) []netip.AddrPort { return nil }
 
 func (r *ruleset) slotsOf(k frontendKey) []netip.AddrPort {
 	if l := r.frontends[k]; l != nil {

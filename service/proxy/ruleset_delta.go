@@ -38,7 +38,7 @@ func (r *ruleset) prepareUpdate(c change) rulesetUpdate {
 
 // newVerdictDeltas returns empty deltas for the two verdict maps.
 func newVerdictDeltas(table string) map[string]*nft.ElementDelta {
-	p := rules.Table(table, false)
+	p := rules.Table(table, nil)
 	return map[string]*nft.ElementDelta{"classes": {Set: p.Set("classes")}, "keepers": {Set: p.Set("keepers")}}
 }
 

@@ -36,7 +36,7 @@ func golden(t *testing.T, file, got string) {
 }
 
 func TestPlan(t *testing.T) {
-	golden(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, false).String())
+	golden(t, "testdata/empty.golden", rules.Table(nft.ProxyTable, nil).String())
 	a, b, c := endpoint("10.0.0.1"), endpoint("10.0.0.2"), endpoint("fd00::1")
 	a.Weight, b.Weight, a.Node, b.Node, c.Node = 10, 20, "here", "there", "here"
 	p := buildRuleset(nft.ProxyTable, addrRanges{inside: podNetworks}, mustFrontends(t, "here", "", web(a, b, c)), noSlots).buildPlan()
@@ -128,7 +128,7 @@ func checkPublished(t *testing.T, seed uint64, p *nft.Plan, node, zone string, s
 					if src.Is6() != a.Is6() {
 						continue
 					}
-					may := len(ranges) == 0 || inAnyPrefix(ranges, src)
+					may := !slices.ContainsFunc(ranges, func(p netip.Prefix) bool { return p.Addr().Is6() == src.Is6() }) || inAnyPrefix(ranges, src)
 					got, want := outcomesFrom(src, p, "prerouting", proto, dst), map[string]bool{}
 					for _, u := range use {
 						want[netip.AddrPortFrom(u.Addr, u.Port).String()] = true
@@ -394,5 +394,14 @@ func TestDeltaIsSmall(t *testing.T) {
 			t.Errorf("%s: %d elements, want %d:\n%v", c.name, n, c.elements, st.delta)
 		}
 		rules.commitUpdate(st)
+	}
+}
+
+// A table without the input guard, and with masquerading for a family without pod networks, still takes changes at once.
+func TestAdoptsTableOfEarlierRelease(t *testing.T) {
+	old := rules.Table(nft.ProxyTable, podNetworks)
+	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool { return c.Name == rules.InvalidInputChain })
+	if !newRuleset(nft.ProxyTable, addrRanges{inside: podNetworks[:1]}).adoptTable(old) {
+		t.Error("it counts as another layout")
 	}
 }

@@ -2,6 +2,7 @@ package proxy
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"sort"
 )
@@ -42,6 +43,11 @@ func newServiceTable() serviceTable {
 func (t *serviceTable) hasService(key string) bool {
 	e := t.services[key]
 	return e != nil && !e.deleted
+}
+
+func (t *serviceTable) hasVIP(key string, a netip.Addr) bool {
+	e := t.services[key]
+	return e != nil && slices.ContainsFunc(e.wanted, func(f frontend) bool { return !f.published && f.addr.Addr() == a })
 }
 
 // claimKey is the unit of ownership: an address, port and protocol, for internal and external clients alike.

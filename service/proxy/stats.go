@@ -35,6 +35,10 @@ type Stats struct {
 	Retried      uint64  // Userspace: endpoints that did not answer, after which another was tried
 	Dropped      uint64  // Userspace: UDP packets over a limit (1,024 sessions per frontend, 64 packets or 128 KiB queued per session) or outside SourceRanges
 	Missing      int     // Userspace: frontends without a listener, which are being retried; Verify says why
+
+	Withheld     int    // NFTables: services with a VIP that is not served while it is a local address
+	HostProblems int    // NFTables: settings of the host that keep traffic from its endpoints, as of the last check
+	HostWarnings string // NFTables: a line for each, which starts with its name, such as "net.ipv4.ip_forward: "
 }
 
 // Counter counts the connections to one address and port of a service.

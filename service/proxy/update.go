@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -27,7 +26,8 @@ func (p *Proxy) checkWritable() error {
 // is rejected with a *clusterparts.FieldError, and its last valid version stays in effect.
 //
 // If another service owns one of its addresses and ports, only that one is rejected, and the service gets it automatically
-// once it is free. A virtual IP takes precedence over another service's external IP or load-balancer address.
+// once it is free. The same holds for a virtual IP that is a local address. A virtual IP takes precedence over
+// another service's external IP or load-balancer address.
 func (p *Proxy) Set(ctx context.Context, services ...clusterparts.Service) error {
 	if err := p.checkWritable(); err != nil {
 		return err
@@ -44,28 +44,6 @@ func (p *Proxy) Delete(ctx context.Context, key string) error {
 	return p.deleteService(ctx, key, false)
 }
 
-// checkedFrontends is buildFrontends, and also rejects a new virtual IP that is a local address, unless Config.VIPs contains
-// it. The rules would cut off all other ports of that address, including SSH.
-func (p *Proxy) checkedFrontends(s *clusterparts.Service, isLocal func(netip.Addr) bool) ([]frontend, []error) {
-	fs, faults := buildFrontends(s, &p.cfg)
-	var had []frontend
-	if e := p.table.services[s.Key()]; e != nil {
-		had = e.wanted
-	}
-	var asked netip.Addr // the frontends of an address are adjacent
-	for i := range fs {
-		f := &fs[i]
-		a := f.addr.Addr()
-		if f.published || a == asked || findFrontend(had, f.frontendKey) != nil || inAnyPrefix(p.cfg.VIPs, a) {
-			continue
-		}
-		if asked = a; isLocal(a) {
-			faults = append(faults, serviceFieldError(f.service, f.field, "is a local or broadcast address"))
-		}
-	}
-	return fs, faults
-}
-
 func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service, deferred bool) error {
 	ctx, unlock, err := p.lockChanges(ctx)
 	if err != nil {
@@ -76,6 +54,7 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 	type known struct {
 		*clusterparts.Service
 		*serviceEntry
+		withheld []frontend
 	}
 	accepted := make([]known, 0, len(services))
 	p.table.beginChange()
@@ -83,12 +62,13 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 	for i := range services {
 		s := &services[i]
 		key := s.Key()
-		fs, faults := p.checkedFrontends(s, isLocal)
+		fs, faults := buildFrontends(s, &p.cfg)
 		if len(faults) > 0 {
 			rejections = append(rejections, p.recordRejection(key, faults))
 			continue
 		}
-		accepted = append(accepted, known{s, p.table.putService(key, fs, false)})
+		fs, withheld := p.withholdLocalVIPs(fs, isLocal)
+		accepted = append(accepted, known{s, p.table.putService(key, fs, false), withheld})
 	}
 	if len(accepted) == 0 {
 		return errors.Join(rejections...)
@@ -98,10 +78,11 @@ func (p *Proxy) setServices(ctx context.Context, services []clusterparts.Service
 		return errors.Join(rejections...)
 	}
 	for _, t := range accepted {
-		if err := p.recordRejection(t.key, p.table.conflictErrors(t.serviceEntry)); err != nil {
+		if err := p.recordRejection(t.key, p.table.addrErrors(t.serviceEntry, t.withheld)); err != nil {
 			rejections = append(rejections, err)
 		}
 		p.serviceApplied(t.Service)
+		p.setWithheld(t.key, t.withheld)
 	}
 	return errors.Join(rejections...)
 }
@@ -126,7 +107,10 @@ func (p *Proxy) deleteService(ctx context.Context, key string, deferred bool) er
 // table back.
 func (p *Proxy) commitPending(ctx context.Context, deferred bool) error {
 	defer p.publishSizes()
-	if deferred {
+	if p.deferring = deferred; deferred {
+		if _, synced := p.reached.Get(); !synced {
+			p.health.failing.Store(true) // load balancers must wait for the rules
+		}
 		return nil
 	}
 	if c := p.table.pendingChange(); len(c.set)+len(c.removed) > 0 {
@@ -169,11 +153,15 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 	next.wasAdopted, next.previousOwners = p.plane.wasAdopted, p.table.claims.owners
 	var rejections []error
 	var accepted []*clusterparts.Service
+	withheld := map[string][]frontend{}
 	isLocal := p.plane.localAddrChecker()
 	for _, key := range slices.Sorted(maps.Keys(last)) {
-		fs, faults := p.checkedFrontends(last[key], isLocal)
+		fs, faults := buildFrontends(last[key], &p.cfg)
 		if len(faults) == 0 {
 			accepted = append(accepted, last[key])
+			if served, local := p.withholdLocalVIPs(fs, isLocal); local != nil {
+				fs, withheld[key] = served, local
+			}
 		} else {
 			rejections = append(rejections, p.recordRejection(key, faults))
 			if !p.table.hasService(key) {
@@ -184,7 +172,7 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 		next.putService(key, fs, false)
 	}
 	for _, s := range accepted {
-		if err := p.recordRejection(s.Key(), next.conflictErrors(next.services[s.Key()])); err != nil {
+		if err := p.recordRejection(s.Key(), next.addrErrors(next.services[s.Key()], withheld[s.Key()])); err != nil {
 			rejections = append(rejections, err)
 		}
 	}
@@ -199,10 +187,11 @@ func (p *Proxy) Apply(ctx context.Context, all []clusterparts.Service) error {
 		}
 	}
 	next.previousOwners = nil
-	p.table = next
+	p.table, p.deferring = next, false
 	p.table.markApplied()
 	for _, s := range accepted {
 		p.serviceApplied(s)
+		p.setWithheld(s.Key(), withheld[s.Key()])
 	}
 	p.updateStats(func(s *Stats) { s.Changes++ })
 	p.publishSizes()
@@ -242,6 +231,7 @@ func (p *Proxy) serviceApplied(s *clusterparts.Service) {
 }
 
 func (p *Proxy) serviceRemoved(key string) {
+	p.setWithheld(key, nil)
 	p.health.removeHealthCheck(key)
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
@@ -25,7 +26,7 @@ func (f *Family) masqueradeDispatchRules() []nft.Rule {
 const loopbackIndex = 1
 
 // masqueradeChains masquerade connections whose replies would otherwise bypass this node's translation.
-func (f *Family) masqueradeChains(insideKnown bool) []nft.Chain {
+func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 	common := []nft.Rule{
 		// Hairpin: an endpoint that reaches itself through the frontend would deliver its reply locally.
 		{ID: "hairpin", Exprs: slices.Concat(f.Match(), []nft.Expr{
@@ -44,7 +45,7 @@ func (f *Family) masqueradeChains(insideKnown bool) []nft.Chain {
 	// node translates.
 	elsewhere := []nft.Expr{f.DstAddr(nft.R0), f.DstAddr(f.Words), nft.NotInSet("hairpin"+f.Suffix, nft.R0), nft.Masquerade}
 	toVIP := nft.Chain{Name: "to-vip" + f.Suffix, Rules: slices.Clip(common)}
-	if insideKnown {
+	if slices.ContainsFunc(podNetworks, func(p netip.Prefix) bool { return FamilyOf(p.Addr()) == f }) {
 		outside := []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet("inside"+f.Suffix, nft.R0)}
 		toVIP.Rules = append(toVIP.Rules, nft.Rule{ID: "from-outside", Exprs: slices.Concat(f.Match(), outside, elsewhere)})
 	}

@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"net/netip"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
@@ -60,8 +61,12 @@ func (f *Family) sourceRangeRule() nft.Rule {
 	})}
 }
 
-// Table returns the table without frontends. insideKnown says that the sets "inside" hold the pod networks.
-func Table(name string, insideKnown bool) *nft.Plan {
+// InvalidInputChain guards the connections whose client is the node, or is masqueraded by it. An invalid reply is not
+// translated back, so it is addressed to the node, which would answer with a reset.
+const InvalidInputChain = "invalid-here"
+
+// Table returns the table without frontends, and without the elements for podNetworks.
+func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 	verdict := []nft.Type{nft.TypeVerdict}
 	classes := nft.Set{Name: "classes", Key: []nft.Type{nft.TypeMark}, Data: verdict}
 	keepers := nft.Set{Name: "keepers", Key: []nft.Type{nft.TypeMark}, Data: verdict}
@@ -74,7 +79,7 @@ func Table(name string, insideKnown bool) *nft.Plan {
 	return &nft.Plan{
 		Table: name,
 		Sets:  append(sets, classes, keepers),
-		Chains: append(append(V4.masqueradeChains(insideKnown), V6.masqueradeChains(insideKnown)...), []nft.Chain{
+		Chains: append(append(V4.masqueradeChains(podNetworks), V6.masqueradeChains(podNetworks)...), []nft.Chain{
 			{Name: "refuse", Rules: []nft.Rule{
 				{ID: "tcp", Exprs: append(nft.MatchProto(nft.ProtoTCP), nft.RejectTCPReset)},
 				{ID: "rest", Exprs: []nft.Expr{nft.RejectUnreachable}},
@@ -87,6 +92,9 @@ func Table(name string, insideKnown bool) *nft.Plan {
 			{Name: "invalid-from", Rules: slices.Concat(V4.dropInvalidRules(), V6.dropInvalidRules())},
 			{Name: "invalid", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityInvalid, Rules: []nft.Rule{ // sees every forwarded packet
 				{ID: "state", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), []nft.Expr{nft.Goto("invalid-from")})},
+			}},
+			{Name: InvalidInputChain, Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
+				{ID: "state", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{nft.Goto("invalid-from")})},
 			}},
 			// These translate nothing. They have type nat in order to see only the first packet of a connection.
 			{Name: "remember-here", Type: nft.Nat, Hook: nft.Input, Priority: nft.PriorityAffinity, Rules: remember},
