@@ -86,15 +86,28 @@ func listFrontends(ctx context.Context, tracker *service.Tracker, cfg proxy.Conf
 				all = append(all, f)
 			}
 		}
-		if left := unservedParts(s, cfg); len(left) > 0 {
+		if left := unservedParts(s, cfg); len(left) > 0 && !hasOtherProxy(&s) {
 			all = append(all, frontend{Service: key, Note: "not served: " + strings.Join(left, ", ")})
 		}
 	}
 	return all, nil
 }
 
+func hasOtherProxy(s *clusterparts.Service) bool {
+	_, has := s.Labels[clusterparts.LabelServiceProxyName]
+	return has
+}
+
+// sourceRangesFor returns the source ranges in the family of a load-balancer address.
+func sourceRangesFor(s *clusterparts.Service, a netip.Addr) []netip.Prefix {
+	all, _ := s.EffectiveSourceRanges() // the tracker has validated them
+	return slices.DeleteFunc(slices.Clone(all), func(p netip.Prefix) bool { return p.Addr().Is6() != a.Is6() })
+}
+
 func noAddressReason(s *clusterparts.Service) string {
 	switch {
+	case hasOtherProxy(s):
+		return fmt.Sprintf("is left to the proxy %q", s.Labels[clusterparts.LabelServiceProxyName])
 	case s.ExternalName != "":
 		return "is an alias of " + s.ExternalName
 	case s.Headless:
@@ -107,7 +120,7 @@ func noAddressReason(s *clusterparts.Service) string {
 
 // serviceFrontends lists a service's cluster IPs, load-balancer addresses, external IPs and node ports.
 func serviceFrontends(s *clusterparts.Service, cfg proxy.Config) (all []frontend) {
-	if s.Headless || s.ExternalName != "" {
+	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
 		return nil
 	}
 	add := func(a netip.Addr, port uint16, p clusterparts.ServicePort, from clusterparts.Origin, sources []netip.Prefix) {
@@ -127,7 +140,7 @@ func serviceFrontends(s *clusterparts.Service, cfg proxy.Config) (all []frontend
 		}
 		for _, a := range s.LoadBalancerIPs {
 			if !isHostScoped(a) {
-				add(a, p.Port, p, clusterparts.FromInside, s.SourceRanges)
+				add(a, p.Port, p, clusterparts.FromInside, sourceRangesFor(s, a))
 			}
 		}
 		for _, a := range s.ExternalIPs {
@@ -228,6 +241,9 @@ func unservedParts(s clusterparts.Service, cfg proxy.Config) (left []string) {
 		if !isAllowedExternal(a, cfg) {
 			left = append(left, fmt.Sprintf("address %v is outside -external", a))
 		}
+	}
+	if ip := s.RequestedLoadBalancerIP; ip != "" && s.Type == clusterparts.TypeLoadBalancer && len(s.LoadBalancerIPs) == 0 {
+		left = append(left, fmt.Sprintf("loadBalancerIP %s is not in the service's status", ip))
 	}
 	return left
 }

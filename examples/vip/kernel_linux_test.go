@@ -135,7 +135,7 @@ func TestRefused(t *testing.T) {
 	r := start(t, all, "-netns", l.node.Path(), "-counters", "1h")
 	r.expectLines("1 services, 1 addresses with port, 0 endpoints, in nftables mode")
 	for _, line := range r.end(0) {
-		if strings.Contains(line, "default/bad") && !strings.HasSuffix(line, "not served: the service is refused") {
+		if strings.Contains(line, "default/bad") && !strings.HasSuffix(line, "not served: the service or this address is refused") {
 			t.Error(line)
 		}
 	}

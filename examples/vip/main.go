@@ -15,9 +15,12 @@ import (
 	"net/netip"
 	"os"
 	"os/signal"
+	"slices"
+	"strconv"
 	"syscall"
 	"time"
 
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
@@ -32,6 +35,7 @@ func main() {
 type options struct {
 	proxy    proxy.Config
 	pool     []netip.Prefix
+	query    string // one of queries, or empty
 	plan     bool
 	rules    bool
 	json     bool
@@ -41,18 +45,17 @@ type options struct {
 }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	if len(args) > 0 && (args[0] == "slices" || args[0] == "choose") {
-		switch err := runQuery(ctx, args[0], args[1:], stdin, stdout, stderr); {
-		case err == nil, errors.Is(err, flag.ErrHelp):
-			return 0
-		default:
-			fmt.Fprintln(stderr, "vip:", err)
-			return 1
-		}
+	return cli.Tool{Name: "vip", Commands: queries, Dispatch: dispatchCommand}.Run(ctx, args, stdin, stdout, stderr)
+}
+
+func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	parseFlags := parseProxyFlags
+	if len(args) > 0 && slices.Contains(queries, args[0]) {
+		parseFlags = parseQueryFlags
 	}
 	screen := &screen{out: stdout, errs: stderr}
 	stderr = screen
-	opt, err := parseProxyFlags(args, stderr)
+	opt, err := parseFlags(args, stderr)
 	opt.screen = screen
 	switch {
 	case errors.Is(err, flag.ErrHelp):
@@ -64,6 +67,8 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 	in, err := newInput(opt, stdin, stderr)
 	switch {
 	case err != nil:
+	case opt.query != "":
+		err = runQuery(ctx, in, opt, stdout)
 	case opt.plan, opt.rules:
 		err = printPlan(ctx, in, opt, stdout)
 	default:
@@ -92,9 +97,12 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	})
 	f.StringVar(&c.NetNS, "netns", "", "network namespace to work in, a `file` such as /run/netns/x (nftables only; default: this one)")
 	f.StringVar(&c.Table, "table", "", "`name` of the nftables table (nftables only; default: clusterparts-proxy)")
-	f.BoolFunc("keep", "leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)", func(string) error {
-		c.OnClose = proxy.Keep
-		return nil
+	f.BoolFunc("keep", "leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)", func(s string) error {
+		keep, err := strconv.ParseBool(s)
+		if c.OnClose = proxy.Remove; keep {
+			c.OnClose = proxy.Keep
+		}
+		return err
 	})
 	f.StringVar(&c.Node, "node", "", "`name` of this node, for traffic policies and topology hints (default: unknown)")
 	f.StringVar(&c.Zone, "zone", "", "`name` of this node's zone")
@@ -116,7 +124,7 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	f.BoolVar(&opt.plan, "plan", false, "print the endpoints of each address and exit")
 	f.BoolVar(&opt.rules, "rules", false, "print the nftables rules and their elements without installing them, and exit")
 	f.DurationVar(&opt.counters, "counters", 0, "print the table with connection counts at this `interval`, and on exit")
-	f.BoolVar(&opt.json, "json", false, "print a JSON object for each address instead of a table, and again when it or its connections change")
+	cli.OutputFlag(f, &opt.json, "an object for each address, and again when it or its connections change")
 	verbose := f.Bool("v", false, "log more to standard error")
 	f.Usage = func() {
 		fmt.Fprint(f.Output(), "usage: vip [flags] [manifest…]\n       vip slices [manifest…]\n       vip choose [-node name] [-zone name] [manifest…]\n\nMakes the addresses of services work on this machine until it is interrupted, and shows them. Reads Services, EndpointSlices,\n"+
@@ -124,7 +132,7 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 			"Pods for the services, choose the endpoints that a node uses, as JSON lines.\n\n")
 		f.PrintDefaults()
 	}
-	if err := f.Parse(args); err != nil {
+	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
 	level := slog.LevelWarn // refused values, and addresses that cannot be listened on

@@ -331,6 +331,47 @@ func TestPrintChanges(t *testing.T) {
 	}
 }
 
+func TestCommandLine(t *testing.T) {
+	for args, want := range map[string]string{
+		"-h": "usage: vip", "help choose": "-zone", "version": "vip ", "completion bash": "-node-addr",
+		"testdata -plan": "shop/web", "testdata -plan -o json": `{"service":"shop/web"`, "-rules testdata -o json": `{"rules":"table inet`,
+		"slices testdata -o json": `"kind":"EndpointSlice"`, "choose testdata -node n1 -o json": `"cluster":`,
+	} {
+		if status, out, errs := runVIP(t, "", strings.Fields(args)...); status != 0 || errs != "" || !strings.Contains(out, want) {
+			t.Errorf("vip %s: status %d, %s%s; want %s", args, status, out, errs, want)
+		}
+	}
+	if _, _, errs := runVIP(t, "", "-bogus"); strings.Count(errs, "bogus") != 1 {
+		t.Errorf("want the message once: %s", errs)
+	}
+}
+
+func TestPlanNamesWhatItLeavesOut(t *testing.T) {
+	status, out, errs := runVIP(t, `
+kind: Service
+apiVersion: v1
+metadata: {name: a, labels: {service.kubernetes.io/service-proxy-name: other}}
+spec: {clusterIP: 10.0.0.1, ports: [{port: 80}]}
+---
+kind: Service
+apiVersion: v1
+metadata: {name: b}
+spec: {type: LoadBalancer, clusterIP: "fd96::1", selector: {app: b}, loadBalancerSourceRanges: [10.9.0.0/24], ports: [{port: 80}]}
+status: {loadBalancer: {ingress: [{ip: "2001:db8::9"}]}}
+---
+kind: Pod
+apiVersion: v1
+metadata: {name: p, labels: {app: b}}
+status: {podIP: "fd10::1", later: 1, conditions: [{type: Ready, status: "True"}]}
+`, "-plan")
+	want := []string{
+		`default/a is left to the proxy "other"`, "default/b [fd96::1]:80 TCP [fd10::1]:80 100.0 % pod p", "default/b [2001:db8::9]:80 TCP [fd10::1]:80 100.0 % pod p",
+	}
+	if status != 0 || !slices.Equal(normalizedLines(out), want) || strings.Count(errs, "status.later") != 1 {
+		t.Errorf("status %d, %s%s", status, out, errs)
+	}
+}
+
 func TestFaults(t *testing.T) {
 	leak.Check(t)
 	const halfBad = "apiVersion: v1\nkind: Service\nmetadata: {name: bad, namespace: shop}\nspec: {prots: []}\n---\n" +
@@ -343,13 +384,14 @@ func TestFaults(t *testing.T) {
 		status int
 		says   string
 	}{
-		{"-h", 0, "usage: vip"},
+		{"slices -x", 2, "-x"},
+		{"slices -o text", 2, "only JSON"},
+		{"-plan -keep=perhaps", 2, "keep"},
 		{"-x", 2, "-x"},
 		{"-mode slow", 2, "must be auto, nftables or userspace"},
 		{"-pool x", 2, "pool"},
 		{"-plan /nonexistent", 1, "nonexistent"},
 		{"testdata /nonexistent", 1, "nonexistent"},
-		{"testdata -plan", 1, "-plan: flags come before the manifests"},
 		{"-plan", 0, "there is no Service in the manifests"},
 		{"-plan -pool 10.0.0.0/30 -pool 10.0.0.0/24 testdata", 1, "overlap"},
 		{"-plan -pool 10.96.0.10/32 testdata", 1, "shop/db: service: pool exhausted"},

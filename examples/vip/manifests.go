@@ -68,8 +68,10 @@ func (in *input) loadTracker(ctx context.Context) (*service.Tracker, error) {
 			err = errors.Join(err, tracker.SetSlice(v))
 		case clusterparts.Pod:
 			err = errors.Join(err, tracker.SetPod(v))
+			in.warnOfUnread(key, v.Unread)
 		case clusterparts.Node:
 			err = errors.Join(err, tracker.SetNode(v))
+			in.warnOfUnread(key, v.Unread)
 		}
 	}
 	if len(services) == 0 {
@@ -85,6 +87,12 @@ func (in *input) loadTracker(ctx context.Context) (*service.Tracker, error) {
 		in.Fault(err)
 	}
 	return tracker, tracker.Sync(0)
+}
+
+func (in *input) warnOfUnread(object string, unread []string) {
+	if len(unread) > 0 {
+		in.Say("%s is used without: %s", object, strings.Join(unread, "; "))
+	}
 }
 
 // assignVIPs allocates missing addresses to services, which must be sorted by name. The result is deterministic, and a

@@ -28,7 +28,11 @@ func printPlan(ctx context.Context, in *input, opt options, stdout io.Writer) er
 			return err
 		}
 		text, err := proxy.Rules(opt.proxy, slices.Collect(maps.Values(services)))
-		fmt.Fprint(stdout, text)
+		if opt.json && text != "" {
+			err = errors.Join(err, json.NewEncoder(stdout).Encode(map[string]string{"rules": text}))
+		} else {
+			fmt.Fprint(stdout, text)
+		}
 		return errors.Join(err, in.faultsError())
 	}
 	all, err := listFrontends(ctx, tracker, opt.proxy, nil)

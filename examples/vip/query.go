@@ -11,6 +11,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/service"
 )
 
@@ -29,29 +30,35 @@ type choice struct {
 	None      string   `json:"none,omitempty"` // Drop or Reject, if there are no endpoints
 }
 
-// runQuery runs a subcommand that prints JSON lines: "slices" for the endpoint slices derived from pods, or "choose" for the
-// endpoints that a node uses.
-func runQuery(ctx context.Context, what string, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
-	var opt options
-	f := flag.NewFlagSet("vip "+what, flag.ContinueOnError)
+// queries are the subcommands, which print JSON lines: "slices" for the endpoint slices derived from pods, and "choose" for
+// the endpoints that a node uses.
+var queries = []string{"slices", "choose"}
+
+// parseQueryFlags parses the name of a query and its arguments.
+func parseQueryFlags(args []string, stderr io.Writer) (options, error) {
+	opt := options{query: args[0]}
+	f := flag.NewFlagSet("vip "+opt.query, flag.ContinueOnError)
 	f.SetOutput(stderr)
-	if what == "choose" {
+	if opt.query == "choose" {
 		f.StringVar(&opt.proxy.Node, "node", "", "`name` of the node")
 		f.StringVar(&opt.proxy.Zone, "zone", "", "`name` of its zone")
 	}
-	if err := f.Parse(args); err != nil {
-		return err
+	cli.OutputFlag(f, &opt.json, "one object per line, which is the default and this command's only format")
+	opt.json = true
+	err := cli.Parse(f, args[1:])
+	if err == nil && !opt.json {
+		err = errors.New(opt.query + " prints only JSON; -plan prints a table")
 	}
 	opt.paths = f.Args()
-	in, err := newInput(opt, stdin, stderr)
-	if err != nil {
-		return err
-	}
+	return opt, err
+}
+
+func runQuery(ctx context.Context, in *input, opt options, stdout io.Writer) error {
 	tracker, err := in.loadTracker(ctx)
 	if err != nil {
 		return err
 	}
-	if what == "slices" {
+	if opt.query == "slices" {
 		err = printSlices(ctx, tracker, stdout)
 	} else {
 		err = printChoices(ctx, tracker, opt, stdout)
@@ -67,6 +74,9 @@ func printChoices(ctx context.Context, tracker *service.Tracker, opt options, st
 	out := json.NewEncoder(stdout)
 	for _, key := range slices.Sorted(maps.Keys(all)) {
 		s := all[key]
+		if hasOtherProxy(&s) {
+			continue
+		}
 		for _, ipv6 := range []bool{false, true} {
 			if !slices.ContainsFunc(s.VIPs, func(a netip.Addr) bool { return a.Is6() == ipv6 }) &&
 				!slices.ContainsFunc(s.Slices, func(sl *clusterparts.EndpointSlice) bool { return sl.IPv6 == ipv6 }) {

@@ -79,7 +79,7 @@ func (v *statusView) showStatus(ctx context.Context, tracker *service.Tracker) e
 		case missing[f.addrKey()]:
 			*f = f.withNote("cannot be listened on")
 		case connections[f.addrKey()] == nil:
-			*f = f.withNote("not served: the service is refused")
+			*f = f.withNote("not served: the service or this address is refused")
 		case f.From != "outside":
 			f.Connections = connections[f.addrKey()]
 		}
