@@ -38,7 +38,7 @@ type Stats struct {
 
 	Withheld     int    // NFTables: services with a VIP that is not served while it is a local address
 	HostProblems int    // NFTables: settings of the host that keep traffic from its endpoints, as of the last check
-	HostWarnings string // NFTables: a line for each, which starts with its name, such as "net.ipv4.ip_forward: "
+	HostWarnings string `prom:"-"` // NFTables: a line for each, which starts with its name, such as "net.ipv4.ip_forward: "
 }
 
 // Counter counts the connections to one address and port of a service.
