@@ -33,7 +33,7 @@ func policyPathRows() (all []row) {
 	r := sharedRounds[policyPath]{measure: measurePolicyPath}
 	for i, n := range policyPathSizes {
 		all = append(all, row{area: "netpolicy", work: "TCP connect under " + formatThousands(n) + " policies, p50", unit: "µs", peer: tracked,
-			bar: ratioAtMost(1.1), both: r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none })})
+			bar: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none })})
 	}
 	last := len(policyPathSizes) - 1
 	return append(all,
@@ -100,7 +100,7 @@ func policyStressRows() []row {
 		return row{area: "netpolicy", work: "stress: " + work, unit: unit, peer: peer, bar: b, both: r.both(figures)}
 	}
 	return []row{
-		add("load from objects", "ms", "of it, matching selectors", figureAtMost(3_000), func(m policyStress) (float64, float64) { return m.load, m.matched }),
+		add("load from objects", "ms", "of it, matching selectors", figureAtMost(2_000), func(m policyStress) (float64, float64) { return m.load, m.matched }),
 		add("kernel memory", "MB", "none", figureAtMost(128), func(m policyStress) (float64, float64) { return m.memory, 0 }),
 		add("TCP connect, p50", "µs", tracked, ratioAtMost(1.2), func(m policyStress) (float64, float64) { return m.connect, m.none }),
 		add("one pod's labels changed, p50", "µs", "none", figureAtMost(1_000), func(m policyStress) (float64, float64) { return m.label, 0 }),

@@ -170,9 +170,10 @@ func (b *snapshotBuilder) applyPendingChanges() {
 			b.removeDerivedPod(key)
 		}
 	}
+	matched := matchedGroups{}
 	for key, exists := range w.pods {
 		if exists {
-			b.recomputePod(key)
+			b.recomputePod(key, matched)
 		}
 	}
 	if w.hostGroups || w.blocks {

@@ -62,7 +62,7 @@ func (b *snapshotBuilder) removeDerivedPod(key string) {
 }
 
 // recomputePod derives the groups, classes and addresses of a pod.
-func (b *snapshotBuilder) recomputePod(key string) {
+func (b *snapshotBuilder) recomputePod(key string, matched matchedGroups) {
 	ns, _, _ := strings.Cut(key, "/")
 	sp, ok := b.namespaces.Get(stringKey(ns))
 	if !ok {
@@ -77,17 +77,7 @@ func (b *snapshotBuilder) recomputePod(key string) {
 	p := *raw
 	old, had := b.pods.Get(stringKey(key))
 	if !p.pod.HostNetwork && !p.pod.Finished { // otherwise its addresses are the node's, or already released
-		b.groupIndex.forEachCandidate(sp.name, p.pod.Labels, func(g *peerGroup) {
-			if g.pods.matchesNamespace(sp) && (g.exactIndex || g.pods.matchesLabels(p.pod.Labels)) {
-				p.groups = append(p.groups, g.id)
-			}
-		})
-		for _, g := range sp.unindexedGroups.All() {
-			if g.pods.matchesLabels(p.pod.Labels) {
-				p.groups = append(p.groups, g.id)
-			}
-		}
-		slices.Sort(p.groups)
+		p.groups = b.matchGroups(sp, p.pod.Labels, matched)
 		b.classifyPod(sp, &p)
 		for _, a := range p.pod.Addrs {
 			if a = canonicalAddr(a); a.IsValid() && !slices.Contains(p.claimed, a) {
@@ -103,6 +93,40 @@ func (b *snapshotBuilder) recomputePod(key string) {
 	for _, a := range p.claimed {
 		b.claimAddress(a, &p)
 	}
+}
+
+// matchedGroups remembers, during one batch of changes, the groups of pods by a hash of their namespace and labels. The replicas
+// of a workload are thus matched once, and share the result.
+type matchedGroups map[uint64]groupMatch
+
+type groupMatch struct {
+	namespace *namespaceInfo
+	labels    clusterparts.Labels
+	groups    []contentID
+}
+
+// matchGroups returns the sorted groups of a pod in sp. The result must not be modified.
+func (b *snapshotBuilder) matchGroups(sp *namespaceInfo, labels clusterparts.Labels, matched matchedGroups) (groups []contentID) {
+	hash := stringKey(sp.name).Hash()
+	for k, v := range labels {
+		hash += splitMix64(3*stringKey(k).Hash() + stringKey(v).Hash())
+	}
+	if m := matched[hash]; m.namespace == sp && maps.Equal(m.labels, labels) {
+		return m.groups
+	}
+	b.groupIndex.forEachCandidate(sp.name, labels, func(g *peerGroup) {
+		if g.pods.matchesNamespace(sp) && (g.exactIndex || g.pods.matchesLabels(labels)) {
+			groups = append(groups, g.id)
+		}
+	})
+	for _, g := range sp.unindexedGroups.All() {
+		if g.pods.matchesLabels(labels) {
+			groups = append(groups, g.id)
+		}
+	}
+	slices.Sort(groups)
+	matched[hash] = groupMatch{sp, labels, groups}
+	return groups
 }
 
 // classifyPod finds the policies that apply to p, and sets its classes.

@@ -40,8 +40,8 @@
 // During a change each packet sees the old policies or the new ones, never a mixture. To detect a concurrent change, the rules
 // store the table's epoch in the priority (SO_PRIORITY) of a connection's first packets, and reset it to 0 on accepting them.
 //
-// Traffic between pods on one bridge bypasses the node's forward hook. Guard such pods inside their own network namespaces
-// instead, before their links come up:
+// Traffic between pods on one bridge bypasses the node's forward hook, unless bridge-nf-call-iptables is on. Such pods can be
+// guarded inside their own network namespaces instead, before their links come up:
 //
 //	e, err := netpolicy.Open(netpolicy.Config{NetNS: "/run/netns/web", Pods: []string{"shop/web-0"}})
 //
@@ -59,6 +59,14 @@
 //	},
 //
 // Without permission for nftables, a userspace proxy can check connections with [Policies.Admit] or [Tracker.Admit].
+// [AdmitFunc] connects the latter to service/proxy.
+//
+// # The host
+//
+// Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if it lacks a feature. These are
+// logged and listed in Stats.HostWarnings, at Open and as the machine changes: forwarding that is off for a family of the pods,
+// another nftables chain that drops forwarded packets (Docker, firewalld), pods on a bridge without bridge-nf-call-iptables, a
+// conntrack table that is 90% full, and an older kernel. Stats.Guarded says how many pods the rules cover.
 //
 // # Semantics
 //

@@ -26,6 +26,7 @@ type elementIndex struct {
 	portIDs          map[string]contentID
 	idle             map[contentID]bool // port sets that may have no references left
 	changes          changeRecorder
+	coverage         coverage
 	inPod            *inPodIndex
 }
 
@@ -102,6 +103,9 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 			stale[n] = true
 		}
 	})
+	if t.changes.fresh {
+		t.reservePairs()
+	}
 	for n := range stale {
 		t.recomputeClass(n)
 	}
@@ -111,6 +115,9 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 				t.setOutcome(n, x.id, pairOutcome{})
 			}
 		}
+	}
+	if t.changes.fresh { // every class was stale
+		added = nil
 	}
 	for _, x := range added {
 		for n := range t.classesMentioning(x) {
@@ -147,6 +154,7 @@ func (t *elementIndex) updateAddress(a netip.Addr, ep *addressInfo, by int, befo
 	if !here {
 		return
 	}
+	t.coverage.countAddress(a, ep.pod, by)
 	for d, classes := range ep.pod.classes {
 		for tier, n := range classes {
 			if n == 0 {

@@ -73,11 +73,38 @@ func (t *elementIndex) recomputeClass(n contentID) {
 		}
 	}
 	if t.pairs[n] == nil && len(want) > 0 {
-		t.pairs[n] = make(map[contentID]pairOutcome, len(want))
+		t.pairs[n] = want
+		for peer, o := range want {
+			t.replacePairElements(n, peer, pairOutcome{}, o)
+		}
+		return
 	}
 	for peer, o := range want {
 		t.setOutcome(n, peer, o)
 	}
+}
+
+// estimatePeers returns about how many identities the rules of x mention: too many if their groups overlap.
+func (t *elementIndex) estimatePeers(x *policyClass) (n int) {
+	x.forEachRule(func(r *compiledRule) bool {
+		for _, g := range r.groupIDs {
+			n += len(t.members[g])
+		}
+		return true
+	})
+	return min(n, t.state.idents.Len()) + 1
+}
+
+// reservePairs allocates the largest list of a full load once. Growing it step by step costs more than computing it.
+func (t *elementIndex) reservePairs() {
+	const maxReserved = 1 << 20
+	n := 0
+	for id := range t.guarded {
+		if c, ok := t.state.classes.Get(id); ok && c.v.tier == standardTier {
+			n += t.estimatePeers(c.v)
+		}
+	}
+	t.changes.sets[rules.SetPairs].added = make([]nft.Element, 0, min(n, maxReserved))
 }
 
 // namesPortOfAnyPeer reports whether r matches egress to a named port of any peer. Such a rule singles out every identity
@@ -91,15 +118,18 @@ func (r *compiledRule) namesPortOfAnyPeer() bool {
 func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 	var classRules []*compiledRule
 	var general []uint32 // rules for any peer
-	fit := map[*identity][]uint32{}
+	var alone []uint32   // the current rule; shared by the peers that no rule before it matches
+	fit := make(map[*identity][]uint32, t.estimatePeers(x))
 	add := func(peer *identity, r int) {
-		if list := fit[peer]; len(list) == 0 || list[len(list)-1] != uint32(r) {
+		if list := fit[peer]; len(list) == 0 {
+			fit[peer] = alone
+		} else if list[len(list)-1] != uint32(r) {
 			fit[peer] = append(list, uint32(r))
 		}
 	}
 	x.forEachRule(func(r *compiledRule) bool {
 		n := len(classRules)
-		classRules = append(classRules, r)
+		classRules, alone = append(classRules, r), []uint32{uint32(n)}
 		if r.anyPeer {
 			general = append(general, uint32(n))
 		}
@@ -196,6 +226,18 @@ func (t *elementIndex) setOutcome(class, peer contentID, now pairOutcome) {
 	if old == now {
 		return
 	}
+	if now != (pairOutcome{}) {
+		if t.pairs[class] == nil {
+			t.pairs[class] = map[contentID]pairOutcome{}
+		}
+		t.pairs[class][peer] = now
+	} else if delete(t.pairs[class], peer); len(t.pairs[class]) == 0 {
+		delete(t.pairs, class)
+	}
+	t.replacePairElements(class, peer, old, now)
+}
+
+func (t *elementIndex) replacePairElements(class, peer contentID, old, now pairOutcome) {
 	e := nft.Element{Key: string(nft.Bytes(make([]byte, 0, 8)).Mark(uint32(peer)).Mark(uint32(class)))}
 	if old.limited != now.limited {
 		t.updateLimitList(e, old.limited, now.limited)
@@ -207,14 +249,6 @@ func (t *elementIndex) setOutcome(class, peer contentID, now pairOutcome) {
 	if now.passed != 0 || now.allowed != 0 {
 		e.Data = t.referenceOutcome(now, 1)
 		t.changes.addElement(now.mapName(), e)
-	}
-	if now != (pairOutcome{}) {
-		if t.pairs[class] == nil {
-			t.pairs[class] = map[contentID]pairOutcome{}
-		}
-		t.pairs[class][peer] = now
-	} else if delete(t.pairs[class], peer); len(t.pairs[class]) == 0 {
-		delete(t.pairs, class)
 	}
 	if t.inPod != nil && old == (pairOutcome{}) {
 		t.countMention(peer, 1)

@@ -22,6 +22,7 @@ import (
 // namespace.
 type Config struct {
 	// Node is the name of this node. Only its pods are guarded; other nodes guard their own. Default: all pods are guarded.
+	// See ErrUnknownNode and Stats.Guarded.
 	//
 	// A packet from a guarded pod's address is dropped as spoofed unless it arrives through the interface that the route to
 	// the pod uses. So a pod cannot send before the node has a route to it.
@@ -59,7 +60,7 @@ type Config struct {
 	// deleted table, as after "nft flush ruleset", is restored within a second or two regardless. A negative value disables
 	// both checks. Default: 5 minutes.
 	VerifyEvery time.Duration
-	// Logger receives a line for each repair and each change that the kernel rejects. Default: none.
+	// Logger receives a line for each repair, each problem of the host, and each change that the kernel rejects. Default: none.
 	Logger *slog.Logger
 }
 
@@ -92,6 +93,14 @@ type Stats struct {
 	Failures uint64 // changes that could not be applied
 	Cut      uint64 // flows that were established and then forbidden; 0 where Config.Cut is off
 	Repairs  uint64 // times that the table was repaired after an outside change
+
+	Guarded  int // pods whose packets the table filters: those of Node, or Pods, that have an address of their own
+	Selected int // guarded pods to which a policy applies; the others are open
+
+	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs change,
+	// and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
+	HostProblems int
+	HostWarnings string // a line for each, such as "net.ipv4.ip_forward: is 0, …"
 }
 
 // Enforcer keeps an nftables table in sync with policies. A table left by an earlier process stays in force until the first
@@ -121,15 +130,16 @@ type Enforcer struct {
 	appliedSeq    uint64              // the highest desiredSeq that is in force
 	expiryTimer   *time.Timer         // calls expireNames; nil until the first name
 	expiredNames  map[domainAddr]bool // their established flows continue; nil unless Config.Cut
+	families      [2]bool             // IPv4 and IPv6: guarded pods have such addresses
 	stats         Stats
 }
 
-// Open validates the configuration and checks that nftables can be used in the network namespace. It changes no rules. The
-// error holds a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported (no nftables),
+// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). It changes no rules. The
+// error holds a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported (the kernel lacks a feature),
 // os.ErrPermission or ErrInUse.
 func Open(cfg Config) (*Enforcer, error) {
 	cfg.Table = cmp.Or(cfg.Table, nft.PolicyTable)
-	c := nft.OwnerConfig{Component: "netpolicy", NetNS: cfg.NetNS, Table: cfg.Table, Probe: true, Conntrack: cfg.Cut,
+	c := nft.OwnerConfig{Component: "netpolicy", NetNS: cfg.NetNS, Table: cfg.Table, Conntrack: cfg.Cut,
 		RemoveOnClose: cfg.OnClose == Remove, VerifyEvery: cfg.VerifyEvery, Logger: cfg.Logger}
 	f := newValidator("netpolicy.Config")
 	c.Validate(f.addFault)
@@ -153,13 +163,15 @@ func Open(cfg Config) (*Enforcer, error) {
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
+	target := Target{Node: cfg.Node, Pods: slices.Clone(cfg.Pods), Table: cfg.Table, PodPrefixes: slices.Clone(cfg.PodPrefixes), LogDenied: cfg.LogDenied, DryRun: cfg.DryRun}
+	c.Trial = &new(Policies).Compile(target).table
 	owner, err := nft.OpenOwner(c)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy: opening: %w", err)
 	}
 	e := &Enforcer{
 		cfg:    cfg,
-		target: Target{Node: cfg.Node, Pods: slices.Clone(cfg.Pods), Table: cfg.Table, PodPrefixes: cfg.PodPrefixes, LogDenied: cfg.LogDenied, DryRun: cfg.DryRun},
+		target: target,
 		owner:  owner,
 		pins:   map[string]pinnedPod{},
 	}
@@ -172,6 +184,7 @@ func Open(cfg Config) (*Enforcer, error) {
 		}
 		owner.AddCloser(e.ns)
 	}
+	owner.WatchHost(e.hostNeeds)
 	owner.StartRepairLoop(e.repairDrift)
 	return e, nil
 }
@@ -209,6 +222,9 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 	if p == nil || !p.synced {
 		return ErrNotSynced
 	}
+	if err := e.checkNodeKnown(&p.state); err != nil {
+		return err
+	}
 	e.mu.Lock()
 	e.policies = p
 	for k, x := range e.pins {
@@ -229,7 +245,7 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 
 // Follow enforces the policies of t until ctx ends, and then returns nil. It changes nothing before t is synced. Changes
 // that the kernel rejects are retried with backoff. Follow returns an error only if retrying cannot help: the process lacks
-// permission, the kernel lacks support, or the Enforcer was closed.
+// permission, the kernel lacks support, the node is unknown (ErrUnknownNode), or the Enforcer was closed.
 func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 	run, end, err := e.owner.BeginCall(ctx)
 	if err != nil {
@@ -238,7 +254,7 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 	defer end()
 	for ev, err := range t.Watch(run) {
 		if err == nil && ev.Op == clusterparts.Put {
-			err = e.applyWithRetry(run, ev.Value)
+			err = e.applyWithRetry(run, ev.Value, t)
 		}
 		switch {
 		case err == nil:
@@ -259,13 +275,14 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 	return nil
 }
 
-// applyWithRetry applies p, with exponential backoff, until it succeeds or fails permanently.
-func (e *Enforcer) applyWithRetry(ctx context.Context, p *Policies) error {
+// applyWithRetry applies p, with exponential backoff, until it succeeds or fails permanently. A retry takes the latest policies
+// of t, which may no longer have what the kernel rejected.
+func (e *Enforcer) applyWithRetry(ctx context.Context, p *Policies, t *Tracker) error {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for wait, last := 50*time.Millisecond, ""; ; wait = min(2*wait, 10*time.Second) {
 		err := e.applyPolicies(ctx, p)
-		if err == nil || ctx.Err() != nil || errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) {
+		if err == nil || ctx.Err() != nil || errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) || errors.Is(err, ErrUnknownNode) {
 			return err
 		}
 		if err.Error() != last {
@@ -275,6 +292,7 @@ func (e *Enforcer) applyWithRetry(ctx context.Context, p *Policies) error {
 		timer.Reset(wait)
 		select {
 		case <-timer.C:
+			p = t.Policies()
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
@@ -293,5 +311,6 @@ func (e *Enforcer) Stats() Stats {
 	defer e.mu.Unlock()
 	s := e.stats
 	s.Pinned, s.Names = len(e.pins), len(e.names.entries)
+	s.HostProblems, s.HostWarnings = e.owner.HostWarnings()
 	return s
 }

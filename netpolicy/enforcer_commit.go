@@ -3,6 +3,7 @@ package netpolicy
 import (
 	"context"
 	"fmt"
+	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
@@ -57,6 +58,7 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		e.stats.Revision = p.rev
 	}
 	e.mu.Unlock()
+	e.recordCoverage()
 	e.owner.Revision.Set(p.rev)
 	return nil
 }
@@ -103,8 +105,11 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 	want := e.desiredPlan
 	if e.elements == nil || e.owner.NeedsSync() {
 		var plan *nft.Plan
-		plan, e.elements = p.state.compilePlan(rules.Target(e.target))
-		want = func() *nft.Plan { return plan }
+		plan, e.elements = p.state.compileUnsorted(rules.Target(e.target))
+		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
+		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() { // only a comparison needs the order
+			d = nft.Diff(nil, plan)
+		}
 	} else {
 		d = &nft.Delta{Table: e.cfg.Table, Elements: e.elements.advanceTo(p.state), EpochMap: e.elements.epochMap()}
 	}

@@ -57,7 +57,7 @@ type identity struct {
 }
 
 func (x *identity) contentHash() uint32 {
-	h := idHasher{}
+	h := idHasher{b: make([]byte, 0, 4*len(x.groups))}
 	for _, g := range x.groups {
 		h.writeUint32(uint32(g))
 	}

@@ -1,6 +1,8 @@
 package netpolicy
 
 import (
+	"slices"
+
 	"github.com/clusterparts/clusterparts"
 )
 
@@ -8,7 +10,14 @@ import (
 // listed under each of those values; the others are not indexed. A pod is thus only matched against selectors that share a
 // label with it.
 type labelIndex[K trieKey, V any] struct {
-	byLabel persistentMap[stringKey, persistentMap[K, V]]
+	byLabel persistentMap[stringKey, *labelBucket[K, V]]
+}
+
+// labelBucket lists the entries of one label. A list is several times faster than a trie to fill and to walk, at the price of
+// one copy for each snapshot that changes it.
+type labelBucket[K trieKey, V any] struct {
+	owner   *editToken
+	entries []trieEntry[K, V]
 }
 
 // indexKeys returns the keys for the label that allows the fewest values, or none if p requires no specific value.
@@ -23,27 +32,40 @@ func (p *podSelection) indexKeys() []stringKey {
 	for i, v := range best.Values {
 		list[i] = labelIndexKey(p.namespace, best.Key, v)
 	}
-	return list
+	slices.Sort(list)
+	return slices.Compact(list)
 }
 
 // labelIndexKey returns the key for a label. Selections that span namespaces use the empty namespace.
 func labelIndexKey(ns, key, value string) stringKey { return stringKey(ns + "\n" + key + "\n" + value) }
 
+// editableBucket returns the bucket of a label, created or copied so that e owns it.
+func (x *labelIndex[K, V]) editableBucket(e *editToken, at stringKey) *labelBucket[K, V] {
+	old, ok := x.byLabel.Get(at)
+	if ok && old.owner == e {
+		return old
+	}
+	b := &labelBucket[K, V]{owner: e}
+	if ok {
+		b.entries = slices.Clone(old.entries)
+	}
+	x.byLabel.Set(e, at, b)
+	return b
+}
+
+// addEntry adds k, which must not be in the index.
 func (x *labelIndex[K, V]) addEntry(e *editToken, labelKeys []stringKey, k K, v V) {
 	for _, at := range labelKeys {
-		m, _ := x.byLabel.Get(at)
-		m.Set(e, k, v)
-		x.byLabel.Set(e, at, m)
+		b := x.editableBucket(e, at)
+		b.entries = append(b.entries, trieEntry[K, V]{k, v})
 	}
 }
 
 func (x *labelIndex[K, V]) removeEntry(e *editToken, labelKeys []stringKey, k K) {
 	for _, at := range labelKeys {
-		m, _ := x.byLabel.Get(at)
-		if m.Delete(e, k); m.Len() == 0 {
+		b := x.editableBucket(e, at)
+		if b.entries = slices.DeleteFunc(b.entries, func(y trieEntry[K, V]) bool { return y.key == k }); len(b.entries) == 0 {
 			x.byLabel.Delete(e, at)
-		} else {
-			x.byLabel.Set(e, at, m)
 		}
 	}
 }
@@ -52,9 +74,10 @@ func (x *labelIndex[K, V]) removeEntry(e *editToken, labelKeys []stringKey, k K)
 func (x *labelIndex[K, V]) forEachCandidate(ns string, labels clusterparts.Labels, f func(V)) {
 	for key, value := range labels {
 		for _, of := range [...]string{ns, ""} {
-			m, _ := x.byLabel.Get(labelIndexKey(of, key, value))
-			for _, v := range m.All() {
-				f(v)
+			if b, ok := x.byLabel.Get(labelIndexKey(of, key, value)); ok {
+				for _, y := range b.entries {
+					f(y.val)
+				}
 			}
 		}
 	}

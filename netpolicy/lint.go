@@ -3,6 +3,7 @@ package netpolicy
 import (
 	"cmp"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -29,6 +30,12 @@ const (
 	// EqualPriorities: ClusterPolicies of the same tier and priority apply to the same pods. Kubernetes leaves their order
 	// undefined; this package orders them by name.
 	EqualPriorities Problem = "equal priorities"
+	// DNSOnlyToService: the policies allow port 53 only to a service's address. They see the endpoint's address that it was
+	// translated to, so the pods have no DNS, unless a cache on the node has that address. Only LintWithServices finds this.
+	DNSOnlyToService Problem = "allows DNS only to a service's address"
+	// SelectsHostNetwork: a selector names a host-network pod by its labels, or an ingress rule by its namespace. Such a pod
+	// counts as its node, so the selector has no effect on it.
+	SelectsHostNetwork Problem = "selects a host-network pod"
 )
 
 // ChoosesNobody is the former name of [SelectsNothing].
@@ -37,7 +44,7 @@ const (
 const ChoosesNobody = SelectsNothing
 
 // problemOrder sorts findings about the same rule.
-var problemOrder = []Problem{SelectsNothing, ChangesNothing, AllowsTheWorld, ForgetsDNS, EqualPriorities}
+var problemOrder = []Problem{SelectsNothing, ChangesNothing, AllowsTheWorld, ForgetsDNS, EqualPriorities, DNSOnlyToService, SelectsHostNetwork}
 
 // Finding is a likely mistake in valid policies.
 type Finding struct {
@@ -48,18 +55,24 @@ type Finding struct {
 
 // Lint returns likely mistakes, sorted by policy. Everything reported as ChangesNothing can be deleted together. Lint finds
 // nothing if there are no pods.
-func (p *Policies) Lint() []Finding {
+func (p *Policies) Lint() []Finding { return p.LintWithServices(nil) }
+
+// LintWithServices is Lint, and also finds DNSOnlyToService.
+func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 	s := &p.state
 	l := &linter{s: s, portSets: newPortSetCache(), inUse: map[contentID]bool{}, stacksByPolicy: map[string][]*policyStack{}}
 	if !l.collectStacks() {
 		return nil
 	}
+	l.dnsVIPs = dnsServiceAddrs(services)
+	l.collectSpecialPods()
 	reported := map[string]bool{}
 	for _, t := range l.stacks {
 		l.lintStack(t, reported)
 	}
 	for _, policy := range slices.Backward(s.sortedPolicies()) { // backwards, so that the first of two duplicates is kept
 		l.lintPolicy(policy)
+		l.lintHostNetwork(policy)
 	}
 	slices.SortStableFunc(l.found, compareFindings)
 	return l.found
@@ -94,6 +107,10 @@ type linter struct {
 	stacks         []*policyStack
 	stacksByPolicy map[string][]*policyStack
 	found          []Finding
+
+	dnsVIPs  []netip.Addr
+	dnsPods  []*podInfo // with a name for port 53
+	hostPods []*podInfo // on their node's network, sorted
 }
 
 // policyStack is the policies that apply to some pods in one direction. Unlike their classes, it includes the baseline
@@ -335,5 +352,7 @@ func (l *linter) lintStack(t *policyStack, reported map[string]bool) {
 	names := l.portSets.Intern([]portInterval{{lo: 6<<16 | 53, hi: 6<<16 | 53}, {lo: 17<<16 | 53, hi: 17<<16 | 53}})
 	if on != noPorts && l.portSets.Intersection(on, names) == noPorts {
 		once(ForgetsDNS, t.byTier[standardTier])
+	} else if on != noPorts && len(l.dnsVIPs) > 0 && l.allowsDNSOnlyToService(t) {
+		once(DNSOnlyToService, t.byTier[standardTier])
 	}
 }

@@ -59,13 +59,23 @@ func (p *Policies) Compile(t Target) *Plan {
 
 // compilePlan returns the complete table, and the index from which later changes are computed.
 func (s snapshot) compilePlan(t rules.Target) (*nft.Plan, *elementIndex) {
+	plan, index := s.compileUnsorted(t)
+	return sortPlan(plan), index
+}
+
+// compileUnsorted is compilePlan with the elements in any order.
+func (s snapshot) compileUnsorted(t rules.Target) (*nft.Plan, *elementIndex) {
 	plan := &nft.Plan{Table: cmp.Or(t.Table, nft.PolicyTable), Chains: rules.Chains(t), Sets: rules.Sets()}
 	tables := newElementIndex(t)
 	for _, d := range tables.advanceTo(s) {
 		plan.Set(d.Set.Name).Elements = d.Add
 	}
+	return plan, tables
+}
+
+func sortPlan(plan *nft.Plan) *nft.Plan {
 	for i := range plan.Sets {
 		nft.SortElements(plan.Sets[i].Elements)
 	}
-	return plan, tables
+	return plan
 }

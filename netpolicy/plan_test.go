@@ -170,7 +170,7 @@ func TestFastPath(t *testing.T) {
 		o    Objects
 		by   string // the rule that decides; empty: another one, which drops
 	}{
-		{"nobody else", Objects{Policies: []NetworkPolicy{in}}, "forward4/straight"},
+		{"nobody else", Objects{Policies: []NetworkPolicy{in}}, "forward/straight"},
 		{"the source is isolated", Objects{Policies: []NetworkPolicy{in, out}}, ""},
 		{"a ClusterPolicy for the source", Objects{[]NetworkPolicy{in}, deny("x", "egress", "to")}, ""},
 		{"a ClusterPolicy for the destination", Objects{[]NetworkPolicy{in}, deny("y", "ingress", "from")}, ""},

@@ -228,7 +228,8 @@ func (t *Tracker) policiesLocked() *Policies {
 	return t.cached
 }
 
-// Admit waits for the first Sync, or for ctx to end, and then calls [Policies.Admit] on the current snapshot.
+// Admit waits for the first Sync, or for ctx to end, and then calls [Policies.Admit] on the current snapshot. For
+// service/proxy, use [AdmitFunc].
 func (t *Tracker) Admit(ctx context.Context, client, target netip.AddrPort, proto clusterparts.Protocol) error {
 	if err := t.reached.Wait(ctx, 0); err != nil {
 		return fmt.Errorf("netpolicy: waiting for policies: %w", err)

@@ -2,6 +2,7 @@ package nft
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"syscall"
 )
@@ -132,7 +133,9 @@ func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *
 	if cap(t.buf) <= 1<<20 {
 		c.sendBuf = t.buf
 	}
-	if err := c.sendBatch(t, "applying to "+c.cfg.Table); err != nil {
+	if err := c.sendBatch(t, "applying to "+c.cfg.Table); errors.Is(err, syscall.ENFILE) { // a set is full
+		return c.growSets(ctx, fullPlan())
+	} else if err != nil {
 		return err
 	}
 	for _, s := range append(slices.Clone(d.DelSets), d.DelChains...) {

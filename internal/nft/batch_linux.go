@@ -212,10 +212,10 @@ func (t *batch) addSet(s *Set) {
 		if s.Timeout != 0 {
 			b = appendU64(b, unix.NFTA_SET_TIMEOUT, uint64(s.Timeout.Milliseconds()))
 		}
-		if s.Size != 0 || s.Interval && len(s.Key) > 1 {
+		if size := s.kernelSize(); size != 0 || s.Interval && len(s.Key) > 1 {
 			b = appendNested(b, unix.NFTA_SET_DESC, func(b []byte) []byte {
-				if s.Size != 0 {
-					b = appendU32(b, unix.NFTA_SET_DESC_SIZE, s.Size)
+				if size != 0 {
+					b = appendU32(b, unix.NFTA_SET_DESC_SIZE, size)
 				}
 				if s.Interval && len(s.Key) > 1 {
 					b = appendNested(b, nftables.NFTA_SET_DESC_CONCAT, func(b []byte) []byte {

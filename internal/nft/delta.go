@@ -148,7 +148,7 @@ func Diff(old, new *Plan) *Delta {
 		switch {
 		case o == nil:
 			shape := *s
-			shape.Elements = nil
+			shape.Elements, shape.Size = nil, s.kernelSize()
 			d.AddSets = append(d.AddSets, shape)
 			if len(s.Elements) > 0 {
 				d.Elements = append(d.Elements, ElementDelta{Set: s, Add: s.Elements})

@@ -11,7 +11,8 @@ const currentEpochKey = 1<<32 - 1
 
 // EpochMap returns an epoch map for a Plan. Applying a Delta whose EpochMap is set advances the epoch; Diff sets it.
 func EpochMap(name string) Set {
-	return Set{Name: name, Key: []Type{TypePriority}, Data: []Type{TypePriority}, IsEpochMap: true, Elements: epochElements(0)}
+	return Set{Name: name, Key: []Type{TypePriority}, Data: []Type{TypePriority}, IsEpochMap: true, Presized: true, Size: 12,
+		Elements: epochElements(0)}
 }
 
 // epochElements returns the elements of the map in epoch n.

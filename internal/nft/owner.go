@@ -25,7 +25,6 @@ type OwnerConfig struct {
 
 	Trial *Plan // if not nil, OpenOwner calls TryPlan with it first
 
-	Probe         bool // OpenOwner calls Available first
 	Conntrack     bool // OpenOwner opens Owner.Conntrack
 	RemoveOnClose bool // Close deletes the table
 	// SyncByGeneration makes a full sync load a new generation instead of changing the table in place. It is for
@@ -91,11 +90,6 @@ func OpenOwner(cfg OwnerConfig) (*Owner, error) {
 			return nil, err
 		}
 		cfg.Trial = nil // not kept in memory
-	}
-	if cfg.Probe {
-		if err := Available(cfg.NetNS); err != nil {
-			return nil, err
-		}
 	}
 	conn, err := Open(Config{NetNS: cfg.NetNS, Table: cfg.Table, Exclusive: true})
 	if err != nil {

@@ -107,6 +107,9 @@ type Set struct {
 	Counter  bool   // each element counts the lookups that found it
 	Limits   bool   // each element matches at most Data (a U32) times per second; not with Counter, and not in a map
 	Size     uint32 // maximum number of elements, or 0; with a size the kernel uses a fixed, denser hash table
+	// Presized sets get a Size from the number of their elements when they are created. Their hash table is not resized during
+	// a load, and is faster to look up. Apply loads a new generation when one is full. Diff accepts any Size.
+	Presized bool
 	// Dynamic sets are written by rules (UpdateMap). Diff ignores their elements, and they survive a change of generation.
 	// They must have a Size.
 	Dynamic    bool
@@ -121,7 +124,20 @@ type Set struct {
 
 func (s *Set) sameDefinition(t *Set) bool {
 	return s.Name == t.Name && slices.Equal(s.Key, t.Key) && slices.Equal(s.Data, t.Data) && s.Interval == t.Interval &&
-		s.Timeouts == t.Timeouts && s.Timeout == t.Timeout && s.Counter == t.Counter && s.Limits == t.Limits && s.Size == t.Size && s.Dynamic == t.Dynamic
+		s.Timeouts == t.Timeouts && s.Timeout == t.Timeout && s.Counter == t.Counter && s.Limits == t.Limits && s.Dynamic == t.Dynamic &&
+		(s.Size == t.Size || s.Presized || t.Presized)
+}
+
+// kernelSize returns the Size with which s is created. A Presized set has room for at least half as many elements again.
+func (s *Set) kernelSize() uint32 {
+	if !s.Presized || s.Size != 0 {
+		return s.Size
+	}
+	size := 3 << 10 // the kernel rounds 4/3 of the size up to a power of two
+	for size < len(s.Elements)*3/2 {
+		size *= 2
+	}
+	return uint32(size)
 }
 
 func (s *Set) isVerdictMap() bool { return len(s.Data) == 1 && s.Data[0] == TypeVerdict }

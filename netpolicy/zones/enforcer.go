@@ -32,7 +32,7 @@ type Config struct {
 	// deleted table, as after "nft flush ruleset", is restored within a second or two. A negative value turns both off.
 	// Default: 5 minutes.
 	VerifyEvery time.Duration
-	// Logger receives a line for each repair and each failed repair. Default: no logging.
+	// Logger receives a line for each repair, each failed repair and each problem of the host. Default: no logging.
 	Logger *slog.Logger
 }
 
@@ -57,6 +57,11 @@ type Stats struct {
 	Failures uint64 // updates of the kernel that failed
 	Cut      uint64 // established flows that were ended; 0 unless Config.Cut is set
 	Repairs  uint64 // times the table was restored after another program changed it
+
+	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs change,
+	// and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
+	HostProblems int
+	HostWarnings string // a line for each, such as "net.ipv4.ip_forward: is 0, …"
 }
 
 // Enforcer keeps the nftables of a network namespace equal to a Firewall. A table left by an earlier process stays in
@@ -72,6 +77,7 @@ type Enforcer struct {
 
 	mu    sync.Mutex
 	stats Stats
+	needs nft.HostNeeds // of the firewall in force
 
 	// Guarded by the owner's lock.
 	pods          *podIndex
@@ -79,15 +85,14 @@ type Enforcer struct {
 	revokePending bool      // the table has changed since flows were last checked
 }
 
-// Open validates the configuration and checks that nftables is usable in the network namespace. It changes no rules. The
-// error is a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported if the system has no
-// nftables, os.ErrPermission if the process may not use it, or ErrInUse if another Enforcer has the table.
+// Open validates the configuration, has the kernel try the rules, and checks the host (see Stats). It changes no rules. The
+// error is a *clusterparts.FieldError for each invalid field, or matches errors.ErrUnsupported if the kernel lacks a
+// feature, os.ErrPermission if the process may not use nftables, or ErrInUse if another Enforcer has the table.
 func Open(cfg Config) (*Enforcer, error) {
 	c := nft.OwnerConfig{
 		Component:        "netpolicy/zones",
 		NetNS:            cfg.NetNS,
 		Table:            cmp.Or(cfg.Table, nft.ZonesTable),
-		Probe:            true,
 		Conntrack:        cfg.Cut,
 		RemoveOnClose:    cfg.OnClose == Remove,
 		SyncByGeneration: true, // see generationDelta
@@ -102,17 +107,23 @@ func Open(cfg Config) (*Enforcer, error) {
 	if err := f.Err(); err != nil {
 		return nil, err
 	}
+	trial, err := Parse(trialFirewall)
+	if err != nil {
+		return nil, err
+	}
+	c.Trial = &trial.Compile(c.Table).table
 	owner, err := nft.OpenOwner(c)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy/zones: opening: %w", err)
 	}
-	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex()}
+	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(definition).hostNeeds()}
 	if cfg.Cut {
 		if e.routes, err = openRoutes(cfg.NetNS); err != nil {
 			return nil, fmt.Errorf("netpolicy/zones: opening: %w", owner.Abort(err))
 		}
 		owner.AddCloser(e.routes)
 	}
+	owner.WatchHost(e.currentHostNeeds)
 	owner.StartRepairLoop(e.repairFirewall)
 	return e, nil
 }
@@ -130,7 +141,9 @@ func (e *Enforcer) Err() error { return e.owner.Err() }
 func (e *Enforcer) Stats() Stats {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.stats
+	s := e.stats
+	s.HostProblems, s.HostWarnings = e.owner.HostWarnings()
+	return s
 }
 
 // Apply puts a firewall in force and returns when it is. Applying the same firewall again changes nothing. Each packet sees
@@ -157,7 +170,9 @@ func (e *Enforcer) Apply(ctx context.Context, fw *Firewall) error {
 		}
 		e.mu.Lock()
 		e.stats.Zones, e.stats.Rules = len(fw.def.Zones), len(fw.def.Rules)
+		e.needs = fw.def.hostNeeds()
 		e.mu.Unlock()
+		e.owner.CheckHost()
 		return e.revokeIfPending(ctx)
 	})
 }

@@ -73,7 +73,7 @@ zones.Config: OnClose: 7 is neither Keep nor Remove`
 // The repair loop undoes changes by another program.
 func TestKernelRepairs(t *testing.T) {
 	leak.Check(t)
-	ns := nstest.New(t).Host("a").Path()
+	ns := nstest.New(t).Router("a").Path()
 	e, err := Open(Config{NetNS: ns, VerifyEvery: time.Second})
 	if err != nil {
 		t.Fatal(err)

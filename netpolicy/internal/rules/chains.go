@@ -30,11 +30,13 @@ const (
 // new connection meets only relevant rules. Every expression costs time, and a connect pays for two packets.
 func Chains(t Target) []nft.Chain {
 	var all, regular []nft.Chain
+	established := nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated)
 	base := func(name string, hook nft.Hook) {
 		regular = append(regular, establishedChain(name, hook, t))
 		all = append(all, nft.Chain{Name: name, Type: nft.Filter, Hook: hook, Priority: nft.PriorityPolicy, Rules: []nft.Rule{
 			// Accepted connections, their replies, and related ICMP errors.
-			{ID: "established", Exprs: append(nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated), nft.Goto(name+"-established"))},
+			{ID: "live", Exprs: append(slices.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked)), nft.Accept)},
+			{ID: "established", Exprs: appendExprs(established, nft.Goto(name+"-established"))},
 			{ID: "4", Exprs: appendExprs(nft.IPv4.Match(), nft.Goto(name+"4"))},
 			{ID: "6", Exprs: []nft.Expr{nft.Goto(name + "6")}},
 		}})
@@ -43,6 +45,7 @@ func Chains(t Target) []nft.Chain {
 		base(ChainOutput, nft.Output)
 	} else {
 		base(ChainForward, nft.Forward)
+		all[0].Rules = slices.Insert(all[0].Rules, 1, earlyFastPathRule())
 	}
 	base(ChainInput, nft.Input)
 	for _, ip := range nft.IPFamilies {
@@ -61,12 +64,25 @@ func Chains(t Target) []nft.Chain {
 			source, dest := f.podPrefixRule(chainSource, f.SrcAddr), f.podPrefixRule(chainDest, f.DstAddr)
 			forward.Rules, input.Rules = append(forward.Rules, source, dest), append(input.Rules, source)
 		}
-		forward.Rules, input.Rules = append(forward.Rules, slices.Insert(attemptRules(t, out, in), 1, f.fastPathRule())...), append(input.Rules, attemptRules(t, out)...)
+		attempts := attemptRules(t, out, in)
+		if f.IPFamily == nft.IPv6 {
+			attempts = slices.Insert(attempts, 1, f.fastPathRule())
+		}
+		forward.Rules, input.Rules = append(forward.Rules, attempts...), append(input.Rules, attemptRules(t, out)...)
 		known := []nft.Chain{forward, input,
 			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t), unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t)}
 		regular = append(regular, f.withFamilyMatch(slices.Concat(known, egress, ingress))...)
 	}
 	return append(all, regular...)
+}
+
+// earlyFastPathRule is IPv4's fastPathRule as an attempt of its own, for the base chain. It may precede the checks of PodPrefixes,
+// because it accepts only addresses that have an identity.
+func earlyFastPathRule() nft.Rule {
+	r := family{nft.IPv4}.fastPathRule()
+	isNew := []nft.Expr{nft.LoadCt(nft.CtState, nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.StateNew))}
+	r.Exprs = slices.Concat(isNew, nft.IPv4.Match(), nft.RecordEpoch(SetEpoch, nft.R1), r.Exprs)
+	return r
 }
 
 // withFamilyMatch prepends a match of the family to each rule that loads an address. The family is already known there, but nft lists
@@ -112,10 +128,10 @@ func appendExprs(list []nft.Expr, more ...nft.Expr) []nft.Expr {
 	return append(list[:len(list):len(list)], more...)
 }
 
-// establishedChain returns the chain for packets of established connections. It ends revoked flows at their next packet, except
+// establishedChain returns the chain for established connections that are revoked. It ends them at their next packet, except
 // for replies to the node itself, which always reaches its pods.
 func establishedChain(name string, hook nft.Hook, t Target) nft.Chain {
-	c := nft.Chain{Name: name + "-established", Rules: []nft.Rule{{ID: "live", Exprs: append(nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked), nft.Accept)}}}
+	c := nft.Chain{Name: name + "-established"}
 	if hook == nft.Input && !t.InsidePods() {
 		c.Rules = append(c.Rules, nft.Rule{ID: "answer", Exprs: []nft.Expr{nft.LoadCt(nft.CtDirection, nft.R0), nft.Compare(nft.Eq, nft.R0, "\x01"), nft.Accept}})
 	}

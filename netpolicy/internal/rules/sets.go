@@ -46,22 +46,22 @@ func Sets() []nft.Set {
 	for _, f := range nft.IPFamilies {
 		addr := []nft.Type{f.AddrType}
 		sets = append(sets,
-			nft.Set{Name: SetIdentity + f.Suffix, Key: addr, Data: data},
+			nft.Set{Name: SetIdentity + f.Suffix, Key: addr, Data: data, Presized: true},
 			nft.Set{Name: SetBlock + f.Suffix, Key: addr, Data: data, Interval: true},
 			nft.Set{Name: SetSelf + f.Suffix, Key: []nft.Type{f.AddrType, f.AddrType}},
 			nft.Set{Name: SetPods + f.Suffix, Key: addr, Interval: true},
 			nft.Set{Name: SetNode + f.Suffix, Key: addr})
 		for d := range Directions {
 			for t := range Tiers {
-				sets = append(sets, nft.Set{Name: ClassSet(d, t) + f.Suffix, Key: addr, Data: data})
+				sets = append(sets, nft.Set{Name: ClassSet(d, t) + f.Suffix, Key: addr, Data: data, Presized: t == Standard})
 			}
 		}
 	}
 	return append(append(sets, limitSets()...),
-		nft.Set{Name: SetPairs, Key: key, Data: data},
+		nft.Set{Name: SetPairs, Key: key, Data: data, Presized: true},
 		nft.Set{Name: SetTiers, Key: key, Data: data},
 		nft.Set{Name: SetTierMatches, Key: key},
-		nft.Set{Name: SetPorts, Key: []nft.Type{nft.TypeMark, nft.TypeProto, nft.TypePort}},
+		nft.Set{Name: SetPorts, Key: []nft.Type{nft.TypeMark, nft.TypeProto, nft.TypePort}, Presized: true},
 		nft.Set{Name: SetRanges, Key: []nft.Type{nft.TypeMark, nft.TypeProto, nft.TypePort}, Interval: true, AddFirst: true},
 		nft.Set{Name: SetDenied, Key: mark, Counter: true},
 		nft.EpochMap(SetEpoch))

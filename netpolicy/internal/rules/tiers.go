@@ -86,7 +86,7 @@ func (f family) loadClass(d Direction, t Tier) []nft.Expr {
 }
 
 // fastPathRule accepts the most common allowed connection in a single rule: the source is a pod without egress policies, and the
-// destination has only NetworkPolicies, which allow that pod on a single port. It is part of the first attempt; other
+// destination has only NetworkPolicies, which allow that pod on a single port. The epoch must be recorded; other
 // packets continue with the rules after it.
 func (f family) fastPathRule() nft.Rule {
 	return nft.Rule{ID: ruleFastPath, Exprs: slices.Concat(

@@ -1,0 +1,68 @@
+package netpolicy
+
+import (
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/nstest"
+)
+
+func TestUnknownNode(t *testing.T) {
+	t.Parallel()
+	e := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Node: "node2"})
+	tr := newTracker(t, TrackerConfig{})
+	must(t, tr.SetNode(clusterparts.Node{Name: "node1"}), tr.SetPod(sitePod(0, "db")), tr.Sync(1))
+	if err := e.Apply(t.Context(), tr.Policies()); !errors.Is(err, ErrUnknownNode) || e.Stats().Commits != 0 {
+		t.Fatalf("Apply: %v, %+v", err, e.Stats())
+	}
+	if err := e.Follow(t.Context(), tr); !errors.Is(err, ErrUnknownNode) {
+		t.Errorf("Follow: %v", err)
+	}
+	must(t, tr.SetNode(clusterparts.Node{Name: "node2"}), e.Apply(t.Context(), tr.Policies()))
+	must(t, tr.DeleteNode("node2"), e.Apply(t.Context(), tr.Policies()))
+}
+
+func TestStatsTellCoverageAndHost(t *testing.T) {
+	t.Parallel()
+	h := nstest.New(t).Host("node")
+	h.SetSysctl("net.ipv4.ip_forward", "0")
+	h.SetSysctl("net.ipv6.conf.all.forwarding", "0")
+	e := openEnforcer(t, Config{NetNS: h.Path(), Node: "node1"})
+	expect := func(guarded, selected, problems int, warning string) {
+		t.Helper()
+		if s := e.Stats(); s.Guarded != guarded || s.Selected != selected || s.HostProblems != problems || !strings.Contains(s.HostWarnings, warning) {
+			t.Errorf("%+v", s)
+		}
+	}
+	expect(0, 0, 1, "net.ipv4.ip_forward")
+	db, web, remote := sitePod(0, "db"), sitePod(1, "web"), sitePod(2, "db")
+	remote.Node = "node2"
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(db, web, remote), onlyFrom(t, "db", "web"))))
+	expect(2, 1, 2, "net.ipv6")
+	web.Addrs = web.Addrs[1:]
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(web, remote), onlyFrom(t, "db", "web"))))
+	expect(1, 0, 1, "net.ipv6")
+}
+
+func TestFullSetsGrow(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1"})
+	db, web, crowd := sitePod(0, "db"), sitePod(1, "web"), clusterparts.Pod{Namespace: "n1", Name: "crowd"}
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(db, web), onlyFrom(t, "db", "web"))))
+	s.expectConnect(true, 1, 0, 80)
+	for i := range 3100 {
+		crowd.Addrs = append(crowd.Addrs, netip.AddrFrom4([4]byte{10, 200, byte(i >> 8), byte(i)}))
+	}
+	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(db, web, crowd), onlyFrom(t, "db", "web"))))
+	drift, verifyErr := e.Verify(t.Context())
+	counters, err := e.Counters(t.Context())
+	must(t, verifyErr, err)
+	if len(drift) > 0 || e.Stats().Repairs > 0 || counters.Ingress.Allowed.Packets < 2 {
+		t.Errorf("%d differences, %+v, %+v", len(drift), e.Stats(), counters)
+	}
+	s.expectConnect(true, 1, 0, 80)
+}
