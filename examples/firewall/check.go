@@ -111,14 +111,18 @@ func answerOf(d netpolicy.Decision) answer {
 }
 
 func directionAnswerOf(s netpolicy.Step) directionAnswer {
-	x := directionAnswer{Why: s.Why.String(), Limit: s.Limit()}
-	for _, r := range s.By() {
-		x.By = append(x.By, r.String())
-	}
+	x := directionAnswer{Why: s.Why.String(), Limit: s.Limit(), By: ruleNames(s.By())}
 	if r, ok := s.Passed(); ok {
 		x.Passed = r.String()
 	}
 	return x
+}
+
+func ruleNames(refs []netpolicy.RuleRef) (names []string) {
+	for _, r := range refs {
+		names = append(names, r.String())
+	}
+	return names
 }
 
 // runCheck decides the flow given by the flags, or the flows on standard input.
@@ -167,18 +171,21 @@ func runExplain(_ context.Context, c *invocation) (int, error) {
 	for _, f := range allowed {
 		from, to := f.From.String(), f.To.String()
 		on := strings.TrimPrefix(f.String(), from+" > "+to)
+		result := fields{"from": f.From, "to": f.To, "ports": strings.TrimPrefix(on, ": ")}
 		switch { // print only the requested end, not its whole group
 		case c.from != "" && has(f.From):
-			from = x.name
+			from, result["from"] = x.name, x.name
 		case c.to != "" && has(f.To):
-			to = x.name
+			to, result["to"] = x.name, x.name
 		default:
 			continue
 		}
-		fmt.Fprintln(c.stdout, from+" > "+to+on)
+		if err := c.printResult(result, from+" > "+to+on); err != nil {
+			return exitFailed, err
+		}
 		code = exitOK
 	}
-	if code == exitFound {
+	if code == exitFound && !c.json {
 		fmt.Fprintln(c.stdout, "nothing is allowed")
 	}
 	return code, nil

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
@@ -25,23 +26,43 @@ func (c *invocation) loadRunningPods() (*world, error) {
 	o.addPlannedPods()
 	for _, p := range o.Pods {
 		if len(p.Addrs) == 0 && !p.HostNetwork {
-			fmt.Fprintf(c.stderr, "firewall: Pod %s has no address: it is not guarded\n", p.Key())
+			c.warnOnce("Pod %s has no address: it is not guarded", p.Key())
 		}
 	}
 	return c.compileWorld(o)
 }
 
+// loadForTarget is the first loadRunningPods. It refuses a -node that the manifests do not know; a reload may empty the node.
+func (c *invocation) loadForTarget() (*world, error) {
+	w, err := c.loadRunningPods()
+	if err != nil {
+		return nil, err
+	}
+	for _, key := range c.config.Pods {
+		if !slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Key() == key }) {
+			c.warnOnce("-inside: Pod %s is not among the manifests: its packets are dropped until it is", key)
+		}
+	}
+	node := c.config.Node
+	if node == "" || len(c.config.Pods) > 0 || slices.ContainsFunc(w.nodes, func(n clusterparts.Node) bool { return n.Name == node }) ||
+		slices.ContainsFunc(w.pods, func(p clusterparts.Pod) bool { return p.Node == node }) {
+		return w, nil
+	}
+	return nil, fmt.Errorf("-node: the manifests have no Node %q and no pod on it, so nothing would be guarded", node)
+}
+
 // runPlan prints the nftables table that would be installed.
 func runPlan(_ context.Context, c *invocation) (int, error) {
-	w, err := c.loadRunningPods()
+	w, err := c.loadForTarget()
 	if err != nil {
 		return exitFailed, err
 	}
 	if len(w.domains) > 0 {
 		fmt.Fprintf(c.stderr, "firewall: the addresses of %s are not in the plan: apply asks for them\n", strings.Join(w.domains, ", "))
 	}
-	fmt.Fprint(c.stdout, w.policies.Compile(netpolicy.Target{Node: c.config.Node, Pods: c.config.Pods, Table: c.config.Table, PodPrefixes: c.config.PodPrefixes, LogDenied: true}))
-	return exitOK, nil
+	plan := w.policies.Compile(netpolicy.Target{Node: c.config.Node, Pods: c.config.Pods, Table: c.config.Table, PodPrefixes: c.config.PodPrefixes, LogDenied: true})
+	text := plan.String()
+	return exitOK, c.printResult(fields{"elements": plan.Elements(), "plan": splitLines(text)}, text)
 }
 
 // reloadOnChange calls do whenever the files have changed, until ctx ends. A failed reload leaves the rules as they were.
@@ -76,13 +97,13 @@ func (c *invocation) bufferStdin() (rewind func(), err error) {
 
 // enforcePolicies enforces the manifests, reloading them on change, for as long as while runs. It calls announce after each
 // load.
-func (c *invocation) enforcePolicies(ctx context.Context, announce func(*world), while func(*netpolicy.Enforcer) error) (code int, err error) {
+func (c *invocation) enforcePolicies(ctx context.Context, announce func(*world, netpolicy.Stats) error, while func(*netpolicy.Enforcer) error) (code int, err error) {
 	files := manifests.NewFiles(c.paths...)
 	rewind, err := c.bufferStdin()
 	if err != nil {
 		return exitFailed, err
 	}
-	w, err := c.loadRunningPods()
+	w, err := c.loadForTarget()
 	if err != nil {
 		return exitFailed, err
 	}
@@ -104,7 +125,9 @@ func (c *invocation) enforcePolicies(ctx context.Context, announce func(*world),
 	if err != nil {
 		return exitFailed, err
 	}
-	announce(w)
+	if err := announce(w, enforcer.Stats()); err != nil {
+		return exitFailed, errors.Join(err, names.stopResolver())
+	}
 	reloadCtx, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -124,8 +147,7 @@ func (c *invocation) enforcePolicies(ctx context.Context, announce func(*world),
 					names, err = c.startResolver(reloadCtx, enforcer, next)
 				}
 			}
-			announce(next)
-			return err
+			return errors.Join(err, announce(next, enforcer.Stats()))
 		})
 	})
 	err = while(enforcer)
@@ -136,10 +158,7 @@ func (c *invocation) enforcePolicies(ctx context.Context, announce func(*world),
 
 // runApply enforces the policies until ctx ends.
 func runApply(ctx context.Context, c *invocation) (int, error) {
-	announce := func(w *world) {
-		fmt.Fprintf(c.stdout, "%d policies over %d pods are in force\n", w.policies.Len(), len(w.pods))
-	}
-	return c.enforcePolicies(ctx, announce, func(enforcer *netpolicy.Enforcer) error {
+	return c.enforcePolicies(ctx, c.announcePolicies, func(enforcer *netpolicy.Enforcer) error {
 		if c.log {
 			if err := c.printDenials(ctx, enforcer); err != nil {
 				return err
@@ -150,16 +169,36 @@ func runApply(ctx context.Context, c *invocation) (int, error) {
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(c.stdout, "packets denied: %d egress, %d ingress, %d with an unknown address\n",
-			counters.Egress.Denied.Packets, counters.Ingress.Denied.Packets, counters.Unknown.Packets)
-		if n := counters.Egress.Limited.Packets + counters.Ingress.Limited.Packets; n > 0 {
-			fmt.Fprintf(c.stdout, "  %d beyond the limits of rules\n", n)
-		}
-		for _, x := range counters.ByPolicies {
-			fmt.Fprintf(c.stdout, "  %d %s by %v\n", x.Denied.Packets, x.Direction, x.Policies)
-		}
-		return nil
+		return c.printCounters(counters)
 	})
+}
+
+// announcePolicies says what a load has achieved.
+func (c *invocation) announcePolicies(w *world, s netpolicy.Stats) error {
+	effect := describeEffect(s.HostProblems)
+	if s.Guarded == 0 && s.HostProblems == 0 {
+		effect = "loaded"
+	}
+	return c.printResult(fields{"policies": s.Policies, "pods": len(w.pods), "guarded": s.Guarded, "selected": s.Selected, "hostWarnings": splitLines(s.HostWarnings)},
+		fmt.Sprintf("%d policies over %d pods are %s: %d pods guarded here, %d of them under a policy", s.Policies, len(w.pods), effect, s.Guarded, s.Selected))
+}
+
+func (c *invocation) printCounters(n netpolicy.Counters) error {
+	egress, ingress, limited := n.Egress.Denied.Packets, n.Ingress.Denied.Packets, n.Egress.Limited.Packets+n.Ingress.Limited.Packets
+	lines := []string{fmt.Sprintf("packets denied: %d egress, %d ingress, %d with an unknown address", egress, ingress, n.Unknown.Packets)}
+	if limited > 0 {
+		lines = append(lines, fmt.Sprintf("  %d beyond the limits of rules", limited))
+	}
+	if n.Spoofed.Packets+n.Cut.Packets > 0 {
+		lines = append(lines, fmt.Sprintf("  %d spoofed, %d of flows that were cut", n.Spoofed.Packets, n.Cut.Packets))
+	}
+	byPolicies := []fields{}
+	for _, x := range n.ByPolicies {
+		lines = append(lines, fmt.Sprintf("  %d %s by %v", x.Denied.Packets, x.Direction, x.Policies))
+		byPolicies = append(byPolicies, fields{"packets": x.Denied.Packets, "direction": x.Direction, "by": ruleNames(x.Policies)})
+	}
+	denied := fields{"egress": egress, "ingress": ingress, "unknown": n.Unknown.Packets, "limited": limited, "spoofed": n.Spoofed.Packets, "cut": n.Cut.Packets}
+	return c.printResult(fields{"denied": denied, "byPolicies": byPolicies}, strings.Join(lines, "\n"))
 }
 
 // runWatch prints the flows that the policies would deny, and those that a running firewall denies. It uses a dry-run table
@@ -167,8 +206,9 @@ func runApply(ctx context.Context, c *invocation) (int, error) {
 func runWatch(ctx context.Context, c *invocation) (int, error) {
 	c.config.DryRun = true
 	c.config.Table = cmp.Or(c.config.Table, "clusterparts-watch")
-	announce := func(w *world) {
-		fmt.Fprintf(c.stderr, "firewall: watching %d policies over %d pods\n", w.policies.Len(), len(w.pods))
+	announce := func(_ *world, s netpolicy.Stats) error {
+		_, err := fmt.Fprintf(c.stderr, "firewall: watching %d policies over %d pods\n", s.Policies, s.Guarded)
+		return err
 	}
 	return c.enforcePolicies(ctx, announce, func(enforcer *netpolicy.Enforcer) error { return c.printDenials(ctx, enforcer) })
 }
@@ -182,7 +222,11 @@ func (c *invocation) printDenials(ctx context.Context, enforcer *netpolicy.Enfor
 		case err != nil:
 			return err
 		}
-		fmt.Fprintln(c.stdout, d)
+		denial := fields{"time": d.Time, "proto": d.Flow.Proto, "source": d.Flow.Src, "target": d.Flow.Dst, "from": d.Src, "to": d.Dst,
+			"direction": d.Direction, "spoofed": d.Spoofed, "limited": d.Limited, "decision": answerOf(d.Decision)}
+		if err := c.printResult(denial, d.String()); err != nil {
+			return err
+		}
 	}
 	return nil
 }

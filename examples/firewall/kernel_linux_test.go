@@ -149,7 +149,7 @@ func replaceFile(file string, data []byte) error {
 func (l *lab) start(args ...string) *process {
 	l.t.Helper()
 	p := l.run(append([]string{"apply"}, args...)...)
-	if got := p.line(); got != "1 policies over 3 pods are in force" {
+	if got := p.line(); !strings.HasPrefix(got, "1 policies over 3 pods are in force: 3 pods guarded here") {
 		l.t.Fatalf("said %q: %s", got, &p.errs)
 	}
 	return p
@@ -251,7 +251,7 @@ func TestApplyFollows(t *testing.T) {
 	p := l.start(file)
 	l.expectConnect("cron", false)
 	write(strings.Replace(manifest, "{podSelector: {matchLabels: {app: web}}}", "{podSelector: {matchLabels: {app: cron}}}", 1))
-	if got := p.line(); got != "1 policies over 3 pods are in force" {
+	if got := p.line(); !strings.HasPrefix(got, "1 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
 	l.expectConnect("cron", true)
@@ -265,7 +265,7 @@ func TestApplyFollows(t *testing.T) {
 	time.Sleep(1500 * time.Millisecond) // another poll, which must not report it again
 	l.expectConnect("web", false)
 	write(strings.Replace(manifest, "10.3.0.2", "10.3.0.3", 1)) // cron is elsewhere now
-	if got := p.line(); got != "1 policies over 3 pods are in force" {
+	if got := p.line(); !strings.HasPrefix(got, "1 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
 	l.expectConnect("web", true)
@@ -364,4 +364,27 @@ func TestApplyZones(t *testing.T) {
 		t.Errorf("said %q", rest)
 	}
 	l.expectConnect("cron", true)
+}
+
+func TestApplyOnAHostThatDrops(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	l.node.Ruleset() // skips without nft
+	l.node.Nft("table ip filter { chain FORWARD { type filter hook forward priority 0; policy drop; }; }\n")
+	if got := l.run("apply").line(); got != "1 policies over 3 pods are loaded, but the host fails 1 of its checks: 3 pods guarded here, 1 of them under a policy" {
+		t.Errorf("said %q", got)
+	}
+	if got := l.run("apply", "-table", "second", "-o", "json").line(); !strings.HasPrefix(got, `{"guarded":3,"hostWarnings":["forward chain: ip filter FORWARD`) {
+		t.Errorf("said %q", got)
+	}
+}
+
+func TestApplyPrintsJSON(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	p := l.run("apply", "-o", "json", "-keep=false")
+	p.line()
+	if rest := p.terminate(); len(rest) != 1 || !strings.Contains(rest[0], `"denied":{"cut":0,`) || l.table() != nil {
+		t.Errorf("said %q, and left %v", rest, l.table())
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
@@ -17,13 +18,56 @@ import (
 type objects struct {
 	netpolicy.World
 	netpolicy.Objects
-	planned []clusterparts.Pod // pods that Deployments and other workloads would start
-	old     bool               // see -old
+	planned  []clusterparts.Pod // pods that Deployments and other workloads would start
+	old      bool               // see -old
+	skip     bool               // see -skip-unenforced
+	skipped  []string           // why objects were left out
+	services []manifests.Object // only lint decodes them
+}
+
+func (c *invocation) newObjects() *objects { return &objects{old: c.old, skip: c.skip} }
+
+// unreadFields lists what could not be read of running pods and of nodes, which count all the same.
+func (o *objects) unreadFields() (list []fault) {
+	add := func(object string, unread []string) {
+		for _, text := range unread {
+			path, reason, _ := strings.Cut(text, ": ")
+			list = append(list, fault{object, path, reason})
+		}
+	}
+	for _, p := range slices.Concat(o.Pods, o.planned) {
+		add("Pod "+p.Key(), p.Unread)
+	}
+	for _, n := range o.Nodes {
+		add("Node "+n.Name, n.Unread)
+	}
+	return list
+}
+
+// warnLeftOut names the objects and fields of the input that have no effect.
+func (c *invocation) warnLeftOut(o *objects) {
+	for _, why := range o.skipped {
+		c.warnOnce("left out: %s", why)
+	}
+	for _, f := range o.unreadFields() {
+		c.warnOnce("left out: %s: %s: %s", f.Object, f.Path, f.Reason)
+	}
 }
 
 // addManifest decodes an object. It ignores kinds that do not matter to policies.
 func (o *objects) addManifest(m manifests.Object) error {
+	if err := checkKind(m); err != nil {
+		if !o.skip {
+			return fmt.Errorf("%w; -skip-unenforced leaves it out", err)
+		}
+		o.skipped = append(o.skipped, err.Error())
+		return nil
+	}
 	switch m.Kind {
+	case "Service":
+		if m.APIVersion == "v1" {
+			o.services = append(o.services, m)
+		}
 	case "Pod":
 		return appendDecoded(m, &o.Pods)
 	case "Namespace":
@@ -115,7 +159,7 @@ func (o *objects) addPodTemplate(m manifests.Object) error {
 
 // readObjects reads all manifests. Any fault fails the whole input, because the intent of a broken policy cannot be guessed.
 func (c *invocation) readObjects(paths ...string) (*objects, error) {
-	o := &objects{old: c.old}
+	o := c.newObjects()
 	var errs []error
 	for m, err := range manifests.All(c.stdin, paths...) {
 		if err == nil {
@@ -124,6 +168,7 @@ func (c *invocation) readObjects(paths ...string) (*objects, error) {
 		errs = append(errs, err)
 	}
 	o.Pods = slices.DeleteFunc(o.Pods, func(p clusterparts.Pod) bool { return p.Finished })
+	c.warnLeftOut(o)
 	return o, errors.Join(errs...)
 }
 
@@ -132,6 +177,8 @@ type world struct {
 	policies *netpolicy.Policies
 	pods     []clusterparts.Pod
 	domains  []string // the domain names that policies allow
+	services []manifests.Object
+	nodes    []clusterparts.Node
 }
 
 // loadWorld loads running and planned pods for queries, with placeholder addresses where necessary.
@@ -177,19 +224,17 @@ func (c *invocation) compileWorld(o *objects) (*world, error) {
 	}
 	c.warnMissingNamespaces(there, o.Pods)
 	if len(o.Pods) == 0 {
-		fmt.Fprintln(c.stderr, "firewall: there is no pod among the manifests, so policies select nothing: add what \"kubectl get pods,namespaces -A -o yaml\" says")
+		c.warnOnce("there is no pod among the manifests, so policies select nothing: add what \"kubectl get pods,namespaces -A -o yaml\" says")
 	}
 	policies, err := netpolicy.New(o.World, o.Objects)
-	return &world{policies, o.Pods, o.allowedDomains()}, err
+	return &world{policies, o.Pods, o.allowedDomains(), o.services, o.Nodes}, err
 }
 
 // warnMissingNamespaces warns once for each namespace that has pods but no manifest.
 func (c *invocation) warnMissingNamespaces(there map[string]bool, pods []clusterparts.Pod) {
-	said := map[string]bool{}
 	for _, p := range pods {
-		if !there["Namespace "+p.Namespace] && !said[p.Namespace] {
-			said[p.Namespace] = true
-			fmt.Fprintf(c.stderr, "firewall: Namespace %s is not among the manifests: no namespaceSelector chooses its pods\n", p.Namespace)
+		if !there["Namespace "+p.Namespace] {
+			c.warnOnce("Namespace %s is not among the manifests: no namespaceSelector chooses its pods", p.Namespace)
 		}
 	}
 }

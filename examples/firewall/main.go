@@ -12,12 +12,15 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"os"
 	"os/signal"
-	"strings"
+	"slices"
+	"strconv"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/netpolicy"
 )
 
@@ -62,6 +65,7 @@ type invocation struct {
 	json     bool
 	svg      bool
 	old      bool
+	skip     bool // see -skip-unenforced
 	with     []string
 	log      bool
 	apply    bool // of zones
@@ -72,6 +76,7 @@ type invocation struct {
 	paths          []string
 	stdin          io.Reader
 	stdout, stderr io.Writer
+	warned         map[string]bool
 }
 
 // commands maps each command to the functions that declare its flags and run it.
@@ -79,12 +84,12 @@ var commands = map[string]struct {
 	flags func(*flag.FlagSet, *invocation)
 	run   func(context.Context, *invocation) (int, error)
 }{
-	"check":    {checkFlags, runCheck},
-	"explain":  {explainFlags, runExplain},
+	"check":    {flowFlags, runCheck},
+	"explain":  {flowFlags, runExplain},
 	"matrix":   {matrixFlags, runMatrix},
 	"diff":     {diffFlags, runDiff},
-	"lint":     {jsonFlag, runLint},
-	"validate": {func(*flag.FlagSet, *invocation) {}, runValidate},
+	"lint":     {noFlags, runLint},
+	"validate": {noFlags, runValidate},
 	"plan":     {planFlags, runPlan},
 	"apply":    {applyFlags, runApply},
 	"watch":    {guardFlags, runWatch},
@@ -92,24 +97,27 @@ var commands = map[string]struct {
 }
 
 func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	if len(args) == 0 || strings.TrimLeft(args[0], "-") == "h" || strings.TrimLeft(args[0], "-") == "help" {
+	return cli.Tool{Name: "firewall", Commands: slices.Sorted(maps.Keys(commands)), Dispatch: runCommand}.Run(ctx, args, stdin, stdout, stderr)
+}
+
+func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	if len(args) == 0 || args[0] == "-h" {
 		fmt.Fprint(stderr, usage)
-		if len(args) == 0 {
-			return exitUsage
-		}
-		return exitOK
+		return exitUsage
 	}
 	cmd, ok := commands[args[0]]
 	if !ok {
 		fmt.Fprintf(stderr, "firewall: no command %q\n%s", args[0], usage)
 		return exitUsage
 	}
-	c := invocation{stdin: stdin, stdout: stdout, stderr: stderr}
+	c := invocation{stdin: stdin, stdout: stdout, stderr: stderr, warned: map[string]bool{}}
 	c.config.Logger = slog.New(slog.NewTextHandler(stderr, nil))
 	c.config.OnClose = netpolicy.Remove
 	f := flag.NewFlagSet("firewall "+args[0], flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.BoolVar(&c.old, "old", false, "take networks in policies as API servers before Kubernetes 1.36 did, such as 10.0.0.7/8 for 10.0.0.0/8")
+	f.BoolVar(&c.skip, "skip-unenforced", false, "warn of policies of other kinds and of unknown kinds, instead of refusing the input")
+	cli.OutputFlag(f, &c.json, "one object per line")
 	cmd.flags(f, &c)
 	f.Usage = func() {
 		what := "manifest…"
@@ -119,46 +127,35 @@ func run(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.
 		fmt.Fprintf(f.Output(), "usage: firewall %s [flags] [%s]\n\n", args[0], what)
 		f.PrintDefaults()
 	}
-	switch err := f.Parse(args[1:]); {
+	switch err := cli.Parse(f, args[1:]); {
 	case errors.Is(err, flag.ErrHelp):
 		return exitOK
 	case err != nil:
-		return exitUsage // package flag has printed the error
+		fmt.Fprintf(stderr, "firewall %s: %v\n", args[0], err)
+		return exitUsage
 	}
 	c.paths = f.Args()
-	for _, p := range c.paths {
-		if _, err := os.Stat(p); err != nil && len(p) > 1 && p[0] == '-' {
-			fmt.Fprintf(stderr, "firewall %s: %s: flags come before the manifests\n", args[0], p)
-			return exitUsage
-		}
-	}
 	code, err := cmd.run(ctx, &c)
 	if err != nil {
 		fmt.Fprintf(stderr, "firewall %s: %v\n", args[0], err)
+		code = max(code, exitFailed)
 	}
 	return code
 }
 
-func jsonFlag(f *flag.FlagSet, c *invocation) { f.BoolVar(&c.json, "json", false, "print JSON") }
+func noFlags(*flag.FlagSet, *invocation) {}
 
-func checkFlags(f *flag.FlagSet, c *invocation) {
-	explainFlags(f, c)
-	f.BoolVar(&c.json, "json", false, "print one JSON object per pair of addresses")
-}
-
-func explainFlags(f *flag.FlagSet, c *invocation) {
+func flowFlags(f *flag.FlagSet, c *invocation) {
 	f.StringVar(&c.from, "from", "", "source: a pod as `namespace/name`, or an address")
 	f.StringVar(&c.to, "to", "", "destination: a pod as `namespace/name:port`, the port as number or name, or an address and port")
 	f.StringVar(&c.proto, "proto", "TCP", "`protocol`: TCP, UDP, SCTP, or another name, which has no ports")
 }
 
 func matrixFlags(f *flag.FlagSet, c *invocation) {
-	jsonFlag(f, c)
 	f.BoolVar(&c.svg, "svg", false, "print an SVG image, with the ports as tooltips")
 }
 
 func diffFlags(f *flag.FlagSet, c *invocation) {
-	jsonFlag(f, c)
 	withFlag(f, c, "`manifests` that stay the same, such as those of the pods; may be given several times")
 }
 
@@ -176,9 +173,12 @@ func kernelFlags(f *flag.FlagSet, c *invocation) {
 }
 
 func keepFlag(f *flag.FlagSet, c *invocation) {
-	f.BoolFunc("keep", "leave the rules in force at the end; the next apply of the same table takes them over", func(string) error {
-		c.config.OnClose = netpolicy.Keep
-		return nil
+	f.BoolFunc("keep", "leave the rules in force at the end; the next apply of the same table takes them over", func(s string) error {
+		keep, err := strconv.ParseBool(s)
+		if c.config.OnClose = netpolicy.Remove; keep {
+			c.config.OnClose = netpolicy.Keep
+		}
+		return err
 	})
 }
 

@@ -333,7 +333,7 @@ func TestPlan(t *testing.T) {
 			t.Errorf("no %q: status %d, %s%s", want, status, out, errs)
 		}
 	}
-	if _, out, _ := firewall(t, dual, "plan", "-node", "elsewhere"); strings.Contains(out, "ingress4: ip -> mark\n    10.0") {
+	if status, out, _ := firewall(t, dual+`{"apiVersion":"v1","kind":"Node","metadata":{"name":"elsewhere"}}`, "plan", "-node", "elsewhere"); status != exitOK || strings.Count(out, "    10.0.0.2 : ") != 1 {
 		t.Errorf("guards pods of other nodes: %s", out)
 	}
 	if _, _, errs := firewall(t, "", "plan", "testdata"); strings.Count(errs, "has no address: it is not guarded") != 4 {
@@ -359,12 +359,14 @@ func TestFaults(t *testing.T) {
 		says   string
 	}{
 		{"", 2, "usage: firewall command"},
-		{"-h", 0, "usage: firewall command"},
 		{"burn", 2, `no command "burn"`},
 		{"check -h", 0, "usage: firewall check"},
 		{"check -x", 2, "-x"},
 		{"diff testdata", 2, "needs two files or folders"},
-		{"check testdata -from shop/web-0", 2, "flags come before the manifests"},
+		{"check testdata -from shop/web-0", 2, "needs both"},
+		{"matrix -svg -o json testdata", 2, "either -svg or"},
+		{"zones -keep testdata/gateway.txt", 2, "go with -apply"},
+		{"apply -node N1 -netns /run/netns/nonexistent testdata", 1, `no Node "N1"`},
 		{"explain testdata", 2, "needs -from, -to or both"},
 		{"explain -to shop/none testdata", 2, "is not a pod"},
 		{"explain -to shop/db-0:80 testdata", 2, "a port goes with both"},
@@ -426,6 +428,68 @@ func TestZones(t *testing.T) {
 		status, out, errs := firewall(t, shop, "zones", "-with", file, "-from", "192.0.2.1@eth0", "-to", addr+":5432@veth1")
 		if status != want || errs != "" {
 			t.Errorf("%s: status %d, %s%s", addr, status, out, errs)
+		}
+	}
+}
+
+func TestCommandLine(t *testing.T) {
+	for args, once := range map[string]string{
+		"-h": "usage: firewall command", "help apply": "-keep", "version": "firewall ", "completion bash": "-svg",
+		"matrix testdata -svg": "<svg ", "lint -bogus": "-bogus", "diff - -": "there is no pod",
+	} {
+		if _, out, errs := firewall(t, "", strings.Fields(args)...); strings.Count(out+errs, once) != 1 {
+			t.Errorf("%s: want %q once: %s%s", args, once, out, errs)
+		}
+	}
+	for _, args := range []string{"check -from shop/web-0 -to shop/db-0:sql testdata", "explain -to shop/db-0 testdata", "matrix testdata",
+		"diff - testdata", "lint testdata", "validate testdata", "plan testdata", "zones testdata/gateway.txt",
+		"zones -from 203.0.113.7@eth0 -to 10.1.0.7:22@lan testdata/gateway.txt"} {
+		_, out, errs := firewall(t, "", strings.Fields(args+" -o json")...)
+		if out == "" || slices.ContainsFunc(splitLines(out), func(l string) bool { return !json.Valid([]byte(l)) }) {
+			t.Errorf("%s: %s%s", args, out, errs)
+		}
+	}
+}
+
+func TestZonesInUTF16(t *testing.T) {
+	_, want, _ := firewall(t, "", "zones", "testdata/gateway.txt")
+	saved := "\xff\xfe" + strings.Join(strings.Split(strings.ReplaceAll(want, "\n", "\r"), ""), "\x00") + "\x00"
+	if status, got, errs := firewall(t, saved, "zones"); status != exitOK || got != want {
+		t.Errorf("%s%s", got, errs)
+	}
+}
+
+func TestRunningPodWithUnknownField(t *testing.T) {
+	text := strings.Replace(dual, `"status"`, `"spec": {"later": 1}, "status"`, 1)
+	if status, _, errs := firewall(t, text, "check", "-from", "192.0.2.1", "-to", "n/a:80"); status != exitFound || !strings.Contains(errs, "Pod n/a: spec.later") {
+		t.Errorf("check: status %d, %s", status, errs)
+	}
+	if status, out, _ := firewall(t, text, "validate"); status != exitFailed || !strings.Contains(out, `"path":"spec.later"`) {
+		t.Errorf("validate: status %d, %s", status, out)
+	}
+}
+
+func TestLintOfTranslatedAddresses(t *testing.T) {
+	const text = `apiVersion: v1
+kind: List
+items:
+- {apiVersion: v1, kind: Namespace, metadata: {name: default}}
+- {apiVersion: v1, kind: Service, metadata: {name: dns}, spec: {clusterIP: 10.96.0.10, ports: [{port: 53, protocol: UDP}]}}
+- {apiVersion: v1, kind: Pod, metadata: {name: a, labels: {app: a}}, status: {podIPs: [{ip: 10.1.0.2}]}}
+- {apiVersion: v1, kind: Pod, metadata: {name: host, labels: {app: a}}, spec: {hostNetwork: true}}
+- {apiVersion: networking.k8s.io/v1, kind: NetworkPolicy, metadata: {name: p}, spec: {podSelector: {%s}, egress: [{ports: [{port: 53, protocol: UDP}], to: [%s]}]}}
+`
+	const vip, app = "{ipBlock: {cidr: 10.96.0.10/32}}", "matchLabels: {app: a}"
+	for _, c := range []struct{ subject, peers, want string }{
+		{"", vip, ": allows DNS only to a service's address (default/a)\n"},
+		{"", vip + ", {podSelector: {}}", ""},
+		{"", "{ipBlock: {cidr: 10.0.0.0/8}}", ""},
+		{"", "{ipBlock: {cidr: 192.0.2.53/32}}", ""},
+		{app, "{podSelector: {}}", ": selects a host-network pod (default/host)\n"},
+		{"", "{podSelector: {" + app + "}}", " egress[0]: selects a host-network pod (default/host)\n"},
+	} {
+		if _, out, errs := firewall(t, fmt.Sprintf(text, c.subject, c.peers), "lint"); strings.TrimPrefix(out+errs, "NetworkPolicy default/p") != c.want {
+			t.Errorf("%+v: %s%s", c, out, errs)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -40,7 +41,7 @@ func (l *lab) startWithDomain(name string, args ...string) (p *process, allow fu
 	allow = func(name string) { l.allow(file, name) }
 	allow(name)
 	p = l.run(append(append([]string{"apply"}, args...), "-", file)...)
-	if got := p.line(); got != "2 policies over 3 pods are in force" {
+	if got := p.line(); !strings.HasPrefix(got, "2 policies over 3 pods are in force: 3 pods guarded here") {
 		l.t.Fatalf("said %q: %s", got, &p.errs)
 	}
 	return p, allow
@@ -77,7 +78,7 @@ func TestNames(t *testing.T) {
 	}
 	l.expectConnect("web", true)
 	allow("cron.example")
-	if got := p.line(); got != "2 policies over 3 pods are in force" {
+	if got := p.line(); !strings.HasPrefix(got, "2 policies over 3 pods are in force: 3 pods guarded here") {
 		t.Errorf("said %q", got)
 	}
 	l.expectConnect("web", false)

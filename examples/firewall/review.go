@@ -16,6 +16,9 @@ import (
 
 // runMatrix prints the connectivity matrix.
 func runMatrix(_ context.Context, c *invocation) (int, error) {
+	if c.json && c.svg {
+		return exitUsage, errors.New("takes either -svg or -o json")
+	}
 	w, err := c.loadWorld(c.paths...)
 	if err != nil {
 		return exitFailed, err
@@ -81,28 +84,31 @@ func runLint(_ context.Context, c *invocation) (int, error) {
 		return exitFailed, err
 	}
 	code := exitOK
-	for _, f := range w.policies.Lint() {
+	for _, f := range w.policies.LintWithServices(c.decodeServices(w)) {
 		code = exitFound
-		if !c.json {
-			fmt.Fprintln(c.stdout, f)
-			continue
-		}
-		by := []string{}
-		for _, r := range f.By {
-			by = append(by, r.String())
-		}
-		if err := json.NewEncoder(c.stdout).Encode(map[string]any{"problem": f.Problem, "by": by, "detail": f.Detail}); err != nil {
+		if err := c.printResult(fields{"problem": f.Problem, "by": ruleNames(f.By), "detail": f.Detail}, f.String()); err != nil {
 			return exitFailed, err
 		}
 	}
 	return code, nil
 }
 
+// decodeServices only warns of an invalid service, as it decides no flow.
+func (c *invocation) decodeServices(w *world) (services []clusterparts.Service) {
+	for _, m := range w.services {
+		if err := appendDecoded(m, &services); err != nil {
+			c.warnOnce("left out: %v", err)
+		}
+	}
+	return services
+}
+
 // validationResult is the JSON output of validate for one manifest.
 type validationResult struct {
-	OK     bool    `json:"ok"`
-	Source string  `json:"source,omitempty"`
-	Errors []fault `json:"errors,omitempty"`
+	OK      bool     `json:"ok"`
+	Source  string   `json:"source,omitempty"`
+	Errors  []fault  `json:"errors,omitempty"`
+	Skipped []string `json:"skipped,omitempty"`
 }
 
 type fault struct {
@@ -116,11 +122,12 @@ func runValidate(_ context.Context, c *invocation) (int, error) {
 	code := exitOK
 	seen := map[string]bool{}
 	for m, err := range manifests.All(c.stdin, c.paths...) {
-		o := objects{old: c.old}
+		o := c.newObjects()
 		if err == nil {
 			err = o.addManifest(m)
 		}
-		r := validationResult{OK: err == nil, Source: m.Source, Errors: flattenFaults(err)}
+		r := validationResult{Source: m.Source, Errors: append(flattenFaults(err), o.unreadFields()...), Skipped: o.skipped}
+		r.OK = len(r.Errors) == 0
 		if k := o.objectName(); k != "" && seen[k] {
 			r.OK, r.Errors = false, []fault{{k, "", "duplicate name"}}
 		} else {

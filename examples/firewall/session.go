@@ -184,7 +184,7 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 		}
 		return a, nil
 	case l.Apply != nil:
-		o := &objects{old: s.c.old}
+		o := s.c.newObjects()
 		var errs []error
 		for i, m := range l.Apply {
 			for m, err := range manifests.Parse(fmt.Sprintf("apply[%d]", i), m) {
@@ -197,6 +197,7 @@ func (s *session) handleLine(data []byte) (*answer, error) {
 		if err := errors.Join(errs...); err != nil {
 			return nil, err
 		}
+		s.c.warnLeftOut(o)
 		return nil, s.applyObjects(o)
 	case l.Delete != nil:
 		return nil, s.deleteObjects(l.Delete)

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/netpolicy/zones"
@@ -37,21 +37,27 @@ func runZones(ctx context.Context, c *invocation) (int, error) {
 	if c.apply {
 		return c.enforceZones(ctx)
 	}
+	if c.config.Cut || c.config.OnClose == netpolicy.Keep || c.config.NetNS != "" || c.config.Table != "" {
+		return exitUsage, errors.New("-cut, -keep, -netns and -table go with -apply")
+	}
 	fw, pods, err := c.loadZones()
 	switch {
 	case err != nil:
 		return exitFailed, err
 	case !asked:
-		fmt.Fprint(c.stdout, fw)
-		return exitOK, nil
+		return exitOK, c.printResult(fw, fw.String())
 	}
 	p, err := c.packetFromFlags()
 	if err != nil {
 		return exitUsage, err
 	}
 	fw = fw.With(pods...)
-	fmt.Fprint(c.stdout, fw.Explain(p))
-	if !fw.Allowed(p).Allow() {
+	d := fw.Allowed(p)
+	result := fields{"allow": d.Allow(), "action": d.Action, "from": d.From, "to": d.To, "why": d.Why, "rule": d.Rule, "target": d.Target, "masquerade": d.Masquerade}
+	if err := c.printResult(result, fw.Explain(p)); err != nil {
+		return exitFailed, err
+	}
+	if !d.Allow() {
 		return exitFound, nil
 	}
 	return exitOK, nil
@@ -64,6 +70,9 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 		return nil, nil, err
 	}
 	fw, err := zones.Parse(text)
+	if err == nil && len(c.with) == 0 && slices.ContainsFunc(fw.Zones(), func(z zones.Zone) bool { return z.Pods != nil }) {
+		c.warnOnce("zones select pods, but there are none: name their manifests with -with")
+	}
 	if err != nil || len(c.with) == 0 {
 		return fw, nil, err
 	}
@@ -74,9 +83,12 @@ func (c *invocation) loadZones() (*zones.Firewall, []clusterparts.Pod, error) {
 func (c *invocation) readZoneTable() (string, error) {
 	if len(c.paths) == 0 || c.paths[0] == "-" {
 		text, err := io.ReadAll(c.stdin)
+		if err == nil {
+			text, err = cli.DecodeText(text)
+		}
 		return string(text), err
 	}
-	text, err := os.ReadFile(c.paths[0])
+	text, err := cli.ReadText(c.paths[0])
 	return string(text), err
 }
 
@@ -150,8 +162,9 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 			return err
 		}
 		fw = next
-		fmt.Fprintf(c.stdout, "%d rules between %d zones are in force\n", len(fw.Rules()), len(fw.Zones()))
-		return nil
+		s := enforcer.Stats()
+		return c.printResult(fields{"rules": s.Rules, "zones": s.Zones, "hostWarnings": splitLines(s.HostWarnings)},
+			fmt.Sprintf("%d rules between %d zones are %s", s.Rules, s.Zones, describeEffect(s.HostProblems)))
 	}
 	if err := put(fw, pods); err != nil {
 		return exitFailed, err
@@ -168,12 +181,20 @@ func (c *invocation) enforceZones(ctx context.Context) (code int, err error) {
 	if err != nil {
 		return exitFailed, err
 	}
-	fmt.Fprintf(c.stdout, "packets refused: %d by no rule, %d spoofed, %d from or to no zone, %d beyond a limit, %d of flows that were cut\n",
-		n.NoRule.Packets, n.Spoofed.Packets, n.Nowhere.Packets, n.Limited.Packets, n.Cut.Packets)
+	return exitOK, c.printZoneCounters(fw, n)
+}
+
+func (c *invocation) printZoneCounters(fw *zones.Firewall, n zones.Counters) error {
+	lines := []string{fmt.Sprintf("packets refused: %d by no rule, %d spoofed, %d from or to no zone, %d beyond a limit, %d of flows that were cut",
+		n.NoRule.Packets, n.Spoofed.Packets, n.Nowhere.Packets, n.Limited.Packets, n.Cut.Packets)}
+	byRules := []fields{}
 	for i, r := range fw.Rules() {
 		if n.Rules[i].Packets > 0 {
-			fmt.Fprintf(c.stdout, "  %d %s\n", n.Rules[i].Packets, r)
+			lines = append(lines, fmt.Sprintf("  %d %s", n.Rules[i].Packets, r))
+			byRules = append(byRules, fields{"packets": n.Rules[i].Packets, "rule": r})
 		}
 	}
-	return exitOK, nil
+	refused := fields{"noRule": n.NoRule.Packets, "spoofed": n.Spoofed.Packets, "nowhere": n.Nowhere.Packets, "limited": n.Limited.Packets,
+		"cut": n.Cut.Packets, "untracked": n.Untracked.Packets}
+	return c.printResult(fields{"refused": refused, "byRules": byRules}, strings.Join(lines, "\n"))
 }
