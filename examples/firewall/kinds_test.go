@@ -13,8 +13,6 @@ func TestKindsThatAreNotEnforced(t *testing.T) {
 		"projectcalico.org/v3 NetworkPolicy":                    true,
 		"crd.projectcalico.org/v1 GlobalNetworkPolicy":          true,
 		"cilium.io/v2 CiliumClusterwideNetworkPolicy":           true,
-		"networking.k8s.io/v1 Networkpolicy":                    true,
-		"v1 Pods":                                               true,
 		"networking.k8s.io/v1 Ingress":                          false,
 		"cilium.io/v2 CiliumEndpoint":                           false,
 		"kyverno.io/v1 ClusterPolicy":                           false,

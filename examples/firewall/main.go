@@ -116,7 +116,7 @@ func runCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	f := flag.NewFlagSet("firewall "+args[0], flag.ContinueOnError)
 	f.SetOutput(stderr)
 	f.BoolVar(&c.old, "old", false, "take networks in policies as API servers before Kubernetes 1.36 did, such as 10.0.0.7/8 for 10.0.0.0/8")
-	f.BoolVar(&c.skip, "skip-unenforced", false, "warn of policies of other kinds and of unknown kinds, instead of refusing the input")
+	f.BoolVar(&c.skip, "skip-unenforced", false, "warn of policies of other kinds, instead of refusing the input")
 	cli.OutputFlag(f, &c.json, "one object per line")
 	cmd.flags(f, &c)
 	f.Usage = func() {
