@@ -176,7 +176,7 @@ func (w *world) closeAnytime() {
 // restartWithClockJumps restarts members whose clocks used to be ahead, so the others know a previous boot with a later
 // timestamp than the new one. Simulated clocks are always correct, so that boot is injected as memberlist messages.
 func (w *world) restartWithClockJumps() {
-	victim := w.randomNodes(1)[0]
+	victims := w.randomNodes(3) // one member that crashed in every round would be damped for long
 	boot := func(ahead time.Duration) string { // in membership's boot ID format
 		const code = "0123456789abcdefghijklmnopqrstuv"
 		ms, s := uint64(time.Now().Add(ahead).UnixMilli()), []byte(strings.Repeat("0", 16))
@@ -186,6 +186,7 @@ func (w *world) restartWithClockJumps() {
 		return string(s)
 	}
 	for i, ahead := range []time.Duration{-20 * 365 * 24 * time.Hour, time.Minute, 30 * 365 * 24 * time.Hour} {
+		victim := victims[i]
 		w.stopRandomly(victim)
 		w.wait(0, 5*time.Second)
 		wire, addr := victim.name+"~"+boot(ahead), w.net.Host(victim.host).Addr()
@@ -210,7 +211,7 @@ func (w *world) restartWithClockJumps() {
 		}
 		w.wait(0, 20*time.Second)
 		w.open(victim)
-		w.awaitConvergence(20 * time.Second)
+		w.awaitConvergence(26 * time.Second) // includes 5 s of damping, after two failed boots
 		w.wait(0, 20*time.Second)
 	}
 }
