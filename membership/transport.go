@@ -114,7 +114,7 @@ func (t *transport) pauseAfterError() {
 }
 
 func (t *transport) receivePackets() {
-	buf := make([]byte, 4<<10) // members send at most 1,400 bytes; a truncated packet counts as malformed
+	buf := make([]byte, 3<<10) // members send at most 1,400 bytes; a truncated packet counts as malformed
 	for {
 		n, from, err := t.udp.ReadFrom(buf)
 		if t.ctx.Err() != nil {
