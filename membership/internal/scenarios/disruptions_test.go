@@ -177,6 +177,7 @@ func (w *world) closeAnytime() {
 // timestamp than the new one. Simulated clocks are always correct, so that boot is injected as memberlist messages.
 func (w *world) restartWithClockJumps() {
 	victims := w.randomNodes(3) // one member that crashed in every round would be damped for long
+
 	boot := func(ahead time.Duration) string { // in membership's boot ID format
 		const code = "0123456789abcdefghijklmnopqrstuv"
 		ms, s := uint64(time.Now().Add(ahead).UnixMilli()), []byte(strings.Repeat("0", 16))
