@@ -18,7 +18,8 @@ import (
 // Config configures a node. Name and Dir are required. To form a cluster, set BootstrapExpect. To find peers, set Join or
 // call [Store.Discover].
 type Config struct {
-	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. Required.
+	// Name is the node's name, unique in its cluster: 1 to 63 letters, digits, '-', '_' and '.'. Required. A node
+	// that joins while another with its name runs never votes: see [NoticeNameConflict].
 	Name string
 	// Dir is the node's data directory, which is created if it is missing. Required. A node that lost its directory rejoins
 	// under the same name as a new peer, and does not vote until it has caught up.
@@ -40,7 +41,9 @@ type Config struct {
 	// 1 forms a cluster immediately without contacting Join (and logs a warning if Join names other nodes), so do not use it
 	// on a node that should join. 0 to 9; default 0, which only joins.
 	BootstrapExpect int
-	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more.
+	// Join lists host:port addresses of any nodes of the cluster. [Store.Discover] adds more. A host name stands for all its
+	// addresses, and is looked up again while no leader is known. (With a custom Network, that takes a LookupHost method like
+	// net.Resolver's; without one the name is dialed as it is.)
 	Join []string
 	// Learner makes this node a read replica that never votes. It serves reads and forwards writes. Open fails if the node
 	// is already a voter. If Learner is cleared later, the node can become a voter.

@@ -36,6 +36,10 @@ func (s *Store) dispatchRequest(c rpc.Request, reply rpc.ReplyFunc) {
 		s.peers.handleForget(c.Body, reply)
 	case rpc.KindLeases:
 		s.leases.handleLeaseRequests(c, reply)
+	case rpc.KindRolledBack:
+		s.node.handleRolledBack(c.Body, reply)
+	case rpc.KindNameConflict:
+		s.peers.names.handleNameConflict(c.Body, reply)
 	case rpc.KindHashReport:
 		s.checker.HandleReport(c.From, c.Body)
 		reply(rpc.OK, nil)

@@ -33,6 +33,8 @@
 //
 // Everything except local reads and running watches needs a majority of the voters. A node whose disk fails stops with [ErrStorage] (see
 // [Store.Done]), while its process and the other nodes keep running. After the disk is repaired, Open the node again.
+// A leader whose disk hangs gives way after four heartbeat timeouts, and follows when the disk returns. A node whose directory was
+// set back to an older copy stops with [ErrRolledBack] if the leader knew its log to be longer.
 //
 // # Membership
 //
@@ -41,6 +43,9 @@
 // allows; otherwise it stands by. A node may change its address. A node that lost its directory rejoins as a learner, and once it
 // votes, the unreachable node that it replaces is removed. Otherwise a voter is removed only if Discover reports it as Gone, by
 // [Store.Forget], or after [Config.DeadAfter]. No removal costs the cluster its majority.
+//
+// A node that joins while another with its name is running is no replacement. Both report it ([NoticeNameConflict]), and the later
+// one never votes. To replace a node, stop it first, and then start its successor with an empty directory.
 //
 // A node with [Config.Learner] is a read replica. It serves all calls, but does not vote or count toward the majority. There can
 // be many. One that is unreachable for 10 min is removed until it returns.

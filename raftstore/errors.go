@@ -51,6 +51,10 @@ var (
 	// a bug. The error also matches ErrStorage. Reopening reloads the state from the directory. If the error recurs, empty
 	// the directory so that the node gets the state from its peers.
 	ErrCorrupt = errors.New("raftstore: state diverged from the other nodes")
+	// ErrRolledBack means that the node's directory lacks log entries that the node had stored: it was set back to an older
+	// copy, or the disk ignored a sync. The error also matches ErrStorage, and Open refuses the directory from then on. Empty
+	// it and let the node rejoin; if the other voters are no majority, use [Recover].
+	ErrRolledBack = errors.New("raftstore: directory rolled back")
 	// ErrDirInUse means that another store, in this or another process, has the directory open.
 	ErrDirInUse = errors.New("raftstore: directory already in use")
 	// ErrForeignDir means that the directory was created with another Config.Name or Config.Cluster.

@@ -1,6 +1,8 @@
 package raftstore
 
 import (
+	"errors"
+	"io"
 	"testing"
 	"time"
 
@@ -43,4 +45,37 @@ func SendEmptyAppend(leader, from, to *Store, term, prev, prevTerm, commit uint6
 		RPCHeader: raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.node.id), Addr: []byte(leader.node.id)},
 		Term:      term, PrevLogEntry: prev, PrevLogTerm: prevTerm, LeaderCommitIndex: commit,
 	}, &raft.AppendEntriesResponse{})
+}
+
+// SnapshotAndEmptyLog takes a snapshot and keeps no entry before its end.
+func SnapshotAndEmptyLog(t testing.TB, s *Store) {
+	t.Helper()
+	rc := s.node.raft.ReloadableConfig()
+	rc.TrailingLogs = 0
+	if err := errors.Join(s.node.raft.ReloadConfig(rc), s.node.raft.Snapshot().Error()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// AppendBarrier makes a leader append an entry without effect.
+func AppendBarrier(s *Store) { s.node.raft.Barrier(0) }
+
+// SendSnapshot sends the leader's newest snapshot, as Raft would. edit may change the request and the data.
+func SendSnapshot(leader, to *Store, edit func(*raft.InstallSnapshotRequest, io.Reader) io.Reader) (accepted bool, err error) {
+	metas, err := leader.node.dir.Snapshots.List()
+	if err != nil {
+		return false, err
+	}
+	m, data, err := leader.node.dir.Snapshots.Open(metas[0].ID)
+	if err != nil {
+		return false, err
+	}
+	q := &raft.InstallSnapshotRequest{
+		RPCHeader:       raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(leader.node.id), Addr: []byte(leader.node.id)},
+		SnapshotVersion: m.Version, Term: leader.Stats().Term, LastLogIndex: m.Index, LastLogTerm: m.Term, Size: m.Size,
+		Configuration: raft.EncodeConfiguration(m.Configuration), ConfigurationIndex: m.ConfigurationIndex,
+	}
+	var r raft.InstallSnapshotResponse
+	err = leader.node.transport.InstallSnapshot(raft.ServerID(to.node.id), raft.ServerAddress(to.node.id), q, &r, edit(q, data))
+	return r.Success, errors.Join(err, data.Close())
 }

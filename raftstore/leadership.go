@@ -21,7 +21,7 @@ type leadership struct {
 func (n *raftNode) queryLeadership() leadership {
 	for {
 		term := n.raft.CurrentTerm()
-		self := n.raft.State() == raft.Leader
+		self := n.raft.State() == raft.Leader && !n.transport.HasResigned(term)
 		_, id := n.raft.LeaderWithID()
 		if n.raft.CurrentTerm() != term {
 			continue
@@ -30,7 +30,7 @@ func (n *raftNode) queryLeadership() leadership {
 			return leadership{n.id, term, true}
 		}
 		if datadir.NodeID(id) == n.id {
-			id = "" // it has just stepped down
+			id = "" // it has just stepped down, or resigned
 		}
 		return leadership{datadir.NodeID(id), term, false}
 	}
@@ -92,6 +92,9 @@ func (s *Store) watchLeadership() {
 			s.writes.queue.Probe()
 			s.reads.rounds.retryNow()
 			s.peers.wakeup.wakeLoop()
+			if was.self && n.transport.HasResigned(was.term) {
+				n.log.Warn("gave up leadership, because a write to the log hangs", "term", was.term)
+			}
 			if now.leader != was.leader {
 				n.log.Info("leader changed", "leader", string(now.leader), "term", now.term)
 				n.notices.Send(Notice{Kind: NoticeLeader, Peer: now.leader.Name()})

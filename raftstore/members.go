@@ -72,6 +72,9 @@ func (n *raftNode) OwnStatus() autopilot.PeerStatus {
 		Expect: n.cfg.BootstrapExpect, Voters: n.cfg.Voters,
 		Learner: n.cfg.Learner, Applied: n.fsm.View().Applied, MaxEntryVersion: n.maxEntryVersion,
 	}
+	if n.dir.HasVerdict(datadir.NameTaken) {
+		c.NameTaken, c.Learner = true, true
+	}
 	var voters []string
 	for _, id := range n.Voters() {
 		voters = append(voters, id.Name())

@@ -25,18 +25,23 @@ type peerManager struct {
 	writes       *proposer
 	settings     *settingsReplicator
 	bootstrapper *bootstrap.Bootstrapper
+	names        *nameGuard
 	wakeup       wakeup // for runPeerLoop
 	invalidHints atomic.Uint64
 
 	// Used only by runPeerLoop.
 	planner  autopilot.Planner
 	lastStep autopilot.Step // a repeated step is logged once
+
+	loggedNeed, loggedWaiting string
+	loggedAt                  time.Time
 }
 
 // newPeerManager needs a node that already listens.
 func newPeerManager(n *raftNode, writes *proposer, settings *settingsReplicator, wake wakeup) *peerManager {
 	return &peerManager{
 		node: n, life: n.life, writes: writes, settings: settings, wakeup: wake,
+		names:   &nameGuard{node: n, confirmedAt: map[datadir.NodeID]time.Time{}},
 		planner: autopilot.Planner{Timing: autopilot.TimingFor(n.cfg.HeartbeatTimeout, n.cfg.DeadAfter)},
 		bootstrapper: &bootstrap.Bootstrapper{
 			Node: n, Identity: n.dir.Identity, RPC: n.rpc, Peers: n.peerTable, Logger: n.log,
@@ -53,13 +58,8 @@ func (pm *peerManager) runPeerLoop() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	<-timer.C
-	logged := ""
 	for {
-		if w := pm.bootstrapper.WaitingFor(); w != logged {
-			if logged = w; w != "" {
-				pm.node.log.Info("waiting", "for", strings.TrimPrefix(w, "for "))
-			}
-		}
+		pm.logWaiting()
 		pm.settings.replicateSettings(time.Now())
 		wait := slow
 		if l := pm.node.leadership.Load(); l.self {
@@ -88,13 +88,26 @@ func (pm *peerManager) runPeerLoop() {
 	}
 }
 
-// autopilotView returns the autopilot's input and the index of the configuration in it. ok is false unless this node is a ready
-// leader.
-func (pm *peerManager) autopilotView() (v autopilot.View, index uint64, ok bool) {
+// logWaiting logs what the node waits for when that changes. The errors of connections can differ with each attempt, so a
+// change in them alone is logged only now and then.
+func (pm *peerManager) logWaiting() {
+	need := pm.bootstrapper.DescribeNeed()
+	if need == pm.loggedNeed && time.Since(pm.loggedAt) < 10*pm.node.cfg.HeartbeatTimeout {
+		return
+	}
+	w := pm.bootstrapper.WaitingFor()
+	if w != "" && w != pm.loggedWaiting {
+		pm.node.log.Info("waiting", "for", strings.TrimPrefix(w, "for "))
+	}
+	pm.loggedNeed, pm.loggedWaiting, pm.loggedAt = need, w, time.Now()
+}
+
+// autopilotView returns the autopilot's input. ok is false unless this node is a ready leader.
+func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 	term, ok := pm.node.ReadyTerm()
 	f := pm.node.raft.GetConfiguration()
 	if !ok || f.Error() != nil {
-		return v, 0, false
+		return v, false
 	}
 	v = autopilot.View{Now: time.Now(), Term: term, Self: pm.node.OwnStatus(), Statuses: pm.bootstrapper.RecentPeers()}
 	for _, m := range f.Configuration().Servers {
@@ -103,16 +116,19 @@ func (pm *peerManager) autopilotView() (v autopilot.View, index uint64, ok bool)
 		})
 	}
 	v.Hints, v.Forgotten = pm.node.peerTable.HintsAndForgotten()
-	return v, f.Index(), true
+	return v, true
 }
 
 // reconcileMembers makes at most one change to the configuration, and reports whether to check again soon.
 func (pm *peerManager) reconcileMembers() (more bool) {
-	v, index, ok := pm.autopilotView()
+	v, ok := pm.autopilotView()
 	if !ok || pm.writes.transferring.Load() {
 		return true
 	}
 	step, soon := pm.planner.NextStep(v)
+	for _, c := range pm.planner.NameConflicts {
+		pm.names.confirmConflict(c)
+	}
 	for _, t := range pm.planner.ReachabilityChanges {
 		if t.Unreachable {
 			pm.node.log.Warn("a peer is unreachable", "peer", string(t.ID))
@@ -130,7 +146,8 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 		pm.lastStep = step
 		pm.node.log.Info("changing the configuration", "change", step.Kind.String(), "peer", string(step.ID), "reason", step.Reason)
 	}
-	// Raft refuses the change if the configuration is no longer at index. The next pass sees the result.
+	// Raft takes a change only once the one before is committed. A later pass sees the result.
+	const index = 0 // of the configuration to change: any, because raft 1.8 does not report it
 	id, addr, wait := raft.ServerID(step.ID), datadir.RaftAddress(step.Addr, step.ID), pm.node.cfg.HeartbeatTimeout
 	switch step.Kind {
 	case autopilot.AddLearner:
@@ -195,7 +212,7 @@ func (pm *peerManager) scheduleRemoval(id datadir.NodeID) {
 
 // forgetAsLeader schedules a peer's removal if a reachable majority would remain.
 func (pm *peerManager) forgetAsLeader(id datadir.NodeID) error {
-	v, _, ok := pm.autopilotView()
+	v, ok := pm.autopilotView()
 	if !ok {
 		return ErrNotLeader
 	}
@@ -243,9 +260,8 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 		}
 		select {
 		case err := <-answer:
-			var refused *rpc.RefusedError
 			switch asked = false; {
-			case errors.Is(err, ErrNoMajority), errors.As(err, &refused):
+			case errors.Is(err, ErrNoMajority), rpc.IsRefusedCall(err):
 				return fmt.Errorf("raftstore: forgetting %s: %w", id, ErrNoMajority)
 			case errors.Is(err, ErrDenied):
 				return fmt.Errorf("raftstore: forgetting %s: %w", id, err)

@@ -61,6 +61,12 @@ func (n *raftNode) openDataDir() (err error) {
 	if identity.Recovering {
 		return ErrRecovering
 	}
+	if n.dir.HasVerdict(datadir.RolledBack) {
+		return rollbackError("a leader found that it lacks entries that it had stored")
+	}
+	if n.dir.HasVerdict(datadir.NameTaken) {
+		n.log.Warn("this node will not vote until its directory is emptied, because it has run beside another with its name")
+	}
 	n.id = identity.ID
 	return nil
 }
@@ -71,7 +77,8 @@ func (n *raftNode) listenForPeers(handle func(rpc.Request, rpc.ReplyFunc), onRaf
 		Network: n.cfg.Network, TLS: n.cfg.TLS, Listen: n.cfg.Listen, Advertise: n.cfg.Advertise, Cluster: n.cfg.Cluster,
 		Identity: n.dir.Identity.Get, Addresses: n.Addresses, MayVote: n.acl.CanWriteAll,
 		Handle: handle, OnRaftConnClosed: onRaftConnClosed,
-		Timeout: n.rpcTimeout(), RedialDelay: n.cfg.HeartbeatTimeout / 5, Logger: n.log,
+		IsRaftStuck: func() bool { return n.logs.CurrentWriteDuration(time.Now()) > 15*n.rpcTimeout() },
+		Timeout:     n.rpcTimeout(), RedialDelay: n.cfg.HeartbeatTimeout / 5, Logger: n.log,
 	})
 	if errors.Is(err, syscall.EADDRINUSE) {
 		err = wrapErrors(ErrAddrInUse, err)
@@ -87,6 +94,11 @@ func (n *raftNode) listenForPeers(handle func(rpc.Request, rpc.ReplyFunc), onRaf
 
 func (n *raftNode) rpcTimeout() time.Duration {
 	return max(2*n.cfg.HeartbeatTimeout, 200*time.Millisecond)
+}
+
+// IsDiskHanging reports whether a write to the log has taken longer than peers wait for it.
+func (n *raftNode) IsDiskHanging() bool {
+	return n.logs.CurrentWriteDuration(time.Now()) > n.rpcTimeout()
 }
 
 func (n *raftNode) raftConfig() *raft.Config {

@@ -18,6 +18,7 @@ type snapshotter struct {
 	node        *raftNode
 	minLogBytes atomic.Int64 // Config.SnapshotBytes; tests change it
 	taken       atomic.Uint64
+	replacedAt  time.Time // of the last attempt to replace a corrupt snapshot
 }
 
 // dirCheckInterval is how often the directory is checked. Open files stay writable after their directory is deleted, so
@@ -60,7 +61,7 @@ func (s *snapshotter) snapshotIfDue() {
 	stats, servers := n.fsm.Stats(), n.raftServers()
 	rank := slices.IndexFunc(servers, func(m raft.Server) bool { return m.ID == raft.ServerID(n.id) })
 	threshold := fsm.SnapshotThreshold(max(s.minLogBytes.Load(), n.fsm.View().Bytes/2), rank, len(servers))
-	if stats.LogBytes < threshold {
+	if !s.isSnapshotDue(stats.LogBytes, threshold) {
 		return
 	}
 	rc := n.raft.ReloadableConfig()
@@ -79,6 +80,21 @@ func (s *snapshotter) snapshotIfDue() {
 		n.log.Warn("could not take a snapshot", "error", err)
 		n.notices.Send(Notice{Kind: NoticeSnapshot, Took: time.Since(start), Err: err})
 	}
+}
+
+// isSnapshotDue applies the threshold, with two exceptions for followers that need this node's snapshot. A corrupt one is
+// replaced, and while one is being sent the log after it is kept, within a bound.
+func (s *snapshotter) isSnapshotDue(logBytes, threshold int64) bool {
+	n := s.node
+	if n.dir.Snapshots.NeedsReplacement() && time.Since(s.replacedAt) >= 10*n.cfg.HeartbeatTimeout {
+		s.replacedAt = time.Now()
+		n.log.Warn("replacing a corrupt snapshot", "error", n.dir.Snapshots.Err())
+		return true
+	}
+	if n.transport.IsSendingSnapshot() {
+		threshold *= 4
+	}
+	return logBytes >= threshold
 }
 
 // markLogStarted records in the identity file that the log has entries. From then on, an empty log means data loss.

@@ -1,6 +1,10 @@
 package raftstore
 
-import "github.com/hashicorp/raft"
+import (
+	"github.com/hashicorp/raft"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+)
 
 // Stats is a snapshot of a node's status and counters.
 type Stats struct {
@@ -48,6 +52,9 @@ type Stats struct {
 	RefusedCertificates uint64 // ErrCertificate
 	RefusedClusters     uint64 // ErrCluster
 	RefusedVersions     uint64 // ErrVersion
+
+	NameConflicts int  // other running nodes with this node's name; on the leader, duplicates of any name
+	NameTaken     bool // this node has run beside an earlier one with its name, and gets no vote with this directory
 }
 
 // Stats returns the node's status and counters.
@@ -75,5 +82,6 @@ func (s *Store) Stats() Stats {
 	}
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()
 	st.Rounds, st.RoundsServed = s.reads.rounds.roundCounts()
+	st.NameConflicts, st.NameTaken = s.peers.names.countConflicts(), n.dir.HasVerdict(datadir.NameTaken)
 	return st
 }

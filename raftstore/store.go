@@ -82,6 +82,7 @@ func (s *Store) startPartLoops() {
 		s.watchLeadership,
 		s.writes.runSendLoop,
 		s.writes.runAppendLoop,
+		n.transport.RunInbound,
 		n.transport.RunCommitPush,
 		s.peers.runPeerLoop,
 		s.leases.runRenewalLoop,
@@ -169,11 +170,11 @@ func (s *Store) WaitReady(ctx context.Context) error {
 	if !errors.Is(err, ErrNoLeader) {
 		return err
 	}
-	if refusal := s.node.rpc.RecentRefusal(); refusal != nil {
-		err = wrapErrors(err, refusal)
-	}
 	if w := s.peers.bootstrapper.WaitingFor(); w != "" {
-		return fmt.Errorf("%w; waiting %s", err, w)
+		err = fmt.Errorf("%w; waiting %s", err, w)
+	}
+	if refusal := s.node.rpc.RecentRefusal(); refusal != nil {
+		err = fmt.Errorf("%w%.0w", err, refusal) // only for errors.Is: the text names it already
 	}
 	return err
 }

@@ -66,6 +66,7 @@ func (p *Planner) newDecision(v View) *decision {
 	for _, m := range v.Servers {
 		d.leaving[m.ID] = d.removalReason(m)
 	}
+	p.NameConflicts = d.findNameConflicts()
 	return d
 }
 
@@ -97,7 +98,7 @@ func (d *decision) removalReason(m Server) string {
 // lost.
 func (d *decision) isReplacement(o, old Server) bool {
 	c, alive := d.reachable[o.ID]
-	return alive && o.ID != old.ID && o.ID.Name() == old.ID.Name() && (o.Voter || !old.Voter || !d.mustBeLearner(c))
+	return alive && !c.NameTaken && o.ID != old.ID && o.ID.Name() == old.ID.Name() && (o.Voter || !old.Voter || !d.mustBeLearner(c))
 }
 
 // isVouchedFor reports whether the discovery source of this node or of a reachable voter says that a silent node is not

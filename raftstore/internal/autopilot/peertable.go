@@ -60,14 +60,14 @@ type PeerTable struct {
 	forgotten      map[datadir.NodeID]bool
 	forgottenOrder []datadir.NodeID // oldest first
 	statuses       map[datadir.NodeID]PeerStatus
-	indirectAddrs  map[string]struct{} // learned from other peers
+	indirectAddrs  map[string]time.Time // learned from other peers, and when
 }
 
 // NewPeerTable returns an empty table.
 func NewPeerTable() *PeerTable {
 	return &PeerTable{
 		hints: map[string]Hint{}, forgotten: map[datadir.NodeID]bool{},
-		statuses: map[datadir.NodeID]PeerStatus{}, indirectAddrs: map[string]struct{}{},
+		statuses: map[datadir.NodeID]PeerStatus{}, indirectAddrs: map[string]time.Time{},
 	}
 }
 
@@ -113,6 +113,9 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 		}
 	}
 	c.Forgotten = nil
+	if old.NameTaken {
+		c.NameTaken, c.Learner = true, true
+	}
 	if c.Applied+MaxLag >= applied {
 		if c.CaughtUpSince = old.CaughtUpSince; c.CaughtUpSince.IsZero() || now.Sub(old.ReceivedAt) > ttl {
 			c.CaughtUpSince = now
@@ -120,6 +123,16 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 	}
 	t.statuses[c.ID] = c
 	return !known || old.Cluster != c.Cluster || old.Addr != c.Addr || now.Sub(old.ReceivedAt) > ttl
+}
+
+// MarkNameTaken sets NameTaken in a peer's present and future statuses. A peer of an older version does not set it itself.
+func (t *PeerTable) MarkNameTaken(id datadir.NodeID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if c, known := t.statuses[id]; known {
+		c.NameTaken, c.Learner = true, true
+		t.statuses[id] = c
+	}
 }
 
 // CommonEntryVersion returns the highest version of log entries that all these nodes support, or 0 if one has not announced
@@ -171,14 +184,20 @@ func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []Peer
 }
 
 // AddIndirectAddresses records the addresses of another node's peers.
-func (t *PeerTable) AddIndirectAddresses(addrs ...string) {
+func (t *PeerTable) AddIndirectAddresses(now time.Time, addrs ...string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.expireIndirectAddresses(now)
 	for _, a := range addrs {
-		if len(t.indirectAddrs) < maxPeers {
-			t.indirectAddrs[a] = struct{}{}
+		if _, known := t.indirectAddrs[a]; known || len(t.indirectAddrs) < maxPeers {
+			t.indirectAddrs[a] = now
 		}
 	}
+}
+
+// expireIndirectAddresses drops the addresses that peers have stopped naming, which may have passed to other machines.
+func (t *PeerTable) expireIndirectAddresses(now time.Time) {
+	maps.DeleteFunc(t.indirectAddrs, func(_ string, at time.Time) bool { return now.Sub(at) > statusRetention })
 }
 
 // AnnounceTargets adds all known addresses to addrs and returns up to maxAnnounceTargets of them, without except. The choice

@@ -84,6 +84,7 @@ type ReachabilityChange struct {
 type Planner struct {
 	Timing
 	ReachabilityChanges []ReachabilityChange // found by the last call of NextStep
+	NameConflicts       []NameConflict       // likewise
 
 	term         uint64
 	termStart    time.Time                    // time of the term's first decision

@@ -590,3 +590,33 @@ func TestForgetsMany(t *testing.T) {
 		}
 	}
 }
+
+func TestDuplicateDoesNotDisplaceLearner(t *testing.T) {
+	r := &Planner{Timing: TimingFor(500*time.Millisecond, 0)}
+	a, first, second := healthyStatus(testNodeID("a", 1)), healthyStatus(testNodeID("b", 2)), healthyStatus(testNodeID("b", 1))
+	second.CaughtUpSince = start
+	v := View{Now: start.Add(time.Hour), Term: 1, Self: a, Statuses: []PeerStatus{second, first}}
+	v.Servers = []Server{{a.ID, a.Addr, true}, {first.ID, first.Addr, false}, {second.ID, second.Addr, false}}
+	if s, _ := r.NextStep(v); s.Kind != None || !slices.Equal(r.NameConflicts, []NameConflict{{v.Servers[1], v.Servers[2]}}) {
+		t.Errorf("both run: %+v, %+v", s, r.NameConflicts)
+	}
+	table := NewPeerTable()
+	table.RecordStatus(second, v.Now, 0, time.Second)
+	table.MarkNameTaken(second.ID)
+	table.RecordStatus(second, v.Now, 0, time.Second) // as an older version announces itself
+	v.Statuses, v.Now = table.RecentStatuses(v.Now, time.Second), v.Now.Add(time.Minute)
+	if s, _ := r.NextStep(v); s.Kind != None {
+		t.Errorf("the first is away: %+v", s)
+	}
+}
+
+func TestIndirectAddressesExpire(t *testing.T) {
+	table := NewPeerTable()
+	for i := range maxPeers {
+		table.AddIndirectAddresses(start, fmt.Sprint("old:", i))
+	}
+	table.AddIndirectAddresses(start.Add(time.Hour), "new:1")
+	if got := table.AnnounceTargets(map[string]bool{}, ""); !slices.Equal(got, []string{"new:1"}) {
+		t.Errorf("%d addresses", len(got))
+	}
+}

@@ -11,6 +11,7 @@ import (
 //   - A new node joins as a learner. It is promoted once it has kept up for Stabilization, is not degraded, and a voter is
 //     needed. Odd numbers of voters are preferred, because an even number tolerates no more failures. Among several
 //     candidates, one from the zone with the fewest voters wins.
+//   - A node that runs beside an earlier one with its name is not promoted, and does not replace it later.
 //   - Promotions come before demotions, and those before removals. Servers that have left (gone, forgotten, or replaced by
 //     a new directory with the same name) are removed before those that are only unreachable, and learners before voters.
 //   - No change leaves the reachable voters without a majority. At most (voters-1)/2 voters are removed per RemovalWindow.
@@ -56,7 +57,7 @@ func (d *decision) planPromotion() Step {
 	var eligible []Server
 	for _, m := range d.Servers {
 		c, alive := d.reachable[m.ID]
-		if m.Voter || !alive || d.leaving[m.ID] != "" || d.mustBeLearner(c) || c.Degraded {
+		if m.Voter || !alive || d.leaving[m.ID] != "" || d.mustBeLearner(c) || c.Degraded || d.isDuplicate(m.ID) {
 			continue
 		}
 		if c.CaughtUpSince.IsZero() || d.Now.Sub(c.CaughtUpSince) < d.Stabilization {

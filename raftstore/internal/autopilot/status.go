@@ -17,6 +17,7 @@ type PeerStatus struct {
 	MaxEntryVersion uint16 // the highest version of log entries that it supports
 	Learner         bool
 	Degraded        bool // its discovery source is unhealthy
+	NameTaken       bool // it has run beside an earlier node with its name; implies Learner
 	Applied         uint64
 	Zone            string
 	Gone            []string // names of the nodes that it considers gone for good
@@ -39,6 +40,9 @@ func (c *PeerStatus) Append(b []byte) []byte {
 	f = appendStringList(f, c.Vouched)
 	f = appendStringList(f, c.Forgotten)
 	f = codec.AppendUint(f, uint64(c.MaxEntryVersion))
+	if c.NameTaken {
+		f = codec.AppendBool(f, true)
+	}
 	return codec.AppendString(b, f)
 }
 
@@ -69,6 +73,7 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	if c.MaxEntryVersion = 1; len(f.B) > 0 && f.Err == nil { // a node that omits the field supports version 1
 		c.MaxEntryVersion = uint16(min(f.Uint(), 1<<16-1))
 	}
+	c.NameTaken = len(f.B) > 0 && f.Bool()
 	if f.Err != nil || !c.ID.Valid() || c.Expect > datadir.MaxVoters || c.Voters > datadir.MaxVoters {
 		d.Fail()
 	}

@@ -44,8 +44,14 @@ func TestGolden(t *testing.T) {
 	// Later versions may encode more fields, and earlier ones fewer.
 	whole := &codec.Decoder{B: c.Append(nil)}
 	body := whole.Blob()
-	d = &codec.Decoder{B: codec.AppendString(nil, append(bytes.Clone(body), "more"...))}
-	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, c) {
+	more := c
+	more.NameTaken = true
+	whole = &codec.Decoder{B: more.Append(nil)}
+	if got := whole.Blob(); string(got) != string(body)+"\x01" {
+		t.Errorf("with NameTaken: %q", got)
+	}
+	d = &codec.Decoder{B: codec.AppendString(nil, append(bytes.Clone(body), "\x01more"...))}
+	if got := DecodePeerStatus(d); d.End() != nil || !reflect.DeepEqual(got, more) {
 		t.Errorf("more: %+v, %v", got, d.Err)
 	}
 	less := c

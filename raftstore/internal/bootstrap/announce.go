@@ -27,8 +27,10 @@ func (b *Bootstrapper) Announce() {
 		return
 	}
 	addrs := map[string]bool{}
-	for _, a := range b.Join {
-		addrs[a] = true
+	for _, seed := range b.Join {
+		for _, a := range b.RPC.ExpandSeed(seed) {
+			addrs[a] = true
+		}
 	}
 	for _, id := range b.Node.Members() {
 		for _, a := range b.Node.Addresses(id) {
@@ -97,7 +99,7 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 		b.Node.FailRemoved()
 		return
 	}
-	b.Peers.AddIndirectAddresses(slices.DeleteFunc(peerAddrs, func(a string) bool { return a == me.Addr })...)
+	b.Peers.AddIndirectAddresses(time.Now(), slices.DeleteFunc(peerAddrs, func(a string) bool { return a == me.Addr })...)
 	if !c.Cluster.IsZero() {
 		if err := b.joinCluster(c.Cluster); err != nil {
 			b.Node.FailStorage(err)

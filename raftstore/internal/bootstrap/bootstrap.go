@@ -22,6 +22,7 @@ type Node interface {
 	Members() []datadir.NodeID
 	Voters() []datadir.NodeID
 	Addresses(datadir.NodeID) []string
+	IsDiskHanging() bool
 
 	BootstrapRaft(*datadir.Proposal) // starts the log of a newly formed cluster
 	Campaign()                       // starts an election immediately
@@ -51,8 +52,21 @@ func (b *Bootstrapper) RecentPeers() []autopilot.PeerStatus {
 	return b.Peers.RecentStatuses(time.Now(), b.StatusTTL)
 }
 
-// WaitingFor describes what this node needs before it can serve. It returns "" if the node is ready or has stopped.
+// WaitingFor describes what this node needs before it can serve, and which connections fail. It returns "" if the node is
+// ready or has stopped.
 func (b *Bootstrapper) WaitingFor() string {
+	need := b.DescribeNeed()
+	if need == "" {
+		return ""
+	}
+	if failures := b.RPC.DescribeFailures(); failures != "" {
+		return need + "; " + failures
+	}
+	return need
+}
+
+// DescribeNeed is WaitingFor without the connections.
+func (b *Bootstrapper) DescribeNeed() string {
 	select {
 	case <-b.Stop:
 		return ""
@@ -65,7 +79,13 @@ func (b *Bootstrapper) WaitingFor() string {
 	if leader, _ := b.Node.Leader(); leader != "" {
 		return ""
 	}
+	if b.Node.IsDiskHanging() {
+		return "for its disk: a write to the log has not finished"
+	}
 	heard, voters := 0, b.Node.Voters()
+	if len(voters) == 0 {
+		return fmt.Sprintf("for a leader to add this node and to reach it at its advertised address, %s", b.RPC.Advertise())
+	}
 	for _, id := range voters {
 		if id == b.Identity.Get().ID || slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return c.ID == id }) {
 			heard++

@@ -83,14 +83,8 @@ func findExpectMismatch(self autopilot.PeerStatus, recent []autopilot.PeerStatus
 
 // waitingReason describes what a node without a cluster waits for.
 func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus) string {
-	met := []string{}
-	for _, c := range recent {
-		if c.Cluster.IsZero() && c.Expect == self.Expect && !c.Learner {
-			met = append(met, c.ID.Name())
-		}
-	}
 	if self.Expect == 0 {
-		return fmt.Sprintf("for a cluster to join: of the nodes met, %d, none belongs to one", len(recent))
+		return describeMissingCluster(recent)
 	}
 	if c := findExpectMismatch(self, recent); c != nil {
 		return fmt.Sprintf("for all to expect the same number of nodes: here it is %d, %s expects %d", self.Expect, c.ID.Name(), c.Expect)
@@ -100,7 +94,7 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 	}
 	ms := initialMembers(self, recent)
 	if ms == nil {
-		return fmt.Sprintf("for %d nodes that expect %d: met, besides this one, %s", self.Expect, self.Expect, cmp.Or(strings.Join(met, ", "), "none"))
+		return fmt.Sprintf("for %d nodes that expect %d: met, besides this one, %s", self.Expect, self.Expect, describePeersMet(self, recent))
 	}
 	if ms[0].ID != self.ID {
 		return fmt.Sprintf("for %s to propose a cluster", ms[0].ID.Name())
@@ -113,6 +107,38 @@ func waitingReason(i datadir.Identity, self autopilot.PeerStatus, recent []autop
 		return "for itself to make a cluster of one"
 	}
 	return "for " + strings.Join(others, ", ") + " to accept a cluster"
+}
+
+// describeMissingCluster describes what a node waits for that can only join.
+func describeMissingCluster(recent []autopilot.PeerStatus) string {
+	if len(recent) == 0 {
+		return "for a cluster to join: no node was met, and without BootstrapExpect this one forms none"
+	}
+	text := fmt.Sprintf("for a cluster to join: of the nodes met, %d, none belongs to one", len(recent))
+	if !slices.ContainsFunc(recent, func(c autopilot.PeerStatus) bool { return c.Expect > 0 || !c.Cluster.IsZero() }) {
+		text += ", and none will form one, because BootstrapExpect is set neither here nor there"
+	}
+	return text
+}
+
+// describePeersMet lists the peers without a cluster, and says which of them do not count toward forming one.
+func describePeersMet(self autopilot.PeerStatus, recent []autopilot.PeerStatus) string {
+	var met []string
+	counted := map[string]bool{self.ID.Name(): true}
+	for _, c := range recent {
+		switch name := c.ID.Name(); {
+		case !c.Cluster.IsZero():
+		case c.Learner:
+			met = append(met, name+" (not counted: a learner)")
+		case c.Expect == 0:
+			met = append(met, name+" (not counted: no BootstrapExpect)")
+		case counted[name]:
+			met = append(met, name+" (not counted: the name is used twice)")
+		default:
+			met, counted[name] = append(met, name), true
+		}
+	}
+	return cmp.Or(strings.Join(met, ", "), "none")
 }
 
 // refusalReason returns why p must be refused, or "" if it can be accepted.

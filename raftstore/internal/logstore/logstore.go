@@ -4,6 +4,7 @@ package logstore
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -33,6 +34,8 @@ type Store struct {
 	needsFollowerAck func() bool
 	wg               sync.WaitGroup
 	writeStart       atomic.Pointer[time.Time] // of the append in progress; nil if there is none
+	setStart         atomic.Pointer[time.Time] // the same for Set
+	placeholder      atomic.Uint64             // see SetPlaceholder
 
 	mu      sync.RWMutex
 	pending *pendingBatch // the batch that is being written or has failed; nil if there is none
@@ -120,8 +123,21 @@ func (l *Store) LastIndex() (uint64, error) {
 // IsMonotonic tells Raft that the log allows no gaps, so that Raft clears it when it installs a snapshot.
 func (l *Store) IsMonotonic() bool { return true }
 
+// OldestIndex returns the index of the oldest entry on disk, or 0 if there is none. It does not wait for a write.
+func (l *Store) OldestIndex() uint64 { return l.wal.First() }
+
+// SetPlaceholder makes an empty log pretend to have an entry of term 0 at index, and discard the entry that Raft replaces it
+// with. 0 ends that.
+func (l *Store) SetPlaceholder(index uint64) { l.placeholder.Store(index) }
+
+func (l *Store) isPlaceholder(index uint64) bool { return index != 0 && index == l.placeholder.Load() }
+
 // GetLog reads an entry.
 func (l *Store) GetLog(index uint64, out *raft.Log) error {
+	if l.isPlaceholder(index) {
+		*out = raft.Log{Index: index, Type: raft.LogNoop}
+		return nil
+	}
 	l.mu.RLock()
 	a := l.pending
 	l.mu.RUnlock()
@@ -153,6 +169,9 @@ func (l *Store) StoreLogs(es []*raft.Log) error {
 	if err := l.awaitPendingBatch(); err != nil {
 		return err
 	}
+	if len(es) == 1 && l.isPlaceholder(es[0].Index) {
+		return nil
+	}
 	rs := make([]wal.Record, len(es))
 	commands := true
 	for i, e := range es {
@@ -181,9 +200,9 @@ func (l *Store) appendTimed(rs []wal.Record) error {
 	return l.wal.Append(rs)
 }
 
-// CurrentWriteDuration returns how long the append in progress has taken so far, or 0 if there is none.
+// CurrentWriteDuration returns how long the write in progress has taken so far, or 0 if there is none.
 func (l *Store) CurrentWriteDuration(now time.Time) time.Duration {
-	if t := l.writeStart.Load(); t != nil {
+	if t := cmp.Or(l.writeStart.Load(), l.setStart.Load()); t != nil {
 		return now.Sub(*t)
 	}
 	return 0
@@ -230,6 +249,13 @@ func (l *Store) Set(key, value []byte) error {
 	if old, ok := l.wal.Stable(string(key)); ok && bytes.Equal(old, value) {
 		return nil
 	}
+	// In a later term this node acknowledges entries as a follower, so those that it wrote as leader must be durable.
+	if err := l.awaitPendingBatch(); err != nil {
+		return err
+	}
+	now := time.Now()
+	l.setStart.Store(&now)
+	defer l.setStart.Store(nil)
 	if err := l.wal.SetStable(string(key), value); err != nil {
 		return l.exitOnFault(err)
 	}

@@ -76,6 +76,7 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 	}
 	nc, err := e.cfg.Network.DialContext(ctx, "tcp", addr)
 	if err != nil {
+		e.recordConnOutcome("to "+addr, err)
 		return nil, err
 	}
 	disableNagle(nc)
@@ -95,6 +96,7 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 	_ = c.SetDeadline(end)
 	peer, err := e.sendHello(ctx, c, purpose, to)
 	e.updateDialBackoff(key, err)
+	e.recordConnOutcome("to "+addr, err)
 	if err != nil {
 		c.closeAbruptly()
 		e.recordFailedHello("out", addr, err)

@@ -17,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// Config configures an Endpoint. TLS, Advertise, MayVote and OnRaftConnClosed are optional.
+// Config configures an Endpoint. TLS, Advertise, MayVote, IsRaftStuck and OnRaftConnClosed are optional.
 type Config struct {
 	Network   clusterparts.Network
 	TLS       *tls.Config
@@ -28,6 +28,7 @@ type Config struct {
 	Identity         func() datadir.Identity
 	Addresses        func(datadir.NodeID) []string    // addresses to try after the one that the node advertised
 	MayVote          func(name string) bool           // which nodes may open Raft connections; nil allows all
+	IsRaftStuck      func() bool                      // while true, new inbound Raft connections are closed
 	OnRaftConnClosed func(datadir.NodeID)             // an inbound Raft connection from that node has ended
 	Handle           func(c Request, reply ReplyFunc) // must not block for long
 
@@ -61,6 +62,8 @@ type Endpoint struct {
 	backoffs      map[string]dialBackoff // by node ID and address
 	lastRefusal   error                  // of an outbound connection
 	lastRefusalAt time.Time
+	failures      map[string]connFailure   // by "to address" or "from host"
+	seeds         map[string]*resolvedSeed // by host:port
 }
 
 const (
@@ -80,6 +83,7 @@ func Listen(cfg Config) (*Endpoint, error) {
 		cfg: cfg, stop: make(chan struct{}), open: map[*conn]struct{}{},
 		peerAddrs: map[datadir.NodeID]string{}, clients: map[string]*Client{},
 		warnedAt: map[string]time.Time{}, backoffs: map[string]dialBackoff{},
+		failures: map[string]connFailure{}, seeds: map[string]*resolvedSeed{},
 	}
 	e.raft = &StreamLayer{endpoint: e, accepted: make(chan *raftConn), closed: make(chan struct{})}
 	e.ctx, e.cancel = context.WithCancel(context.Background())

@@ -8,16 +8,18 @@ import (
 
 // The kinds of requests. The numbers are part of the wire protocol.
 const (
-	KindTerm        = 1  // returns the receiver's term
-	KindReadIndex   = 2  // returns the leader's confirmed commit index
-	KindForward     = 3  // a group of operations for the leader to propose
-	KindAnnounce    = 4  // the sender's status; returns the receiver's
-	KindAccept      = 5  // a proposal to form a cluster
-	KindCommit      = 6  // the cluster ID of a proposal that all members have accepted
-	KindLeases      = 7  // lease renewals and lookups
-	KindForget      = 8  // the ID of a node to remove
-	KindHashReport  = 9  // the hash of the sender's state, for the consistency check
-	KindProbeLeader = 10 // the leader's ID; succeeds if the receiver finds its port closed
+	KindTerm         = 1  // returns the receiver's term
+	KindReadIndex    = 2  // returns the leader's confirmed commit index
+	KindForward      = 3  // a group of operations for the leader to propose
+	KindAnnounce     = 4  // the sender's status; returns the receiver's
+	KindAccept       = 5  // a proposal to form a cluster
+	KindCommit       = 6  // the cluster ID of a proposal that all members have accepted
+	KindLeases       = 7  // lease renewals and lookups
+	KindForget       = 8  // the ID of a node to remove
+	KindHashReport   = 9  // the hash of the sender's state, for the consistency check
+	KindProbeLeader  = 10 // the leader's ID; succeeds if the receiver finds its port closed
+	KindRolledBack   = 11 // an index that the receiver had stored; it stops if its log is shorter
+	KindNameConflict = 12 // two running nodes with one name, of which the receiver is one
 )
 
 // ReplyFunc sends the reply to a Request. It does not block, and may be called after the handler has returned.
@@ -42,6 +44,12 @@ var (
 	// ErrDenied means that the peer does not permit the request, which had no effect. The reply's body comes with it.
 	ErrDenied = errors.New("raftstore: not permitted")
 )
+
+// IsRefusedCall reports whether a call reached its node and was refused there, as a kind that the node does not know is.
+func IsRefusedCall(err error) bool {
+	var refused *RefusedError
+	return errors.As(err, &refused) && !errors.Is(err, ErrConnectionLost)
+}
 
 // Request is an incoming call.
 type Request struct {

@@ -56,6 +56,7 @@ func (e *Endpoint) updateDialBackoff(key string, err error) {
 // per host. Others, such as a peer that is down, are logged at debug level.
 func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 	kind := ""
+	host, _, _ := net.SplitHostPort(addr)
 	e.mu.Lock()
 	switch {
 	case errors.Is(err, ErrCertificate):
@@ -74,7 +75,6 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 		if direction == "out" {
 			e.lastRefusal, e.lastRefusalAt = fmt.Errorf("%s: %w", addr, err), now
 		}
-		host, _, _ := net.SplitHostPort(addr)
 		key := kind + " " + direction + " " + host
 		if at, known := e.warnedAt[key]; !known || now.Sub(at) >= warnInterval {
 			if !known && len(e.warnedAt) >= maxRefusalRecords {
@@ -84,6 +84,9 @@ func (e *Endpoint) recordFailedHello(direction, addr string, err error) {
 		}
 	}
 	e.mu.Unlock()
+	if kind != "" && direction == "in" {
+		e.recordConnOutcome("from "+host, err)
+	}
 	if warn {
 		e.cfg.Logger.Warn("refused a connection", "direction", direction, "peer", addr, "error", err)
 	} else {

@@ -84,6 +84,10 @@ func (e *Endpoint) handleInbound(c *conn) {
 		e.serveRequests(c, peer)
 		return
 	}
+	if e.cfg.IsRaftStuck != nil && e.cfg.IsRaftStuck() { // each of the leader's retries would hold a connection and its entries
+		c.closeAbruptly()
+		return
+	}
 	lent := &raftConn{conn: c, onClose: func() {
 		if e.cfg.OnRaftConnClosed != nil {
 			e.cfg.OnRaftConnClosed(peer.id)

@@ -92,6 +92,9 @@ func (k *sink) Close() error {
 		return errors.Join(k.recordWriteError(err), k.Cancel())
 	}
 	k.done = true
+	k.s.mu.Lock()
+	k.s.owed = max(k.s.owed-1, 0)
+	k.s.mu.Unlock()
 	k.s.removeOldSnapshots()
 	return nil
 }

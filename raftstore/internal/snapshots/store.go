@@ -26,6 +26,7 @@ type Store struct {
 	mu            sync.Mutex
 	corruption    error          // the first one found
 	newestCorrupt snapshotID     // valid if corruption is set
+	owed          int            // snapshots to write until the corrupt one is removed
 	next          uint64         // number of the next snapshot, for its name
 	readers       map[string]int // open readers per snapshot; a file in use is not removed
 }
@@ -55,7 +56,13 @@ func (s *Store) scanDirectory() error {
 			}
 		}
 	}
-	_, err = s.List()
+	metas, err := s.List()
+	if len(metas) > 0 {
+		// A process that was killed may have renamed a snapshot without a sync. This one is about to acknowledge it.
+		if err := s.fs.SyncDir(s.dir); err != nil {
+			s.logger.Warn("the directory of snapshots was not synced", "error", err)
+		}
+	}
 	return err
 }
 
@@ -66,6 +73,13 @@ func (s *Store) Err() error {
 	return s.corruption
 }
 
+// NeedsReplacement reports whether a snapshot was found to be corrupt, and newer ones have not displaced it yet.
+func (s *Store) NeedsReplacement() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.owed > 0
+}
+
 // recordCorruption marks a snapshot as corrupt and returns the error.
 func (s *Store) recordCorruption(name string, off int64, reason string) error {
 	s.mu.Lock()
@@ -73,10 +87,10 @@ func (s *Store) recordCorruption(name string, off int64, reason string) error {
 	fault := &wal.CorruptError{File: name, Offset: off, Reason: reason}
 	id, _ := parseSnapshotName(filepath.Base(name))
 	if s.corruption == nil {
-		s.corruption, s.newestCorrupt = fault, id
+		s.corruption, s.newestCorrupt, s.owed = fault, id, retainCount
 	}
 	if id.compareAge(s.newestCorrupt) > 0 {
-		s.newestCorrupt = id
+		s.newestCorrupt, s.owed = id, retainCount
 	}
 	return fault
 }

@@ -34,6 +34,12 @@ type followerProgress struct {
 	knownCommit uint64    // the highest commit index that it was sent
 	lastRequest time.Time // its last forwarded group or read-index request
 	hasSender   bool      // runCommitSender was started for it
+
+	// These outlast the term.
+	storedCommit uint64    // a committed index that the peer has had on its disk
+	rolledBack   bool      // it was found to have lost entries
+	writing      int       // unanswered requests that need its disk
+	troubleAt    time.Time // when a request last failed or was slow
 }
 
 // progressLocked returns a follower's progress in a term, or nil if the term is over. The caller holds mu.
@@ -47,6 +53,11 @@ func (a *progressTracker) progressLocked(id datadir.NodeID, term uint64) *follow
 			p.matchIndex, p.knownCommit = 0, 0
 		}
 	}
+	return a.peerLocked(id)
+}
+
+// peerLocked returns a peer's record, and creates it if necessary. The caller holds mu.
+func (a *progressTracker) peerLocked(id datadir.NodeID) *followerProgress {
 	p := a.peers[id]
 	if p == nil {
 		p = &followerProgress{ID: id, wake: make(chan struct{}, 1)}
@@ -58,6 +69,13 @@ func (a *progressTracker) progressLocked(id datadir.NodeID, term uint64) *follow
 	return p
 }
 
+// withPeer calls f with a peer's record, under the lock.
+func (a *progressTracker) withPeer(id datadir.NodeID, f func(*followerProgress)) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	f(a.peerLocked(id))
+}
+
 // recordAck notes that a follower has the log up to match and was sent a commit index.
 func (a *progressTracker) recordAck(id datadir.NodeID, term, match, commit uint64) {
 	a.mu.Lock()
@@ -65,6 +83,7 @@ func (a *progressTracker) recordAck(id datadir.NodeID, term, match, commit uint6
 	if p := a.progressLocked(id, term); p != nil {
 		p.matchIndex = max(p.matchIndex, match)
 		p.knownCommit = max(p.knownCommit, min(match, commit))
+		p.storedCommit = max(p.storedCommit, p.knownCommit)
 	}
 }
 

@@ -52,3 +52,16 @@ func TestProgressTracker(t *testing.T) {
 	check("an answer of the last term", look(2, 13, 0), "b/ false")
 	check("the last term", look(1, 10, 0), "/ false")
 }
+
+// Another leader may have truncated what was acknowledged in an earlier term, unless it was committed.
+func TestDurableIndex(t *testing.T) {
+	var a progressTracker
+	a.recordAck("a", 1, 10, 7)
+	if same, later := a.durableIndex("a", 1), a.durableIndex("a", 3); same != 10 || later != 7 {
+		t.Errorf("%d in the same term, %d in a later one", same, later)
+	}
+	a.recordAck("b", 3, 5, 9)
+	if first, lagging := a.durableIndex("a", 3), a.durableIndex("b", 4); first != 7 || lagging != 5 {
+		t.Errorf("%d, and %d for one that lacks committed entries", first, lagging)
+	}
+}

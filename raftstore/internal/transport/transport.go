@@ -2,7 +2,6 @@
 package transport
 
 import (
-	"io"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,7 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
-// Node is the state of the local node that the transport reads.
+// Node is the state of the local node that the transport reads, and where it reports.
 type Node interface {
 	// IsLeaderInTerm asks Raft whether this node leads in that term right now.
 	IsLeaderInTerm(term uint64) bool
@@ -25,6 +24,10 @@ type Node interface {
 	ReadyTerm() (term uint64, ok bool)
 	// OtherMembers returns the cluster's members except this node.
 	OtherMembers() []datadir.NodeID
+	// Voters returns the members that vote.
+	Voters() []datadir.NodeID
+	// ReportRollback is called once for a follower whose log ends at last, although it had stored the entry at durable.
+	ReportRollback(id datadir.NodeID, durable, last uint64)
 }
 
 // Config configures a Transport. All fields are required.
@@ -43,7 +46,7 @@ type Config struct {
 	Stop <-chan struct{}   // closed when the node begins to stop
 }
 
-// Transport is raft.NetworkTransport with six changes.
+// Transport is raft.NetworkTransport with these changes.
 //
 // It has no pipelines. In raft 1.8 a leader that waits for room in a pipeline blocks for ever, and Shutdown with it, if the
 // goroutine that reads the responses has ended. Entries are large, so a second request in flight gained nothing measurable.
@@ -60,6 +63,12 @@ type Config struct {
 // It ignores heartbeats that would change this node's term or role: see [Transport.SetHeartbeatHandler].
 //
 // It pushes new commit indexes to followers: see [Transport.RunCommitPush].
+//
+// It falls silent on a leader whose disk hangs (resign.go), and refuses a follower that has lost entries (rollback.go).
+//
+// It gives a request the time that its size and progress call for (deadline.go, snapshot_send.go).
+//
+// It keeps Raft's picture of the log right around a snapshot: see [Transport.RunInbound].
 type Transport struct {
 	*raft.NetworkTransport
 	cfg  Config
@@ -69,26 +78,32 @@ type Transport struct {
 
 	progress         progressTracker
 	followerAdvanced chan struct{} // wakes RunCommitPush
+
+	resignedTerm   atomic.Uint64             // the last term in which this node resigned
+	snapshotSentAt atomic.Pointer[time.Time] // when a snapshot was last on its way to a follower
+
+	inbound     chan raft.RPC // from RunInbound to Raft
+	snapshotEnd *raft.Log     // what Raft must yet take for its last entry; used only by RunInbound
 }
 
 // New returns a transport over the connections of cfg.RPC.
 func New(cfg Config) *Transport {
 	stream := cfg.RPC.RaftStreamLayer()
 	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: stream, ServerAddressProvider: stream, MaxPool: 3, Timeout: cfg.RPCTimeout, Logger: cfg.Logger,
+		Stream: sizedStream{stream}, ServerAddressProvider: stream, MaxPool: 3, Timeout: cfg.RPCTimeout, Logger: cfg.Logger,
 		MaxRPCsInFlight: 1, // disables pipelines
 	})
-	return &Transport{NetworkTransport: network, cfg: cfg, followerAdvanced: make(chan struct{}, 1)}
+	return &Transport{NetworkTransport: network, cfg: cfg, followerAdvanced: make(chan struct{}, 1), inbound: make(chan raft.RPC)}
 }
 
 // Attach is called once r has started. Until then heartbeats are ignored.
 func (t *Transport) Attach(r *raft.Raft) { t.raft.Store(r) }
 
 // AppendEntries sends entries, a commit index or a heartbeat.
-func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(id raft.ServerID, _ raft.ServerAddress, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse) error {
 	heartbeat := q.PrevLogEntry == 0 && len(q.Entries) == 0 && q.LeaderCommitIndex == 0
 	q.LeaderCommitIndex = min(q.LeaderCommitIndex, lastMatchedIndex(q))
-	err := t.retryWhileLeader(id, q.Term, !heartbeat, func() error { return t.NetworkTransport.AppendEntries(id, to, q, r) })
+	err := t.retryWhileLeader(id, q.Term, !heartbeat, func() error { return t.sendAppend(datadir.NodeID(id), q, r, heartbeat) })
 	if err == nil && len(q.Entries) > 0 {
 		err = t.cfg.Log.WaitDurable(lastMatchedIndex(q)) // Raft already counts this node's copy
 	}
@@ -98,23 +113,32 @@ func (t *Transport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *ra
 	return err
 }
 
-// InstallSnapshot waits until the peer is reachable and then sends a snapshot. It cannot retry, because data can be read
-// only once.
-func (t *Transport) InstallSnapshot(id raft.ServerID, to raft.ServerAddress, q *raft.InstallSnapshotRequest, r *raft.InstallSnapshotResponse, data io.Reader) error {
-	err := t.retryWhileLeader(id, q.Term, true, func() error {
-		replied := make(chan error, 1)
-		t.cfg.RPC.ClientFor(datadir.NodeID(id)).Call(rpc.KindTerm, nil, func(_ []byte, err error) { replied <- err })
-		select {
-		case err := <-replied:
-			return err
-		case <-t.cfg.Stop:
-			return raft.ErrTransportShutdown
-		}
-	})
-	if err != nil {
-		return err
+// sendAppend makes one attempt to send q.
+func (t *Transport) sendAppend(id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool) error {
+	if t.resignIfDiskHangs(q.Term) {
+		return errResigned
 	}
-	return t.NetworkTransport.InstallSnapshot(id, to, q, r, data)
+	durable := t.progress.durableIndex(id, q.Term) // read first, so that it is older than the response
+	err := t.trackRequest(id, len(q.Entries) > 0, func() error {
+		return t.NetworkTransport.AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, r)
+	})
+	// A later leader may have truncated the follower's log, and the reply to a heartbeat need not have the log's length.
+	if err == nil && !heartbeat && r.Term == q.Term && r.LastLog < durable {
+		return t.refuseRolledBack(id, durable, r.LastLog)
+	}
+	return err
+}
+
+// callPeer makes a call and waits for its outcome.
+func (t *Transport) callPeer(id datadir.NodeID, kind byte, body []byte) error {
+	replied := make(chan error, 1)
+	t.cfg.RPC.ClientFor(id).Call(kind, body, func(_ []byte, err error) { replied <- err })
+	select {
+	case err := <-replied:
+		return err
+	case <-t.cfg.Stop:
+		return raft.ErrTransportShutdown
+	}
 }
 
 // retryWhileLeader calls f. With retry, it repeats f until it succeeds, this node no longer leads in term, or the peer is

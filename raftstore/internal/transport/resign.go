@@ -1,0 +1,51 @@
+package transport
+
+import (
+	"errors"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+)
+
+var errResigned = errors.New("transport: this leader has resigned, because its disk hangs")
+
+// HasResigned reports whether this node has given up leading in term. Raft learns of it only when the disk returns.
+func (t *Transport) HasResigned(term uint64) bool { return term != 0 && t.resignedTerm.Load() == term }
+
+// resignIfDiskHangs reports whether this leader must stay silent for the rest of term, so that the others elect a new one.
+// Raft sends heartbeats whatever the disk does, and a leadership transfer needs its main loop, which waits for the disk.
+func (t *Transport) resignIfDiskHangs(term uint64) bool {
+	now, limit := time.Now(), 2*t.cfg.RPCTimeout
+	if t.cfg.Log.CurrentWriteDuration(now) > limit && t.cfg.Node.IsLeaderInTerm(term) && t.hasHealthyMajority(now.Add(-limit)) {
+		t.resignedTerm.Store(term)
+	}
+	return t.HasResigned(term)
+}
+
+// hasHealthyMajority reports whether the other voters that have answered promptly since a time are a majority. If they are
+// not, as when all share one slow volume, resigning would replace a slow leader by none.
+func (t *Transport) hasHealthyMajority(since time.Time) bool {
+	voters, healthy := t.cfg.Node.Voters(), 0
+	for _, id := range voters {
+		t.progress.withPeer(id, func(p *followerProgress) {
+			if id != t.cfg.Self && p.writing == 0 && p.troubleAt.Before(since) {
+				healthy++
+			}
+		})
+	}
+	return healthy > len(voters)/2
+}
+
+// trackRequest calls send, and records for hasHealthyMajority how the follower did.
+func (t *Transport) trackRequest(id datadir.NodeID, needsDisk bool, send func() error) error {
+	if needsDisk {
+		t.progress.withPeer(id, func(p *followerProgress) { p.writing++ })
+		defer t.progress.withPeer(id, func(p *followerProgress) { p.writing-- })
+	}
+	start := time.Now()
+	err := send()
+	if err != nil || time.Since(start) > t.cfg.RPCTimeout {
+		t.progress.withPeer(id, func(p *followerProgress) { p.troubleAt = time.Now() })
+	}
+	return err
+}

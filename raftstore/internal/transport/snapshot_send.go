@@ -1,0 +1,115 @@
+package transport
+
+import (
+	"context"
+	"io"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+)
+
+// The times of a snapshot, in units of RPCTimeout.
+const (
+	snapshotStall    = 10 // without progress, until the other side is suspected
+	snapshotPatience = 60 // without progress from a follower that answers calls, plus timeForBytes: it syncs and loads
+	snapshotCatchUp  = 5  // for the follower to fetch the entries after it
+)
+
+// InstallSnapshot waits until the peer is reachable and then sends a snapshot, for as long as that makes progress. It cannot
+// retry, because data can be read only once.
+func (t *Transport) InstallSnapshot(id raft.ServerID, _ raft.ServerAddress, q *raft.InstallSnapshotRequest, r *raft.InstallSnapshotResponse, data io.Reader) error {
+	peer := datadir.NodeID(id)
+	if err := t.retryWhileLeader(id, q.Term, true, func() error { return t.callPeer(peer, rpc.KindTerm, nil) }); err != nil {
+		return err
+	}
+	if t.HasResigned(q.Term) {
+		return errResigned
+	}
+	return t.trackRequest(peer, true, func() error { return t.streamSnapshot(id, q, r, &progressReader{Reader: data}) })
+}
+
+// streamSnapshot uses a transport of its own, because the shared one would set a fixed deadline.
+func (t *Transport) streamSnapshot(id raft.ServerID, q *raft.InstallSnapshotRequest, r *raft.InstallSnapshotResponse, data *progressReader) error {
+	conn, err := t.cfg.RPC.RaftStreamLayer().Dial(raft.ServerAddress(id), t.cfg.RPCTimeout)
+	if err != nil {
+		return err
+	}
+	ctx, finish := context.WithCancel(context.Background())
+	network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: singleStream{conn, ctx.Done(), finish}, Logger: t.cfg.Logger,
+	})
+	defer func() { _ = network.Close() }()
+	t.cfg.Go(func() {
+		t.awaitSnapshotStall(ctx, id, q, data)
+		_ = conn.SetDeadline(time.Now())
+	})
+	return network.InstallSnapshot(id, raft.ServerAddress(id), q, r, data) // closes conn
+}
+
+// awaitSnapshotStall returns when ctx ends or the transfer should be given up.
+func (t *Transport) awaitSnapshotStall(ctx context.Context, id raft.ServerID, q *raft.InstallSnapshotRequest, data *progressReader) {
+	unit := t.cfg.RPCTimeout
+	tick := time.NewTicker(unit)
+	defer tick.Stop()
+	for advancedAt := time.Now(); ; {
+		select {
+		case now := <-tick.C:
+			t.snapshotSentAt.Store(&now)
+		case <-ctx.Done():
+			return
+		}
+		switch idle := time.Since(advancedAt); {
+		case !t.replicatesTo(id, q.Term):
+			return
+		case data.advanced.Swap(false):
+			advancedAt = time.Now()
+		case idle > snapshotPatience*unit+timeForBytes(q.Size, unit),
+			idle > snapshotStall*unit && t.callPeer(datadir.NodeID(id), rpc.KindTerm, nil) != nil:
+			return
+		}
+	}
+}
+
+// IsSendingSnapshot reports whether a lengthy transfer is in progress or has just ended. Truncating the log meanwhile would
+// make the follower need the next snapshot too.
+func (t *Transport) IsSendingSnapshot() bool {
+	at := t.snapshotSentAt.Load()
+	return at != nil && time.Since(*at) < snapshotCatchUp*t.cfg.RPCTimeout
+}
+
+// progressReader sets advanced with each read.
+type progressReader struct {
+	io.Reader
+	advanced atomic.Bool
+}
+
+func (r *progressReader) Read(b []byte) (int, error) {
+	r.advanced.Store(true)
+	return r.Reader.Read(b)
+}
+
+// singleStream is a stream layer with one outbound connection and no inbound ones.
+type singleStream struct {
+	conn   net.Conn
+	closed <-chan struct{}
+	finish func() // closes closed
+}
+
+func (s singleStream) Dial(raft.ServerAddress, time.Duration) (net.Conn, error) { return s.conn, nil }
+
+func (s singleStream) Addr() net.Addr { return s.conn.LocalAddr() }
+
+func (s singleStream) Accept() (net.Conn, error) {
+	<-s.closed
+	return nil, net.ErrClosed
+}
+
+func (s singleStream) Close() error {
+	s.finish()
+	return nil
+}

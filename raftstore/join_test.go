@@ -1,0 +1,67 @@
+package raftstore_test
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+)
+
+func TestWaitingNamesTheCause(t *testing.T) {
+	for _, x := range []struct {
+		expect        int // of the first node
+		configure     func(*raftstore.Config)
+		first, second string
+	}{
+		{0, nil, "BootstrapExpect is set neither", "BootstrapExpect is set neither"},
+		{2, nil, "n1 (not counted: no BootstrapExpect)", "none belongs to one"},
+		{2, func(c *raftstore.Config) { c.Learner = true }, "n1 (not counted: a learner)", "none belongs to one"},
+		{2, func(c *raftstore.Config) { c.BootstrapExpect, c.Name = 2, "n0" }, "used twice", "used twice"},
+		{2, func(c *raftstore.Config) { c.BootstrapExpect, c.Cluster = 2, "x" }, `belongs to cluster "x"`, `belongs to cluster "x"`},
+		{0, func(c *raftstore.Config) { c.Join = []string{"n0:9"} }, "without BootstrapExpect", "no connection to n0:9: "},
+		{1, func(c *raftstore.Config) { c.Advertise = "n1:9" }, "", "advertised address, n1:9"},
+	} {
+		inVirtualTime(t, func(t *testing.T, _ context.Context) {
+			c := raftstoretest.Empty(t)
+			first, second := c.Node(c.Add(withBootstrapExpect(x.expect))), c.Node(c.Add(x.configure))
+			if err := second.WaitReady(timeoutContext(t, time.Second)); err == nil || strings.Count(err.Error(), x.second) != 1 {
+				t.Errorf("the second: %v; want %q once", err, x.second)
+			}
+			if got := first.Stats().Waiting; !strings.Contains(got, x.first) {
+				t.Errorf("the first waits %q; want %q", got, x.first)
+			}
+		})
+	}
+}
+
+// resolvingNetwork answers each lookup with the node itself, followed by others.
+type resolvingNetwork struct {
+	clusterparts.Network
+	self   string
+	others *atomic.Pointer[[]string]
+}
+
+func (n resolvingNetwork) LookupHost(context.Context, string) ([]string, error) {
+	return append([]string{n.self}, *n.others.Load()...), nil
+}
+
+// As with a headless service, whose name gains an address with each node.
+func TestJoinFollowsHostName(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		var others atomic.Pointer[[]string]
+		others.Store(&[]string{})
+		c := raftstoretest.Empty(t, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.BootstrapExpect, cfg.Join = 2, []string{"store:7000"}
+			cfg.Network = resolvingNetwork{cfg.Network, cfg.Name, &others}
+		}))
+		names := []string{c.Add(nil), c.Add(nil)}
+		time.Sleep(2 * time.Second)
+		others.Store(&names)
+		c.Ready()
+	})
+}

@@ -1,0 +1,71 @@
+package raftstore_test
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
+)
+
+func copyDiskFiles(t *testing.T, d *disk.Disk) map[string][]byte {
+	files := map[string][]byte{}
+	for _, name := range d.Names() {
+		data, err := d.ReadFile(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files[name] = data
+	}
+	return files
+}
+
+func TestRolledBackDirectory(t *testing.T) {
+	for role, pick := range map[string]func(*raftstoretest.Cluster) *raftstore.Store{
+		"follower": (*raftstoretest.Cluster).Follower, "leader": (*raftstoretest.Cluster).Leader,
+	} {
+		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+			var got noticeRecorder
+			c := raftstoretest.New(t, 3, raftstoretest.Configure(got.attachTo))
+			name := pick(c).Stats().Name
+			time.Sleep(time.Second)
+			older := copyDiskFiles(t, c.Disk(name))
+			mustPut(t, ctx, c.Node(name), "k", "v")
+			time.Sleep(time.Second)
+			c.Kill(name)
+			lead := c.Leader()
+			c.Wipe(name)
+			for file, data := range older {
+				c.Disk(name).WriteFile(file, data)
+			}
+			c.Restart(name)
+			c.Until("the former "+role+" stops", func() bool { return c.Node(name).Err() != nil })
+			stopped := c.Node(name).Err()
+			c.Stop(name)
+			for _, err := range []error{stopped, c.TryRestart(name)} {
+				if !errors.Is(err, raftstore.ErrRolledBack) || !errors.Is(err, raftstore.ErrStorage) || !strings.Contains(err.Error(), "empty the directory") {
+					t.Fatalf("%s: %v", role, err)
+				}
+			}
+			if all := got.drain(); !slices.Contains(all, lead.Stats().Name+" rolled back "+name) {
+				t.Errorf("%s: notices %q", role, all)
+			}
+			network := memnet.New(memnet.Config{})
+			t.Cleanup(func() { _ = network.Close() })
+			refused := raftstore.Config{Name: name, Dir: "data", FS: c.Disk(name), Network: network.Host("alone"), Listen: ":7000", Advertise: "alone:7000"}
+			c.Wipe(name)
+			c.Restart(name)
+			wantValue(t, ctx, c.Node(name), "k", "v")
+			if _, err := raftstore.Recover(refused); err != nil {
+				t.Fatal(err)
+			}
+			mustPut(t, ctx, openStore(t, refused), "k", "recovered")
+		})
+	}
+}
