@@ -32,5 +32,6 @@
 // Other events, such as changes to other tables, can trigger calls too: see [ReconcileConfig.Also] and [Mapped].
 //
 // A value that cannot be decoded, perhaps from a newer program, affects only its own row. Get returns a [DecodeError].
-// All, Watch and Cache skip the row or retain its last decodable value, and count it in Stats.
+// All, Watch and Cache skip the row or retain its last decodable value, and count it in Stats. A table refuses to write
+// such a value ([ErrUndecodable]), and Update keeps the JSON members that its type does not know.
 package table

@@ -139,7 +139,7 @@ func TestCodecPanics(t *testing.T) {
 	tab := newTable[pod](f, "/pods/")
 	tab.Codec.Decode = func(b []byte, p *pod) error { p.Image = string(b[2]); return nil }
 	tab.Codec.Encode = func(p pod) ([]byte, error) { return []byte(p.Image), nil }
-	tab.Put(t.Context(), "a", pod{Image: "ab"})
+	f.Put(t.Context(), "/pods/a", []byte("ab"))
 	tab.Put(t.Context(), "b", pod{Image: "abc"})
 	if _, err := tab.Get(t.Context(), "a"); !errors.As(err, new(*DecodeError)) {
 		t.Error(err)

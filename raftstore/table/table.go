@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"iter"
 	"log/slog"
@@ -45,6 +46,10 @@ type Codec[T any] struct {
 	Encode func(T) ([]byte, error)
 	Decode func([]byte, *T) error
 }
+
+// ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps the
+// decoder's.
+var ErrUndecodable = errors.New("table: the value would not decode")
 
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
 type DecodeError struct {
@@ -136,17 +141,24 @@ func (t *Table[T]) encodeValue(key string, v T) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("table: encoding %q: %w", t.prefix+key, err)
 	}
+	if err := t.decodeValue(b, new(T)); err != nil {
+		return nil, fmt.Errorf("%w: %q: %w", ErrUndecodable, t.prefix+key, err)
+	}
 	return b, nil
+}
+
+func (t *Table[T]) decodeValue(b []byte, v *T) error {
+	decode := t.Codec.Decode
+	if decode == nil {
+		decode = func(b []byte, v *T) error { return json.Unmarshal(b, v) }
+	}
+	return catchPanic(func() error { return decode(b, v) })
 }
 
 // decodeRow converts a stored key to a row. Its error is a *DecodeError.
 func (t *Table[T]) decodeRow(kv raftstore.KV) (Row[T], error) {
 	row := Row[T]{Key: strings.TrimPrefix(kv.Key, t.prefix), Revision: kv.Mod}
-	decode := t.Codec.Decode
-	if decode == nil {
-		decode = func(b []byte, v *T) error { return json.Unmarshal(b, v) }
-	}
-	err := catchPanic(func() error { return decode(kv.Value, &row.Value) })
+	err := t.decodeValue(kv.Value, &row.Value)
 	if err != nil {
 		err = &DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
@@ -246,7 +258,7 @@ func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error {
 	return err
 }
 
-// Put creates or replaces a row. With raftstore.IfAbsent it only creates.
+// Put creates or replaces a row. With raftstore.IfAbsent it only creates. Errors: ErrUndecodable, and those of the store.
 func (t *Table[T]) Put(ctx context.Context, key string, v T, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
@@ -262,11 +274,15 @@ func (t *Table[T]) Put(ctx context.Context, key string, v T, opts ...raftstore.W
 // starts over, so f may run several times. Nothing is written if f returns an error, which Update returns, or leaves the
 // value unchanged. The row keeps its lease.
 //
+// Unless Codec.Encode is set, JSON members that T does not know, perhaps from a newer program, are kept at any depth, as long as
+// the object that has them stays. An element of an array is recognized by its contents, else by its member "name", and without
+// one by its order among the changed elements. Put and PutTx replace the whole value.
+//
 // The options are those of Put. With any option, the row is written even if it is unchanged. A condition that fails, even
 // through a concurrent change, returns raftstore.ErrConflict without a retry.
 //
 // Errors: raftstore.ErrNotFound if the row does not exist (an update must not revive a deleted row), a *DecodeError, and
-// those of the store.
+// those of Put.
 func (t *Table[T]) Update(ctx context.Context, key string, f func(*T) error, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
@@ -276,14 +292,7 @@ func (t *Table[T]) Update(ctx context.Context, key string, f func(*T) error, opt
 		if err != nil {
 			return err
 		}
-		row, err := t.decodeRow(kv)
-		if err != nil {
-			return err
-		}
-		if err := f(&row.Value); err != nil {
-			return err
-		}
-		b, err := t.encodeValue(key, row.Value)
+		b, err := t.modifyValue(kv, f)
 		if err != nil {
 			return err
 		}
@@ -293,6 +302,28 @@ func (t *Table[T]) Update(ctx context.Context, key string, f func(*T) error, opt
 		tx.Put(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
 		return nil
 	})
+}
+
+// modifyValue returns what a stored value becomes through f.
+func (t *Table[T]) modifyValue(kv raftstore.KV, f func(*T) error) ([]byte, error) {
+	row, err := t.decodeRow(kv)
+	if err != nil {
+		return nil, err
+	}
+	var known []byte
+	if t.Codec.Encode == nil {
+		if known, err = json.Marshal(row.Value); err != nil {
+			return nil, fmt.Errorf("table: encoding %q: %w", kv.Key, err)
+		}
+	}
+	if err := f(&row.Value); err != nil {
+		return nil, err
+	}
+	updated, err := t.encodeValue(row.Key, row.Value)
+	if err != nil || known == nil {
+		return updated, err
+	}
+	return t.keepUnknownMembers(kv.Value, known, updated)
 }
 
 // Delete removes a row. A missing row is not an error.
