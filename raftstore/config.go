@@ -28,6 +28,7 @@ type Config struct {
 	// Listen is the TCP address for all traffic between nodes. Default "127.0.0.1:0".
 	Listen string
 	// Advertise is the address at which peers reach this node. Default: the bound address. Required if Listen is a wildcard.
+	// Port 0 stands for the bound port.
 	Advertise string
 	// Cluster is the cluster's name, at most 63 bytes. Nodes with different cluster names refuse each other. It cannot
 	// change after Dir was created.

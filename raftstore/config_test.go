@@ -2,6 +2,8 @@ package raftstore_test
 
 import (
 	"crypto/tls"
+	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -9,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
 
 func TestBadConfig(t *testing.T) {
@@ -50,7 +53,7 @@ func TestVoterCannotReopenAsLearner(t *testing.T) {
 // The reason names what is wrong with an address.
 func TestBadAddresses(t *testing.T) {
 	for addr, want := range map[string]string{
-		"127.0.0.1:99999": "wrong port", "127.0.0.1:x": "wrong port", "127.0.0.1:0": "wrong port", "127.0.0.1": "not host:port", ":7000": "no host",
+		"127.0.0.1:99999": "wrong port", "127.0.0.1:x": "wrong port", "127.0.0.1": "not host:port", ":7000": "no host",
 	} {
 		_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: t.TempDir(), Join: []string{addr}, Advertise: addr})
 		if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Advertise", "Join[0]"}) || strings.Count(err.Error(), want) != 2 {
@@ -59,6 +62,20 @@ func TestBadAddresses(t *testing.T) {
 	}
 	_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: t.TempDir(), Listen: "127.0.0.1:99999"})
 	if got := fieldErrorPaths(err); !slices.Equal(got, []string{"Listen"}) || !strings.Contains(err.Error(), "wrong port; 0 to") {
+		t.Error(err)
+	}
+}
+
+func TestAdvertised(t *testing.T) {
+	for advertise, host := range map[string]string{"": "127.0.0.1", "127.0.0.2:0": "127.0.0.2", "[::1]:0": "[::1]", "localhost:0": "localhost"} {
+		s := openStore(t, raftstore.Config{Name: "a", Dir: "data", FS: disk.New(), Advertise: advertise})
+		want := fmt.Sprint(host, ":", s.Addr().Port())
+		if addr, _ := netip.ParseAddrPort(want); s.AdvertisedHost() != want || s.Advertised() != addr {
+			t.Errorf("Advertise %q: %s and %v, want %s", advertise, s.AdvertisedHost(), s.Advertised(), want)
+		}
+	}
+	_, err := raftstore.Open(raftstore.Config{Name: "a", Dir: "data", FS: disk.New(), Advertise: "0.0.0.0:0", Join: []string{"127.0.0.1:0"}})
+	if !slices.Equal(fieldErrorPaths(err), []string{"Advertise", "Join[0]"}) {
 		t.Error(err)
 	}
 }

@@ -35,6 +35,7 @@
 // [Store.Done]), while its process and the other nodes keep running. After the disk is repaired, Open the node again.
 // A leader whose disk hangs gives way after four heartbeat timeouts, and follows when the disk returns. A node whose directory was
 // set back to an older copy stops with [ErrRolledBack] if the leader knew its log to be longer.
+// A cluster's only voter outlasts a full disk: it serves reads, and refuses writes with [ErrDiskFull] until there is space.
 //
 // # Membership
 //
@@ -59,7 +60,8 @@
 // allows a manual comparison. Two versions can run in one cluster; new features are used once all nodes support them.
 //
 // [Store.Backup] copies a running store, and [Restore] creates a new cluster from the copy. If the majority is lost for good,
-// [Inspect] finds the most up-to-date survivor and [Recover] creates a new cluster from its directory.
+// [Inspect] finds the most up-to-date survivor and [Recover] creates a new cluster from its directory. If the only
+// copy has a damaged log, [RecoverWith] keeps what stands before the damage.
 //
 // # Security
 //

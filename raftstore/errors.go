@@ -14,9 +14,9 @@ import (
 
 // Errors that a caller can act on. Compare with errors.Is.
 var (
-	// ErrNotFound means that a key does not exist at the revision that was read.
+	// ErrNotFound means that a key does not exist at the revision that was read. It comes as a [NotFoundError].
 	ErrNotFound = errors.New("raftstore: not found")
-	// ErrConflict means that a condition of a write did not hold. Nothing was written.
+	// ErrConflict means that a condition of a write did not hold. Nothing was written. It comes as a [ConflictError].
 	ErrConflict = errors.New("raftstore: conflict")
 	// ErrNoLeader means that the call's ctx ended before a leader was reached. A write was not, and will not be, applied.
 	ErrNoLeader = errors.New("raftstore: no leader")
@@ -35,6 +35,10 @@ var (
 	ErrTooLarge = errors.New("raftstore: too large")
 	// ErrQuota means that a put was refused because the store exceeds [Config.Quota]. Deletions still work, and free space.
 	ErrQuota = errors.New("raftstore: over quota")
+	// ErrDiskFull means that this node is its cluster's only voter and its log cannot grow. It serves reads, and takes writes
+	// again as soon as there is space. The writes that met the full disk also match ErrUnknownOutcome: they are applied then,
+	// unless the node stops first. Deleting keys is a write too, so the space must come from elsewhere.
+	ErrDiskFull = errors.New("raftstore: disk full")
 	// ErrFuture means that the requested revision does not exist yet.
 	ErrFuture = errors.New("raftstore: future revision")
 	// ErrNotLeader means that a call that needs the leader was made on another node.
@@ -45,7 +49,7 @@ var (
 	// moved or replaced under a running node, which is detected within seconds.
 	//
 	// After fixing the cause, Open the node again. If Open reports damage (*wal.CorruptError), empty the directory: the node
-	// then gets the state from its peers, provided they are a majority without it.
+	// then gets the state from its peers, provided they are a majority without it. Otherwise see [RecoverWith].
 	ErrStorage = errors.New("raftstore: storage")
 	// ErrCorrupt means that this node's state has diverged from that of most voters, through faulty memory, a faulty disk or
 	// a bug. The error also matches ErrStorage. Reopening reloads the state from the directory. If the error recurs, empty

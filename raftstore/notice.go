@@ -23,6 +23,7 @@ const (
 	NoticeStopped                            // the node has stopped because of Err and is closed: see [Store.Done]
 	NoticeRolledBack                         // on the leader: Peer has lost entries and is told to stop; see [ErrRolledBack]
 	NoticeNameConflict                       // on both nodes and the leader: two running nodes are named Peer; Err has their addresses
+	NoticeDiskSpace                          // the only voter's disk is full (Err is ErrDiskFull), or has space again (Err is nil)
 )
 
 // Former names.
@@ -34,8 +35,8 @@ const (
 )
 
 func (k NoticeKind) String() string {
-	if k < NoticeLeader || k > NoticeNameConflict {
+	if k < NoticeLeader || k > NoticeDiskSpace {
 		return "unknown"
 	}
-	return [...]string{"leader", "silent", "back", "snapshot", "slow disk", "stopped", "rolled back", "name conflict"}[k-1]
+	return [...]string{"leader", "silent", "back", "snapshot", "slow disk", "stopped", "rolled back", "name conflict", "disk space"}[k-1]
 }

@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -189,6 +190,7 @@ func (pm *peerManager) recordPeerHint(p Peer) {
 	}
 	if bad == "" && addr != "" {
 		_, bad = rpc.CheckAddresses(addr, addr)
+		bad = cmp.Or(bad, rpc.CheckHostPort(addr))
 	}
 	if bad != "" {
 		pm.invalidHints.Add(1)

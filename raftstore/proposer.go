@@ -45,6 +45,10 @@ func (p *proposer) proposeAndWait(ctx context.Context, op []byte) (mvcc.Outcome,
 	if len(op) > maxOpBytes {
 		return mvcc.Outcome{}, fmt.Errorf("%w: %d bytes encoded, %d at most", ErrTooLarge, len(op), maxOpBytes)
 	}
+	shortage := p.node.space.shortage.Load()
+	if shortage.hasBegun() {
+		return mvcc.Outcome{}, shortage.err
+	}
 	c := proposals.NewCall(op)
 	if err := p.queue.Add(c); err != nil {
 		return mvcc.Outcome{}, err
@@ -53,12 +57,19 @@ func (p *proposer) proposeAndWait(ctx context.Context, op []byte) (mvcc.Outcome,
 	case <-c.Done():
 		return callOutcome(c)
 	case <-ctx.Done():
+	case <-shortage.begun:
 	}
 	inFlight := p.queue.Abandon(c)
 	select {
 	case <-c.Done(): // completed in the meantime
 		return callOutcome(c)
 	default:
+	}
+	switch full := shortage.hasBegun(); {
+	case full && inFlight:
+		return mvcc.Outcome{}, wrapErrors(ErrUnknownOutcome, shortage.err)
+	case full:
+		return mvcc.Outcome{}, shortage.err
 	}
 	if inFlight {
 		return mvcc.Outcome{}, wrapErrors(ErrUnknownOutcome, ctx.Err())
@@ -81,7 +92,7 @@ func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
 	case mvcc.LeaseTaken:
 		return out, ErrLeaseTaken
 	case mvcc.NoKey:
-		return out, ErrNotFound
+		return out, &NotFoundError{out.Key}
 	case mvcc.OverQuota:
 		return out, ErrQuota
 	case mvcc.Future:

@@ -39,6 +39,7 @@ type raftNode struct {
 	fsm       *fsm.FSM
 	raft      *raft.Raft
 
+	space      *spaceGuard
 	peerTable  *autopilot.PeerTable
 	leadership atomic.Pointer[leadership] // cached by Store.watchLeadership
 }
@@ -49,6 +50,7 @@ func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 		maxEntryVersion: maxEntryVersionOf(cfg.Name), peerTable: autopilot.NewPeerTable(),
 	}
 	n.leadership.Store(&leadership{})
+	n.space = newSpaceGuard(n)
 	return n
 }
 
@@ -140,7 +142,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 				err = fmt.Errorf("%w: Raft did not start: %v", ErrStorage, p)
 			}
 		}()
-		n.raft, err = raft.NewRaft(cfg, n.fsm, n.logs, n.logs, n.dir.Snapshots, n.transport)
+		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots, n.transport)
 	}()
 	<-started
 	if err != nil {
@@ -150,6 +152,7 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 	n.transport.Attach(n.raft)
 	n.logs.Attach(n.raft)
 	n.fsm.RaftStarted(n.raft.CommitIndex)
+	n.space.armed.Store(true)
 	if n.cfg.Learner && slices.Contains(n.Voters(), n.id) {
 		return argumentError("Config", "Learner", "is set, but this node is already a voter; to rejoin as a learner it needs an empty Dir")
 	}

@@ -111,7 +111,7 @@ func (s *Store) Get(ctx context.Context, key string, opts ...ReadOption) (KV, er
 		return KV{}, err
 	}
 	if !found.Exists() {
-		return KV{}, ErrNotFound
+		return KV{}, &NotFoundError{key}
 	}
 	return copyKeyValue(found, false), nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // Copy describes the replica in the directory of a stopped node.
@@ -18,6 +19,28 @@ type Copy struct {
 
 	Revision Revision // after applying the whole log
 	Keys     int
+
+	Loss *Loss // nil unless [RecoverOptions.DropDamaged] met a damaged log
+}
+
+// Loss describes the part of a damaged log that [RecoverWith] drops: everything after [Copy.Index].
+type Loss struct {
+	Damage  wal.CorruptError // the first one
+	Entries uint64           // log entries, each with any number of writes; damage at the log's end can hide more
+	// Keys are those that the dropped entries may have put or deleted, sorted; for a range, its start. The keys of unreadable
+	// entries and of ended leases are missing.
+	Keys  []string
+	Files []string // the old log, which the store ignores and never removes; empty with DryRun
+}
+
+// RecoverOptions are the options of [RecoverWith].
+type RecoverOptions struct {
+	// DropDamaged accepts a damaged log: the newest snapshot and the entries before the damage are kept, and the rest is
+	// dropped although it was acknowledged. Its revisions and lock tokens will be used again. Use it only if no other node
+	// has the data. A damaged snapshot is still refused.
+	DropDamaged bool
+	// DryRun only reports what would be kept and dropped, like [Inspect].
+	DryRun bool
 }
 
 // Inspect reads a stopped node's directory. Like Open it truncates a torn last write, and it changes nothing else. It needs
@@ -35,12 +58,45 @@ func Inspect(cfg Config) (Copy, error) {
 // It is the last resort. Acknowledged writes that this node had not received are lost, and uncommitted writes in its log
 // become committed. Old and new nodes refuse each other, but if the old majority returns there are two clusters. For the
 // same reason, run Recover on one node only. After an interrupted Recover, Open fails with ErrRecovering until Recover has
-// succeeded.
+// succeeded. A damaged log is refused: see [RecoverWith].
 func Recover(cfg Config) (Copy, error) {
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	return withStoppedNodeDir(cfg, "recovering", func(dir *datadir.Dir) (*datadir.Contents, error) {
 		return dir.Recover(addr)
 	})
+}
+
+// RecoverWith is [Recover] with options. If it is interrupted, repeat it with the same ones.
+func RecoverWith(cfg Config, o RecoverOptions) (Copy, error) {
+	do := Recover
+	if o.DryRun {
+		do = Inspect
+	}
+	c, err := do(cfg)
+	var damage *wal.CorruptError
+	if !o.DropDamaged || !errors.As(err, &damage) {
+		return c, err
+	}
+	if c, err = recoverDamagedDir(cfg, damage, o.DryRun); err != nil {
+		return Copy{}, fmt.Errorf("raftstore: recovering %s: %w", cfg.Dir, classifyStorageError(err))
+	}
+	return c, nil
+}
+
+func recoverDamagedDir(cfg Config, damage *wal.CorruptError, dryRun bool) (Copy, error) {
+	if err := cfg.setDefaults(); err != nil {
+		return Copy{}, err
+	}
+	dir, err := datadir.OpenDamaged(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger)
+	if err != nil {
+		return Copy{}, err
+	}
+	if !dryRun {
+		err = dir.Recover(cmp.Or(cfg.Advertise, cfg.Listen))
+	}
+	c := describeCopy(dir.Contents)
+	c.Loss = &Loss{Damage: *damage, Entries: dir.DroppedEntries, Keys: dir.DroppedKeys, Files: dir.SetAside}
+	return c, errors.Join(err, dir.Close())
 }
 
 func withStoppedNodeDir(cfg Config, doing string, do func(*datadir.Dir) (*datadir.Contents, error)) (Copy, error) {
@@ -55,10 +111,14 @@ func withStoppedNodeDir(cfg Config, doing string, do func(*datadir.Dir) (*datadi
 	if err := errors.Join(err, dir.Close()); err != nil {
 		return Copy{}, fmt.Errorf("raftstore: %s %s: %w", doing, cfg.Dir, classifyStorageError(err))
 	}
+	return describeCopy(c), nil
+}
+
+func describeCopy(c *datadir.Contents) Copy {
 	v := c.State.View()
 	out := Copy{ID: string(c.ID), Cluster: c.Cluster.String(), Term: c.Term, Index: c.Index, Revision: v.Rev, Keys: v.Keys}
 	for _, id := range c.Voters {
 		out.Voters = append(out.Voters, id.Name())
 	}
-	return out, nil
+	return out
 }

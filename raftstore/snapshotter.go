@@ -103,7 +103,7 @@ func (s *snapshotter) markLogStarted() {
 		return
 	}
 	err := s.node.dir.Identity.Update(func(i *datadir.Identity) { i.LogStarted, i.Proposal = true, nil })
-	if err != nil {
+	if err != nil && (!isDiskFull(err) || !s.node.leadsAsOnlyVoter()) { // see spaceGuard; the next tick tries again
 		s.node.FailStorage(err)
 	}
 }

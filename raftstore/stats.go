@@ -18,6 +18,8 @@ type Stats struct {
 	Voters  int
 	Peers   int // voters and learners
 
+	DiskFull bool // writes fail with ErrDiskFull
+
 	Revision Revision
 	Oldest   Revision // the oldest revision that can be read
 	Keys     int
@@ -80,6 +82,7 @@ func (s *Store) Stats() Stats {
 			st.Voters++
 		}
 	}
+	st.DiskFull = n.space.shortage.Load().hasBegun()
 	st.QueuedOps, st.Retried, st.Unknown = s.writes.queue.Stats()
 	st.Rounds, st.RoundsServed = s.reads.rounds.roundCounts()
 	st.NameConflicts, st.NameTaken = s.peers.names.countConflicts(), n.dir.HasVerdict(datadir.NameTaken)

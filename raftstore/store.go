@@ -158,8 +158,18 @@ func (s *Store) Err() error {
 	}
 }
 
-// Addr returns the address on which the node listens.
+// Addr returns the address on which the node listens, which may be a wildcard. Tell peers [Store.Advertised].
 func (s *Store) Addr() netip.AddrPort { return s.node.rpc.Addr() }
+
+// Advertised returns the address at which peers reach the node, for [Peer.Addr] or an offer in package membership. It is never
+// a wildcard, and never has port 0. If [Config.Advertise] is a host name it is the zero AddrPort: use [Store.AdvertisedHost].
+func (s *Store) Advertised() netip.AddrPort {
+	a, _ := netip.ParseAddrPort(s.AdvertisedHost())
+	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+}
+
+// AdvertisedHost is [Store.Advertised] as host:port, where host may be a name, for [Config.Join] or [Peer.Host].
+func (s *Store) AdvertisedHost() string { return s.node.rpc.Advertise() }
 
 // WaitReady blocks until the node can serve linearizable reads and writes: its cluster has a leader, and it has caught up.
 //

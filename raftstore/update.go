@@ -37,14 +37,14 @@ func (t *Tx) Get(key string) (KV, error) {
 	}
 	if o, ok := t.writes[key]; ok {
 		if o.Kind == DeleteKey {
-			return KV{}, ErrNotFound
+			return KV{}, &NotFoundError{key}
 		}
 		return o.uncommittedKV(false), nil
 	}
 	found := t.view.Get(key, t.view.Rev)
 	if !found.Exists() {
 		t.addToReadSet(mvcc.Span{Lo: key}, Absent(key))
-		return KV{}, ErrNotFound
+		return KV{}, &NotFoundError{key}
 	}
 	t.addToReadSet(mvcc.Span{Lo: key}, Cond{Key: key, Number: found.Mod()})
 	return copyKeyValue(found, false), nil
@@ -124,7 +124,7 @@ func (t *Tx) Put(key string, value []byte, opts ...WriteOption) {
 	if err == nil && len(o.ifRevisions) == 1 {
 		n--
 		if found := t.view.Get(key, t.view.Rev); found.Exists() != (o.ifRevisions[0] != 0) || found.Exists() && found.Mod() != o.ifRevisions[0] {
-			err = ErrConflict
+			err = &ConflictError{o.conds[n]}
 		}
 	}
 	if err != nil {
@@ -163,6 +163,7 @@ func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpti
 	if err != nil {
 		return 0, err
 	}
+	var conflict error
 	for try := range updateTries {
 		v, err := s.reads.linearizableView(ctx)
 		if err != nil {
@@ -194,12 +195,13 @@ func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpti
 		if out.Res.Ops[0].Txn.Succeeded {
 			return out.Rev, nil
 		}
+		conflict = &ConflictError{inner.If[out.Res.Ops[0].Txn.FailedCond]}
 		switch err := s.life.sleepUnlessStopped(ctx, time.Duration(rand.Int64N(int64(time.Millisecond)<<min(try, 8)))); {
 		case err != nil && s.life.isStopping():
 			return 0, err
 		case err != nil:
-			return 0, wrapErrors(ErrConflict, err)
+			return 0, wrapErrors(conflict, err)
 		}
 	}
-	return 0, ErrConflict
+	return 0, conflict
 }

@@ -110,7 +110,7 @@ func (s *Store) DeleteRange(ctx context.Context, r Range, opts ...WriteOption) (
 // These errors mean that nothing was applied: *clusterparts.FieldError, ErrNoLease, ErrNotFound (Op.Keep, Op.KeepLease),
 // ErrFuture and *CompactedError (Op.At), ErrTooLarge and ErrQuota. If ctx ends first, its error is joined with
 // ErrUnknownOutcome if the transaction may still be applied, and with ErrNoLeader if not. If the store stops first, the
-// error is the reason, joined with ErrUnknownOutcome if the transaction may still be applied.
+// error is the reason, joined with ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	out, err := s.proposeTxn(ctx, &t)
 	if errors.Is(err, ErrConflict) {
@@ -127,7 +127,11 @@ func (s *Store) proposeTxn(ctx context.Context, t *Txn) (mvcc.Outcome, error) {
 	if err != nil {
 		return mvcc.Outcome{}, err
 	}
-	return s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(e))
+	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(e))
+	if out.Status == mvcc.Conflict {
+		err = &ConflictError{t.If[out.Res.FailedCond]}
+	}
+	return out, err
 }
 
 // Compact discards the history before revision r, which stays readable. The store also compacts automatically: see

@@ -20,6 +20,7 @@
 //
 // The first failed write, sync or rename stops the log, and every later call returns that error: after a failed sync
 // the contents of the disk are unknown, since the kernel marks the pages clean. Close the log and open it again.
+// [Log.Reserve] finds a full disk without stopping the log, and [Salvage] reads what is left of a damaged one.
 //
 // DESIGN.md describes the file format, the limits of corruption detection and the rejected alternatives.
 package wal

@@ -110,6 +110,10 @@ type rawRecord struct {
 	a, b        []byte // the two parts of the body
 }
 
+func (r *rawRecord) toRecord() Record {
+	return Record{Index: r.index, Term: r.term, Type: r.typ, Data: r.a, Extensions: r.b}
+}
+
 func alignTo8(n int) int { return (n + 7) &^ 7 }
 
 // checksumSeed returns the initial checksum value for a segment's records.

@@ -171,7 +171,7 @@ func (l *Log) Get(index uint64) (Record, error) {
 	if !ok || d.kind != kindEntry || d.index != index {
 		return r, fmt.Errorf("wal: reading record %d: %w", index, g.corruptAt(at.off, "the record fails verification"))
 	}
-	return Record{Index: d.index, Term: d.term, Type: d.typ, Data: d.a, Extensions: d.b}, nil
+	return d.toRecord(), nil
 }
 
 // locateRecord returns the cached record, or else its segment and location. In that case the caller must call readers.Done on the

@@ -100,7 +100,7 @@ func (l *Log) openDirectory() (err error) {
 	if len(seqs) == 0 {
 		l.id = l.cfg.ids()
 	}
-	l.nextSegmentSize = min(1<<20, l.cfg.SegmentBytes)
+	l.nextSegmentSize = min(firstSegmentSize, l.cfg.SegmentBytes)
 	if err := l.rotateSegment(0); err != nil {
 		return err
 	}

@@ -30,8 +30,7 @@ func (s *state) segmentBySeq(seq uint64) *segment { return s.segs[seq-s.segs[0].
 // commitBatch durably writes one batch and then calls done, with mu held, to update the state. size is the most that fill adds.
 // The caller holds the writer's token.
 func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func()) error {
-	// A mark before the batch, a commit record after it, and room for a mark or seal at the end.
-	if l.end+size+3*recordHeaderSize+16 > l.activeSegment().size {
+	if !l.fitsActiveSegment(size) {
 		if err := l.rotateSegment(size); err != nil {
 			return l.failPermanently(doing, err)
 		}
@@ -65,6 +64,19 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 	return nil
 }
 
+// fitsActiveSegment allows for a mark before the batch, a commit record after it, and a mark or seal at the end.
+func (l *Log) fitsActiveSegment(size int64) bool {
+	return l.end+size+3*recordHeaderSize+16 <= l.activeSegment().size
+}
+
+// segmentSizeFor returns the size of the next segment, if it is to take a batch of size bytes.
+func (l *Log) segmentSizeFor(size int64) int64 {
+	for k, v := range l.stable {
+		size += recordHeaderSize + 8 + int64(len(k)+len(v))
+	}
+	return max(l.nextSegmentSize, int64(alignTo8(int(size)))+segmentHeaderSize+8*recordHeaderSize)
+}
+
 // rotateSegment starts a new segment with room for size bytes. The order makes a crash harmless at any point: first the contents
 // become durable, then the name, and only then the seal in the old segment.
 func (l *Log) rotateSegment(size int64) error {
@@ -75,10 +87,7 @@ func (l *Log) rotateSegment(size int64) error {
 	h := segmentHeader{log: l.id, seq: prev.seq + 1, id: l.cfg.ids(), prevID: prev.prevID, prevEnd: prev.prevEnd, prevSum: prev.prevSum}
 	g := &segment{seq: h.seq, id: h.id, seed: checksumSeed(h.id), name: filepath.Join(l.cfg.Dir, segmentName(h.seq))}
 
-	for k, v := range l.stable {
-		size += recordHeaderSize + 8 + int64(len(k)+len(v))
-	}
-	size = max(l.nextSegmentSize, int64(alignTo8(int(size)))+segmentHeaderSize+8*recordHeaderSize)
+	size = l.segmentSizeFor(size)
 	h.recycled = l.recycled
 	if have := l.waitForSpare(); have < size {
 		h.recycled = false

@@ -2,10 +2,52 @@ package wal
 
 import (
 	"errors"
+	"fmt"
 	"path/filepath"
 	"slices"
 	"time"
 )
+
+const firstSegmentSize = 1 << 20
+
+// Reserve allocates the disk space for one Append of so many records, whose Data and Extensions have so many bytes in all.
+// Unlike a failed Append, a failed Reserve leaves the log usable, so a caller can wait out a full disk. A copy-on-write file
+// system may refuse the Append all the same. Errors: ErrTooLarge, that of [Log.Err], and those of the file system.
+func (l *Log) Reserve(records int, bytes int64) error {
+	size := min(max(bytes, 0), maxBatch+1) + int64(min(max(records, 0), maxBatch))*(recordHeaderSize+8)
+	if size > maxBatch {
+		return fmt.Errorf("%w: %d records of %d bytes", ErrTooLarge, records, bytes)
+	}
+	if err := l.acquireWriter(); err != nil {
+		return err
+	}
+	defer l.releaseWriter()
+	if l.fitsActiveSegment(size) {
+		return nil
+	}
+	err := l.ensureSpare(l.segmentSizeFor(size))
+	if err != nil && l.nextSegmentSize > firstSegmentSize { // a small segment may still fit
+		l.nextSegmentSize = firstSegmentSize
+		err = l.ensureSpare(l.segmentSizeFor(size))
+	}
+	return err
+}
+
+// ensureSpare leaves a spare of at least size bytes ready, or none. The caller holds the writer's token.
+func (l *Log) ensureSpare(size int64) error {
+	have := l.waitForSpare()
+	if have < size {
+		l.recycled = false
+		if err := makeSpare(l.fs, l.cfg.Dir, size, l.closing); err != nil {
+			_ = l.fs.Remove(filepath.Join(l.cfg.Dir, spareName)) // it would only take the disk's last space from others
+			return fmt.Errorf("wal: reserving %d bytes: %w", size, err)
+		}
+		have = size
+	}
+	l.spareReady = make(chan int64, 1)
+	l.spareReady <- have
+	return nil
+}
 
 // waitForSpare waits for the spare segment, if one is being made, and returns its size; 0: there is none.
 func (l *Log) waitForSpare() (size int64) {

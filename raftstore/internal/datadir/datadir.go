@@ -46,14 +46,19 @@ func Open(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (*Dir, er
 	return d, nil
 }
 
-func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (err error) {
+func (d *Dir) lockAndIdentify(fsys wal.FS, dir, name, cluster string) (err error) {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
 	}
 	if d.lock, err = fsys.Lock(filepath.Join(dir, "lock")); err != nil {
 		return err
 	}
-	if d.Identity, err = OpenIdentity(fsys, dir, name, cluster); err != nil {
+	d.Identity, err = OpenIdentity(fsys, dir, name, cluster)
+	return err
+}
+
+func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Logger) (err error) {
+	if err := d.lockAndIdentify(fsys, dir, name, cluster); err != nil {
 		return err
 	}
 	if d.Log, err = wal.Open(wal.Config{Dir: filepath.Join(dir, "wal"), FS: fsys, Logger: logger}); err != nil {
@@ -88,6 +93,9 @@ func (d *Dir) checkLogAgainstSnapshot() error {
 		}
 	case l.First() > newest+1:
 		return fmt.Errorf("the log begins at %d, the newest snapshot ends at %d", l.First(), newest)
+	}
+	if d.Identity.Get().Recovering { // a damaged log may have been set aside
+		return nil
 	}
 	if _, ok := l.Stable(termKey); d.Identity.Get().LogStarted && !ok { // a snapshot does not help: the node's votes are lost
 		return errors.New("the log is missing; to let the node rejoin, remove the whole directory")

@@ -1,12 +1,14 @@
 package datadir
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // Contents is the state of a directory after its whole log is applied, including uncommitted entries.
@@ -18,8 +20,8 @@ type Contents struct {
 	State       *mvcc.State
 }
 
-// Replay loads the newest snapshot and applies the whole log.
-func (d *Dir) Replay() (*Contents, error) {
+// loadNewestSnapshot returns empty contents if there is none.
+func (d *Dir) loadNewestSnapshot() (*Contents, error) {
 	i := d.Identity.Get()
 	c := &Contents{ID: i.ID, Cluster: i.Cluster, State: mvcc.New()}
 	metas, err := d.Snapshots.List()
@@ -39,27 +41,43 @@ func (d *Dir) Replay() (*Contents, error) {
 		c.Index, c.Term = m.Index, m.Term
 		c.Voters = VoterIDs(m.Configuration)
 	}
+	return c, nil
+}
+
+func (c *Contents) applyLogEntry(e wal.Record) (err error) {
+	switch raft.LogType(e.Type) {
+	case raft.LogCommand:
+		err = mvcc.DecodeEntry(e.Data, mvcc.EntryVersion, func(g mvcc.Group) error {
+			_, err := c.State.ApplyGroup(e.Index, e.Term, g, nil)
+			return err
+		})
+	case raft.LogConfiguration:
+		c.Voters, err = decodeVoters(e.Data)
+	}
+	if err != nil {
+		return fmt.Errorf("log entry %d: %w", e.Index, err)
+	}
+	c.State.SetApplied(e.Index, e.Term)
+	c.Index, c.Term = e.Index, e.Term
+	return nil
+}
+
+// Replay loads the newest snapshot and applies the whole log.
+func (d *Dir) Replay() (*Contents, error) {
+	c, err := d.loadNewestSnapshot()
+	if err != nil {
+		return nil, err
+	}
 	for at := c.Index + 1; at <= d.Log.Last(); at++ {
 		e, err := d.Log.Get(at)
 		if err != nil {
 			return nil, err
 		}
-		switch raft.LogType(e.Type) {
-		case raft.LogCommand:
-			err = mvcc.DecodeEntry(e.Data, mvcc.EntryVersion, func(g mvcc.Group) error {
-				_, err := c.State.ApplyGroup(e.Index, e.Term, g, nil)
-				return err
-			})
-		case raft.LogConfiguration:
-			c.Voters, err = decodeVoters(e.Data)
+		if err := c.applyLogEntry(e); err != nil {
+			return nil, err
 		}
-		if err != nil {
-			return nil, fmt.Errorf("log entry %d: %w", at, err)
-		}
-		c.State.SetApplied(e.Index, e.Term)
-		c.Index, c.Term = e.Index, e.Term
 	}
-	if i.Cluster.IsZero() || c.Index == 0 {
+	if c.Cluster.IsZero() || c.Index == 0 {
 		return nil, fmt.Errorf("%w: the node belongs to no cluster yet", ErrNoStore)
 	}
 	return c, nil
@@ -73,26 +91,41 @@ func (d *Dir) Recover(addr string) (*Contents, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := d.beginRecovery(c, addr); err != nil {
+		return nil, err
+	}
+	return c, d.finishRecovery(c)
+}
+
+// beginRecovery gives the directory and c new IDs, and saves c as a snapshot. After that the log is not needed.
+func (d *Dir) beginRecovery(c *Contents, addr string) error {
 	// Store the mark and the new IDs first. The snapshot below contains entries that the old cluster may never commit, so
 	// the directory must have left that cluster by then.
-	err = d.Identity.Update(func(i *Identity) {
+	err := d.Identity.Update(func(i *Identity) {
 		if !i.Recovering {
 			i.ID, i.Cluster = NewNodeID(i.ID.Name()), NewClusterID()
 			i.Proposal, i.LogStarted, i.Recovering = nil, true, true
 		}
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	i := d.Identity.Get()
 	c.ID, c.Cluster, c.Voters = i.ID, i.Cluster, []NodeID{i.ID}
-	if err := d.writeSingleVoterSnapshot(c.State, c.Index, c.Term, addr); err != nil {
-		return nil, err
-	}
+	return d.writeSingleVoterSnapshot(c.State, c.Index, c.Term, addr)
+}
+
+// finishRecovery leaves an empty log that has a term, and clears the mark.
+func (d *Dir) finishRecovery(c *Contents) error {
 	if d.Log.Last() > 0 { // its configuration entries would override the snapshot's
 		if err := d.Log.Reset(0); err != nil {
-			return nil, err
+			return err
 		}
 	}
-	return c, d.Identity.Update(func(i *Identity) { i.Recovering = false })
+	if term, _ := d.Log.Stable(termKey); len(term) != 8 || binary.LittleEndian.Uint64(term) < c.Term {
+		if err := d.Log.SetStable(termKey, binary.LittleEndian.AppendUint64(nil, c.Term)); err != nil {
+			return err
+		}
+	}
+	return d.Identity.Update(func(i *Identity) { i.Recovering = false })
 }

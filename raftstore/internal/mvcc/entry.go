@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -273,4 +274,32 @@ func DecodeEntry(b []byte, highest uint16, f func(Group) error) error {
 		}
 	}
 	return d.End()
+}
+
+// AppendWrittenKeys appends the keys that an entry's transactions put or delete in either branch; of a range, its start. It
+// skips what it cannot decode.
+func AppendWrittenKeys(keys []string, entry []byte) []string {
+	_ = DecodeEntry(entry, EntryVersion, func(g Group) error {
+		for _, b := range g.Ops {
+			if o, err := decodeOperation(b, g.Version); err == nil && o.txn != nil {
+				keys = o.txn.appendWrittenKeys(keys)
+			}
+		}
+		return nil
+	})
+	return keys
+}
+
+func (t *Txn) appendWrittenKeys(keys []string) []string {
+	for _, o := range slices.Concat(t.Then, t.Else) {
+		switch o.Kind {
+		case PutKey:
+			keys = append(keys, o.Key)
+		case DeleteKey:
+			keys = append(keys, o.Span.Lo)
+		case Nested:
+			keys = o.Txn.appendWrittenKeys(keys)
+		}
+	}
+	return keys
 }

@@ -118,13 +118,15 @@ type Outcome struct {
 	Status Status
 	Rev    uint64  // the store's revision afterwards; for Compacted, the oldest readable one
 	Res    *Result // a transaction's result, if requested
+	Key    string  // for NoKey
 }
 
 // Result is what a transaction did.
 type Result struct {
-	Succeeded bool
-	Rev       uint64 // the store's revision at the end of this transaction
-	Ops       []OpResult
+	Succeeded  bool
+	FailedCond int    // otherwise, the index of the first condition that did not hold
+	Rev        uint64 // the store's revision at the end of this transaction
+	Ops        []OpResult
 }
 
 // OpResult is what an operation of a transaction did.

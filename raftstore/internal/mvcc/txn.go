@@ -61,6 +61,7 @@ type Txn struct {
 	Conds      []Cond
 	Then, Else []Op
 	succeeded  bool // whether Conds hold; set before anything is applied
+	failedCond int  // otherwise, the first that does not
 }
 
 // Cond is a condition.

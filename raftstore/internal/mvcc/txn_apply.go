@@ -13,12 +13,12 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 			return Outcome{Status: OverQuota, Rev: s.rev}
 		}
 	}
-	if status := s.checkApplicable(t); status != OK {
+	if status, key := s.checkApplicable(t); status != OK {
 		rev := s.rev
 		if status == Compacted {
 			rev = s.floor
 		}
-		return Outcome{Status: status, Rev: rev}
+		return Outcome{Status: status, Rev: rev, Key: key}
 	}
 	w, before := txnWriter{s: s, rev: s.rev + 1}, len(s.log)
 	var res *Result
@@ -42,7 +42,7 @@ func (s *State) evaluateConditions(t *Txn) {
 	t.succeeded = true
 	for i := range t.Conds {
 		if !s.conditionHolds(&t.Conds[i]) {
-			t.succeeded = false
+			t.succeeded, t.failedCond = false, i
 			break
 		}
 	}
@@ -67,33 +67,33 @@ func (t *Txn) containsPut() bool {
 	return slices.ContainsFunc(t.chosenBranch(), func(o Op) bool { return o.Kind == PutKey || o.Kind == Nested && o.Txn.containsPut() })
 }
 
-// checkApplicable returns the status of the first chosen operation that cannot be applied, or OK.
-func (s *State) checkApplicable(t *Txn) Status {
+// checkApplicable returns the status of the first chosen operation that cannot be applied, or OK. key is set for NoKey.
+func (s *State) checkApplicable(t *Txn) (_ Status, key string) {
 	for i := range t.chosenBranch() {
 		o := &t.chosenBranch()[i]
 		switch o.Kind {
 		case PutKey:
 			if o.Lease != 0 && !s.leaseExists(o.Lease) {
-				return NoLease
+				return NoLease, ""
 			}
 			if o.Flags&(Keep|KeepLease) != 0 && !s.liveVersion(o.Key).Exists() {
-				return NoKey
+				return NoKey, o.Key
 			}
 		case GetKey:
 			switch {
 			case o.Query == nil || o.Query.At == 0:
 			case o.Query.At > s.rev:
-				return Future
+				return Future, ""
 			case o.Query.At < s.floor:
-				return Compacted
+				return Compacted, ""
 			}
 		case Nested:
-			if status := s.checkApplicable(o.Txn); status != OK {
-				return status
+			if status, key := s.checkApplicable(o.Txn); status != OK {
+				return status, key
 			}
 		}
 	}
-	return OK
+	return OK, ""
 }
 
 // newestVersion returns a key's newest version, which may be a tombstone, or the zero Version.
@@ -196,7 +196,7 @@ func (w *txnWriter) currentRevision() uint64 {
 func (w *txnWriter) runBranch(t *Txn, res *Result) {
 	ops := t.chosenBranch()
 	if res != nil {
-		res.Succeeded = t.succeeded
+		res.Succeeded, res.FailedCond = t.succeeded, t.failedCond
 		res.Ops = make([]OpResult, len(ops))
 	}
 	for i := range ops {

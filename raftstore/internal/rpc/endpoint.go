@@ -98,9 +98,7 @@ func Listen(cfg Config) (*Endpoint, error) {
 	if a, err := netip.ParseAddrPort(l.Addr().String()); err == nil {
 		e.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 	}
-	if e.cfg.Advertise == "" {
-		e.cfg.Advertise = e.addr.String()
-	}
+	e.cfg.Advertise = completeAdvertise(cfg.Advertise, e.addr)
 	if cfg.TLS != nil {
 		e.serverTLS = certs.Mutual(cfg.TLS)
 	}
