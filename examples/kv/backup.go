@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -48,12 +47,13 @@ func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 	if err != nil {
 		return errors.Join(err, os.Remove(part))
 	}
-	fmt.Fprintln(stdout, describeBackup(info))
-	return nil
+	return c.printBackup(stdout, info)
 }
 
-func describeBackup(i raftstore.BackupInfo) string {
-	return fmt.Sprintf("revision %d, %d keys, from %s at %s", i.Revision, i.Keys, i.Node, i.Time.UTC().Format(time.RFC3339))
+func (o output) printBackup(w io.Writer, i raftstore.BackupInfo) error {
+	at := i.Time.UTC().Format(time.RFC3339)
+	return o.printResult(w, fields{"revision": i.Revision, "keys": i.Keys, "node": i.Node, "time": at},
+		"revision %d, %d keys, from %s at %s\n", i.Revision, i.Keys, i.Node, at)
 }
 
 // restoreCommand creates a data directory from a backup.
@@ -62,6 +62,8 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	f := newCommandFlags("restore", " FILE", `Restores a backup into the folder of the first node of a new cluster. Start it with the same -name, -dir and
 -cluster; other nodes join it with empty folders and -join.`, stderr)
 	addDataDirFlags(f, &cfg)
+	var out output
+	out.addOutputFlag(f)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
@@ -74,8 +76,7 @@ func restoreCommand(_ context.Context, args []string, _ io.Reader, stdout, stder
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(stdout, describeBackup(info))
-	return nil
+	return out.printBackup(stdout, info)
 }
 
 // addDataDirFlags adds the flags that select a node's data directory.
@@ -83,27 +84,4 @@ func addDataDirFlags(f *flag.FlagSet, cfg *raftstore.Config) {
 	f.StringVar(&cfg.Name, "name", "n1", "the node's `name`")
 	f.StringVar(&cfg.Dir, "dir", "", "the node's `folder`; required")
 	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster, if it has one")
-}
-
-// recoverCommand works on the data directory of a stopped node.
-func recoverCommand(_ context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	var cfg raftstore.Config
-	f := newCommandFlags("recover", "", `Turns a stopped node's folder into a new cluster of one. This is the last resort after the majority is lost
-permanently: writes that this node lacks are lost. Inspect all survivors first (-look), and choose the highest term,
-then the highest index. Start it with -join empty; the others join it with empty folders.`, stderr)
-	addDataDirFlags(f, &cfg)
-	look := f.Bool("look", false, "only print the folder's state")
-	if err := parseCommandArgs(f, args, 0, 0); err != nil {
-		return err
-	}
-	do := raftstore.Recover
-	if *look {
-		do = raftstore.Inspect
-	}
-	c, err := do(cfg)
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(stdout, "%s of cluster %s: term %d, index %d, revision %d, %d keys, voters %v\n", c.ID, c.Cluster, c.Term, c.Index, c.Revision, c.Keys, c.Voters)
-	return nil
 }

@@ -50,7 +50,9 @@ func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, std
 		case m.Learner:
 			role = "learner"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", m.Name, m.Addr, role)
+		if err := c.printResult(w, m, "%s\t%s\t%s\n", m.Name, m.Addr, role); err != nil {
+			return err
+		}
 	}
 	return w.Flush()
 }
@@ -78,7 +80,15 @@ func hashCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 		return err
 	}
 	resp, err := c.sendRequest(ctx, http.MethodGet, "/hash", url.Values{"revision": {strconv.FormatUint(*revision, 10)}}, nil)
-	return copyResponse(stdout, resp, err)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	var hash string
+	if _, err := fmt.Fscan(resp.Body, &hash, revision); err != nil {
+		return fmt.Errorf("the node's answer: %w", err)
+	}
+	return c.printResult(stdout, fields{"hash": hash, "revision": *revision}, "%s\t%d\n", hash, *revision)
 }
 
 // newColumnWriter aligns columns.

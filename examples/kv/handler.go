@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// requestTimeout is the timeout of a request that does not stream.
+// requestTimeout is the default timeout of a request that does not stream.
 const requestTimeout = 10 * time.Second
 
 // server answers commands from a store.
@@ -38,7 +39,12 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 		"GET /members": v.handleMembers, "POST /lead": v.handleTransferLeadership, "POST /forget": v.handleForget, "GET /hash": v.handleHash, "GET /status": v.handleStatus, "POST /compact": v.handleCompact,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
+			timeout, err := time.ParseDuration(cmp.Or(r.URL.Query().Get("timeout"), requestTimeout.String()))
+			if err != nil {
+				http.Error(w, "timeout: "+err.Error(), http.StatusBadRequest)
+				return
+			}
+			ctx, cancel := context.WithTimeout(r.Context(), timeout)
 			defer cancel()
 			if err := f(ctx, w, r); err != nil {
 				http.Error(w, err.Error(), httpStatusFor(err))
@@ -257,6 +263,7 @@ func (v *server) handleLock(ctx context.Context, w http.ResponseWriter, r *http.
 	if err := v.authorizeOps(r, putOp(name+"/")); err != nil {
 		return err
 	}
+	w.WriteHeader(http.StatusProcessing) // tells a wait for the lock from a node that does not answer
 	h, err := v.store.Lock(ctx, name)
 	if err != nil {
 		return err
@@ -468,6 +475,8 @@ func httpStatusFor(err error) int {
 		return http.StatusConflict
 	case errors.Is(err, raftstore.ErrUnknownOutcome):
 		return http.StatusGatewayTimeout
+	case errors.Is(err, raftstore.ErrDiskFull):
+		return http.StatusInsufficientStorage
 	case errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, raftstore.ErrNotLeader):
 		return http.StatusServiceUnavailable
 	}

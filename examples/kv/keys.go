@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,15 +16,15 @@ import (
 // addConditionFlags adds the flags of a conditional write.
 func addConditionFlags(f *flag.FlagSet) func(url.Values) error {
 	absent := f.Bool("if-absent", false, "only if there is no such key")
-	revision := f.Uint64("if-revision", 0, "only if the key was last set at this `revision`")
+	revision := f.Uint64("if-revision", 0, "only if the key was last set at this `revision`; 0: if it is absent")
 	return func(q url.Values) error {
-		if *absent && *revision != 0 {
+		if *absent && isFlagGiven(f, "if-revision") {
 			return &exitError{exitUsage, f.Name() + ": -if-absent and -if-revision exclude each other"}
 		}
 		if *absent {
 			q.Set("if-absent", "true")
 		}
-		if *revision != 0 {
+		if isFlagGiven(f, "if-revision") {
 			q.Set("if-revision", strconv.FormatUint(*revision, 10))
 		}
 		return nil
@@ -54,7 +55,7 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 		q.Set("lease", strconv.FormatInt(*lease, 10))
 	}
 	resp, err := c.sendRequest(ctx, http.MethodPut, "/kv", q, value)
-	return copyResponse(stdout, resp, err)
+	return c.printRevision(stdout, resp, err)
 }
 
 func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
@@ -65,7 +66,15 @@ func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr 
 		return err
 	}
 	resp, err := c.sendRequest(ctx, http.MethodGet, "/kv", url.Values{"key": {f.Arg(0)}}, nil)
-	return copyResponse(stdout, resp, err)
+	var value bytes.Buffer
+	if err := copyResponse(&value, resp, err); err != nil {
+		return err
+	}
+	revision, err := strconv.ParseUint(resp.Header.Get("Revision"), 10, 64)
+	if err != nil {
+		return fmt.Errorf("the node's answer has no revision: %w", err)
+	}
+	return c.printResult(stdout, changeOf("put", f.Arg(0), value.Bytes(), revision), "%s", &value)
 }
 
 func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
@@ -81,7 +90,7 @@ func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stde
 		return err
 	}
 	resp, err := c.sendRequest(ctx, http.MethodDelete, "/kv", q, nil)
-	return copyResponse(stdout, resp, err)
+	return c.printRevision(stdout, resp, err)
 }
 
 func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
@@ -101,10 +110,9 @@ func streamChanges(ctx context.Context, name, what string, args []string, stdout
 		for flag, text := range map[string]string{"from": "only from this `key` on, instead of PREFIX", "to": "only before this `key`", "limit": "maximum number of `keys`"} {
 			f.Func(flag, text, func(v string) error { q.Set(flag, v); return nil })
 		}
-		f.BoolFunc("reverse", "from the last to the first", func(v string) error { q.Set("reverse", v); return nil })
-		f.BoolFunc("keys-only", "without values", func(v string) error { q.Set("keys-only", v); return nil })
+		f.BoolFunc("reverse", "from the last to the first", setQuerySwitch(q, "reverse"))
+		f.BoolFunc("keys-only", "without values", setQuerySwitch(q, "keys-only"))
 	}
-	asJSON := f.Bool("json", false, "print one JSON object a line: op, key, value (bytes, in base64, where that is not UTF-8), revision")
 	if err := parseCommandArgs(f, args, 0, 1); err != nil {
 		return err
 	}
@@ -130,9 +138,20 @@ func streamChanges(ctx context.Context, name, what string, args []string, stdout
 		case ch.Op == "error":
 			return &exitError{exitFailure, ch.Value}
 		}
-		if err := printChange(stdout, ch, name == "list", *asJSON); err != nil {
+		if err := printChange(stdout, ch, name == "list", c.asJSON); err != nil {
 			return err
 		}
+	}
+}
+
+// setQuerySwitch returns the setter of a boolean flag. The node takes any value as true, so false is left out.
+func setQuerySwitch(q url.Values, name string) func(string) error {
+	return func(value string) error {
+		on, err := strconv.ParseBool(value)
+		if q.Del(name); on {
+			q.Set(name, "true")
+		}
+		return err
 	}
 }
 

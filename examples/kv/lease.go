@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -37,7 +36,7 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	case what == "grant" && arg != "":
 		l, err := c.sendLeaseRequest(ctx, http.MethodPost, url.Values{"ttl": {arg}})
 		if err == nil {
-			fmt.Fprintln(stdout, l.ID)
+			err = c.printResult(stdout, l, "%d\n", l.ID)
 		}
 		return err
 	case what == "keep" && arg != "":
@@ -55,7 +54,9 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 			return err
 		}
 		for _, l := range all {
-			fmt.Fprintf(stdout, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " "))
+			if err := c.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " ")); err != nil {
+				return err
+			}
 		}
 		return nil
 	}
@@ -79,14 +80,16 @@ func keepLeaseAlive(ctx context.Context, c *client, id string, stdout io.Writer)
 		switch {
 		case ctx.Err() != nil:
 			return nil // interrupted
-		case err != nil && errors.As(err, &e) && (e.code == exitNotFound || e.code == exitDenied):
+		case err != nil && errors.As(err, &e) && (e.code == exitNotFound || e.code == exitDenied || e.code == exitUsage):
 			return err
 		}
 		wait := time.Second // retry after an error: the lease may still be valid
 		if ttl, bad := time.ParseDuration(l.TTL); err == nil && bad == nil {
 			wait = ttl / 3
 			if !announced {
-				fmt.Fprintf(stdout, "keeping %d alive, %s at a time\n", l.ID, l.TTL)
+				if err := c.printResult(stdout, l, "keeping %d alive, %s at a time\n", l.ID, l.TTL); err != nil {
+					return err
+				}
 				announced = true
 			}
 		}

@@ -12,6 +12,8 @@ import (
 	"os/exec"
 	"os/signal"
 	"syscall"
+
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
 
 // lockStatus is one line of the response to a lock request.
@@ -28,7 +30,7 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 		"or with 128 plus the number of the signal that ended it.", stderr)
 	var c client
 	c.addClientFlags(f, false)
-	if err := parseCommandArgs(f, args, 1, anyNumber); err != nil {
+	if err := checkParsedArgs(f, cli.ParseBeforeCommand(f, args, 1), 1, anyNumber); err != nil {
 		return err
 	}
 	var cmd *exec.Cmd
@@ -74,7 +76,9 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 	case h.Error != "":
 		return &exitError{exitFailure, h.Error}
 	}
-	fmt.Fprintln(stdout, h.Token)
+	if err := c.printResult(stdout, h, "%d\n", h.Token); err != nil {
+		return err
+	}
 	lost := make(chan struct{})
 	go func() { // ends with the response's body
 		defer close(lost)

@@ -11,11 +11,14 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
 
 func main() {
@@ -45,7 +48,7 @@ const usage = `usage: kv command [flags] [arguments]
   compact REVISION       discard old history
   backup FILE            back up the store to a file
   restore FILE           create a node's folder from a backup
-  recover                form a new cluster from one survivor, as the last resort
+  recover                form a new cluster from one survivor or a damaged log, as the last resort
 
 "kv command -h" has the flags. Exit status: 0 done; 1 failed; 2 wrong arguments; 3 there is no such key or lease;
 4 a condition did not hold; 5 a write may or may not have been done; 6 not permitted. "kv lock" returns its command's.
@@ -70,17 +73,26 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.text }
 
+var commands = map[string]func(context.Context, []string, io.Reader, io.Writer, io.Writer) error{
+	"serve": serveCommand, "certs": certsCommand,
+	"put": putCommand, "get": getCommand, "del": deleteCommand, "list": listCommand, "watch": watchCommand,
+	"txn": txnCommand, "lease": leaseCommand, "lock": lockCommand,
+	"members": membersCommand, "status": statusCommand, "hash": hashCommand, "compact": compactCommand,
+	"backup": backupCommand, "restore": restoreCommand, "recover": recoverCommand,
+}
+
 func runKV(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	if len(args) == 0 || args[0] == "-h" || args[0] == "-help" || args[0] == "--help" || args[0] == "help" {
+	names := append(slices.Sorted(maps.Keys(commands)), "lease grant", "lease list", "lease keep", "lease revoke", "members lead", "members forget")
+	return cli.Tool{Name: "kv", Commands: names, Dispatch: dispatchCommand}.Run(ctx, args, stdin, stdout, stderr)
+}
+
+func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	if len(args) == 0 || args[0] == "-h" {
 		fmt.Fprint(stderr, usage)
 		if len(args) == 0 {
 			return exitUsage
 		}
 		return exitOK
-	}
-	commands := map[string]func(context.Context, []string, io.Reader, io.Writer, io.Writer) error{
-		"serve": serveCommand, "put": putCommand, "get": getCommand, "del": deleteCommand, "list": listCommand, "watch": watchCommand, "status": statusCommand,
-		"txn": txnCommand, "lease": leaseCommand, "lock": lockCommand, "members": membersCommand, "compact": compactCommand, "hash": hashCommand, "backup": backupCommand, "restore": restoreCommand, "certs": certsCommand, "recover": recoverCommand,
 	}
 	command, ok := commands[args[0]]
 	if !ok {
@@ -119,7 +131,12 @@ const anyNumber = 1 << 20 // of arguments
 
 // parseCommandArgs parses the flags and checks the number of arguments.
 func parseCommandArgs(f *flag.FlagSet, args []string, least, most int) error {
-	if err := f.Parse(args); err != nil {
+	return checkParsedArgs(f, cli.Parse(f, args), least, most)
+}
+
+// checkParsedArgs turns the parser's error, or a wrong number of arguments, into a usage error.
+func checkParsedArgs(f *flag.FlagSet, err error, least, most int) error {
+	if err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return err
 		}
@@ -136,4 +153,9 @@ func parseCommandArgs(f *flag.FlagSet, args []string, least, most int) error {
 		return &exitError{exitUsage, fmt.Sprintf("%s: wrong number of arguments, %d; it takes %s; see kv %s -h", f.Name(), n, takes, f.Name())}
 	}
 	return nil
+}
+
+func isFlagGiven(f *flag.FlagSet, name string) (given bool) {
+	f.Visit(func(g *flag.Flag) { given = given || g.Name == name })
+	return given
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"os"
@@ -233,6 +232,10 @@ func TestArguments(t *testing.T) {
 		{"", exitUsage, "usage: kv"},
 		{"-h", exitOK, "usage: kv"},
 		{"put -h", exitOK, "usage: kv put"},
+		{"help lease grant", exitOK, "usage: kv lease"},
+		{"version", exitOK, "kv "},
+		{"completion bash", exitOK, "-drop-damaged"},
+		{"get a -timeout 0", exitUsage, "must be positive"},
 		{"fly", exitUsage, `no command "fly"`},
 		{"get", exitUsage, "arguments, 0; it takes 1"},
 		{"put a b c", exitUsage, "3; it takes 2;"},
@@ -252,7 +255,7 @@ func TestArguments(t *testing.T) {
 		if strings.HasPrefix(c.args, "serve") && !strings.Contains(c.args, "-http") {
 			c.args += " -http 127.0.0.1:0"
 		}
-		code := runKV(t.Context(), strings.Fields(c.args), strings.NewReader(""), io.Discard, &stderr)
+		code := runKV(t.Context(), strings.Fields(c.args), strings.NewReader(""), &stderr, &stderr)
 		if code != c.code || !strings.Contains(stderr.String(), c.says) {
 			t.Errorf("kv %s: exit code %d, %q; want %d, %q", c.args, code, stderr.String(), c.code, c.says)
 		}

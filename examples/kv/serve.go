@@ -6,7 +6,6 @@ import (
 	"crypto/tls"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -19,6 +18,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
 // serveCommand runs a node, and answers the other commands over HTTP.
@@ -28,7 +28,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	f.StringVar(&cfg.Name, "name", "n1", "the node's `name`, unique in its cluster")
 	f.StringVar(&cfg.Dir, "dir", "", "the node's own `folder`; required")
 	f.StringVar(&cfg.Listen, "listen", "127.0.0.1:0", "TCP `address` for the other nodes; port 0: any")
-	f.StringVar(&cfg.Advertise, "advertise", "", "`address` advertised to other nodes (default: -listen's)")
+	f.StringVar(&cfg.Advertise, "advertise", "", "`address` advertised to other nodes; port 0: the bound one (default: -listen's)")
 	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster; others are refused")
 	f.IntVar(&cfg.BootstrapExpect, "expect", 0, "form a cluster when this many `nodes` have found each other; 0: only join one, 1: at once, whatever -join says\n(default: 0 where -join names other nodes, and with -learner; else 1)")
 	join := f.String("join", "", "`addresses` (-listen) of other nodes, comma-separated")
@@ -37,6 +37,8 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	address := f.String("http", "127.0.0.1:8001", "`address` to serve on; without -certs it has no access control")
 	certs := f.String("certs", "", "`folder` with ca.crt, NAME.crt and NAME.key, for nodes and users alike; replaced files are reloaded")
 	permit := f.String("permit", "", "`file` with the permissions of nodes and users: [{\"Name\": ..., \"Read\": [prefixes], \"Write\": [prefixes]}];\nnodes that vote, and users for compact and such, need Write [\"\"]; needs -certs")
+	var out output
+	out.addOutputFlag(f)
 	verbose := f.Bool("v", false, "log to standard error")
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
@@ -45,9 +47,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 		cfg.Join = strings.Split(*join, ",")
 	}
 	// With -join, the default is to wait: a second cluster would be worse than a node that does not start.
-	given := false
-	f.Visit(func(g *flag.Flag) { given = given || g.Name == "expect" })
-	if !given {
+	if !isFlagGiven(f, "expect") {
 		cfg.BootstrapExpect = 1
 		if cfg.Learner || slices.ContainsFunc(cfg.Join, func(a string) bool { return a != cfg.Listen && a != cfg.Advertise }) {
 			cfg.BootstrapExpect = 0
@@ -67,9 +67,12 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 		return err
 	}
 
-	// A node stops when its disk fails or is full. Reopen it until the disk recovers, unless it never opened at all.
+	// A node stops when its disk fails. Reopen it until the disk recovers, unless it never opened at all.
 	for ran := false; ; {
-		opened, err := serveStore(ctx, cfg, *address, stdout)
+		opened, err := serveStore(ctx, cfg, *address, out, stdout)
+		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not mend that
+			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
+		}
 		if ran = ran || opened; !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {
 			return err
 		}
@@ -83,7 +86,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 }
 
 // serveStore runs a node until ctx ends or something fails.
-func serveStore(ctx context.Context, cfg raftstore.Config, address string, stdout io.Writer) (opened bool, err error) {
+func serveStore(ctx context.Context, cfg raftstore.Config, address string, out output, stdout io.Writer) (opened bool, err error) {
 	l, err := (&net.ListenConfig{}).Listen(ctx, "tcp", address)
 	if err != nil {
 		return false, err
@@ -105,7 +108,9 @@ func serveStore(ctx context.Context, cfg raftstore.Config, address string, stdou
 	var wg sync.WaitGroup
 	served := make(chan error, 1)
 	wg.Go(func() { served <- srv.Serve(l) })
-	fmt.Fprintf(stdout, "node %s: nodes at %s, commands at %s://%s\n", cfg.Name, store.Addr(), scheme, l.Addr())
+	nodes, commands := store.AdvertisedHost(), fmt.Sprint(scheme, "://", l.Addr())
+	_ = out.printResult(stdout, fields{"name": cfg.Name, "nodes": nodes, "commands": commands}, // a node serves without its output too
+		"node %s: nodes at %s, commands at %s\n", cfg.Name, nodes, commands)
 
 	select {
 	case <-ctx.Done():

@@ -63,6 +63,9 @@ Prints the branch taken ("then" or "else"), the store's revision, and the result
 	if err := decodeJSONResponse(resp, &out); err != nil {
 		return err
 	}
+	if c.asJSON {
+		return json.NewEncoder(stdout).Encode(out)
+	}
 	did := "else"
 	if out.Succeeded {
 		did = "then"
