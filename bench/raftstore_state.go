@@ -11,7 +11,7 @@ import (
 // Rows for a store with a million keys of 256 bytes. Each contender fills a directory once. In each round one process opens
 // three nodes there and takes all measurements, which the rows share. Etcd is called through its gRPC client.
 var raftstoreStateRows = []row{
-	stateRow("1 M keys: start to the first linearizable get", "ms", ratioAtMost(0.25), func(s contender.State) float64 { return s.RestartMS }),
+	stateRow("1 M keys: start to the first linearizable get", "ms", ratioAtMost(0.2), func(s contender.State) float64 { return s.RestartMS }),
 	stateRow("1 M keys: memory of a node, resident", "MB", ratioAtMost(1), func(s contender.State) float64 { return s.ResidentMB }),
 	stateRow("1 M keys: live heap of a node", "MB", figureAtMost(64), func(s contender.State) float64 { return s.HeapMB }),
 	stateRow("1 M keys: CPU of one collection, a node", "ms", figureAtMost(20), func(s contender.State) float64 { return s.CollectMS }),

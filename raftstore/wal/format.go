@@ -139,10 +139,13 @@ func appendRawRecord(buf []byte, base int64, seed uint32, r *rawRecord) []byte {
 	return buf
 }
 
+// hasRecordKind is a quick test of whether a record's header can begin at b.
+func hasRecordKind(b []byte) bool { return b[20] != 0 && b[22] == 0 && b[23] == 0 }
+
 // decodeRawRecord parses the record at the start of b and returns its size. ok is false unless it is a complete, valid record that
 // belongs to this segment at offset off. The bodies alias b.
 func decodeRawRecord(b []byte, off int64, seed uint32) (r rawRecord, size int, ok bool) {
-	if len(b) < recordHeaderSize || le.Uint32(b[8:]) != uint32(off/8) || b[20] == 0 || b[22] != 0 || b[23] != 0 {
+	if len(b) < recordHeaderSize || le.Uint32(b[8:]) != uint32(off/8) || !hasRecordKind(b) {
 		return r, 0, false
 	}
 	n, ext := int64(le.Uint32(b[12:])), int64(le.Uint32(b[16:]))

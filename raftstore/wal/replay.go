@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"bytes"
 	"fmt"
 	"path/filepath"
 )
@@ -302,7 +303,11 @@ func (l *Log) replayBatch(g *segment, recs []locatedRecord, oldest bool) error {
 // returns a *CorruptError if there is evidence that the unreadable data was once durable.
 func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 	reach := l.end
-	for off := l.end; off+recordHeaderSize <= int64(len(b)); off += 8 {
+	used := lengthWithoutZeros(b)
+	for off := l.end; off < used && off+recordHeaderSize <= int64(len(b)); off += 8 {
+		if !hasRecordKind(b[off:]) {
+			continue
+		}
 		place := int64(le.Uint32(b[off+8:])) * 8 // the offset that the record claims
 		r, size, ok := decodeRawRecord(b[off:], place, g.seed)
 		if !ok {
@@ -324,10 +329,7 @@ func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 		}
 	}
 	if !h.recycled { // unwritten space is all zeros
-		end := int64(len(b))
-		for end > reach && b[end-1] == 0 {
-			end--
-		}
+		end := max(reach, lengthWithoutZeros(b[:used]))
 		mark := appendRawRecord(nil, l.end, g.seed, &rawRecord{kind: kindMark, prev: l.sum})
 		if end > l.end+recordHeaderSize || string(b[l.end:max(end, l.end)]) != string(mark[:max(end, l.end)-l.end]) {
 			reach = max(reach, end)
@@ -337,4 +339,13 @@ func (l *Log) checkTail(g *segment, h *segmentHeader, b []byte) error {
 		l.report.Cut = append(l.report.Cut, Cut{File: g.name, Offset: l.end, Bytes: reach - l.end})
 	}
 	return nil
+}
+
+// lengthWithoutZeros returns the length of b without the zeros at its end, which can be most of a segment.
+func lengthWithoutZeros(b []byte) int64 {
+	var zeros [pageSize]byte
+	for bytes.HasSuffix(b, zeros[:]) {
+		b = b[:len(b)-pageSize]
+	}
+	return int64(len(bytes.TrimRight(b, "\x00")))
 }

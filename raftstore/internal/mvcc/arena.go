@@ -37,8 +37,6 @@ type arena struct {
 
 	size, live  int // bytes of all chunks, and of records still needed
 	adds, added int // total number and bytes of new records
-
-	changed func(chunkTable) // is called with each new table
 }
 
 // Indexes into arena.open.
@@ -85,7 +83,6 @@ func (a *arena) openChunk(kind, n int) int {
 	}
 	a.use[i], a.open[kind] = chunkUsage{size: size}, i
 	a.table = t
-	a.changed(t)
 	a.size += size
 	if old != 0 && a.use[old].live == 0 {
 		a.releaseChunk(old)
@@ -108,7 +105,6 @@ func (a *arena) releaseChunk(i int) {
 	a.size -= a.use[i].size
 	a.table = slices.Clone(a.table)
 	a.table[i], a.use[i] = nil, chunkUsage{}
-	a.changed(a.table)
 	a.free = append(a.free, i)
 }
 

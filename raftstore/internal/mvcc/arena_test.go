@@ -62,7 +62,7 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		if newest, r := s.newestVersion(v.Key()); r != it.ref || newest.Lease() != int64(it.rank) {
 			t.Fatalf("lease %d has %q, whose newest version is on %d", int64(it.rank), v.Key(), newest.Lease())
 		}
-		if n++; n > 1 && !s.keys.search.itemLess(last, it) {
+		if n++; n > 1 && (last.rank > it.rank || last.rank == it.rank && s.versionAt(last.ref).compareKey(v) >= 0) {
 			t.Fatal("keys of leases are out of order")
 		}
 		last = it
@@ -357,6 +357,7 @@ func TestFreed(t *testing.T) {
 	if !settles(52 - chunks) {
 		t.Error("what a view has held is not freed")
 	}
+	runtime.KeepAlive(s)
 }
 
 // TestRank checks that ranks follow key order for any prefix.

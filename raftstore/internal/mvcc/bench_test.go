@@ -39,14 +39,14 @@ func benchState(b *testing.B) *bench {
 }
 
 // put applies one group.
-func (s *bench) put(b *testing.B, n int, key func(int) int) {
+func (s *bench) put(b testing.TB, n int, key func(int) int) {
 	s.seq++
 	ops := make([][]byte, n)
 	for i := range ops {
 		op := EncodeTxn(&Txn{Then: []Op{{Kind: PutKey, Key: benchKey(key(i)), Value: s.value}}})
 		ops[i] = op[lengthOf(op):]
 	}
-	if _, err := s.ApplyGroup(s.seq, 1, Group{Session: 1, Seq: s.seq, Ops: ops}, nil); err != nil {
+	if _, err := s.ApplyGroup(s.seq, 1, Group{Version: EntryVersion, Session: 1, Seq: s.seq, Ops: ops}, nil); err != nil {
 		b.Fatal(err)
 	}
 }

@@ -1,78 +1,18 @@
 package mvcc
 
 import (
-	"bytes"
 	"encoding/binary"
 	"math"
-	"math/rand/v2"
 	"runtime"
 	"strings"
-	"sync"
-
-	"github.com/tidwall/btree"
 )
 
-// item is an index entry. It has no pointers, so the garbage collector does not scan the items of a tree.
-type item struct {
-	rank uint64
-	ref  ref
-}
-
-// index orders records by rank, then key. The rank is the eight bytes after the prefix that most keys share, so most
-// comparisons need not load the record. A clone costs O(1) and can be read while the original changes.
+// index orders records by rank, then key. In the key index, the rank is the eight bytes after the prefix that most keys share,
+// so most comparisons need not load the record. In the lease index it is the lease.
 type index struct {
-	tree   *btree.BTreeG[item]
-	search *searchSlots
-	prefix string // shared by most keys
-}
-
-// searchSlots holds the keys being searched for. The tree compares items, which have no room for a key, so a search item
-// carries a slot number instead of a ref. Slot 0 belongs to the state's writer and has the current chunk table.
-type searchSlots struct {
-	slots [65]searchSlot
-}
-
-type searchSlot struct {
-	mu    sync.Mutex
-	key   string
-	table chunkTable
-	_     [64]byte // a cache line of its own
-}
-
-const inSlot ref = 1 << 63 // marks a search item; the other bits are the slot number
-
-func newIndex(a *searchSlots) index {
-	return index{tree: btree.NewBTreeGOptions(a.itemLess, btree.Options{NoLocks: true}), search: a}
-}
-
-func (a *searchSlots) itemLess(x, y item) bool {
-	switch {
-	case x.rank != y.rank:
-		return x.rank < y.rank
-	case x.ref&inSlot != 0:
-		s := &a.slots[x.ref&^inSlot]
-		return s.key < string(s.table.versionAt(y.ref).rawKey()) // the slot's table keeps the memory alive
-	case y.ref&inSlot != 0:
-		s := &a.slots[y.ref&^inSlot]
-		return string(s.table.versionAt(x.ref).rawKey()) < s.key
-	default: // only the writer compares two stored items
-		own := a.slots[0].table
-		return bytes.Compare(own.versionAt(x.ref).rawKey(), own.versionAt(y.ref).rawKey()) < 0
-	}
-}
-
-// acquireSearchSlot reserves a slot for a reader's search. releaseSearchSlot must follow.
-func (a *searchSlots) acquireSearchSlot(t chunkTable, key string) (s *searchSlot, r ref) {
-	n := 1 + rand.Uint32()%uint32(len(a.slots)-1)
-	s = &a.slots[n]
-	s.mu.Lock()
-	s.table, s.key = t, key
-	return s, inSlot | ref(n)
-}
-
-func (s *searchSlot) releaseSearchSlot() {
-	s.table, s.key = nil, ""
-	s.mu.Unlock()
+	tree     tree
+	prefix   string // shared by most keys
+	rankedAt int    // the number of keys when prefix was chosen
 }
 
 // keyRank is monotonic in key for any prefix. Keys without the prefix get the lowest or the highest rank.
@@ -93,91 +33,57 @@ func keyRank[K string | []byte](prefix string, key K) uint64 {
 	}
 }
 
-func (x *index) cloneIndex() index { return index{x.tree.Copy(), x.search, x.prefix} }
+// cloneIndex costs O(1). The clone can be read while the original changes.
+func (x *index) cloneIndex() index { return index{tree: x.tree.cloneTree(), prefix: x.prefix} }
+
+// positionOf returns a key's position in the key index.
+func (x *index) positionOf(t chunkTable, key string) searchKey {
+	return searchKey{t, keyRank(x.prefix, key), key}
+}
+
+// leasePosition returns a key's position in the lease index.
+func leasePosition(t chunkTable, lease int64, key string) searchKey {
+	return searchKey{t, uint64(lease), key}
+}
 
 // findRecord returns key's record in the key index, or 0.
-func (x *index) findRecord(t chunkTable, key string) ref {
-	s, r := x.search.acquireSearchSlot(t, key)
-	it, _ := x.tree.Get(item{keyRank(x.prefix, key), r})
-	s.releaseSearchSlot()
-	return it.ref
-}
-
-// ascendFrom calls f with each item from (rank, key) upwards.
-func (x *index) ascendFrom(t chunkTable, rank uint64, key string, f func(item) bool) {
-	s, r := x.search.acquireSearchSlot(t, key)
-	held := true
-	x.tree.Ascend(item{rank, r}, func(it item) bool {
-		if held { // the tree has found the start and makes no more comparisons
-			held = false
-			s.releaseSearchSlot()
-		}
-		return f(it)
-	})
-	if held {
-		s.releaseSearchSlot()
-	}
-}
-
-// descendFrom calls f with each item from (rank, key) downwards.
-func (x *index) descendFrom(t chunkTable, rank uint64, key string, f func(item) bool) {
-	s, r := x.search.acquireSearchSlot(t, key)
-	held := true
-	x.tree.Descend(item{rank, r}, func(it item) bool {
-		if held {
-			held = false
-			s.releaseSearchSlot()
-		}
-		return f(it)
-	})
-	if held {
-		s.releaseSearchSlot()
-	}
-}
-
-// findAsWriter is findRecord for the state's writer, which needs no lock.
-func (x *index) findAsWriter(key string) ref {
-	x.search.slots[0].key = key
-	it, _ := x.tree.Get(item{keyRank(x.prefix, key), inSlot})
-	return it.ref
-}
-
-// setRecord inserts a record, replacing the one with the same key.
-func (x *index) setRecord(r ref, rank uint64) { x.tree.Set(item{rank, r}) }
+func (x *index) findRecord(t chunkTable, key string) ref { return x.tree.findRef(x.positionOf(t, key)) }
 
 // walkLeaseKeys calls f with each key of a lease in the lease index.
 func (x *index) walkLeaseKeys(t chunkTable, id int64, f func(key string) bool) {
-	x.ascendFrom(t, uint64(id), "", func(it item) bool {
+	first := leasePosition(t, id, "")
+	x.tree.root.ascendFrom(&first, func(it item) bool {
 		return it.rank == uint64(id) && f(t.versionAt(it.ref).Key())
 	})
 }
 
 // needsRerank reports whether rerankKeys is due: at each doubling, while the index is small.
 func (x *index) needsRerank() bool {
-	n := x.tree.Len()
-	return n&(n-1) == 0 && n >= 16 && n <= 1<<16
+	n := x.tree.len
+	return n&(n-1) == 0 && n >= 16 && n <= 1<<16 && n != x.rankedAt
 }
 
-// rerankKeys chooses the common prefix again, ignoring a few outliers, and ranks all records by it.
 func (x *index) rerankKeys(t chunkTable) {
-	n := x.tree.Len()
+	sorted := make([]ref, 0, x.tree.len)
+	x.tree.Scan(func(it item) bool { sorted = append(sorted, it.ref); return true })
+	*x = buildKeyIndex(t, sorted)
+}
+
+// buildKeyIndex chooses the common prefix, ignoring a few outliers, and ranks all records by it.
+func buildKeyIndex(t chunkTable, sorted []ref) index {
+	n := len(sorted)
 	if n == 0 {
-		return
+		return index{}
 	}
-	lo, _ := x.tree.GetAt(n / 20)
-	hi, _ := x.tree.GetAt(n - 1 - n/20)
-	common := commonPrefix(t.versionAt(lo.ref).Key(), t.versionAt(hi.ref).Key())
-	if common == x.prefix {
-		return
-	}
-	y := newIndex(x.search)
-	y.prefix = common
-	x.tree.Scan(func(it item) bool {
-		y.tree.Load(item{keyRank(common, t.versionAt(it.ref).rawKey()), it.ref})
-		return true
+	x := index{prefix: commonPrefix(t.versionAt(sorted[n/20]).Key(), t.versionAt(sorted[n-1-n/20]).Key()), rankedAt: n}
+	x.tree = buildTree(sorted, func(refs []ref, ranks []uint64) {
+		t.prefetchRecords(refs)
+		for i, r := range refs {
+			ranks[i] = keyRank(x.prefix, t.versionAt(r).rawKey())
+		}
 	})
 	runtime.KeepAlive(t)
-	*x = y
+	return x
 }
 
 func commonPrefix(a, b string) string {

@@ -45,11 +45,11 @@ func (r keyspace) walkSpan(sp Span, rev uint64, reverse bool, f func(Version) bo
 	}
 	switch {
 	case !reverse:
-		r.keys.ascendFrom(r.table, lo, sp.Lo, func(it item) bool { return below(it) && visit(it) })
+		r.keys.tree.root.ascendFrom(&searchKey{r.table, lo, sp.Lo}, func(it item) bool { return below(it) && visit(it) })
 	case sp.Inf:
-		r.keys.tree.Reverse(func(it item) bool { return from(it) && visit(it) })
+		r.keys.tree.root.descendFrom(nil, func(it item) bool { return from(it) && visit(it) })
 	default:
-		r.keys.descendFrom(r.table, hi, sp.Hi, func(it item) bool {
+		r.keys.tree.root.descendFrom(&searchKey{r.table, hi, sp.Hi}, func(it item) bool {
 			return !below(it) || from(it) && visit(it)
 		})
 	}

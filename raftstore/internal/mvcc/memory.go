@@ -1,6 +1,9 @@
 package mvcc
 
-import "runtime"
+import (
+	"runtime"
+	"sync"
+)
 
 // memory allocates a state's chunks. The garbage collector neither scans nor counts memory mapped outside the heap, so a
 // store of gigabytes does not lengthen the host program's collections.
@@ -28,4 +31,35 @@ func (m *memory) allocChunk(n int) *chunk {
 		runtime.AddCleanup(c, func(free func()) { free() }, free)
 	}
 	return c
+}
+
+// allocateAhead makes m prepare each chunk of the largest size while the one before it is being filled, until stop is called. The
+// kernel takes about as long to supply fresh pages as a snapshot takes to decode, and can do so on another core.
+func (m *memory) allocateAhead() (stop func()) {
+	get, size := m.get, m.largest
+	var preparing sync.WaitGroup
+	var next []byte
+	var freeNext func()
+	m.get = func(n int) (b []byte, free func()) {
+		if n != size {
+			return get(n)
+		}
+		preparing.Wait()
+		if b, free = next, freeNext; b == nil {
+			b, free = get(n)
+		}
+		preparing.Go(func() {
+			next, freeNext = get(size)
+			for page := 0; page < size; page += 4096 {
+				next[page] = 0
+			}
+		})
+		return b, free
+	}
+	return func() {
+		preparing.Wait()
+		if m.get = get; freeNext != nil {
+			freeNext()
+		}
+	}
 }

@@ -28,15 +28,18 @@ func (s *State) reclaimMemory() {
 // floor, and tombstones below the floor.
 func (s *State) purgeCompacted(most int) {
 	n := min(most, s.historyStart)
-	for _, r := range s.log[:n] {
+	for i, r := range s.log[:n] {
+		if i%prefetchBatch == 0 {
+			s.arena.table.prefetchPredecessors(s.log[i:min(i+prefetchBatch, n)])
+		}
 		v := s.versionAt(r)
 		if p := v.previousRef(); p != 0 {
 			s.arena.freeRecord(p, s.versionAt(p).arenaSize())
 		}
 		if !v.Exists() {
-			k := item{keyRank(s.keys.prefix, v.rawKey()), r}
-			if it, _ := s.keys.tree.Get(k); it.ref == r {
-				s.keys.tree.Delete(k)
+			k := s.keys.positionOf(s.arena.table, v.Key())
+			if s.keys.tree.findRef(k) == r {
+				s.keys.tree.deleteRef(k)
 				s.arena.freeRecord(r, v.arenaSize())
 			}
 		}
@@ -88,16 +91,16 @@ func (s *State) defragmentChunks(budget int) {
 
 // relocateRecord copies a record to another chunk if it is its key's newest.
 func (s *State) relocateRecord(v Version, r ref, size int) {
-	k := item{keyRank(s.keys.prefix, v.rawKey()), r}
-	if it, _ := s.keys.tree.Get(k); it.ref != r {
+	k := s.keys.positionOf(s.arena.table, v.Key())
+	if s.keys.tree.findRef(k) != r {
 		return
 	}
 	to, b := s.arena.allocRecord(movedRecords, size, v.Mod())
 	copy(b, v.c.mem[v.at:])
 	le.PutUint64(b[atPrevious:], 0) // the previous version has been purged
-	s.keys.setRecord(to, k.rank)
+	s.keys.tree.setRef(k, to)
 	if id := v.Lease(); id != 0 {
-		s.attached.setRecord(to, uint64(id))
+		s.attached.tree.setRef(leasePosition(s.arena.table, id, k.key), to)
 	}
 	s.arena.freeRecord(r, size)
 }

@@ -271,6 +271,8 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 	if v := binary.LittleEndian.Uint16(head[8:]); v != stateMajor {
 		return nil, fmt.Errorf("%w: state of version %d", ErrVersion, v)
 	}
+	defer s.arena.mem.allocateAhead()()
+	var sorted []ref // each key's newest record
 	for n := 0; ; n++ {
 		if n%1024 == 0 {
 			if err := stop(); err != nil {
@@ -303,7 +305,7 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			}
 			s.applySettings(c)
 		case kind == recKey:
-			s.readKey(d)
+			sorted = s.readKey(d, sorted)
 		case kind == recLease:
 			s.leases.Set(Lease{int64(d.Uint64()), d.Uint64(), time.Duration(d.Uint64()), time.Duration(d.Uint64()), d.Text()})
 		case kind == recSession:
@@ -312,7 +314,7 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			if len(body) != 4 || binary.LittleEndian.Uint32(body) != sum {
 				return nil, fmt.Errorf("%w: checksum", ErrDamaged)
 			}
-			s.finishRestore()
+			s.finishRestore(sorted)
 			return s, nil
 		case kind&recSkip != 0:
 			continue
@@ -325,8 +327,8 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 	}
 }
 
-// readKey adds a key, which must sort after all keys added so far.
-func (s *State) readKey(d *codec.Decoder) {
+// readKey stores a key's versions and appends the newest to sorted, whose keys it must follow.
+func (s *State) readKey(d *codec.Decoder, sorted []ref) []ref {
 	key, n := d.Blob(), d.Count()
 	var newest Version
 	var at ref
@@ -335,7 +337,7 @@ func (s *State) readKey(d *codec.Decoder) {
 		value := d.Blob()
 		if d.Err != nil || newest.Mod() >= mod || mod < s.floor && (at != 0 || count == 0) {
 			d.Fail()
-			return
+			return nil
 		}
 		r, b := s.arena.allocRecord(newRecords, recordSize(len(key), len(value)), mod)
 		putRecord(b, at, mod, create, count, lease, key, value)
@@ -349,33 +351,37 @@ func (s *State) readKey(d *codec.Decoder) {
 			s.historyBytes += newest.accountedSize()
 		}
 	}
-	if at == 0 {
+	if at == 0 || len(sorted) > 0 && s.versionAt(sorted[len(sorted)-1]).compareKey(newest) >= 0 {
 		d.Fail()
-		return
+		return nil
 	}
 	if newest.Exists() {
 		s.live++
 		s.bytes += int64(newest.keyLen() + newest.valueLen())
 		if id := newest.Lease(); id != 0 {
-			s.attached.setRecord(at, uint64(id))
+			s.attached.tree.setRef(leasePosition(s.arena.table, id, string(key)), at)
 		}
 	}
-	it := item{keyRank(s.keys.prefix, key), at}
-	if last, ok := s.keys.tree.Max(); ok && !s.keys.search.itemLess(last, it) {
-		d.Fail()
-		return
+	if len(sorted) == cap(sorted) { // append would grow it by only a quarter
+		sorted = slices.Grow(sorted, len(sorted))
 	}
-	s.keys.tree.Load(it)
-	if s.keys.needsRerank() {
-		s.keys.rerankKeys(s.arena.table)
-	}
+	return append(sorted, at)
 }
 
-// finishRestore sorts the history and ranks the keys after the last record.
-func (s *State) finishRestore() {
-	slices.SortFunc(s.log, func(a, b ref) int {
-		v, w := s.versionAt(a), s.versionAt(b)
-		return cmp.Or(cmp.Compare(v.Mod(), w.Mod()), v.compareKey(w))
-	})
-	s.keys.rerankKeys(s.arena.table)
+// finishRestore sorts the history and indexes the keys after the last record.
+func (s *State) finishRestore(sorted []ref) {
+	type change struct {
+		mod      uint64
+		keyOrder int
+		ref      ref
+	}
+	changes := make([]change, len(s.log)) // so that comparisons need not load the records
+	for i, r := range s.log {
+		changes[i] = change{s.versionAt(r).Mod(), i, r}
+	}
+	slices.SortFunc(changes, func(a, b change) int { return cmp.Or(cmp.Compare(a.mod, b.mod), a.keyOrder-b.keyOrder) })
+	for i, c := range changes {
+		s.log[i] = c.ref
+	}
+	s.keys = buildKeyIndex(s.arena.table, sorted)
 }

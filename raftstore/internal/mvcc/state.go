@@ -60,24 +60,23 @@ type State struct {
 	hashCheck      *Frozen // the state at the last HashCheck, until TakeHashCheck
 	hashCheckIndex uint64
 
-	defrag defragCursor // not replicated: see defragmentChunks
+	defrag   defragCursor // not replicated: see defragmentChunks
+	prefetch prefetcher
+	decoded  []operation // a buffer for ApplyGroup
 }
 
 // New returns an empty state, at revision 1.
 func New() *State { return newState(defaultMemory()) }
 
 func newState(m memory) *State {
-	q := &searchSlots{}
 	s := &State{
-		arena: newArena(m),
-		keys:  newIndex(q), attached: newIndex(q),
+		arena:    newArena(m),
 		leases:   btree.NewBTreeGOptions(func(a, b Lease) bool { return a.ID < b.ID }, btree.Options{NoLocks: true}),
 		sessions: map[uint64]session{},
 		rev:      1,
 		format:   FirstVersion,
 	}
 	s.applySettings(Settings{History: defaultHistoryBytes})
-	s.arena.changed = func(t chunkTable) { q.slots[0].table = t }
 	return s
 }
 
@@ -157,12 +156,18 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 		return 0, nil
 	}
 	s.sessions[id] = session{seq, index}
-	for i, b := range g.Ops {
+	s.decoded = s.decoded[:0]
+	for _, b := range g.Ops {
 		op, err := decodeOperation(b, g.Version)
 		if err != nil {
 			return 0, err
 		}
-		out := s.applyOperation(index, term, &op, done != nil)
+		s.decoded = append(s.decoded, op)
+	}
+	defer clear(s.decoded) // they refer to the entry's memory
+	s.prefetch.expectGroup(&s.keys, s.decoded)
+	for i := range s.decoded {
+		out := s.applyOperation(index, term, &s.decoded[i], done != nil)
 		if done != nil {
 			done(i, out)
 		}

@@ -200,7 +200,7 @@ func decodeOps(d *codec.Decoder, depth int) []Op {
 	if n == 0 {
 		return nil
 	}
-	ops := make([]Op, 0, min(n, 64))
+	ops := make([]Op, 0, min(n, 256))
 	for range n {
 		o := Op{Kind: Kind(d.Byte()), Flags: d.Byte()}
 		switch o.Kind {

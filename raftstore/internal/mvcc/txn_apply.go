@@ -98,7 +98,7 @@ func (s *State) checkApplicable(t *Txn) (_ Status, key string) {
 
 // newestVersion returns a key's newest version, which may be a tombstone, or the zero Version.
 func (s *State) newestVersion(key string) (Version, ref) {
-	r := s.keys.findAsWriter(key)
+	r := s.keys.findRecord(s.arena.table, key)
 	return s.versionAt(r), r
 }
 
@@ -219,6 +219,7 @@ func (w *txnWriter) runOp(o *Op, r *OpResult) {
 	}
 	switch o.Kind {
 	case PutKey:
+		w.s.prefetch.beforePut(&w.s.keys.tree, w.s.arena.table)
 		old, at := w.s.newestVersion(o.Key)
 		prev(old)
 		if !old.Exists() && o.Flags&(Keep|KeepLease) != 0 {
@@ -281,12 +282,12 @@ func (w *txnWriter) appendVersion(key string, value []byte, create, count uint64
 	r, b := s.arena.allocRecord(newRecords, recordSize(len(key), len(value)), w.rev)
 	putRecord(b, before, w.rev, create, count, lease, key, value)
 	if id := old.Lease(); id != 0 && id != lease {
-		s.attached.tree.Delete(item{uint64(id), at})
+		s.attached.tree.deleteRef(leasePosition(s.arena.table, id, key))
 	}
 	if lease != 0 {
-		s.attached.setRecord(r, uint64(lease))
+		s.attached.tree.setRef(leasePosition(s.arena.table, lease, key), r)
 	}
-	s.keys.setRecord(r, keyRank(s.keys.prefix, key))
+	s.keys.tree.setRef(s.keys.positionOf(s.arena.table, key), r)
 	if s.keys.needsRerank() {
 		s.keys.rerankKeys(s.arena.table)
 	}

@@ -132,6 +132,17 @@ func (v Version) compareKey(o Version) int {
 	return n
 }
 
+func (v Version) compareKeyTo(key string) int {
+	own, order := v.rawKey(), 1
+	if string(own) == key {
+		order = 0
+	} else if string(own) < key {
+		order = -1
+	}
+	runtime.KeepAlive(v.c)
+	return order
+}
+
 func (v Version) compareValueOf(o Version) int {
 	n := v.compareValue(o.rawValue())
 	runtime.KeepAlive(o.c)
