@@ -139,11 +139,11 @@ func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
 		}
 		slices.SortFunc(refs, comparePodRefs)
 	}
-	seen, pods := make(map[PodRef]struct{}, len(refs)), make([]*engine.Pod, 0, len(refs))
+	seen, pods := make(map[*engine.Pod]struct{}, len(refs)), make([]*engine.Pod, 0, len(refs))
 	for _, ref := range refs {
 		if p := s.lookupPod(ref); p != nil && isPending(p) {
-			if _, twice := seen[ref]; !twice {
-				seen[ref] = struct{}{}
+			if _, twice := seen[p]; !twice {
+				seen[p] = struct{}{}
 				pods = append(pods, p)
 			}
 		}

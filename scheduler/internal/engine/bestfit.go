@@ -54,16 +54,21 @@ func (e *Engine) rebuildIndex() {
 }
 
 func (e *Engine) compareIndexed(a, b int32) int {
-	return cmp.Or(cmp.Compare(e.index.key[a], e.index.key[b]), cmp.Compare(e.nameRank[a], e.nameRank[b]))
+	if order := cmp.Compare(e.index.key[a], e.index.key[b]); order != 0 {
+		return order
+	}
+	return cmp.Compare(e.nameRank[a], e.nameRank[b])
 }
 
 // recomputeBlockMax makes b.maxFree exact.
 func (e *Engine) recomputeBlockMax(b *indexBlock) {
-	b.maxFree, b.maxIsStale = make([]int64, len(e.free)), false
-	for d, free := range e.free {
+	b.maxFree, b.maxIsStale = b.maxFree[:0], false
+	for _, free := range e.free {
+		most := int64(0)
 		for _, i := range b.slots {
-			b.maxFree[d] = max(b.maxFree[d], free[i])
+			most = max(most, free[i])
 		}
+		b.maxFree = append(b.maxFree, most)
 	}
 }
 

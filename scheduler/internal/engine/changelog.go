@@ -1,5 +1,7 @@
 package engine
 
+import "slices"
+
 // The change log lists the slots of changed nodes, in order. Every cache (equivalence classes, the best-fit index, topology
 // states, preemption caches) keeps a cursor into it and catches up when it is next used. It only invalidates; it cannot undo.
 
@@ -18,23 +20,33 @@ func (e *Engine) markNodeChanged(n *Node, staticChanged bool) {
 		e.bestFitScore[n.slot] = e.computeBestFitScore(n)
 	}
 	e.packing.markSlotStale(n.slot)
-	e.logNodeChange(n.slot, staticChanged)
+	e.logNodeChange(n, staticChanged)
 }
 
-// logNodeChange appends a slot to the change log, unless no cache reads the log.
-func (e *Engine) logNodeChange(slot int, staticChanged bool) {
+// logNodeChange appends a node's slot to the change log, unless no cache reads the log.
+func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
+	counters := n.changedCounters
+	if n.changedCounters = 0; staticChanged {
+		counters = allCounters // the node may have become eligible for a spread, or ceased to be
+	}
 	if len(e.classes)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates) > 0 {
-		e.lastChange[slot] = e.logEnd()
-		e.changeLog = append(e.changeLog, int32(slot)<<1|int32(BoolToInt(staticChanged)))
+		e.lastChange[n.slot] = e.logEnd()
+		e.changeLog = append(e.changeLog, int32(n.slot)<<1|int32(BoolToInt(staticChanged)))
+		e.changedCounters = append(e.changedCounters, counters)
 	}
 }
 
-// TrimChangeLog empties the change log if it is long. Caches that had not caught up are rebuilt on their next use.
+// TrimChangeLog shortens the change log if it is long. It keeps one entry per node: a cache that is further behind is
+// cheaper to rebuild than to update.
 func (e *Engine) TrimChangeLog() {
 	if len(e.changeLog) > 8*len(e.slots)+1024 {
-		e.logStart += len(e.changeLog)
-		e.changeLog = e.changeLog[:0]
+		e.dropOldestChanges(len(e.changeLog) - len(e.slots))
 	}
+}
+
+func (e *Engine) dropOldestChanges(n int) {
+	e.logStart += n
+	e.changeLog, e.changedCounters = slices.Delete(e.changeLog, 0, n), slices.Delete(e.changedCounters, 0, n)
 }
 
 // refreshDerivedState updates name ranks, domain IDs and best-fit scores after nodes were added, removed or resized.
@@ -62,7 +74,6 @@ func (e *Engine) refreshDerivedState() {
 		clear(e.classes)
 		clear(e.topologyStates)
 		e.index.blocks = nil
-		e.logStart += len(e.changeLog)
-		e.changeLog = e.changeLog[:0]
+		e.dropOldestChanges(len(e.changeLog))
 	}
 }

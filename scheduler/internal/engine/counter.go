@@ -106,6 +106,13 @@ func (e *Engine) dropUnusedCounters() {
 	e.unusedCounters = 0
 }
 
+// counterMask is a Bloom filter of counter IDs, with one bit for each.
+type counterMask uint64
+
+const allCounters = ^counterMask(0)
+
+func maskOfCounter(id int32) counterMask { return 1 << (id & 63) }
+
 // podCount is the value of one podCounter on one node.
 type podCount struct{ counter, n int32 }
 
@@ -121,6 +128,7 @@ func (n *Node) findPodCount(c int32) (int, bool) {
 }
 
 func (n *Node) addPodCount(c, delta int32) {
+	n.changedCounters |= maskOfCounter(c)
 	i, ok := n.findPodCount(c)
 	if !ok {
 		n.podCounts = slices.Insert(n.podCounts, i, podCount{c, 0})

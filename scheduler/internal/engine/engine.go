@@ -91,6 +91,10 @@ type Engine struct {
 	streaks          map[string]requestStreak
 	topologyStates   map[string]*topologyState
 
+	changedCounters []counterMask // for each entry of changeLog: the counters that it may affect
+	keyBuffer       KeyBuilder    // reused by topologyStateKey
+	noConstraints   topologyState // always empty
+
 	budgets              map[string]*Budget
 	budgetGeneration     uint64 // incremented when a budget is set or deleted
 	disruptionGeneration uint64 // incremented when planned disruptions change

@@ -38,6 +38,8 @@ type Node struct {
 	volumes        map[string]attachedVolume
 	podCounts      []podCount // sorted by counter ID
 	domains        []int32    // by topology ID; -1: the node lacks the label
+
+	changedCounters counterMask // since its last entry in the change log
 }
 
 // Free returns the free amount of resource d. It is negative if another scheduler has overcommitted the node.
@@ -118,7 +120,7 @@ func (e *Engine) DeleteNode(name string) {
 	e.freeSlots = append(e.freeSlots, int32(n.slot))
 	e.packing.markSlotStale(n.slot)
 	e.invalidateStaticResults(n.slot)
-	e.logNodeChange(n.slot, true)
+	e.logNodeChange(n, true)
 	i, _ := slices.BinarySearchFunc(e.byName, n.Name, compareNodeName)
 	e.byName = slices.Delete(e.byName, i, i+1)
 	e.nameRankValid, e.index.blocks = false, nil

@@ -267,31 +267,45 @@ func (r *domainCounts) toRefusal() Refusal {
 // one.
 func (e *Engine) topologyStateFor(tmpl Template) *topologyState {
 	if !e.DependsOnOtherPods(tmpl) {
-		return &topologyState{}
+		return &e.noConstraints
 	}
 	key := e.topologyStateKey(tmpl)
-	c, now := e.topologyStates[key], e.logEnd()
+	c, now := e.topologyStates[string(key)], e.logEnd()
 	if c == nil || c.cursor < e.logStart || now-c.cursor > len(e.slots) || c.layoutGeneration != e.layoutGeneration {
 		if len(e.topologyStates) >= maxClasses {
 			clear(e.topologyStates)
 		}
 		c = &topologyState{Template: tmpl, cursor: now, layoutGeneration: e.layoutGeneration}
 		e.buildDomainCounts(c, len(e.slots))
-		e.topologyStates[key] = c
+		e.topologyStates[string(key)] = c
 	}
-	for ; c.cursor < now; c.cursor++ {
-		entry := e.changeLog[c.cursor-e.logStart]
-		for j := range c.counts {
-			c.counts[j].recountNode(e, c, int(entry>>1), entry&1 != 0)
-		}
+	for j := range c.counts {
+		c.counts[j].recountChangedNodes(e, c)
 	}
+	c.cursor = now
 	c.updateAggregates()
 	return c
 }
 
-// topologyStateKey is equal for templates to which the same inter-pod constraints apply on the same nodes.
-func (e *Engine) topologyStateKey(tmpl Template) string {
-	ls, b := tmpl.Labels, append(make(KeyBuilder, 0, len(tmpl.Spec.StaticKey)+64), tmpl.Spec.StaticKey...)
+// recountChangedNodes applies the change log from c's cursor. Most entries are about pods that the constraint does not
+// count, and are skipped without reading their node.
+func (r *domainCounts) recountChangedNodes(e *Engine, c *topologyState) {
+	own, from := allCounters, c.cursor-e.logStart
+	if r.counter != nil {
+		own = maskOfCounter(r.counter.id)
+	}
+	for i, changed := range e.changedCounters[from:] {
+		if changed&own != 0 {
+			entry := e.changeLog[from+i]
+			r.recountNode(e, c, int(entry>>1), entry&1 != 0)
+		}
+	}
+}
+
+// topologyStateKey is equal for templates to which the same inter-pod constraints apply on the same nodes. It is valid
+// until the next call.
+func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
+	ls, b := tmpl.Labels, append(e.keyBuffer[:0], tmpl.Spec.StaticKey...)
 	for i := range tmpl.Spec.constraints {
 		o := &tmpl.Spec.constraints[i]
 		id := int32(0)
@@ -306,7 +320,8 @@ func (e *Engine) topologyStateKey(tmpl Template) string {
 	for _, c := range e.matchingAntiAffinity(ls) {
 		b.AddInts(int64(c.id))
 	}
-	return string(b)
+	e.keyBuffer = b
+	return b
 }
 
 // topology is a node label that some constraint uses as its topology key.
