@@ -106,6 +106,28 @@ func TestTopologyStateFollowsChanges(t *testing.T) {
 	}
 }
 
+// A node that stops counting for a spread is noticed, although no pod has changed.
+func TestTopologyStateFollowsEligibility(t *testing.T) {
+	s := newTestState(t)
+	setNode := func(name, disk string, cpu int64) {
+		must(t, s.SetNode(Node{Name: name, Allocatable: Resources{"cpu": cpu}, Labels: clusterparts.Labels{clusterparts.LabelZone: name, "disk": disk}}))
+	}
+	placeSpreadPod := func(name string) {
+		must(t, s.SetPod(Pod{Namespace: "d", Name: name, Labels: clusterparts.Labels{"app": "x"}, Requests: Resources{"cpu": 1},
+			NodeSelector: clusterparts.Labels{"disk": "ssd"},
+			Spread:       []Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: mustParseSelector(t, "app=x")}}}))
+		plan := s.Plan(nil, PlanOptions{})
+		if _, err := s.Commit(plan); err != nil || len(plan.Bind) != 1 || plan.Bind[0].Node != "a" {
+			t.Fatalf("%s: %v, %v; want it on a", name, plan.Bind, err)
+		}
+	}
+	setNode("a", "ssd", 8)
+	setNode("b", "ssd", 9)
+	placeSpreadPod("p1")
+	setNode("b", "hdd", 9)
+	placeSpreadPod("p2")
+}
+
 // A rebuilt class uses the labels of the current pod, not those of the pod that it was created for.
 func TestRebuiltClassUsesCurrentLabels(t *testing.T) {
 	s := newTestState(t)

@@ -55,8 +55,8 @@ const (
 	Fragmentation Objective = "Fragmentation"
 
 	// Packing extends Fragmentation. It also estimates what stays idle once a node is full, and saves scarce capacity: nodes
-	// that some pods require, and several whole devices on one node. It is meant for packing GPUs. It learns from the pods
-	// that it is given and needs no tuning.
+	// that some pods require by label or by size, the largest idle nodes, and several whole devices on one node. It is meant
+	// for packing GPUs. It needs no tuning: it learns from the pods that it is given, and expects more of the same mix.
 	Packing Objective = "Packing"
 )
 

@@ -63,6 +63,18 @@ func (f *nodeRemainder) fitsRequest(d *packingRequest) bool {
 	return d.Share == 0 || f.Devices > d.Devices || f.Shares[0] >= d.Share
 }
 
+// countCopies returns how often a request for whole devices fits, ignoring its share.
+func (f *nodeRemainder) countCopies(d *packingRequest) int32 {
+	n := int32(f.Devices / d.Devices)
+	if d.CPU > 0 {
+		n = min(n, f.CPU/d.CPU)
+	}
+	if d.Memory > 0 {
+		n = min(n, f.Memory/d.Memory)
+	}
+	return n
+}
+
 // afterPlacing returns the remainder after placing d. Its share goes to a device with deviceFree thousandths left;
 // WholeDevice selects an idle one.
 func (f nodeRemainder) afterPlacing(d *packingRequest, deviceFree int16) nodeRemainder {
@@ -146,10 +158,11 @@ type remainderValue struct {
 // sequences.
 //
 // Prices make something that certain pods require, a node type or several whole devices on one node, expensive as it becomes
-// scarce.
+// scarce. sizePrices does the same for nodes that large requests fit on.
 type packingModel struct {
 	fragmentationOnly bool
-	pods              []packingRequest
+	pods              []workloadEntry
+	requestedMilli    float64   // by all of them together
 	frequency         []float32 // for each element of pods: its fraction of all arrivals
 	groupFrequency    [sizeGroups]float32
 	allowed           [][]byte // by node type and node set
@@ -171,13 +184,14 @@ func newPackingModel(pods []workloadEntry, sets int, fragmentationOnly bool) *pa
 		count += pods[i].Count
 		asked += pods[i].deviceMilli() * float64(pods[i].Count)
 	}
+	m.pods, m.requestedMilli = pods, asked
 	m.minRequest = packingRequest{CPU: math.MaxInt32, Memory: math.MaxInt32, Share: WholeDevice}
 	var until []int
 	sum := 0
 	for i := range pods {
 		p := &pods[i]
 		part := float32(p.Count) / float32(count)
-		m.pods, m.frequency = append(m.pods, p.packingRequest), append(m.frequency, part)
+		m.frequency = append(m.frequency, part)
 		sum += p.Count
 		until = append(until, sum)
 		if asks := p.deviceMilli() * float64(p.Count) / max(asked, 1); asks > 0 {
@@ -244,7 +258,7 @@ func (m *packingModel) computeValue(f *nodeRemainder) (w remainderValue) {
 	parts := idle - float32(f.Devices)*WholeDevice
 	w.Usable[0] = idle
 	for i := range m.pods {
-		p := &m.pods[i]
+		p := &m.pods[i].packingRequest
 		if p.Devices == 0 && p.Share == 0 || !m.allowsNodeType(p.NodeSet, int(f.NodeType)) || f.CPU < p.CPU ||
 			!f.fitsRequest(&packingRequest{Devices: p.Devices, Share: p.Share}) {
 			w.Waste += m.frequency[i] * idle
@@ -260,15 +274,8 @@ func (m *packingModel) computeValue(f *nodeRemainder) (w remainderValue) {
 			}
 			w.Waste += m.frequency[i] * waste
 		}
-		if p.Devices > 0 {
-			n := int32(f.Devices / p.Devices)
-			if p.CPU > 0 {
-				n = min(n, f.CPU/p.CPU)
-			}
-			if p.Memory > 0 {
-				n = min(n, f.Memory/p.Memory)
-			}
-			g := sizeGroupOf(p.Devices)
+		if p.Devices > 0 && p.Devices <= f.Devices {
+			n, g := f.countCopies(p), sizeGroupOf(p.Devices)
 			w.Usable[g] += m.frequency[i] / m.groupFrequency[g] * float32(n*int32(p.Devices)*WholeDevice)
 		}
 	}
@@ -312,6 +319,14 @@ func (m *packingModel) addSupply(f nodeRemainder, delta float64) {
 	m.pricesStale = true
 }
 
+// idleSupply returns the idle amount of all nodes.
+func (m *packingModel) idleSupply() (idle float64) {
+	for k := range m.supply {
+		idle += m.supply[k][0]
+	}
+	return idle
+}
+
 // pricesFor returns the current prices on a node type. They are valid until the next addSupply.
 func (m *packingModel) pricesFor(nodeType int16) *perSizeGroup {
 	if m.pricesStale {
@@ -325,11 +340,8 @@ func (m *packingModel) updatePrices() {
 	if m.fragmentationOnly {
 		return
 	}
-	idle := 0.0
-	for k := range m.supply {
-		idle += m.supply[k][0]
-		m.price[k] = perSizeGroup{}
-	}
+	idle := m.idleSupply()
+	clear(m.price)
 	for g := range sizeGroups {
 		for set, want := range m.demand {
 			if want[g] == 0 {

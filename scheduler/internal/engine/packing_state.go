@@ -13,6 +13,7 @@ type packingState struct {
 	cpu, memory, device int // resource IDs
 
 	model           *packingModel
+	sizes           *sizePrices // nil under Fragmentation, or if it must be rebuilt
 	arrivals        map[arrivalKey]int
 	specByStaticKey map[string]*Spec // one representative of the arrivals with each key
 	arrivalCount    int
@@ -32,6 +33,7 @@ type arrivalKey struct {
 }
 
 type packedNode struct {
+	size    nodeRemainder // without any pods
 	free    nodeRemainder
 	value   remainderValue
 	present bool
@@ -107,7 +109,7 @@ func (e *Engine) maybeRetrainModel() {
 		workload = append(workload, workloadEntry{packingRequest: a.packingRequest, Count: a.n})
 	}
 	ps.model = newPackingModel(workload, len(ps.nodeSets), e.opts.Objective == Fragmentation)
-	ps.nodes, ps.staleSlots = nil, nil
+	ps.nodes, ps.staleSlots, ps.sizes = nil, nil, nil
 	for i := range e.slots {
 		ps.staleSlots = append(ps.staleSlots, int32(i))
 	}
@@ -145,15 +147,15 @@ func (ps *packingState) markSlotStale(slot int) {
 func (e *Engine) syncPackedNodes() {
 	ps := e.packing
 	for len(ps.nodes) < len(e.slots) {
-		ps.nodes = append(ps.nodes, packedNode{})
+		ps.nodes, ps.sizes = append(ps.nodes, packedNode{}), nil
 	}
 	for _, i := range ps.staleSlots {
 		old := &ps.nodes[i]
 		now := packedNode{present: e.slots[i] != nil}
 		if now.present {
-			now.free = e.remainderOf(int(i))
+			now.size, now.free = ps.remainderFromAmounts(e.slots[i].allocatableOf), e.remainderOf(int(i))
 		}
-		if old.present == now.present && old.free == now.free {
+		if old.present == now.present && old.size == now.size && old.free == now.free {
 			continue
 		}
 		if old.present {
@@ -163,15 +165,34 @@ func (e *Engine) syncPackedNodes() {
 			ps.model.addSupply(now.free, 1)
 			now.value = ps.model.cachedValue(now.free)
 		}
+		if old.size != now.size {
+			ps.sizes = nil
+		} else if ps.sizes != nil {
+			ps.sizes.updateSupply(ps.model, int(i), &now.free)
+		}
 		*old = now
 	}
 	ps.staleSlots = ps.staleSlots[:0]
 }
 
+// updateSizePrices makes ps.sizes current. It requires syncPackedNodes.
+func (ps *packingState) updateSizePrices() {
+	if ps.model.fragmentationOnly {
+		return
+	}
+	if ps.sizes == nil {
+		ps.sizes = newSizePrices(ps.model, ps.nodes)
+	}
+	ps.sizes.updatePrices(ps.model)
+}
+
+func (ps *packingState) remainderFromAmounts(amountOf func(resource int) int64) nodeRemainder {
+	return nodeRemainder{CPU: clampToInt32(amountOf(ps.cpu)), Memory: clampToInt32(amountOf(ps.memory) >> 20), Devices: int16(min(max(amountOf(ps.device), 0), 1<<14))}
+}
+
 func (e *Engine) remainderOf(i int) (f nodeRemainder) {
 	n, ps := e.slots[i], e.packing
-	f.CPU, f.Memory = clampToInt32(n.Free(ps.cpu)), clampToInt32(n.Free(ps.memory)>>20)
-	f.Devices = int16(min(max(n.Free(ps.device), 0), 1<<14))
+	f = ps.remainderFromAmounts(n.Free)
 	for at, left := range n.freeShares(ps.device) {
 		if at < len(f.Shares) {
 			f.Shares[at] = int16(left)
@@ -200,6 +221,7 @@ func (e *Engine) packingOutcomeOf(c *equivalenceClass, i int) (v packingOutcome)
 		v.to = ps.model.cachedValue(at.free.afterPlacing(&d, 0))
 		return v
 	}
+	v.deviceFree = WholeDevice
 	least := float32(math.Inf(1))
 	consider := func(on int16) {
 		to := ps.model.cachedValue(at.free.afterPlacing(&d, on))
@@ -222,6 +244,8 @@ func (e *Engine) packingOutcomeOf(c *equivalenceClass, i int) (v packingOutcome)
 
 // bestPackedNode returns the cheapest feasible node at the current prices, and the device for the pod's share.
 func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
+	ps := e.packing
+	ps.updateSizePrices()
 	cellPenalty := make([]int64, len(c.cells)) // infeasible if the cell is ruled out
 	for i := range c.cells {
 		cellPenalty[i] = 0
@@ -249,8 +273,12 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 			continue
 		}
 		outcome := &c.outcomes[i]
-		cost := placementCost(&outcome.from, &outcome.to, e.packing.model.pricesFor(e.packing.nodes[i].free.NodeType))
-		if best < 0 || v/penaltyUnit < least/penaltyUnit || cost < cheapest ||
+		cost := placementCost(&outcome.from, &outcome.to, ps.model.pricesFor(ps.nodes[i].free.NodeType))
+		preferred := best < 0 || v/penaltyUnit < least/penaltyUnit
+		if ps.sizes != nil && (preferred || cost <= cheapest) {
+			cost += ps.sizes.displacementCost(i, &ps.nodes[i].free, &c.request, outcome.deviceFree)
+		}
+		if preferred || cost < cheapest ||
 			cost == cheapest && (v < least || v == least && e.nameRank[i] < e.nameRank[best]) {
 			best, least, cheapest = i, v, cost
 		}
