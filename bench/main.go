@@ -2,7 +2,7 @@
 // with ours and with the peer, in turns, in one run, and reports the ratio beside its bar.
 //
 //	go run . [-quick] [-json] [-write | -run regexp] [area…]
-//	go run . -sizes | -headlines
+//	go run . -sizes | -packing dir | -headlines
 //
 // Areas: embed, raftstore (with the parts raftstore-watch and raftstore-state, which can be named alone), membership (with
 // membership-serf and membership-paused), scheduler, service (with service-kube and service-tracker), dns, netpolicy; none named: all.
@@ -37,6 +37,7 @@ func main() {
 	write := flag.Bool("write", false, "write the tables to ../docs/benchmarks/ and regenerate the headlines")
 	only := flag.String("run", "", "only rows whose work matches this regular expression")
 	bySize := flag.Bool("sizes", false, "compare membership with 10 to 500 members instead, and put table and plot into ../docs")
+	traces := flag.String("packing", "", "compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
 	headlinesOnly := flag.Bool("headlines", false, "measure nothing; regenerate the headline table and chart from the raw tables")
 	flag.Usage = printUsage
 	flag.Parse()
@@ -53,6 +54,8 @@ func main() {
 		err = writeHeadlines(docsDir)
 	case *bySize:
 		err = runSizes(ctx, docsDir)
+	case *traces != "":
+		err = runPacking(ctx, docsDir, *traces)
 	default:
 		code = runBenchmarks(ctx, flag.Args(), *quick, *asJSON, *write)
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// The membership plot is a grid of panels, each with one line per contender over the cluster size.
+// A plot is a grid of panels, each with one line per contender.
 const (
 	panelsPerRow            = 3
 	panelWidth, panelHeight = 260, 190
@@ -44,12 +44,10 @@ func (all sizeResults) drawPlot() string {
 		}
 	}
 	for p, peer := range sizePeers {
-		x := plotLeft + p*170
-		fmt.Fprintf(&b, `<polyline class="c%d" points="%d,16 %d,16"/><text class="title" x="%d" y="20">%s</text>`+"\n", p, x, x+22, x+28, peer.name)
+		drawLegendEntry(&b, p, peer.name)
 	}
 	wide, high := panelsPerRow*panelWidth, plotTop+(n+panelsPerRow-1)/panelsPerRow*panelHeight-30
-	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%d" height="%d" role="img">`+"\n", wide, high, wide, high) +
-		"<title>Membership by number of members: ours, memberlist and serf</title>\n" + plotStyle + b.String() + "</svg>\n"
+	return wrapSVG("Membership by number of members: ours, memberlist and serf", wide, high, b.String())
 }
 
 // drawPanel draws one measure with its axes' upper left corner at x, y. Members are on a logarithmic scale.
@@ -59,18 +57,13 @@ func drawPanel(b *strings.Builder, x, y int, title string, lines [][]float64) {
 		most = max(most, slices.Max(l))
 	}
 	most = axisEnd(most)
-	fmt.Fprintf(b, `<text class="title" x="%d" y="%d">%s</text>`+"\n", x, y-10, title)
-	for i := range 3 {
-		at := y + axisHeight*i/2
-		fmt.Fprintf(b, `<line class="grid" x1="%d" y1="%d" x2="%d" y2="%d"/><text x="%d" y="%d" text-anchor="end">%s</text>`+"\n",
-			x, at, x+axisWidth, at, x-5, at+4, formatFigure(most*float64(2-i)/2))
-	}
+	drawGrid(b, x, y, title, most)
 	first, last := float64(sizes[0].members), float64(sizes[len(sizes)-1].members)
 	along := func(i int) float64 {
 		return float64(x) + axisWidth*math.Log(float64(sizes[i].members)/first)/math.Log(last/first)
 	}
 	for i, size := range sizes {
-		fmt.Fprintf(b, `<text x="%.0f" y="%d" text-anchor="middle">%d</text>`+"\n", along(i), y+axisHeight+15, size.members)
+		drawTick(b, along(i), y, size.members)
 	}
 	for p := len(lines) - 1; p >= 0; p-- { // ours on top
 		var points, dots strings.Builder
@@ -81,6 +74,32 @@ func drawPanel(b *strings.Builder, x, y int, title string, lines [][]float64) {
 		}
 		fmt.Fprintf(b, `<polyline class="c%d" points="%s"/>%s`+"\n", p, strings.TrimSpace(points.String()), &dots)
 	}
+}
+
+func wrapSVG(title string, wide, high int, body string) string {
+	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%d" height="%d" role="img">`+"\n", wide, high, wide, high) +
+		"<title>" + title + "</title>\n" + plotStyle + body + "</svg>\n"
+}
+
+// drawLegendEntry names the line of contender p.
+func drawLegendEntry(b *strings.Builder, p int, name string) {
+	x := plotLeft + p*170
+	fmt.Fprintf(b, `<polyline class="c%d" points="%d,16 %d,16"/><text class="title" x="%d" y="20">%s</text>`+"\n", p, x, x+22, x+28, name)
+}
+
+// drawGrid draws a panel's title and its vertical scale, from 0 to most.
+func drawGrid(b *strings.Builder, x, y int, title string, most float64) {
+	fmt.Fprintf(b, `<text class="title" x="%d" y="%d">%s</text>`+"\n", x, y-10, title)
+	for i := range 3 {
+		at := y + axisHeight*i/2
+		fmt.Fprintf(b, `<line class="grid" x1="%d" y1="%d" x2="%d" y2="%d"/><text x="%d" y="%d" text-anchor="end">%s</text>`+"\n",
+			x, at, x+axisWidth, at, x-5, at+4, formatFigure(most*float64(2-i)/2))
+	}
+}
+
+// drawTick labels position x of the horizontal axis of the panel whose top is at y.
+func drawTick(b *strings.Builder, x float64, y, value int) {
+	fmt.Fprintf(b, `<text x="%.0f" y="%d" text-anchor="middle">%d</text>`+"\n", x, y+axisHeight+15, value)
 }
 
 // axisEnd returns the next greater of 1, 2, 4, 6 and 8 times a power of ten, so that half of it is short too.

@@ -29,7 +29,7 @@ var schedulerKubeRows = []row{
 	kubeRow("pods of 100 apps, spread over zones", "spread", 0, 200),
 	kubeRow("pods of 100 apps, each apart by host", "apart", 0, 200),
 	kubeRow("pods of 100 shapes by node affinity and taints", "affine", 0, 200),
-	kubeRow("pods of 1,000 classes of all these; with each tenth a node changes and a pod ends", "mixed", 0, 100),
+	kubeRow("pods of 1,000 classes of all these; with each tenth a node changes and a pod ends", "mixed", 0, 250),
 }
 
 func kubeRow(work, kind string, percent int, least float64) row {
