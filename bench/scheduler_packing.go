@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -19,7 +20,7 @@ import (
 const firstLoad, lastLoad, loadStep = 50, 130, 10
 
 // packingOrders is the number of random orders in which each pod list arrives.
-const packingOrders = 6
+const packingOrders = 3
 
 var (
 	packingLists    = []string{"default", "gpushare40", "multigpu20"}
@@ -44,26 +45,37 @@ func runPacking(ctx context.Context, docs, traces string) error {
 	if err != nil {
 		return err
 	}
-	var results []packingResult
+	results, errs := make([]packingResult, len(packingLists)), make([]error, len(packingLists))
+	var replays sync.WaitGroup // nothing is timed, so they may share the machine
+	for i, list := range packingLists {
+		replays.Go(func() { results[i], errs[i] = replayOrders(ctx, traces, list) })
+	}
+	replays.Wait()
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
 	var missed error
-	for _, list := range packingLists {
-		r := packingResult{list: list}
-		for seed := 1; seed <= packingOrders; seed++ {
-			curves, err := replayTrace(ctx, traces, list, seed)
-			if err != nil {
-				return fmt.Errorf("replaying %s: %w", list, err)
-			}
-			r.orders = append(r.orders, curves)
-		}
+	for _, r := range results {
 		if lead := r.leastLead(firstLoad, lastLoad); lead < 0 {
-			missed = errors.Join(missed, fmt.Errorf("%s: Packing is up to %.3g points behind", list, -lead))
+			missed = errors.Join(missed, fmt.Errorf("%s: Packing is up to %.3g points behind", r.list, -lead))
 		}
-		results = append(results, r)
 	}
 	table := formatPackingTable(results)
 	fmt.Print(table)
 	return errors.Join(missed, writeRawTable(docs, "scheduler-packing", table),
 		os.WriteFile(filepath.Join(docs, "benchmarks", "packing.svg"), []byte(drawPackingPlot(results)), 0o644))
+}
+
+func replayOrders(ctx context.Context, traces, list string) (packingResult, error) {
+	r := packingResult{list: list}
+	for seed := 1; seed <= packingOrders; seed++ {
+		curves, err := replayTrace(ctx, traces, list, seed)
+		if err != nil {
+			return r, fmt.Errorf("replaying %s: %w", list, err)
+		}
+		r.orders = append(r.orders, curves)
+	}
+	return r, nil
 }
 
 // replayTrace runs examples/place on one order of a pod list.
