@@ -63,6 +63,7 @@ func TestPackingKeepsLargeNodes(t *testing.T) {
 				c.setNodes("large", 3, amounts(128, 8))
 				c.setNodes("largest", 1, amounts(200, 8))
 				c.mustPlace(1, amounts(120, 8))
+				c.mustPlace(8, amounts(64, 8)) // most jobs with as many GPUs fit anywhere
 			},
 		} {
 			t.Run(resource+"/"+name, func(t *testing.T) {
