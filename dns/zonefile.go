@@ -8,7 +8,7 @@ import (
 	"unicode"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/dns/internal/forward"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 	mdns "github.com/miekg/dns"
 )
 
@@ -58,11 +58,11 @@ type zoneFile struct {
 func (z *Zone) parseZoneFile(r io.Reader) (*zoneFile, error) {
 	f := &zoneFile{zone: z, records: map[string][]mdns.RR{}, line: 1, origin: z.origin, owner: z.origin, ttl: z.ttl}
 	data, readErr := io.ReadAll(r)
-	text, err := forward.NormalizeText(data)
+	data, err := manifest.DecodeText(data)
 	if err := errors.Join(readErr, err); err != nil {
 		return f, recordError(z.origin, "zone file", err)
 	}
-	for text != "" {
+	for text := string(data); text != ""; {
 		n, err := zoneEntryLen(text)
 		if err == nil {
 			err = f.parseEntry(text[:n])

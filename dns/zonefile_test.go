@@ -69,7 +69,7 @@ func TestLoadPartial(t *testing.T) {
 	strict := z.Load(strings.NewReader(faultyZoneFile))
 	for file, want := range map[string]string{
 		"a TXT x\n$ORIGIN a..b\nb TXT x": "line 2", "a TXT x\n$TTL soon": "line 2", "a TXT x\nb TXT \"x\nc TXT x": "line 2", "a TXT x\nb TXT (x": "line 2",
-		"not a zone file": "line 1", "\xff\xfea\x00": "UTF-16", "www\u00a0IN A 192.0.2.1": "invisible",
+		"not a zone file": "line 1", "\xff\xfea\x00b": "UTF-16", "www\u00a0IN A 192.0.2.1": "invisible",
 	} {
 		if _, err := z.LoadPartial(strings.NewReader(file)); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%q: %v", file, err)
@@ -128,4 +128,9 @@ func FuzzLoadPartial(f *testing.F) {
 			t.Errorf("Load: %v; LoadPartial: %v, %v", strict, skipped, err)
 		}
 	})
+}
+
+func TestLoadUTF16(t *testing.T) {
+	z := loadedZone(t, "\xff\xfe"+strings.Join(strings.Split("a TXT x\r\nb A 192.0.2.1", ""), "\x00")+"\x00")
+	wantRecords(t, z, "b.corp.test.", "[{A 5s 192.0.2.1}]")
 }

@@ -80,6 +80,14 @@ func TestUnsyncedUntilManifestsAreRead(t *testing.T) {
 	}
 }
 
+func TestUnreadPodFieldsAreNamed(t *testing.T) {
+	const pod = "{apiVersion: v1, kind: Pod, metadata: {name: p, namespace: a}, spec: {nodeName: n1, future: 1}, status: {podIP: 10.0.0.9}}"
+	_, out, errs := resolve(t, pod, "-pods", "verified", "-query", "10-0-0-9.a.pod.cluster.local")
+	if out != "10.0.0.9\n" || strings.Count(errs, "Pod a/p: ignoring spec.future") != 1 {
+		t.Errorf("%q, %q", out, errs)
+	}
+}
+
 func TestSkipInvalid(t *testing.T) {
 	file := writeTempFile(t, "www A 10.0.0.1\nbad A nonsense\n")
 	for flag, want := range map[string]string{"-skip-invalid": "10.0.0.1\n", "-skip-invalid=false": ""} {

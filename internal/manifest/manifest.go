@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -133,8 +134,7 @@ func Objects(data []byte) ([]Object, []Fault) {
 	if faults != nil {
 		return nil, faults
 	}
-	of, isList := strings.CutSuffix(t.Kind, "List")
-	if !isList {
+	if !strings.HasSuffix(t.Kind, "List") {
 		return []Object{{TypeMeta: t, Data: data}}, nil
 	}
 	var list struct {
@@ -149,8 +149,15 @@ func Objects(data []byte) ([]Object, []Fault) {
 		Items []json.RawMessage `json:"items"`
 	}
 	faults = Decode(data, &list) // faults of the list must not hide faults of its items
-	var all []Object
-	for i, item := range list.Items {
+	all, itemFaults := ListItems(t, list.Items)
+	return all, append(faults, itemFaults...)
+}
+
+// ListItems returns the objects in the items of a list of type t.
+func ListItems[Item ~[]byte](t TypeMeta, items []Item) (all []Object, faults []Fault) {
+	of := strings.TrimSuffix(t.Kind, "List")
+	all = slices.Grow(all, len(items))
+	for i, item := range items {
 		at := fmt.Sprintf("items[%d]", i)
 		objects, fs := Objects(item)
 		for _, f := range fs {

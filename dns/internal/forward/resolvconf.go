@@ -1,7 +1,6 @@
 package forward
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
 const (
@@ -62,19 +62,11 @@ func readResolvConf(path string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	text, err := NormalizeText(data)
+	text, err := manifest.DecodeText(data)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", path, err)
 	}
-	return text, nil
-}
-
-// NormalizeText returns the text of a file without a byte order mark, and with line feeds as line ends.
-func NormalizeText(data []byte) (string, error) {
-	if slices.Contains(data[:min(len(data), 4)], 0) {
-		return "", errors.New("it is UTF-16 or binary: save it as UTF-8")
-	}
-	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(strings.TrimPrefix(string(data), "\ufeff")), nil
+	return string(text), nil
 }
 
 // stubKeywords begin the lines of resolv.conf that concern only a stub resolver.

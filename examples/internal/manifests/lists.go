@@ -3,7 +3,6 @@ package manifests
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -26,22 +25,8 @@ func (d document) listObjects() ([]manifest.Object, []manifest.Fault) {
 		return objects, faults
 	}
 	list, _ := manifest.Kind(d.text)
-	objects = slices.Grow(objects, len(d.items))
-	for i, item := range d.items {
-		at := fmt.Sprintf("items[%d]", i)
-		inner, innerFaults := manifest.Objects(item)
-		for _, f := range innerFaults {
-			faults = append(faults, f.Under(at))
-		}
-		for _, o := range inner {
-			o.Path = strings.TrimSuffix(at+"."+o.Path, ".")
-			if o.TypeMeta == (manifest.TypeMeta{}) && list.Kind != "List" {
-				o.APIVersion, o.Kind = list.APIVersion, strings.TrimSuffix(list.Kind, "List")
-			}
-			objects = append(objects, o)
-		}
-	}
-	return objects, faults
+	objects, itemFaults := manifest.ListItems(list, d.items)
+	return objects, append(faults, itemFaults...)
 }
 
 // splitJSONList cuts the items out of a valid JSON value, without copying them, if it is a List.

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
@@ -147,7 +146,7 @@ func listManifestFiles(p string) ([]string, error) {
 // Parse yields the objects in text. name is used in Source and in errors.
 func Parse(name string, text []byte) iter.Seq2[Object, error] {
 	return func(yield func(Object, error) bool) {
-		text, err := cli.DecodeText(text)
+		text, err := manifest.DecodeText(text)
 		if err != nil {
 			yield(Object{}, fmt.Errorf("%s: %w", name, err))
 			return
