@@ -11,6 +11,9 @@ import (
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 )
 
+// maxFormerAddrs is how many earlier addresses are watched for stranded offers.
+const maxFormerAddrs = 8
+
 // firstAdvertiseAddr returns the address that Open advertises. It waits for no look-up of a seed.
 func (m *Members) firstAdvertiseAddr(saved []netip.AddrPort) netip.AddrPort {
 	addr := cmp.Or(m.cfg.Advertise.Addr().Unmap(), m.Addr().Addr())
@@ -46,6 +49,7 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 	from, peers := m.node.Load().advertise, m.peerAddrs()
 	to := netip.AddrPortFrom(m.chooseAdvertiseAddr(from.Addr(), seeds, peers), from.Port())
 	if to == from {
+		m.moveStrandedOffers(to.Addr())
 		return
 	}
 	next, err := m.startSwimNode(newBoot(time.Now()), to)
@@ -58,9 +62,43 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 		return
 	}
 	m.logs.logAttrs(slog.LevelInfo, "advertising a new address", slog.String("addr", to.String()), slog.String("previous", from.String()))
+	m.formerAddrs = append(m.formerAddrs[max(0, len(m.formerAddrs)+1-maxFormerAddrs):], from.Addr())
+	m.moveStrandedOffers(to.Addr())
 	up, down, _ := m.addrsByState()
 	up = slices.DeleteFunc(up, func(a netip.AddrPort) bool { return a == to })
 	m.joinAddrs(append(sampleAddrs(up, 3), sampleAddrs(down, 3)...))
+}
+
+// moveStrandedOffers moves the offers at addresses that we advertised and the machine has lost. While it has such an address,
+// a service may listen on that one alone.
+func (m *Members) moveStrandedOffers(to netip.Addr) {
+	m.formerAddrs = slices.DeleteFunc(m.formerAddrs, func(from netip.Addr) bool {
+		if from == to || from.IsLoopback() {
+			return true
+		}
+		if m.canBindAddr(from) || !m.canBindAddr(to) { // if both fail, the cause is not the address
+			return false
+		}
+		err := m.Set(func(a *Attributes) {
+			for name, offer := range a.Offers {
+				if offer.Addr().Unmap() == from {
+					a.Offers[name] = netip.AddrPortFrom(to, offer.Port())
+				}
+			}
+		})
+		if err != nil && m.ctx.Err() == nil {
+			m.logs.logAttrs(slog.LevelWarn, "could not move the offers to the new address", slog.Any("error", err))
+		}
+		return true
+	})
+}
+
+func (m *Members) canBindAddr(addr netip.Addr) bool {
+	c, err := m.transport.network.ListenPacket(m.ctx, "udp", netip.AddrPortFrom(addr, 0).String())
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
 }
 
 // sampleAddrs shuffles addrs and returns at most n of them.
@@ -115,19 +153,26 @@ func (m *Members) failUnconfirmedBoots(now time.Time) {
 
 // refreshDetectedAddrs keeps our address of the other IP family current, unless the user has set Attributes.Addrs.
 func (m *Members) refreshDetectedAddrs() {
-	if !m.cfg.detectsAddrs() {
+	if m.cfg.detectsAddrs() {
+		m.setDetectedAddrs(discovery.OtherFamilyAddrs(m.node.Load().advertise.Addr()))
+	}
+}
+
+// setDetectedAddrs puts found into Attributes.Addrs, if that still holds what we last put there.
+func (m *Members) setDetectedAddrs(found []netip.Addr) {
+	if slices.Equal(found, m.detectedAddrs) {
 		return
 	}
-	was := m.detectedAddrs
-	if m.detectedAddrs = discovery.OtherFamilyAddrs(m.node.Load().advertise.Addr()); slices.Equal(was, m.detectedAddrs) {
-		return
-	}
+	ours := false
 	err := m.Set(func(a *Attributes) {
-		if slices.Equal(a.Addrs, was) {
-			a.Addrs = m.detectedAddrs
+		if ours = slices.Equal(a.Addrs, m.detectedAddrs); ours {
+			a.Addrs = found
 		}
 	})
-	if err != nil && m.ctx.Err() == nil {
+	if err != nil && !m.detectFailed && m.ctx.Err() == nil {
 		m.logs.logAttrs(slog.LevelWarn, "could not announce the address of the other IP family", slog.Any("error", err))
+	}
+	if m.detectFailed = err != nil; ours && err == nil {
+		m.detectedAddrs = found
 	}
 }

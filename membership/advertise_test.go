@@ -3,8 +3,11 @@ package membership_test
 import (
 	"context"
 	"errors"
+	"maps"
 	"net"
 	"net/netip"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,7 +19,8 @@ import (
 // roamingHost has routes from one of its host's addresses, or none.
 type roamingHost struct {
 	*memnet.Host
-	source atomic.Pointer[netip.Addr]
+	source   atomic.Pointer[netip.Addr]
+	lostIPv4 atomic.Bool
 }
 
 func (h *roamingHost) routeFrom(a netip.Addr) { h.source.Store(&a) }
@@ -30,6 +34,13 @@ func (h *roamingHost) DialContext(ctx context.Context, network, addr string) (ne
 		addr = netip.AddrPortFrom(*source, 9).String()
 	}
 	return h.Host.DialContext(ctx, network, addr)
+}
+
+func (h *roamingHost) ListenPacket(ctx context.Context, network, addr string) (net.PacketConn, error) {
+	if h.lostIPv4.Load() && netip.MustParseAddrPort(addr).Addr() == h.Addr() {
+		return nil, errors.New("cannot assign requested address")
+	}
+	return h.Host.ListenPacket(ctx, network, addr)
 }
 
 func (c *cluster) openRoaming() (*node, *roamingHost) {
@@ -97,6 +108,59 @@ func TestListenOnHostName(t *testing.T) {
 		_, err := membership.Open(membership.Config{Name: "x", Cluster: "test", Listen: "nowhere:1", Network: c.net.Host("x")})
 		if !errors.As(err, new(*net.DNSError)) {
 			t.Errorf("an unknown name: %v", err)
+		}
+	})
+}
+
+// Offers at the old address move when the machine loses it, with the change of routes or later. Others stay.
+func TestOffersFollowAddress(t *testing.T) {
+	for _, losses := range [][]bool{{true}, {false, true}} {
+		simulate(t, 1, lan, func(c *cluster) {
+			c.form(1, 0, 0, time.Second)
+			x, host := c.openRoaming()
+			want := map[string]netip.AddrPort{
+				"store": netip.AddrPortFrom(host.Addr(), 7000), "debug": parse(t, "127.0.0.1:6060"), "vip": parse(t, "192.0.2.1:80"),
+			}
+			c.must(x.Set(func(a *membership.Attributes) { a.Offers = want }))
+			host.routeFrom(host.Addr())
+			c.within(3*time.Second, "joined", c.converged)
+			host.routeFrom(host.Addr6())
+			for _, lost := range losses {
+				if host.lostIPv4.Store(lost); lost {
+					want["store"] = netip.AddrPortFrom(host.Addr6(), 7000)
+				}
+				time.Sleep(8 * time.Second)
+				if seen, _ := c.nodes[0].Member("x"); seen.Addr.Addr() != host.Addr6() || !maps.Equal(seen.Attributes.Offers, want) {
+					t.Errorf("lost %t: %+v", lost, seen)
+				}
+			}
+		})
+	}
+}
+
+func TestDetectedAddrsStayCurrent(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		var log strings.Builder
+		x := c.open("x", "x", nil, logTo(&log), func(cfg *membership.Config) { cfg.MaxAttributes = 30 })
+		detect := func(found, want []netip.Addr) {
+			t.Helper()
+			membership.SetDetectedAddrs(x.Members, found)
+			if got := x.Self().Attributes.Addrs; !slices.Equal(got, want) {
+				t.Errorf("found %v: has %v, want %v", found, got, want)
+			}
+		}
+		addrs := func(s string) []netip.Addr { return []netip.Addr{netip.MustParseAddr(s)} }
+		first, second, tooLong := addrs("fd00::1"), addrs("fd00::2"), addrs("fd00:1111:2222:3333:4444::1")
+		detect(first, first)
+		detect(tooLong, first)
+		detect(tooLong, first)
+		detect(second, second)
+		detect(nil, nil)
+		c.must(x.Set(func(a *membership.Attributes) { a.Addrs = first }))
+		detect(first, first)
+		detect(second, first)
+		if x.close(); strings.Count(log.String(), "other IP family") != 1 {
+			t.Errorf("logged %s", &log)
 		}
 	})
 }

@@ -32,6 +32,7 @@ type Attributes struct {
 	// Draining asks for no new work, and for running work to be moved elsewhere.
 	Draining bool `json:"draining,omitempty"`
 	// Offers are the addresses of the member's services: "store" → 10.0.0.1:7000. Wildcards (0.0.0.0, ::) are invalid.
+	// If the advertised address changes and the machine has lost the old one, the offers at that address move to the new one.
 	Offers map[string]netip.AddrPort `json:"offers,omitempty"`
 	// Addrs are further addresses of the machine. If both Addrs and Config.Network are nil, Open adds the address of the
 	// other IP family from the network interface that has Member.Addr, and keeps it current until Set changes Addrs.

@@ -1,6 +1,11 @@
 package membership
 
-import "reflect"
+import (
+	"context"
+	"reflect"
+
+	"github.com/clusterparts/clusterparts/membership/internal/packet"
+)
 
 // MemberlistStates returns memberlist's internal state of each boot: 0 alive, 1 suspect, 2 dead, 3 left. It is for failure
 // messages, and reads without a lock.
@@ -37,4 +42,21 @@ func ForgeIntents(wire string, seq uint64, seal func(message []byte) []byte) (al
 		all = append(all, i.encodeMessage())
 	}
 	return all
+}
+
+// SetDetectedAddrs stands in for the machine's interfaces, which a member with a Config.Network does not look at.
+var SetDetectedAddrs = (*Members).setDetectedAddrs
+
+// SendUnsealedKeyOp sends methodKeyOp as ordinary traffic of m, and returns the response frame.
+func SendUnsealedKeyOp(ctx context.Context, m *Members, addr string, op packet.KeyOp, key []byte) ([]byte, error) {
+	c, err := m.transport.dialStream(ctx, "", addr, packet.KindRequest, false, requestTimeout)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	header := appendMessageHeader(nil, byte(methodKeyOp&0xff), m.ownWireName())
+	if _, err := c.Write(encodeRPCFrame(header, append([]byte{byte(op)}, key...))); err != nil {
+		return nil, err
+	}
+	return readRPCFrame(c, maxMessageBytes)
 }

@@ -23,9 +23,10 @@ var (
 //	on:  AddKey(key), UseKey(key), RemoveKey(Plaintext())
 //	off: AddKey(Plaintext()), UseKey(Plaintext()), RemoveKey(key)
 //
-// While it is installed, any host that reaches the port is trusted. A key never travels in the clear, but without Config.TLS
-// a man in the middle can obtain it from a member that sends plaintext. To rule that out, use three rolling restarts instead,
-// with Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
+// While it is installed, any host that reaches the port can join, but the keys of a member that has a secret one change only
+// at the request of a holder. A key never travels in the clear. But without Config.TLS, a cluster's first key goes to whoever
+// has joined or sits in the middle, and any host can add one. To rule that out, use three rolling restarts instead, with
+// Config.Keys {Plaintext(), key}, then {key, Plaintext()}, then {key}.
 func Plaintext() []byte { return []byte(packet.Plaintext) }
 
 // MissingError names the members that block a step of a key rotation or did not confirm it. These are members that are
@@ -84,10 +85,7 @@ func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.
 	for _, step := range append(checks, op) {
 		missing, why := m.downMemberNames(), error(nil)
 		if len(missing) == 0 {
-			req := rpcRequest{methodKeyOp, m.ownWireName(), append([]byte{byte(step)}, key...)}
-			if !m.cfg.keys.Encrypts() {
-				req.method = methodSecretKeyOp
-			}
+			req := rpcRequest{m.chooseKeyMethod(op, key), m.ownWireName(), append([]byte{byte(step)}, key...)}
 			m.callMembers(ctx, m.upMemberAddrs(), req, func(name string, _ []byte, err error) bool {
 				if err != nil {
 					missing, why = append(missing, name), errors.Join(why, err)
@@ -105,6 +103,15 @@ func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.
 	return nil
 }
 
+// chooseKeyMethod returns how a step travels. It is encrypted with a key that we hold, which proves our right to it, unless
+// members may lack that key because the step itself adds or removes it.
+func (m *Members) chooseKeyMethod(op packet.KeyOp, key []byte) rpcMethod {
+	if ring := m.cfg.keys; !ring.Decrypts() || !ring.Encrypts() && op != packet.UseKey && ring.SealsWith(key) {
+		return methodSecretKeyOp
+	}
+	return methodKeyOp
+}
+
 // downMemberNames lists the members that are down and may return.
 func (m *Members) downMemberNames() (names []string) {
 	m.mu.Lock()
@@ -118,9 +125,13 @@ func (m *Members) downMemberNames() (names []string) {
 }
 
 // handleKeyRequest applies a key operation to the local keyring.
-func (m *Members) handleKeyRequest(b []byte) error {
-	if len(b) < 1 {
+func (m *Members) handleKeyRequest(req rpcRequest) error {
+	if len(req.body) < 1 {
 		return errMalformedMessage
 	}
-	return m.cfg.keys.Apply(packet.KeyOp(b[0]), b[1:])
+	op, key := packet.KeyOp(req.body[0]), req.body[1:]
+	if req.method == methodSecretKeyOp {
+		return m.cfg.keys.ApplyUntrusted(op, key)
+	}
+	return m.cfg.keys.Apply(op, key)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
 // Keys are rotated without losing a member, and a step is refused if some member missed the previous one.
@@ -163,4 +164,57 @@ func TestTurnEncryptionOnByRestarts(t *testing.T) {
 			}
 		}
 	})
+}
+
+func withKeyring(keys ...[]byte) func(*membership.Config) {
+	return func(cfg *membership.Config) { cfg.Keys = keys }
+}
+
+// A member that still accepts plaintext lets one without its key join, but not change its keys.
+func TestKeyStepsNeedTheKey(t *testing.T) {
+	key, other, plain := []byte(strings.Repeat("k", 32)), []byte(strings.Repeat("o", 32)), membership.Plaintext()
+	simulate(t, 1, lan, func(c *cluster) {
+		ctx, a := c.t.Context(), c.open("a", "a", nil, withKeyring(key, plain))
+		x := c.open("x", "x", []string{c.addr("a")})
+		response, err := membership.SendUnsealedKeyOp(ctx, x.Members, c.addr("a"), packet.UseKey, plain)
+		if err != nil || !strings.Contains(string(response), membership.ErrEncryption.Error()) {
+			t.Errorf("an unencrypted step: %q, %v", response, err)
+		}
+		for i, err := range []error{x.UseKey(ctx, plain), x.AddKey(ctx, other)} {
+			if !errors.As(err, new(*membership.MissingError)) || !strings.Contains(err.Error(), "holds a key") {
+				t.Errorf("step %d: %v", i, err)
+			}
+		}
+		if !a.Stats().Encrypts {
+			t.Error("encryption was turned off")
+		}
+	})
+}
+
+// A step that only one of two members has taken can be repeated on either.
+func TestRepeatHalfDoneKeyStep(t *testing.T) {
+	key, next, plain := []byte(strings.Repeat("k", 32)), []byte(strings.Repeat("n", 32)), membership.Plaintext()
+	type keys = [][]byte
+	for name, step := range map[string]struct {
+		before, after keys
+		apply         func(*membership.Members, context.Context, []byte) error
+		key           []byte
+	}{
+		"add the first key":   {keys{plain}, keys{plain, key}, (*membership.Members).AddKey, key},
+		"add a second key":    {keys{plain, key}, keys{plain, key, next}, (*membership.Members).AddKey, next},
+		"use the key":         {keys{plain, key}, keys{key, plain}, (*membership.Members).UseKey, key},
+		"use plaintext":       {keys{key, plain}, keys{plain, key}, (*membership.Members).UseKey, plain},
+		"remove the last key": {keys{plain, key}, keys{plain}, (*membership.Members).RemoveKey, key},
+	} {
+		for caller := range 2 {
+			simulate(t, 1, lan, func(c *cluster) {
+				c.open("a", "a", nil, withKeyring(step.before...))
+				c.open("b", "b", []string{c.addr("a")}, withKeyring(step.after...))
+				c.within(3*time.Second, name, c.converged)
+				if err := step.apply(c.nodes[caller].Members, c.t.Context(), step.key); err != nil {
+					t.Errorf("%s, on member %d: %v", name, caller, err)
+				}
+			})
+		}
+	}
 }

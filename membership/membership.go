@@ -48,6 +48,8 @@ type Members struct {
 
 	// Used by Open, then by the join loop alone.
 	detectedAddrs []netip.Addr // what we last put into Attributes.Addrs
+	detectFailed  bool         // the latest ones could not be put there
+	formerAddrs   []netip.Addr // advertised earlier, latest last
 	saveFailed    bool         // the last write of the peers file failed
 
 	leaveMu           sync.Mutex // held around memberlist.Leave, which panics after Shutdown

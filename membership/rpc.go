@@ -27,12 +27,12 @@ type rpcMethod uint16
 const (
 	methodQuery       rpcMethod = packet.KindRequest<<8 | 1           // length-prefixed topic, data → a Handler's answer
 	methodHasRevision rpcMethod = packet.KindRequest<<8 | 2           // revision → success if the caller's attributes have arrived
-	methodKeyOp       rpcMethod = packet.KindRequest<<8 | 3           // packet.KeyOp, key → success
+	methodKeyOp       rpcMethod = packet.KindRequest<<8 | 3           // packet.KeyOp, key → success; always encrypted
 	methodGetProof    rpcMethod = packet.KindRequest<<8 | 4           // nothing → the callee's identity proof
 	methodSend        rpcMethod = packet.KindRequest<<8 | 5           // length-prefixed topic, data → success if a subscriber has it
 	methodDialBack    rpcMethod = packet.KindRequest<<8 | 6           // nothing → why the callee cannot reach the caller; empty if it can
 	methodGetName     rpcMethod = packet.KindRequest<<8 | 7           // nothing → the callee's wire name
-	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp from a member that sends plaintext
+	methodSecretKeyOp rpcMethod = packet.KindSecret<<8 | 3            // methodKeyOp where one side may have no key
 	methodFetch       rpcMethod = packet.KindFetch<<8 | msgAttributes // lowest revision wanted → an attributeRecord
 )
 
@@ -135,9 +135,10 @@ func (m *Members) callMember(ctx context.Context, name string, addr netip.AddrPo
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	c, err := m.transport.dialStream(ctx, name, addr.String(), kind, opts.timeout)
+	mustSeal := req.method == methodKeyOp
+	c, err := m.transport.dialStream(ctx, name, addr.String(), kind, mustSeal, opts.timeout)
 	for opts.redial && errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // the handshake's packets were lost
-		c, err = m.transport.dialStream(ctx, name, addr.String(), kind, opts.timeout)
+		c, err = m.transport.dialStream(ctx, name, addr.String(), kind, mustSeal, opts.timeout)
 	}
 	if err != nil {
 		return nil, errors.Join(err, ctx.Err())
@@ -178,6 +179,9 @@ func (m *Members) serveRequest(c net.Conn, kind byte, peer identity.PeerNames) {
 		m.drops.countDrop(packet.BadIdentity, c.RemoteAddr(), slog.Any("error", err))
 	case err != nil:
 		m.drops.countDrop(packet.Malformed, c.RemoteAddr())
+	case req.method == methodKeyOp && !packet.IsSealed(c):
+		err = ErrEncryption
+		m.drops.countDrop(packet.BadKey, c.RemoteAddr())
 	default:
 		response, err = m.dispatchRequest(ctx, req)
 	}
@@ -200,7 +204,7 @@ func (m *Members) dispatchRequest(ctx context.Context, req rpcRequest) ([]byte, 
 	case methodGetName:
 		return []byte(m.ownWireName()), nil
 	case methodKeyOp, methodSecretKeyOp:
-		return nil, m.handleKeyRequest(req.body)
+		return nil, m.handleKeyRequest(req)
 	case methodGetProof:
 		return m.inbox().auth.Proof(), nil
 	case methodFetch:

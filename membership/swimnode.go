@@ -174,7 +174,7 @@ func (n *swimNode) DialTimeout(addr string, timeout time.Duration) (net.Conn, er
 }
 
 func (n *swimNode) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	return n.transport.dialStream(n.ctx, a.Name, a.Addr, packet.KindGossip, timeout)
+	return n.transport.dialStream(n.ctx, a.Name, a.Addr, packet.KindGossip, false, timeout)
 }
 
 func (n *swimNode) PacketCh() <-chan *memberlist.Packet { return n.packets }

@@ -114,7 +114,7 @@ func (t *transport) pauseAfterError() {
 }
 
 func (t *transport) receivePackets() {
-	buf := make([]byte, 3<<10) // members send at most 1,400 bytes; a truncated packet counts as malformed
+	buf := make([]byte, 3<<10) // members send at most 1,405 bytes; a truncated packet counts as malformed
 	for {
 		n, from, err := t.udp.ReadFrom(buf)
 		if t.ctx.Err() != nil {
@@ -217,8 +217,8 @@ func (t *transport) serverHandshake(c *trackedStream, auth *identity.Authenticat
 }
 
 // dialStream opens a stream of the given kind. With TLS the peer must prove that it has name, a member name or wire name; an
-// empty name accepts any member. timeout also sets the deadline of the stream.
-func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte, timeout time.Duration) (net.Conn, error) {
+// empty name accepts any member. timeout also sets the deadline of the stream. mustSeal encrypts it even if we send plaintext.
+func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte, mustSeal bool, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, min(timeout, t.timing.dial))
 	defer cancel()
 	stop := context.AfterFunc(t.ctx, cancel)
@@ -233,7 +233,7 @@ func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte
 		return nil, net.ErrClosed
 	}
 	_ = tc.SetDeadline(time.Now().Add(timeout)) // an error shows at the write
-	s, err := t.clientHandshake(ctx, tc, name, addr, kind)
+	s, err := t.clientHandshake(ctx, tc, name, addr, kind, mustSeal)
 	if err != nil {
 		_ = tc.Close()
 		return nil, err
@@ -243,7 +243,7 @@ func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte
 }
 
 // clientHandshake returns the plaintext side of an outbound stream.
-func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr string, kind byte) (net.Conn, error) {
+func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr string, kind byte, mustSeal bool) (net.Conn, error) {
 	s, err := t.node.Load().inbox.auth.ClientHandshake(ctx, c, name)
 	if errors.As(err, new(tls.RecordHeaderError)) {
 		t.refusals.CompareAndSwap(addr, false, packet.RefusedIdentity)
@@ -252,6 +252,11 @@ func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr 
 		return nil, err
 	}
 	env := t.env.Outgoing()
+	if mustSeal {
+		if env, err = t.env.OutgoingSealed(); err != nil {
+			return nil, err
+		}
+	}
 	if _, err := s.Write(env.Header(kind)); err != nil {
 		return nil, err
 	}

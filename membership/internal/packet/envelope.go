@@ -81,6 +81,15 @@ func (e *Envelope) Outgoing() Envelope {
 	return out
 }
 
+// OutgoingSealed is Outgoing for a stream that must be encrypted even while other traffic is not.
+func (e *Envelope) OutgoingSealed() (Envelope, error) {
+	out := Envelope{e.Label, e.Keys.snapshotKeys(), e.Identity}
+	if !out.Keys.Decrypts() {
+		return Envelope{}, ErrKey
+	}
+	return out, nil
+}
+
 // matchHeader returns the envelope for incoming traffic with a valid magic byte, or else the reason to refuse it.
 func (e *Envelope) matchHeader(magic byte, label []byte) (Envelope, Refusal) {
 	in := Envelope{e.Label, nil, e.Identity}
@@ -214,6 +223,12 @@ func (e *Envelope) SealStream(c net.Conn, kind byte, dialer bool, refused func()
 		s.bindChallenge(challenge)
 	}
 	return s
+}
+
+// IsSealed reports whether a result of SealStream is encrypted.
+func IsSealed(c net.Conn) bool {
+	_, ok := c.(*sealedConn)
+	return ok
 }
 
 func (c *sealedConn) bindChallenge(challenge []byte) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/aes"
 	"crypto/cipher"
+	"crypto/subtle"
 	"errors"
 	"fmt"
 	"slices"
@@ -109,6 +110,13 @@ func (k *Keyring) Seal(dst, plain, additional []byte) []byte {
 	return keys[slices.IndexFunc(keys, cipherKey.isCipher)].aead.Seal(dst, nil, plain, additional)
 }
 
+// SealsWith reports whether key is the one that Seal uses.
+func (k *Keyring) SealsWith(key []byte) bool {
+	keys := *k.keys.Load()
+	at := slices.IndexFunc(keys, cipherKey.isCipher)
+	return at >= 0 && bytes.Equal(keys[at].key, key)
+}
+
 // Open decrypts with whichever key fits.
 func (k *Keyring) Open(sealed, additional []byte) ([]byte, bool) {
 	for _, s := range *k.keys.Load() {
@@ -123,11 +131,17 @@ func (k *Keyring) Open(sealed, additional []byte) ([]byte, bool) {
 }
 
 // Apply performs a key operation. All operations are idempotent.
-func (k *Keyring) Apply(op KeyOp, key []byte) error {
+func (k *Keyring) Apply(op KeyOp, key []byte) error { return k.applyKeyOp(op, key, true) }
+
+// ApplyUntrusted is Apply for a request that was not encrypted with a key of the ring. If the ring has secret keys, such a
+// request changes it only if it names one of them.
+func (k *Keyring) ApplyUntrusted(op KeyOp, key []byte) error { return k.applyKeyOp(op, key, false) }
+
+func (k *Keyring) applyKeyOp(op KeyOp, key []byte, trusted bool) error {
 	for {
 		old := k.keys.Load()
 		keys := slices.Clone(*old)
-		at := slices.IndexFunc(keys, func(s cipherKey) bool { return bytes.Equal(s.key, key) })
+		at := slices.IndexFunc(keys, func(s cipherKey) bool { return subtle.ConstantTimeCompare(s.key, key) == 1 })
 		switch {
 		case op == AddKey && at < 0:
 			if len(keys) >= MaxKeys {
@@ -152,6 +166,10 @@ func (k *Keyring) Apply(op KeyOp, key []byte) error {
 			keys = slices.Delete(keys, at, at+1)
 		default:
 			return fmt.Errorf("%w: unknown operation", ErrKey)
+		}
+		holdsKey := trusted || at >= 0 && (*old)[at].isCipher()
+		if !holdsKey && at != 0 && slices.ContainsFunc(*old, cipherKey.isCipher) { // at 0, the key is in use already
+			return fmt.Errorf("%w: the caller has not shown that it holds a key of this member", ErrKey)
 		}
 		if k.keys.CompareAndSwap(old, &keys) {
 			return nil
