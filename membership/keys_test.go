@@ -177,7 +177,7 @@ func TestKeyStepsNeedTheKey(t *testing.T) {
 		ctx, a := c.t.Context(), c.open("a", "a", nil, withKeyring(key, plain))
 		x := c.open("x", "x", []string{c.addr("a")})
 		response, err := membership.SendUnsealedKeyOp(ctx, x.Members, c.addr("a"), packet.UseKey, plain)
-		if err != nil || !strings.Contains(string(response), membership.ErrEncryption.Error()) {
+		if err != nil || !strings.Contains(string(response), membership.ErrNoKeys.Error()) {
 			t.Errorf("an unencrypted step: %q, %v", response, err)
 		}
 		for i, err := range []error{x.UseKey(ctx, plain), x.AddKey(ctx, other)} {

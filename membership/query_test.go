@@ -145,7 +145,7 @@ func TestRequestWireFormat(t *testing.T) {
 			{"query", request, "\x01" + wire + "\x01tdata", "\x00adata"},
 			{"failed query", request, "\x01" + wire + "\x01e", "\x01no"},
 			{"has revision", request, "\x02" + wire + revision + "\x01", "\x00"},
-			{"key", request, "\x03" + wire + "\x01key", "\x01" + membership.ErrKey.Error() + ": it is not installed"},
+			{"key", request, "\x03" + wire + "\x03key", "\x01" + membership.ErrNoKeys.Error()},
 			{"key without replay protection", fetch, "\x03" + wire + "\x03key", ""},
 			{"proof", request, "\x04" + wire, "\x00"},
 		} {

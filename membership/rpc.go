@@ -180,7 +180,7 @@ func (m *Members) serveRequest(c net.Conn, kind byte, peer identity.PeerNames) {
 	case err != nil:
 		m.drops.countDrop(packet.Malformed, c.RemoteAddr())
 	case req.method == methodKeyOp && !packet.IsSealed(c):
-		err = ErrEncryption
+		err = ErrNoKeys
 		m.drops.countDrop(packet.BadKey, c.RemoteAddr())
 	default:
 		response, err = m.dispatchRequest(ctx, req)
