@@ -13,6 +13,9 @@ import (
 // allocates cluster IPs and node ports, and rejects updates of immutable fields. Its only state is the claims in the pools,
 // whose owners are the services' keys. After a restart, fill the pools from the stored claims, or from [ServiceClaims] of the
 // stored services. Its methods are safe for concurrent use; the store decides between two writes of one service.
+//
+// LoadBalancerIPs is status, which a service's author cannot write: Create clears it, and Update keeps the stored value. To
+// set it, pass the completed service to [LoadBalancers.Assign].
 type Allocator struct {
 	// ClusterIPs supplies the cluster IPs. Its ranges determine the cluster's families, and the first one the primary family.
 	// Required.
@@ -79,6 +82,9 @@ func (x *Allocation) finishWith(claims []Claim, free func(*Pool, Claim)) {
 
 // ServiceClaims lists the claims to a service's node ports, health check node port and cluster IPs, each once.
 func ServiceClaims(s clusterparts.Service) []Claim {
+	if s.EffectiveType() == clusterparts.TypeExternalName {
+		return nil // its node ports have no effect
+	}
 	key := s.Key()
 	claims := []Claim{{Owner: key, Port: s.HealthCheckNodePort}}
 	for _, p := range s.Ports {
@@ -166,6 +172,9 @@ func nodePortPath(i int) string { return fmt.Sprintf("spec.ports[%d].nodePort", 
 
 func (x *Allocation) claimNamedNodePorts() error {
 	s := &x.Service
+	if !allowsNodePorts(s) {
+		return nil
+	}
 	for i, p := range s.Ports {
 		if p.NodePort != 0 && p.NodePort == s.HealthCheckNodePort {
 			return rejectField(s, nodePortPath(i), "%d is the health check node port", p.NodePort)

@@ -13,7 +13,9 @@ import (
 // cluster's families, the primary one first.
 func completeSpec(old, s *clusterparts.Service, cluster []clusterparts.Family) error {
 	s.Type = s.EffectiveType()
+	s.LoadBalancerIPs = nil // proxies trust the status, so it must not come from the service's author
 	if old != nil {
+		s.LoadBalancerIPs = old.LoadBalancerIPs
 		dropFieldsOfFormerType(old, s)
 		inheritNodePorts(old, s)
 		if err := inheritClusterIPs(old, s); err != nil {
@@ -164,7 +166,7 @@ func inheritNodePorts(old, s *clusterparts.Service) {
 	if needsHealthCheck(s) {
 		s.HealthCheckNodePort = cmp.Or(s.HealthCheckNodePort, old.HealthCheckNodePort)
 	}
-	if !needsNodePorts(s) {
+	if !needsNodePorts(old) || !needsNodePorts(s) {
 		return
 	}
 	byName := map[string]uint16{}
@@ -184,6 +186,9 @@ func inheritClusterIPs(old, s *clusterparts.Service) error {
 		return nil
 	}
 	s.FamilyPolicy = cmp.Or(s.FamilyPolicy, old.FamilyPolicy)
+	if namesOnlyPrimaryIP(old, s) {
+		s.VIPs, s.Families = nil, nil
+	}
 	if len(s.VIPs) == 0 && !s.Headless {
 		s.VIPs, s.Headless = slices.Clone(old.VIPs), old.Headless
 	}
@@ -197,6 +202,12 @@ func inheritClusterIPs(old, s *clusterparts.Service) error {
 		return rejectField(s, "spec.ipFamilyPolicy", "must be SingleStack to release the second family")
 	}
 	return nil
+}
+
+// namesOnlyPrimaryIP reports whether s is like a manifest with the stored clusterIP and without clusterIPs, which says
+// nothing about the second family.
+func namesOnlyPrimaryIP(old, s *clusterparts.Service) bool {
+	return len(old.VIPs) > 1 && slices.Equal(s.VIPs, old.VIPs[:1]) && (len(s.Families) == 0 || slices.Equal(s.Families, old.Families[:1]))
 }
 
 // checkImmutableFields need not check the families: Validate ties them to the cluster IPs, and a headless service may change

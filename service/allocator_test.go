@@ -71,6 +71,7 @@ func TestAllocatorCreate(t *testing.T) {
 		{1, `"clusterIP":"None"`, "[IPv4 IPv6] +0 -0"},
 		{2, `"clusterIP":"None","selector":{"a":"b"}`, "[IPv4] +0 -0"},
 		{1, `"type":"ExternalName","externalName":"a"`, "[] +0 -0"},
+		{1, `"type":"ExternalName","externalName":"a","ports":[{"port":80,"nodePort":30000}]`, "[] +0 -0"},
 		{1, localBalancer, "[IPv4] +3 -0"},
 		{1, localBalancer + `,"allocateLoadBalancerNodePorts":false`, "[IPv4] +2 -0"},
 		{1, localBalancer + `,"healthCheckNodePort":80`, "spec.healthCheckNodePort"},
@@ -88,12 +89,14 @@ func TestAllocatorCreate(t *testing.T) {
 
 func TestAllocatorUpdate(t *testing.T) {
 	type svc = clusterparts.Service
+	const pinned = preferDual + `,"clusterIP":"10.96.0.10"`
 	for name, c := range map[string]struct {
 		spec string
 		edit func(*svc)
 		want string
 	}{
 		"same manifest":   {localBalancer, func(s *svc) { *s = decodeService(t, "web", "", localBalancer) }, "[IPv4] +0 -0"},
+		"same clusterIP":  {pinned, func(s *svc) { *s = decodeService(t, "web", "", pinned) }, "[IPv4 IPv6] +0 -0"},
 		"omitted policy":  {preferDual, func(s *svc) { s.FamilyPolicy, s.Families, s.VIPs = "", nil, nil }, "[IPv4 IPv6] +0 -0"},
 		"to dual stack":   {httpPort, func(s *svc) { s.FamilyPolicy = clusterparts.RequireDualStack }, "[IPv4 IPv6] +1 -0"},
 		"to single stack": {preferDual, func(s *svc) { s.FamilyPolicy = clusterparts.SingleStack }, "[IPv4] +0 -1"},
@@ -154,5 +157,22 @@ func TestAllocatorRollbackSparesStoredClaims(t *testing.T) {
 	}
 	if _, err := (Allocator{}).Create(s); rejectedPath(err) != "ClusterIPs" {
 		t.Errorf("without a pool: %v", err)
+	}
+}
+
+func TestAllocatorKeepsStoredStatus(t *testing.T) {
+	a, s := newTestAllocator(t, 1), decodeService(t, "web", "", localBalancer)
+	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("192.0.2.1")}
+	created, err := a.Create(s)
+	if must(t, err); created.Service.LoadBalancerIPs != nil {
+		t.Errorf("a new service has the status %v", created.Service.LoadBalancerIPs)
+	}
+	stored := created.Service
+	stored.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.5")}
+	for _, s.LoadBalancerIPs = range [][]netip.Addr{s.LoadBalancerIPs, nil} {
+		x, err := a.Update(stored, s)
+		if must(t, err); !slices.Equal(x.Service.LoadBalancerIPs, stored.LoadBalancerIPs) {
+			t.Errorf("an update with the status %v leaves %v", s.LoadBalancerIPs, x.Service.LoadBalancerIPs)
+		}
 	}
 }

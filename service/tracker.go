@@ -9,7 +9,6 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -277,7 +276,8 @@ func (t *Tracker) deleteServiceLocked(key string) error {
 	return nil
 }
 
-// SetPod adds or updates a pod.
+// SetPod adds or updates a pod. A pod that has a node or an address is used without its invalid fields, which count as
+// Unread, unless its namespace, its name or all its addresses are invalid. Other invalid pods are rejected as in SetService.
 func (t *Tracker) SetPod(new clusterparts.Pod) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -285,7 +285,7 @@ func (t *Tracker) SetPod(new clusterparts.Pod) error {
 }
 
 func (t *Tracker) setPodLocked(new clusterparts.Pod) error {
-	if err := t.rejections.Record("Pod "+new.Key(), new.Validate()); err != nil {
+	if err := t.rejections.Record("Pod "+new.Key(), validateObservedPod(&new)); err != nil {
 		return err
 	}
 	t.recordUnread("Pod ", new.Key(), new.Unread)
@@ -311,15 +311,6 @@ func (t *Tracker) setPodLocked(new clusterparts.Pod) error {
 		}
 	}
 	return nil
-}
-
-// recordUnread logs the unread fields of an object when they change.
-func (t *Tracker) recordUnread(kind, key string, unread []string) {
-	if len(unread) > 0 {
-		_ = t.unread.Record(kind+key, errors.New(strings.Join(unread, "; ")))
-	} else if t.unread.Len() > 0 {
-		t.unread.Forget(kind + key)
-	}
 }
 
 // DeletePod removes a pod. An unknown key is not an error.
@@ -349,7 +340,8 @@ func (t *Tracker) deletePodLocked(key string) error {
 	return nil
 }
 
-// SetNode adds or updates a node, which determines the zone of its pods' endpoints.
+// SetNode adds or updates a node, which determines the zone of its pods' endpoints. It is rejected only if its name is
+// invalid; other invalid fields count as Unread.
 func (t *Tracker) SetNode(new clusterparts.Node) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -357,7 +349,7 @@ func (t *Tracker) SetNode(new clusterparts.Node) error {
 }
 
 func (t *Tracker) setNodeLocked(new clusterparts.Node) error {
-	if err := t.rejections.Record("Node "+new.Name, new.Validate()); err != nil {
+	if err := t.rejections.Record("Node "+new.Name, validateObservedNode(&new)); err != nil {
 		return err
 	}
 	t.recordUnread("Node ", new.Name, new.Unread)

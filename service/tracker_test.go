@@ -290,6 +290,22 @@ func TestUnreadFieldsAreReported(t *testing.T) {
 	}
 }
 
+func TestInvalidFieldsDoNotFreezeRunningPod(t *testing.T) {
+	tr, p := newTestTracker(t, TrackerConfig{}), webPod(1)
+	must(t, errors.Join(tr.SetService(webService()), tr.SetPod(p), tr.Sync(0)))
+	p.Node, p.Ready, p.Hostname, p.Labels["note"] = "n", false, "Not A Label", "x y"
+	must(t, tr.SetPod(p))
+	must(t, tr.SetNode(clusterparts.Node{Name: "n", Labels: clusterparts.Labels{clusterparts.LabelZone: "z", "note": "x y"}}))
+	if e := tr.get(t, "default/web").Slices[0].Endpoints[0]; e.Ready || e.Zone != "z" || tr.Stats().Unread != 2 || p.Labels["note"] == "" {
+		t.Errorf("%+v, %+v, the caller's labels: %v", e, tr.Stats(), p.Labels)
+	}
+	pending := p
+	pending.Node, pending.Addrs, p.Namespace = "", nil, ""
+	if tr.SetPod(pending) == nil || tr.SetPod(p) == nil {
+		t.Error("an invalid pending pod, or one without a namespace, was taken")
+	}
+}
+
 func TestCallersMayReuseTheirMaps(t *testing.T) {
 	tr := newTestTracker(t, TrackerConfig{})
 	s, p := webService(), webPod(1)

@@ -1,0 +1,62 @@
+package service
+
+import (
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// validateObservedPod is Validate, but removes the invalid fields of a running pod and lists them in Unread. Rejecting the
+// pod would freeze its readiness.
+func validateObservedPod(p *clusterparts.Pod) error {
+	err := p.Validate()
+	if err == nil || p.Node == "" && len(p.Addrs) == 0 {
+		return err
+	}
+	valid, ok := withoutInvalidFields(*p)
+	if !ok || len(valid.Addrs) == 0 && len(p.Addrs) > 0 {
+		return err
+	}
+	valid.Unread = appendFaults(p.Unread, err)
+	*p = valid
+	return nil
+}
+
+// validateObservedNode is validateObservedPod for a node.
+func validateObservedNode(n *clusterparts.Node) error {
+	err := n.Validate()
+	if err == nil {
+		return nil
+	}
+	valid, ok := withoutInvalidFields(*n)
+	if !ok {
+		return err
+	}
+	valid.Unread = appendFaults(n.Unread, err)
+	*n = valid
+	return nil
+}
+
+// withoutInvalidFields goes through the manifest, so that the decoder alone defines what is left out.
+func withoutInvalidFields[T clusterparts.Keyed](v T) (valid T, ok bool) {
+	manifest, err := json.Marshal(v)
+	ok = err == nil && json.Unmarshal(manifest, &valid) == nil && valid.Key() == v.Key()
+	return valid, ok
+}
+
+// appendFaults sorts the faults, because a different order would be logged again.
+func appendFaults(unread []string, err error) []string {
+	return slices.Concat(unread, slices.Sorted(strings.SplitSeq(err.Error(), "\n")))
+}
+
+// recordUnread logs the unread fields of an object when they change.
+func (t *Tracker) recordUnread(kind, key string, unread []string) {
+	if len(unread) > 0 {
+		_ = t.unread.Record(kind+key, errors.New(strings.Join(unread, "; ")))
+	} else if t.unread.Len() > 0 {
+		t.unread.Forget(kind + key)
+	}
+}
