@@ -30,6 +30,9 @@ type dataPlane interface {
 	// must not capture.
 	localAddrChecker() func(netip.Addr) bool
 
+	// localAddrsVersion returns a number that grows whenever an address may have become local.
+	localAddrsVersion() uint64
+
 	// addPlaneStats fills in the plane's own counters.
 	addPlaneStats(*Stats)
 
@@ -72,6 +75,7 @@ type frontend struct {
 	verdict   clusterparts.Verdict // Drop or Reject, if there are no targets
 	field     string               // the service's field that the address is from
 	published bool                 // not a VIP: an external IP, load-balancer address or node port
+	foreign   bool                 // another proxy serves it within Config.VIPs, so its traffic passes untouched
 	sources   []netip.Prefix       // allowed sources, disjoint and sorted; nil allows all
 
 	byClient      bool // Extra.ByClient

@@ -59,11 +59,11 @@
 //
 // In the NFTables mode a VIP captures all traffic to its address, on any port. A service is therefore rejected if a VIP is a
 // loopback, link-local, or the limited broadcast address, or is outside Config.VIPs when that is set. Without Config.VIPs, a
-// new VIP that is a local address is withheld: the rest of the service works, and the VIP follows a second after the machine
-// has given it up. A VIP that is already served stays so if the machine gets that address.
+// VIP is withheld while it is a local address, and the rest of the service works. The proxy takes about a second to notice
+// that the machine has gained or lost the address.
 //
-// A service with the label clusterparts.LabelServiceProxyName is left to the other proxy. Keep its VIPs out of Config.VIPs,
-// where traffic to addresses that this proxy does not serve is rejected.
+// A service with the label clusterparts.LabelServiceProxyName is left to the other proxy. If its VIPs are in Config.VIPs, set
+// it here too: only the ports of known services are exempt from rejection there.
 //
 // With session affinity, a client address returns to its endpoint for Service.Affinity after its last new connection to the
 // same frontend, as long as that endpoint takes new connections. The NFTables mode remembers 1,048,576 clients per address

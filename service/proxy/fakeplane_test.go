@@ -26,6 +26,7 @@ type fakePlane struct {
 	kept  *bool         // whether close kept the rules; nil while open
 	ours  netip.Addr    // the address of this machine
 
+	oursVersion    uint64 // guarded by the change lock
 	onReadCounters func()
 }
 
@@ -96,6 +97,8 @@ func (f *fakePlane) wasAdopted(*frontend) bool { return false }
 func (f *fakePlane) localAddrChecker() func(netip.Addr) bool {
 	return func(a netip.Addr) bool { return a == f.ours }
 }
+
+func (f *fakePlane) localAddrsVersion() uint64 { return f.oursVersion }
 
 // wantApplied compares the Proxy's record of applied state with the data plane.
 func wantApplied(t *testing.T, p *Proxy, f *fakePlane) {

@@ -20,8 +20,11 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 	if s.Name == "" {
 		bad("must not be empty", "metadata.name")
 	}
-	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
+	if s.Headless || s.ExternalName != "" {
 		return nil, faults
+	}
+	if hasOtherProxy(s) {
+		return buildForeignFrontends(s, cfg), faults
 	}
 	for j, p := range s.Ports {
 		if ipProtocolNumber(cmp.Or(p.Protocol, clusterparts.TCP)) == 0 {
@@ -86,6 +89,22 @@ func buildFrontends(s *clusterparts.Service, cfg *Config) (out []frontend, fault
 func hasOtherProxy(s *clusterparts.Service) bool {
 	_, has := s.Labels[clusterparts.LabelServiceProxyName]
 	return has
+}
+
+// buildForeignFrontends returns the frontends of another proxy's service that the rules for Config.VIPs would reject.
+func buildForeignFrontends(s *clusterparts.Service, cfg *Config) (out []frontend) {
+	for _, at := range servedAddrs(s, cfg, nil) {
+		if cfg.Mode != NFTables || at.published || isSpecialAddr(at.addr) || !inAnyPrefix(cfg.VIPs, at.addr) {
+			continue
+		}
+		for _, p := range s.Ports {
+			key := frontendKey{proto: cmp.Or(p.Protocol, clusterparts.TCP), addr: netip.AddrPortFrom(at.addr, p.Port)}
+			if ipProtocolNumber(key.proto) != 0 {
+				out = append(out, frontend{frontendKey: key, service: s.Key(), field: at.field, foreign: true})
+			}
+		}
+	}
+	return slices.CompactFunc(sortFrontends(out), func(a, b frontend) bool { return a.frontendKey == b.frontendKey })
 }
 
 // familyIndex is 0 for IPv4 and 1 for IPv6.
@@ -190,13 +209,7 @@ func (f frontend) withTargets(s *clusterparts.Service, cfg *Config, from cluster
 
 // unservedFields names the fields of a service that are not served with this configuration.
 func unservedFields(s *clusterparts.Service, cfg *Config) (fields []string) {
-	if s.Headless || s.ExternalName != "" {
-		return nil
-	}
-	if hasOtherProxy(s) {
-		if cfg.Mode == NFTables && slices.ContainsFunc(s.VIPs, func(a netip.Addr) bool { return inAnyPrefix(cfg.VIPs, a) }) {
-			return []string{"spec.clusterIPs (of another proxy, but in Config.VIPs: rejected unless that proxy's rules run first)"}
-		}
+	if s.Headless || s.ExternalName != "" || hasOtherProxy(s) {
 		return nil
 	}
 	for _, f := range [...]struct {
@@ -273,7 +286,7 @@ func ipProtocolNumber(p clusterparts.Protocol) uint8 {
 }
 
 func (f *frontend) equalsFrontend(g *frontend) bool {
-	return f.frontendKey == g.frontendKey && f.service == g.service && f.port == g.port && f.verdict == g.verdict &&
+	return f.frontendKey == g.frontendKey && f.service == g.service && f.port == g.port && f.verdict == g.verdict && f.foreign == g.foreign &&
 		f.affinity == g.affinity && f.byClient == g.byClient && f.proxyProtocol == g.proxyProtocol && f.published == g.published &&
 		slices.Equal(f.sources, g.sources) && slices.Equal(f.targets, g.targets) && slices.Equal(f.serving, g.serving)
 }

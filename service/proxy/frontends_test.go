@@ -22,9 +22,6 @@ func TestServiceOfAnotherProxyIsLeftAlone(t *testing.T) {
 	if servesHealthCheck(&s, &cfg) || unservedFields(&s, &cfg) != nil {
 		t.Error("its health check is not left alone")
 	}
-	if cfg.VIPs = podNetworks; unservedFields(&s, &cfg) == nil {
-		t.Error("its VIP in Config.VIPs is not reported")
-	}
 }
 
 func TestSourceRangesByFamily(t *testing.T) {

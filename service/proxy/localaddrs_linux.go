@@ -28,6 +28,7 @@ type localAddrs struct {
 	candidates map[netip.Prefix]bool // may include prefixes that are no longer local; nil if they must be listed again
 	lengths    [129]bool             // the prefix lengths in candidates
 	listed     int                   // number of candidates at the last listing
+	version    uint64                // counts the messages about candidates
 }
 
 // A message about a route or an address is a header (rtmsg, ifaddrmsg), which begins with the family, and attributes.
@@ -168,6 +169,7 @@ func (c *localAddrs) listCandidates() {
 
 // addCandidate records a route or address message, even one about a deletion. It returns false if the message is malformed.
 func (c *localAddrs) addCandidate(kind uint16, msg []byte) bool {
+	c.version++
 	header := rtmsg
 	if kind == unix.RTM_NEWADDR {
 		header = ifaddrmsg
@@ -209,7 +211,10 @@ func (c *localAddrs) isCandidate(a netip.Addr) bool {
 		return true
 	}
 	for bits, any := range c.lengths[:a.BitLen()+1] {
-		if p, err := a.Prefix(bits); any && err == nil && c.candidates[p] {
+		if !any {
+			continue
+		}
+		if p, err := a.Prefix(bits); err == nil && c.candidates[p] {
 			return true
 		}
 	}

@@ -154,3 +154,17 @@ func TestKernelOwnAddress(t *testing.T) {
 		}
 	}
 }
+
+func TestKernelVIPBecomesLocal(t *testing.T) {
+	l := newLab(t, 0)
+	p := l.open(Config{})
+	l.apply(p, namedService("a", "10.96.0.1"), namedService("b", "10.96.0.2"))
+	for i, a := range []string{"10.96.0.1", "10.96.0.2"} { // the second is known only from an event
+		l.node.Addr("lo", a+"/32")
+		l.serve(l.node, a)
+		waitUntil(t, a+" is withheld", func() bool { return p.Stats().Withheld == i+1 })
+		if _, _, err := askTCP(l.client, a+":8080"); err != nil {
+			t.Errorf("the node's own port: %v", err)
+		}
+	}
+}

@@ -151,6 +151,11 @@ func (p *nftablesPlane) wasAdopted(f *frontend) bool {
 
 func (p *nftablesPlane) localAddrChecker() func(netip.Addr) bool { return p.local.localAddrChecker() }
 
+func (p *nftablesPlane) localAddrsVersion() uint64 {
+	p.local.refreshCandidates()
+	return p.local.version
+}
+
 // syncTable makes the kernel's table match the complete set of frontends, whatever its state.
 func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 	next := buildRuleset(p.rules.table, p.rules.ranges, c.all(), p.rules.slotsOf)

@@ -41,10 +41,9 @@ type Proxy struct {
 	table      serviceTable           // guarded by changeLock
 	rejections *validation.Rejections // guarded by changeLock
 	withheld   map[string][]frontend  // frontends at local VIPs, by service; guarded by changeLock
-	retrying   bool                   // retryWithheld is running; guarded by changeLock
 	deferring  bool                   // table has part of a snapshot, which must not be applied yet; guarded by changeLock
 
-	retries   sync.WaitGroup
+	vipWatch  sync.WaitGroup
 	following atomic.Bool
 	health    healthChecks
 
@@ -77,9 +76,14 @@ func Open(cfg Config) (*Proxy, error) {
 	case Userspace:
 		return openWithPlane(cfg, Userspace, openUserspace)
 	}
+	return openWithFallback(cfg, openInKernel)
+}
+
+// openWithFallback implements the mode Auto.
+func openWithFallback(cfg Config, openKernel func(Config) (*Proxy, error)) (*Proxy, error) {
 	why := nft.Available(cfg.NetNS)
 	if why == nil {
-		p, err := openInKernel(cfg)
+		p, err := openKernel(cfg)
 		if cfg.NetNS != "" || !errors.Is(err, errors.ErrUnsupported) {
 			return p, err
 		}
@@ -120,6 +124,9 @@ func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (data
 		return nil, fmt.Errorf("proxy: opening in %v mode: %w", mode, err)
 	}
 	p.table.wasAdopted = p.plane.wasAdopted
+	if cfg.withholdsLocalVIPs() {
+		p.vipWatch.Go(p.watchLocalVIPs)
+	}
 	return p, nil
 }
 
@@ -154,7 +161,7 @@ func (p *Proxy) Close() error {
 	p.cancel(errClosed)
 	p.reached.Close(errClosed)
 	<-p.changeLock // the holder returns soon, because its ctx is cancelled
-	p.retries.Wait()
+	p.vipWatch.Wait()
 	p.health.stopAllChecks()
 	p.closeErr = p.plane.closePlane()
 	close(p.done)

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
@@ -15,11 +14,7 @@ import (
 // returns false if the table has a different layout; only the slots of its frontends are then meaningful.
 func (r *ruleset) adoptTable(p *nft.Plan) bool {
 	r.adoptFrontends(p)
-	want := rules.Table(r.table, r.ranges.inside)
-	// Tables of earlier releases differ in these chains, which no frontend's elements depend on.
-	want.Chains = slices.DeleteFunc(want.Chains, func(c nft.Chain) bool {
-		return c.Name == rules.InvalidInputChain || strings.HasPrefix(c.Name, "to-vip")
-	})
+	want := rules.RequiredLayout(r.table)
 	for i := range want.Sets {
 		if s := p.Set(want.Sets[i].Name); s != nil {
 			want.Sets[i].Elements = s.Elements

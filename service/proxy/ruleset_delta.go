@@ -98,8 +98,8 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		}
 		f, k := l.ruleFamily(), l.encodedKey()
 		key := string(k)
-		elementsOf, adopted := (*frontendLayout).optionElements, o != nil && o.adopted != nil
-		if adopted { // only its raw elements are known, so compare them all
+		elementsOf, compareAll := (*frontendLayout).optionElements, o.isIrregular() || n.isIrregular()
+		if compareAll {
 			elementsOf = (*frontendLayout).allElements
 		}
 		removed, added := diffElements(elementsOf(o), elementsOf(n))
@@ -114,13 +114,13 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 		}
 		var was, is []netip.AddrPort
 		switch {
-		case adopted:
+		case compareAll:
 		case o == nil:
 			put(f, rules.SetPorts, nft.Element{Key: key})
 		case n == nil:
 			del(f, rules.SetPorts, nft.Element{Key: key})
 		}
-		if before, after := o.dispatchElement(key), n.dispatchElement(key); before != after && !adopted {
+		if before, after := o.dispatchElement(key), n.dispatchElement(key); before != after && !compareAll {
 			if before != noElement {
 				del(f, before.set, before.Element)
 			}
@@ -136,7 +136,7 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 			is = n.slots
 			n.forEachLocalEndpoint(func(a netip.Addr) { hairpin[a]++ })
 		}
-		for j := 0; j < max(len(was), len(is)) && !adopted; j++ {
+		for j := 0; j < max(len(was), len(is)) && !compareAll; j++ {
 			had, has := j < len(was) && j >= o.inlineSlots(), j < len(is) && j >= n.inlineSlots()
 			if had && has && was[j] == is[j] {
 				continue

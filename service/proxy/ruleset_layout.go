@@ -144,6 +144,10 @@ func (l *frontendLayout) forEachElement(put func(set int, e nft.Element)) {
 		}
 		return
 	}
+	if l.foreign {
+		put(rules.SetForeign, nft.Element{Key: string(l.encodedKey())})
+		return
+	}
 	for _, e := range l.optionElements() {
 		put(e.set, e.Element)
 	}
@@ -157,6 +161,9 @@ func (l *frontendLayout) forEachElement(put func(set int, e nft.Element)) {
 		put(rules.SetSlots, slotElement(k, i, l.slots[i]))
 	}
 }
+
+// isIrregular reports whether the frontend's elements do not follow from its slots and options. l may be nil.
+func (l *frontendLayout) isIrregular() bool { return l != nil && (l.adopted != nil || l.foreign) }
 
 // allElements collects forEachElement. l may be nil.
 func (l *frontendLayout) allElements() (all []element) {

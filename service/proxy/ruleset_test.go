@@ -397,10 +397,14 @@ func TestDeltaIsSmall(t *testing.T) {
 	}
 }
 
-// A table without the input guard, and with masquerading for a family without pod networks, still takes changes at once.
+// A table without the guards and the exemption of other proxies, and with masquerading for a family without pod networks, still takes changes at once.
 func TestAdoptsTableOfEarlierRelease(t *testing.T) {
 	old := rules.Table(nft.ProxyTable, podNetworks)
-	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool { return c.Name == rules.InvalidInputChain })
+	old.Chains = slices.DeleteFunc(old.Chains, func(c nft.Chain) bool { return c.Name == rules.InvalidInputChain || c.Name == "invalid-reset" })
+	old.Sets = slices.DeleteFunc(old.Sets, func(s nft.Set) bool { return s.Name == "foreign4" || s.Name == "foreign6" })
+	for i, c := range old.Chains {
+		old.Chains[i].Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool { return r.ID == "foreign4" || r.ID == "foreign6" })
+	}
 	if !newRuleset(nft.ProxyTable, addrRanges{inside: podNetworks[:1]}).adoptTable(old) {
 		t.Error("it counts as another layout")
 	}

@@ -15,6 +15,7 @@ type serviceTable struct {
 	claims         claimSet[frontendKey, *serviceEntry]
 	previousOwners map[frontendKey]*serviceEntry // the owners in the table that this one replaces
 	endpoints      int
+	foreign        int // owned frontends that another proxy serves
 
 	dirty   []*serviceEntry // entries that may differ from the data plane; each change includes them all
 	undoLog []serviceUndo   // the state before each putService since beginChange
@@ -141,15 +142,21 @@ func (t *serviceTable) rankClaim(k frontendKey, e *serviceEntry) int {
 
 // updateOwnedFrontends recomputes which of an entry's frontends it owns.
 func (t *serviceTable) updateOwnedFrontends(e *serviceEntry) {
-	for i := range e.owned {
-		t.endpoints -= len(e.owned[i].targets)
-	}
+	t.countFrontends(e.owned, -1)
 	lost := func(f frontend) bool { return t.ownedByOther(e, f.frontendKey) }
 	if e.owned = e.wanted; t.claims.hasRivals() && slices.ContainsFunc(e.wanted, lost) {
 		e.owned = slices.DeleteFunc(slices.Clone(e.wanted), lost)
 	}
-	for i := range e.owned {
-		t.endpoints += len(e.owned[i].targets)
+	t.countFrontends(e.owned, 1)
+}
+
+// countFrontends adds fs to the table's sizes, or subtracts them if sign is -1.
+func (t *serviceTable) countFrontends(fs []frontend, sign int) {
+	for i := range fs {
+		t.endpoints += sign * len(fs[i].targets)
+		if fs[i].foreign {
+			t.foreign += sign
+		}
 	}
 }
 

@@ -76,6 +76,9 @@ func (p *Proxy) Counters(ctx context.Context) ([]Counter, error) {
 	}
 	var out []Counter
 	for _, f := range sortFrontends(slices.Concat(lists...)) {
+		if f.foreign {
+			continue
+		}
 		if f.outside { // follows the main frontend of the same address
 			out[len(out)-1].Connections += n[f.frontendKey]
 			continue
@@ -122,6 +125,6 @@ func (p *Proxy) updateStats(f func(*Stats)) {
 // publishSizes copies the sizes of the service table into p.stats.
 func (p *Proxy) publishSizes() {
 	p.updateStats(func(s *Stats) {
-		s.Services, s.Fronts, s.Endpoints = len(p.table.services), len(p.table.claims.owners), p.table.endpoints
+		s.Services, s.Fronts, s.Endpoints = len(p.table.services), len(p.table.claims.owners)-p.table.foreign, p.table.endpoints
 	})
 }

@@ -82,7 +82,7 @@ func (s udpCleanup) deleteStaleFlows(ctx context.Context, ct *conntrack.Conn, se
 // untranslated.
 func (p *nftablesPlane) scheduleAllUDP(r *ruleset) {
 	for k, l := range r.frontends {
-		if k.proto == clusterparts.UDP && l.adopted == nil {
+		if k.proto == clusterparts.UDP && l.adopted == nil && !l.foreign {
 			p.cleanup.scheduleAddr(k.addr)
 		}
 	}
@@ -98,6 +98,7 @@ func (p *nftablesPlane) cleanUpUDP(ctx context.Context, old, new []*frontendLayo
 				p.cleanup.scheduleAddr(o.addr)
 			}
 		case n.proto != clusterparts.UDP:
+		case n.foreign && (o == nil || len(o.slots) == 0): // the flows are the other proxy's
 		case o == nil, len(o.slots) == 0 || len(n.slots) == 0, !isSortedSubset(o.serving, n.serving):
 			p.cleanup.scheduleAddr(n.addr)
 		}

@@ -358,6 +358,8 @@ func (u *userspacePlane) localAddrChecker() func(netip.Addr) bool {
 	return func(netip.Addr) bool { return false }
 }
 
+func (u *userspacePlane) localAddrsVersion() uint64 { return 0 }
+
 func (u *userspacePlane) addPlaneStats(s *Stats) {
 	s.Connections = int(u.connections.Load() + u.sessions.Load())
 	s.Accepted, s.Denied, s.Failed = u.accepted.Load(), u.denied.Load(), u.failed.Load()

@@ -1,24 +1,36 @@
 package proxy
 
 import (
+	"iter"
 	"maps"
 	"net/netip"
 	"slices"
 	"time"
 )
 
-// withheldRetryInterval is how often withheld VIPs are checked. Each check is one route lookup per address.
-const withheldRetryInterval = time.Second
+// localVIPCheckInterval is how often VIPs are compared with the machine's addresses. Each check is one route lookup per
+// withheld address. Served VIPs are visited only if the machine's addresses have changed.
+const localVIPCheckInterval = time.Second
 
-// withholdLocalVIPs separates a service's frontends at new VIPs that are local addresses, unless Config.VIPs contains them.
-// Their rules would cut off all other ports of the address, including SSH.
+// withholdsLocalVIPs reports whether a local address must not be a VIP. Its rules would cut off all other ports of the address,
+// including SSH, which Config.VIPs allows explicitly.
+func (c *Config) withholdsLocalVIPs() bool { return c.Mode == NFTables && len(c.VIPs) == 0 }
+
+// withholdLocalVIPs separates a service's frontends at new VIPs that are local addresses. watchLocalVIPs checks the others.
 func (p *Proxy) withholdLocalVIPs(fs []frontend, isLocal func(netip.Addr) bool) (served, withheld []frontend) {
+	return splitLocalVIPs(fs, func(a netip.Addr) bool {
+		return p.cfg.withholdsLocalVIPs() && !p.table.hasVIP(fs[0].service, a) && isLocal(a)
+	})
+}
+
+// splitLocalVIPs separates the sorted frontends of a service, which it does not modify.
+func splitLocalVIPs(fs []frontend, isLocal func(netip.Addr) bool) (served, withheld []frontend) {
 	var asked netip.Addr // the frontends of an address are adjacent
 	local := false
 	for i := range fs {
 		f := &fs[i]
 		if a := f.addr.Addr(); !f.published && a != asked {
-			asked, local = a, !inAnyPrefix(p.cfg.VIPs, a) && !p.table.hasVIP(f.service, a) && isLocal(a)
+			asked, local = a, isLocal(a)
 		}
 		if local && !f.published {
 			withheld = append(withheld, *f)
@@ -27,7 +39,7 @@ func (p *Proxy) withholdLocalVIPs(fs []frontend, isLocal func(netip.Addr) bool) 
 	if withheld == nil {
 		return fs, nil
 	}
-	return slices.DeleteFunc(fs, func(f frontend) bool { return findFrontend(withheld, f.frontendKey) != nil }), withheld
+	return slices.DeleteFunc(slices.Clone(fs), func(f frontend) bool { return findFrontend(withheld, f.frontendKey) != nil }), withheld
 }
 
 // addrErrors returns an error for each address of a service that is withheld, or that another service owns.
@@ -48,54 +60,74 @@ func (p *Proxy) setWithheld(key string, withheld []frontend) {
 	}
 	if p.withheld[key] = withheld; len(withheld) == 0 {
 		delete(p.withheld, key)
-	} else if !p.retrying {
-		p.retrying = true
-		p.retries.Go(p.retryWithheld)
 	}
 	p.updateStats(func(s *Stats) { s.Withheld = len(p.withheld) })
 }
 
-// retryWithheld runs until nothing is withheld, or until Close.
-func (p *Proxy) retryWithheld() {
-	for again, failing := true, false; again; {
+// watchLocalVIPs withholds and serves VIPs as the machine gains and loses them, until Close.
+func (p *Proxy) watchLocalVIPs() {
+	var checked uint64 // the localAddrsVersion of the last successful check
+	for failing := false; ; {
 		select {
 		case <-p.ctx.Done():
 			return
-		case <-time.After(withheldRetryInterval):
+		case <-time.After(localVIPCheckInterval):
 		}
 		_, unlock, err := p.lockChanges(p.ctx)
 		if err != nil {
 			return
 		}
-		if err = p.serveFreedVIPs(); err != nil && !failing && p.ctx.Err() == nil {
-			p.log.Warn("proxy: cannot serve VIPs that are no longer local, retrying", "error", err)
+		keys, version := maps.Keys(p.withheld), p.plane.localAddrsVersion()
+		if version != checked {
+			keys = maps.Keys(p.table.services)
 		}
-		p.retrying = len(p.withheld) > 0
-		again, failing = p.retrying, err != nil
+		if err = p.applyVIPSplits(p.findChangedVIPSplits(keys)); err == nil {
+			checked = version
+		} else if !failing && p.ctx.Err() == nil {
+			p.log.Warn("proxy: cannot follow a change of the local addresses, retrying", "error", err)
+		}
+		failing = err != nil
 		unlock()
 	}
 }
 
-// serveFreedVIPs adds the withheld frontends whose addresses are no longer local, in one change.
-func (p *Proxy) serveFreedVIPs() error {
-	isLocal, remaining := p.plane.localAddrChecker(), map[string][]frontend{}
-	p.table.beginChange()
-	for _, key := range slices.Sorted(maps.Keys(p.withheld)) {
-		if freed, rest := p.withholdLocalVIPs(slices.Clone(p.withheld[key]), isLocal); len(freed) > 0 {
-			p.table.putService(key, sortFrontends(append(freed, p.table.services[key].wanted...)), false)
-			remaining[key] = rest
+// vipSplit is the result of splitLocalVIPs for a service.
+type vipSplit struct{ served, withheld []frontend }
+
+// findChangedVIPSplits returns those of the services whose local VIPs are not the withheld ones.
+func (p *Proxy) findChangedVIPSplits(keys iter.Seq[string]) map[string]vipSplit {
+	isLocal, changed := p.plane.localAddrChecker(), map[string]vipSplit{}
+	for key := range keys {
+		all, before := p.table.services[key].wanted, p.withheld[key]
+		if len(before) > 0 {
+			all = sortFrontends(slices.Concat(all, before))
+		}
+		served, withheld := splitLocalVIPs(all, isLocal)
+		if !slices.EqualFunc(before, withheld, func(a, b frontend) bool { return a.frontendKey == b.frontendKey }) {
+			changed[key] = vipSplit{served, withheld}
 		}
 	}
-	if len(remaining) == 0 {
+	return changed
+}
+
+// applyVIPSplits updates the services in one change.
+func (p *Proxy) applyVIPSplits(splits map[string]vipSplit) error {
+	if len(splits) == 0 {
 		return nil
+	}
+	p.table.beginChange()
+	for _, key := range slices.Sorted(maps.Keys(splits)) {
+		p.table.putService(key, splits[key].served, false)
 	}
 	if err := p.commitPending(p.ctx, p.deferring); err != nil {
 		return err
 	}
-	for key, rest := range remaining {
-		p.log.Info("proxy: a withheld VIP is no longer a local address", "service", key)
-		p.setWithheld(key, rest)
-		_ = p.recordRejection(key, p.table.addrErrors(p.table.services[key], rest)) // logs it
+	for key, s := range splits {
+		if len(s.withheld) < len(p.withheld[key]) {
+			p.log.Info("proxy: a withheld VIP is no longer a local address", "service", key)
+		}
+		p.setWithheld(key, s.withheld)
+		_ = p.recordRejection(key, p.table.addrErrors(p.table.services[key], s.withheld)) // logs it
 	}
 	return nil
 }

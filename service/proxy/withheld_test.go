@@ -50,3 +50,25 @@ func TestLocalVIPIsWithheldUntilFree(t *testing.T) {
 		})
 	}
 }
+
+func TestServedVIPIsWithheldWhileLocal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, f := openFake(t, Config{})
+		s := web()
+		p.Set(t.Context(), s)
+		for _, local := range []netip.Addr{s.VIPs[0], s.VIPs[1], {}} {
+			_, unlock, _ := p.lockChanges(t.Context())
+			f.ours, f.oursVersion, f.fail = local, f.oursVersion+1, errors.New("the first attempt fails")
+			unlock()
+			time.Sleep(time.Minute)
+			_, unlock, _ = p.lockChanges(t.Context())
+			for _, a := range s.VIPs {
+				_, served := f.have[frontendKey{proto: clusterparts.TCP, addr: netip.AddrPortFrom(a, 80)}]
+				if served == (a == local) || (p.Stats().Withheld == 1) != local.IsValid() {
+					t.Errorf("the machine has %v: %v is served: %v, %+v", local, a, served, p.Stats())
+				}
+			}
+			unlock()
+		}
+	})
+}

@@ -18,6 +18,7 @@
 //	ranged    frontends with source ranges
 //	ranges    (frontend . allowed sources)
 //	keeps     frontend -> the class for its affinity timeout, and the frontend's ID
+//	foreign   frontends within virtual that another proxy serves
 //	affinity  (hash of the client . frontend ID) -> endpoint ID; written by the rules
 //
 // The first six exist a second time, with the suffix "out", for frontends that give external clients other endpoints.

@@ -44,7 +44,7 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 	// An endpoint on another node would reply directly to the client. Pods need no masquerading for VIPs, which their own
 	// node translates.
 	elsewhere := []nft.Expr{f.DstAddr(nft.R0), f.DstAddr(f.Words), nft.NotInSet("hairpin"+f.Suffix, nft.R0), nft.Masquerade}
-	toVIP := nft.Chain{Name: "to-vip" + f.Suffix, Rules: slices.Clip(common)}
+	toVIP := nft.Chain{Name: "to-vip" + f.Suffix, Rules: append([]nft.Rule{f.skipForeignRule(f.loadOriginalKey())}, common...)}
 	if slices.ContainsFunc(podNetworks, func(p netip.Prefix) bool { return FamilyOf(p.Addr()) == f }) {
 		outside := []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet("inside"+f.Suffix, nft.R0)}
 		toVIP.Rules = append(toVIP.Rules, nft.Rule{ID: "from-outside", Exprs: slices.Concat(f.Match(), outside, elsewhere)})

@@ -25,6 +25,7 @@ const (
 	SetSourceRestricted
 	SetSourceRanges
 	SetAffinityTimeouts
+	SetForeign
 
 	SetExternal = SetVIPs // only in an external variant
 )
@@ -51,6 +52,7 @@ func (f *Family) setDefinitions() []nft.Set {
 		{Name: "ranged" + f.Suffix, Key: frontend},
 		{Name: "ranges" + f.Suffix, Key: append(slices.Clip(frontend), f.AddrType), Interval: true},
 		{Name: "keeps" + f.Suffix, Key: frontend, Data: []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark}},
+		{Name: "foreign" + f.Suffix, Key: frontend},
 		{Name: "affinity" + f.Suffix, Key: []nft.Type{nft.TypeMark, nft.TypeMark, nft.TypeMark, nft.TypeMark}, Data: []nft.Type{nft.TypeIPv6},
 			Dynamic: true, Timeouts: true, Size: MaxAffinityEntries},
 	}...)

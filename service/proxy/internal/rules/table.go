@@ -3,6 +3,7 @@ package rules
 import (
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
@@ -42,7 +43,12 @@ func (f *Family) dispatchRules() []nft.Rule {
 			f.DstAddr(nft.R0), nft.InSet(set+f.Suffix, nft.R0), nft.Goto("refuse"),
 		})}
 	}
-	return append(rules, rejectUnknownPort("vips"), rejectUnknownPort("virtual"))
+	return append(rules, rejectUnknownPort("vips"), f.skipForeignRule(f.loadFrontendKey(nft.R0)), rejectUnknownPort("virtual"))
+}
+
+// skipForeignRule exempts another proxy's frontends from the rules for the ranges of VIPs. loadKey loads the frontend at R0.
+func (f *Family) skipForeignRule(loadKey []nft.Expr) nft.Rule {
+	return nft.Rule{ID: "foreign" + f.Suffix, Exprs: slices.Concat(f.Match(), loadKey, []nft.Expr{nft.InSet("foreign"+f.Suffix, nft.R0), nft.Accept})}
 }
 
 // externalClientRule sends external clients to the external variant, if the frontend has one.
@@ -64,6 +70,32 @@ func (f *Family) sourceRangeRule() nft.Rule {
 // InvalidInputChain guards the connections whose client is the node, or is masqueraded by it. An invalid reply is not
 // translated back, so it is addressed to the node, which would answer with a reset.
 const InvalidInputChain = "invalid-here"
+
+// invalidResetChain guards the same connections if the endpoint is in no set: it drops the node's reset, which belongs to no
+// tracked connection. Resets that refuse or abort a connection also have the ACK flag, and pass.
+func invalidResetChain() nft.Chain {
+	const flagsOffset, onlyRST = 13, "\x04"
+	return nft.Chain{Name: "invalid-reset", Type: nft.Filter, Hook: nft.Output, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
+		{ID: "reset", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{
+			nft.LoadPayload(nft.TransportHeader, flagsOffset, 1, nft.R0), nft.Compare(nft.Eq, nft.R0, onlyRST), nft.Count, nft.Drop,
+		})},
+	}}
+}
+
+// RequiredLayout returns the part of Table that an existing table must have to be updated in place. Tables of earlier releases
+// differ in the rest, on which none of their elements depend.
+func RequiredLayout(name string) *nft.Plan {
+	p := Table(name, nil)
+	p.Sets = slices.DeleteFunc(p.Sets, func(s nft.Set) bool { return strings.HasPrefix(s.Name, "foreign") })
+	p.Chains = slices.DeleteFunc(p.Chains, func(c nft.Chain) bool {
+		return strings.HasPrefix(c.Name, "invalid-") || strings.HasPrefix(c.Name, "to-vip")
+	})
+	for i := range p.Chains {
+		c := &p.Chains[i]
+		c.Rules = slices.DeleteFunc(c.Rules, func(r nft.Rule) bool { return strings.HasPrefix(r.ID, "foreign") })
+	}
+	return p
+}
 
 // Table returns the table without frontends, and without the elements for podNetworks.
 func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
@@ -96,6 +128,7 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 			{Name: InvalidInputChain, Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
 				{ID: "state", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{nft.Goto("invalid-from")})},
 			}},
+			invalidResetChain(),
 			// These translate nothing. They have type nat in order to see only the first packet of a connection.
 			{Name: "remember-here", Type: nft.Nat, Hook: nft.Input, Priority: nft.PriorityAffinity, Rules: remember},
 			{Name: "remember", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PriorityAffinity, Rules: remember},
