@@ -39,7 +39,7 @@ func (b *snapshotBuilder) deletePod(key string) bool {
 // samePod reports whether p and q are equal in all fields that matter to policies.
 func samePod(p, q *clusterparts.Pod) bool {
 	return p.Node == q.Node && p.HostNetwork == q.HostNetwork && p.Terminating == q.Terminating && p.Finished == q.Finished &&
-		maps.Equal(p.Labels, q.Labels) && slices.Equal(p.Addrs, q.Addrs) && slices.Equal(p.Ports, q.Ports)
+		maps.Equal(p.Labels, q.Labels) && slices.Equal(p.Addrs, q.Addrs) && slices.Equal(p.Ports, q.Ports) && slices.Equal(p.Unread, q.Unread)
 }
 
 func namedPortsOf(p clusterparts.Pod) []namedPort {

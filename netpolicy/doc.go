@@ -66,7 +66,8 @@
 // Enforcing needs Linux 5.7 or later. Open has the kernel check the table's rules, and fails if it lacks a feature. These are
 // logged and listed in Stats.HostWarnings, at Open and as the machine changes: forwarding that is off for a family of the pods,
 // another nftables chain that drops forwarded packets (Docker, firewalld), pods on a bridge without bridge-nf-call-iptables, a
-// conntrack table that is 90% full, and an older kernel. Stats.Guarded says how many pods the rules cover.
+// conntrack table that is 90% full, and an older kernel. Stats.Guarded says how many pods the rules cover, and
+// Stats.UnreadLabels how many of them a policy may miss.
 //
 // # Semantics
 //

@@ -16,6 +16,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
 // Config configures an Enforcer. The zero value guards all pods whose packets are forwarded by the calling thread's network
@@ -94,8 +96,9 @@ type Stats struct {
 	Cut      uint64 // flows that were established and then forbidden; 0 where Config.Cut is off
 	Repairs  uint64 // times that the table was repaired after an outside change
 
-	Guarded  int // pods whose packets the table filters: those of Node, or Pods, that have an address of their own
-	Selected int // guarded pods to which a policy applies; the others are open
+	Guarded      int // pods whose packets the table filters: those of Node, or Pods, that have an address of their own
+	Selected     int // guarded pods to which a policy applies; the others are open
+	UnreadLabels int // guarded pods with metadata in Pod.Unread; a policy may miss them, so each is logged
 
 	// HostProblems counts what the host lacks for the rules to have their effect. It is checked by Open, when the needs change,
 	// and every 30 s, or every VerifyEvery if that is shorter. See the package comment.
@@ -106,15 +109,17 @@ type Stats struct {
 // Enforcer keeps an nftables table in sync with policies. A table left by an earlier process stays in force until the first
 // Apply, or the first snapshot in Follow, which changes only what differs. All methods are safe for concurrent use.
 type Enforcer struct {
-	cfg    Config
-	target Target
-	owner  *nft.Owner
-	ns     *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
+	cfg         Config
+	target      Target
+	sourceCheck rules.SourceCheck
+	owner       *nft.Owner
+	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
-	elements   *elementIndex            // the last desired content; nil before the first commit
-	cutPending bool                     // established flows have yet to be checked against the last change
-	dryRunCuts map[conntrack.Tuple]bool // flows that a dry run would have cut
+	elements     *elementIndex            // the last desired content; nil before the first commit
+	cutPending   bool                     // established flows have yet to be checked against the last change
+	dryRunCuts   map[conntrack.Tuple]bool // flows that a dry run would have cut
+	unreadLogged *validation.Rejections   // see logUnreadLabels
 
 	mu            sync.Mutex
 	closed        bool
@@ -164,16 +169,19 @@ func Open(cfg Config) (*Enforcer, error) {
 		return nil, err
 	}
 	target := Target{Node: cfg.Node, Pods: slices.Clone(cfg.Pods), Table: cfg.Table, PodPrefixes: slices.Clone(cfg.PodPrefixes), LogDenied: cfg.LogDenied, DryRun: cfg.DryRun}
-	c.Trial = &new(Policies).Compile(target).table
+	sourceCheck := rules.SourceCheckFor(nft.RunningKernel())
+	c.Trial, _ = snapshot{}.compilePlan(rules.Target(target), sourceCheck)
 	owner, err := nft.OpenOwner(c)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy: opening: %w", err)
 	}
 	e := &Enforcer{
-		cfg:    cfg,
-		target: target,
-		owner:  owner,
-		pins:   map[string]pinnedPod{},
+		cfg:          cfg,
+		target:       target,
+		sourceCheck:  sourceCheck,
+		owner:        owner,
+		pins:         map[string]pinnedPod{},
+		unreadLogged: validation.NewRejections(owner.Log, "netpolicy: labels of a guarded pod may be missing, so it may escape its policies"),
 	}
 	if cfg.Cut {
 		e.expiredNames = map[domainAddr]bool{}
@@ -252,19 +260,41 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 		return err
 	}
 	defer end()
-	for ev, err := range t.Watch(run) {
-		if err == nil && ev.Op == clusterparts.Put {
-			err = e.applyWithRetry(run, ev.Value, t)
-		}
+	const minWait, maxWait = 50 * time.Millisecond, 10 * time.Second
+	for wait, last := minWait, ""; ; wait = min(2*wait, maxWait) {
+		applied, err := e.followUntilError(run, t)
 		switch {
-		case err == nil:
 		case ctx.Err() != nil:
 			return nil
 		case run.Err() != nil:
 			return context.Cause(run)
-		default:
+		case errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) || errors.Is(err, ErrUnknownNode):
 			return err
+		case applied:
+			wait, last = minWait, ""
 		}
+		if reason := fmt.Sprint(err); reason != last {
+			last = reason
+			e.owner.Log.Error("netpolicy: applying policies failed; the previous ones stay in force", "table", e.cfg.Table, "error", err)
+		}
+		select {
+		case <-time.After(wait):
+		case <-run.Done():
+		}
+	}
+}
+
+// followUntilError applies the snapshots of t, and reports whether any took effect. It starts with the latest, which may no
+// longer have what the kernel rejected before.
+func (e *Enforcer) followUntilError(ctx context.Context, t *Tracker) (applied bool, _ error) {
+	for ev, err := range t.Watch(ctx) {
+		if err == nil && ev.Op == clusterparts.Put {
+			err = e.applyPolicies(ctx, ev.Value)
+		}
+		if err != nil {
+			return applied, err
+		}
+		applied = true
 		if ev.Op == clusterparts.Progress {
 			e.mu.Lock()
 			e.stats.Revision = max(e.stats.Revision, ev.Revision)
@@ -272,31 +302,7 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 			e.owner.Revision.Set(ev.Revision)
 		}
 	}
-	return nil
-}
-
-// applyWithRetry applies p, with exponential backoff, until it succeeds or fails permanently. A retry takes the latest policies
-// of t, which may no longer have what the kernel rejected.
-func (e *Enforcer) applyWithRetry(ctx context.Context, p *Policies, t *Tracker) error {
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
-	for wait, last := 50*time.Millisecond, ""; ; wait = min(2*wait, 10*time.Second) {
-		err := e.applyPolicies(ctx, p)
-		if err == nil || ctx.Err() != nil || errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) || errors.Is(err, ErrUnknownNode) {
-			return err
-		}
-		if err.Error() != last {
-			last = err.Error()
-			e.owner.Log.Error("netpolicy: applying policies failed; the previous ones stay in force", "table", e.cfg.Table, "error", err)
-		}
-		timer.Reset(wait)
-		select {
-		case <-timer.C:
-			p = t.Policies()
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
+	return applied, ctx.Err()
 }
 
 // WaitRevision waits until policies of revision rev or later are in force; 0 waits for any. It fails with ctx's error or

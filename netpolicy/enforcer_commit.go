@@ -105,7 +105,7 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 	want := e.desiredPlan
 	if e.elements == nil || e.owner.NeedsSync() {
 		var plan *nft.Plan
-		plan, e.elements = p.state.compileUnsorted(rules.Target(e.target))
+		plan, e.elements = p.state.compileUnsorted(rules.Target(e.target), e.sourceCheck)
 		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
 		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() { // only a comparison needs the order
 			d = nft.Diff(nil, plan)

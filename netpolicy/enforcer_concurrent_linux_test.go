@@ -96,13 +96,13 @@ func TestConcurrentCalls(t *testing.T) {
 		for x := range e.names.entries {
 			known[x] = true
 		}
-		want := e.policies.withOverlay(e.pinnedPods(), known).Compile(e.target)
+		want := compileForKernel(e.policies.withOverlay(e.pinnedPods(), known), e.target)
 		e.mu.Unlock()
 		conn, err := nft.Open(nft.Config{NetNS: ns, Table: nft.PolicyTable})
 		must(t, err)
 		have, err := conn.Read(t.Context())
 		must(t, err, conn.Close())
-		if d := nft.Diff(have, &want.table); !d.Empty() {
+		if d := nft.Diff(have, want); !d.Empty() {
 			t.Fatalf("seed %d: the kernel would take\n%.3000s", seed, d)
 		}
 	}

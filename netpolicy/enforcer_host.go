@@ -41,6 +41,7 @@ func (e *Enforcer) checkNodeKnown(s *snapshot) error {
 type coverage struct {
 	pods, selected int
 	addrs          [len(nft.IPFamilies)]int
+	unreadLabels   map[*podInfo]struct{}
 }
 
 // countAddress counts an address of a guarded pod in (by = 1) or out (by = -1). A pod counts with its first address.
@@ -50,6 +51,7 @@ func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
 		return
 	}
 	c.pods += by
+	c.countUnreadLabels(p, by)
 	if p.hasPolicies(dirIngress) || p.hasPolicies(dirEgress) {
 		c.selected += by
 	}
@@ -60,7 +62,9 @@ func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
 func (e *Enforcer) recordCoverage() {
 	c := e.elements.coverage
 	families := [...]bool{c.addrs[0] > 0, c.addrs[1] > 0}
+	e.logUnreadLabels(c.unreadLabels)
 	e.mu.Lock()
+	e.stats.UnreadLabels = len(c.unreadLabels)
 	changed := families != e.families
 	e.families, e.stats.Guarded, e.stats.Selected = families, c.pods, c.selected
 	e.mu.Unlock()

@@ -2,6 +2,7 @@ package netpolicy
 
 import (
 	"errors"
+	"log/slog"
 	"net/netip"
 	"strings"
 	"testing"
@@ -57,12 +58,46 @@ func TestFullSetsGrow(t *testing.T) {
 	for i := range 3100 {
 		crowd.Addrs = append(crowd.Addrs, netip.AddrFrom4([4]byte{10, 200, byte(i >> 8), byte(i)}))
 	}
-	must(t, e.Apply(t.Context(), mustNew(t, siteWorld(db, web, crowd), onlyFrom(t, "db", "web"))))
+	w := siteWorld(db, web, sitePod(2, "cron"), crowd)
+	must(t, e.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "db", "cron"))))
 	drift, verifyErr := e.Verify(t.Context())
 	counters, err := e.Counters(t.Context())
 	must(t, verifyErr, err)
 	if len(drift) > 0 || e.Stats().Repairs > 0 || counters.Ingress.Allowed.Packets < 2 {
 		t.Errorf("%d differences, %+v, %+v", len(drift), e.Stats(), counters)
 	}
+	s.expectConnect(false, 1, 0, 80)
+	s.expectConnect(true, 2, 0, 80)
+	must(t, e.Apply(t.Context(), mustNew(t, w, onlyFrom(t, "db", "web"))))
 	s.expectConnect(true, 1, 0, 80)
+	if n := e.Stats().Repairs; n > 0 {
+		t.Errorf("the next change needed %d repairs", n)
+	}
+}
+
+func TestUnreadLabelsAreReported(t *testing.T) {
+	t.Parallel()
+	var log lockedBuffer
+	logger := slog.New(slog.NewTextHandler(&log, nil))
+	e, tr := openEnforcer(t, Config{NetNS: nstest.New(t).Router("node").Path(), Logger: logger}), newTracker(t, TrackerConfig{Logger: logger})
+	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(1))
+	for _, c := range []struct {
+		labels                  string
+		selected, unread, lines int
+	}{
+		{`"labels":{"app":"db"}`, 1, 0, 0},
+		{`"labels":{"app":"db","version":1}`, 1, 1, 2},
+		{`"label":{"app":"db"}`, 0, 1, 2},
+		{`"label":{"app":"db"}`, 0, 1, 0},
+		{`"labels":{}`, 0, 0, 0},
+	} {
+		var p clusterparts.Pod
+		must(t, p.UnmarshalJSON([]byte(`{"apiVersion":"v1","kind":"Pod","metadata":{"namespace":"n1","name":"db",`+c.labels+`},"status":{"podIP":"10.0.0.1"}}`)))
+		logged := len(log.String())
+		must(t, tr.SetPod(p), e.Apply(t.Context(), tr.Policies()))
+		s, lines := e.Stats(), log.String()[logged:]
+		if s.Selected != c.selected || s.UnreadLabels != c.unread || tr.Stats().Unread != c.unread || strings.Count(lines, "Pod n1/db") != c.lines {
+			t.Errorf("%s: %+v, %+v, log: %s", c.labels, s, tr.Stats(), lines)
+		}
+	}
 }

@@ -90,7 +90,7 @@ func TestKilled(t *testing.T) {
 			t.Error("the child ended by itself")
 		}
 		have := s.readTable(nft.PolicyTable)
-		if old, now := nft.Diff(have, &states[0].Compile(Target{}).table), nft.Diff(have, &states[1].Compile(Target{}).table); !old.Empty() && !now.Empty() {
+		if old, now := nft.Diff(have, compileForKernel(states[0], Target{})), nft.Diff(have, compileForKernel(states[1], Target{})); !old.Empty() && !now.Empty() {
 			t.Fatalf("round %d: neither policies are in force whole:\n%.2000v", round, old)
 		}
 	}

@@ -366,3 +366,38 @@ func TestGenerations(t *testing.T) {
 		t.Errorf("%v %v", d, err)
 	}
 }
+
+func TestFollowRetriesWithLatestPolicies(t *testing.T) {
+	t.Parallel()
+	ns := nstest.New(t).Router("node").Path()
+	e, tr := openEnforcer(t, Config{NetNS: ns}), newTracker(t, TrackerConfig{})
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithTimeout(t.Context(), 4*patience)
+	defer cancel()
+	other, err := nft.Open(nft.Config{NetNS: ns, Table: nft.PolicyTable})
+	must(t, err)
+	swapConn := func(context.Context) error {
+		e.owner.Conn, other = other, e.owner.Conn
+		return nil
+	}
+	awaitFailures := func(n uint64) {
+		for e.Stats().Failures < n {
+			must(t, ctx.Err())
+			time.Sleep(time.Millisecond)
+		}
+	}
+	must(t, other.Close(), e.owner.Do(ctx, swapConn), tr.SetPod(sitePod(0, "db")), tr.Sync(1))
+	wg.Go(func() {
+		if err := e.Follow(ctx, tr); err != nil {
+			t.Error(err)
+		}
+	})
+	awaitFailures(1)
+	must(t, tr.SetPolicy(onlyFrom(t, "db", "web")), tr.Sync(2))
+	awaitFailures(e.Stats().Failures + 1) // an attempt with revision 1 may have been under way
+	must(t, e.owner.Do(ctx, swapConn), e.WaitRevision(ctx, 2))
+	if s := e.Stats(); s.Commits != 1 || s.Selected != 1 {
+		t.Errorf("want one commit, with the policy: %+v", s)
+	}
+}

@@ -27,15 +27,15 @@ func FuzzKernelLoads(f *testing.F) {
 		if err != nil || p.Len() == 0 {
 			return // duplicate names, or nothing to load
 		}
-		plan := p.Compile(Target{LogDenied: true})
-		if _, err := conn.Sync(t.Context(), &plan.table); err != nil {
+		plan := compileForKernel(p, Target{LogDenied: true})
+		if _, err := conn.Sync(t.Context(), plan); err != nil {
 			t.Fatalf("%v\n%s", err, plan)
 		}
 		have, err := conn.Read(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		if d := nft.Diff(have, &plan.table); !d.Empty() {
+		if d := nft.Diff(have, plan); !d.Empty() {
 			t.Fatalf("the kernel has something else:\n%s", d)
 		}
 	})

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
@@ -21,10 +22,16 @@ import (
 // Packets that spoof another pod's address reach neither pods nor the node, whether or not that pod has policies.
 func TestSpoofedSources(t *testing.T) {
 	t.Parallel()
+	t.Run("this kernel", func(t *testing.T) { testSpoofedSources(t, nft.RunningKernel()) })
+	t.Run("rules for 5.10", func(t *testing.T) { testSpoofedSources(t, nft.KernelVersion{5, 10}) })
+}
+
+func testSpoofedSources(t *testing.T, kernel nft.KernelVersion) {
 	s := newSite(t)
 	var e *Enforcer
 	s.must(s.router.Do(func() error {
 		e = openEnforcer(t, Config{Node: "node1", LogDenied: true, OnClose: Remove})
+		e.sourceCheck = rules.SourceCheckFor(kernel)
 		return nil
 	}))
 	s.must(e.Apply(t.Context(), mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok"), sitePod(2, "no")),
@@ -256,4 +263,10 @@ func TestKernelAgainstEvaluator(t *testing.T) {
 			t.Logf("%d of %d flows denied", denied, all)
 		})
 	}
+}
+
+// compileForKernel returns the table that an Enforcer writes on this machine.
+func compileForKernel(p *Policies, t Target) *nft.Plan {
+	plan, _ := p.state.compilePlan(rules.Target(t), rules.SourceCheckFor(nft.RunningKernel()))
+	return plan
 }

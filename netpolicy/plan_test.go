@@ -262,15 +262,8 @@ func TestSwapUnderPacket(t *testing.T) {
 			plans[i] = &p.Compile(target).table
 			kernels[i] = newSim(plans[i])
 		}
-		kernel, turns := kernels[0], map[string]string{}
-		for k, now := range kernel.sets["turns"] {
-			next := nft.U32(77)
-			if k == now {
-				k = next
-			}
-			turns[k] = next
-		}
-		kernels[1].sets["turns"] = turns
+		kernel, next := kernels[0], nft.U32(77)
+		kernels[1].sets["turns"] = map[string]string{nft.U32(1<<32 - 1): next, next: nft.U32(0)}
 		// New ranges become visible early, and old ones are removed late.
 		before, after := plans[0].Set("ranges"), plans[1].Set("ranges")
 		if !after.AddFirst {
@@ -309,4 +302,21 @@ func TestSwapUnderPacket(t *testing.T) {
 		t.Errorf("%d of %d flows denied: the generator covers too little", denied, agreed)
 	}
 	t.Logf("%d flows, %d denied", agreed, denied)
+}
+
+// Linux 5.10 looks up reverse paths only in prerouting. Validate knows its other restriction: a map is not a set.
+func TestPlanFitsOldKernels(t *testing.T) {
+	plan, _ := snapshot{}.compilePlan(rules.Target{}, rules.SourceCheckFor(nft.KernelVersion{5, 10}))
+	must(t, plan.Validate())
+	var found []string
+	for _, c := range plan.Chains {
+		for _, r := range c.Rules {
+			if slices.ContainsFunc(r.Exprs, func(e nft.Expr) bool { f, ok := e.(*nft.Fib); return ok && f.ResultOIF }) {
+				found = append(found, c.Name+"/"+r.ID)
+			}
+		}
+	}
+	if want := []string{"prerouting/source4", "prerouting/source6"}; !slices.Equal(found, want) {
+		t.Errorf("reverse paths are looked up in %v, want %v", found, want)
+	}
 }

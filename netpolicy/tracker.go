@@ -17,7 +17,8 @@ import (
 
 // TrackerConfig is the configuration of a Tracker. The zero value works.
 type TrackerConfig struct {
-	// Logger receives a line for each rejected object, and another if the reason changes. Default: none.
+	// Logger receives a line for each object that is rejected or has Unread fields, and another if the reason changes.
+	// Default: none.
 	Logger *slog.Logger
 }
 
@@ -28,6 +29,7 @@ type TrackerStats struct {
 	Identities                        int    // sets of addresses that the rules can distinguish
 	Classes                           int    // distinct sets of policies that apply to a pod in one direction and tier
 	Refused                           uint64 // values rejected since NewTracker
+	Unread                            int    // pods and nodes that count without their Unread fields
 }
 
 // Tracker maintains Policies incrementally as objects change. Changing a pod recomputes that pod, changing a policy
@@ -44,6 +46,7 @@ type Tracker struct {
 	builder    *snapshotBuilder
 	names      domainCache
 	rejections *validation.Rejections
+	unread     *validation.Rejections
 	rev        uint64
 	synced     bool
 	cached     *Policies     // nil after a change
@@ -56,7 +59,8 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	return &Tracker{builder: newSnapshotBuilder(snapshot{}), rejections: validation.NewRejections(log, "netpolicy: invalid object rejected")}, nil
+	return &Tracker{builder: newSnapshotBuilder(snapshot{}), rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
+		unread: validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object")}, nil
 }
 
 // SetNamespace adds or updates a namespace. No namespaceSelector matches the pods of a namespace that is not set.
@@ -86,6 +90,7 @@ func (t *Tracker) SetNode(n clusterparts.Node) error {
 	if err := t.rejections.Record("Node "+n.Name, validateNodeInput(n)); err != nil {
 		return err
 	}
+	_ = t.unread.Record("Node "+n.Name, unreadError(n.Unread))
 	if t.builder.putNode(n) {
 		t.invalidatePolicies()
 	}
@@ -104,6 +109,7 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 	if err := t.rejections.Record("Pod "+p.Key(), podFaults(p).Err()); err != nil {
 		return err
 	}
+	_ = t.unread.Record("Pod "+p.Key(), unreadError(p.Unread))
 	if t.builder.putPod(p) {
 		t.invalidatePolicies()
 	}
@@ -288,7 +294,7 @@ func (t *Tracker) Stats() TrackerStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	c := t.policiesLocked().state.countObjects()
-	c.Refused = t.rejections.Total()
+	c.Refused, c.Unread = t.rejections.Total(), t.unread.Len()
 	return c
 }
 
@@ -304,6 +310,7 @@ func (t *Tracker) deleteObject(object string, del func() (there bool)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.rejections.Forget(object)
+	t.unread.Forget(object)
 	if del() {
 		t.invalidatePolicies()
 	}

@@ -1,14 +1,12 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -56,14 +54,11 @@ func (c *invocation) startResolver(ctx context.Context, enforcer *netpolicy.Enfo
 	if len(w.domains) == 0 && c.dns == "" {
 		return nil, nil
 	}
-	upstreams, err := readNameservers(c.resolv)
+	forwarder, err := dns.NewForwarder(dns.ForwardConfig{ResolvConf: c.resolv, Logger: c.config.Logger})
 	if err != nil {
 		return nil, err
 	}
-	n := &domainResolver{enforcer: enforcer, domains: w.domains, refreshAfter: map[string]time.Duration{}}
-	if n.forwarder, err = dns.NewForwarder(dns.ForwardConfig{Upstreams: upstreams}); err != nil {
-		return nil, err
-	}
+	n := &domainResolver{enforcer: enforcer, forwarder: forwarder, domains: w.domains, refreshAfter: map[string]time.Duration{}}
 	n.clients = append([]netip.Prefix{netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128")}, c.config.PodPrefixes...)
 	for _, p := range w.pods {
 		for _, a := range p.Addrs {
@@ -156,27 +151,4 @@ func (n *domainResolver) refreshDomain(ctx context.Context, c *invocation, name 
 		last = why // a success resets it, so that a recurring failure is reported again
 		timer.Reset(max(cmp.Or(wait, retryInterval), time.Second))
 	}
-}
-
-// readNameservers returns the name servers in a resolv.conf file.
-func readNameservers(path string) (list []netip.AddrPort, err error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	lines := bufio.NewScanner(f)
-	for lines.Scan() {
-		if words := strings.Fields(lines.Text()); len(words) > 1 && words[0] == "nameserver" {
-			a, err := netip.ParseAddr(words[1])
-			if err != nil {
-				return nil, fmt.Errorf("%s: %w", path, err)
-			}
-			list = append(list, netip.AddrPortFrom(a, 53))
-		}
-	}
-	if len(list) == 0 && lines.Err() == nil {
-		return nil, fmt.Errorf("%s names no resolver", path)
-	}
-	return list, lines.Err()
 }

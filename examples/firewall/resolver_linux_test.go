@@ -13,7 +13,7 @@ import (
 )
 
 // nameserver answers for example. on the node's own loopback, and is in the resolv.conf that it returns.
-func (l *lab) nameserver(records map[string]string) (zone *dns.Zone, conf string) {
+func (l *lab) nameserver(host string, records map[string]string) (zone *dns.Zone, conf string) {
 	l.t.Helper()
 	must := func(err error) {
 		if err != nil {
@@ -26,11 +26,11 @@ func (l *lab) nameserver(records map[string]string) (zone *dns.Zone, conf string
 		must(zone.Set(name, dns.Record{Type: "A", Data: addr, TTL: time.Second}))
 	}
 	must(zone.Sync(1))
-	srv, err := dns.Open(dns.Config{Listen: []string{"127.0.0.1:53"}, Routes: map[string]dns.Source{"example.": zone}, Network: l.node})
+	srv, err := dns.Open(dns.Config{Listen: []string{host + ":53"}, Routes: map[string]dns.Source{"example.": zone}, Network: l.node})
 	must(err)
 	l.t.Cleanup(func() { srv.Close() })
 	conf = filepath.Join(l.t.TempDir(), "resolv.conf")
-	must(os.WriteFile(conf, []byte("# ours\nsearch test\nnameserver 127.0.0.1\n"), 0o600))
+	must(os.WriteFile(conf, []byte("# ours\nsearch test\nnameserver "+host+"\n"), 0o600))
 	return zone, conf
 }
 
@@ -70,7 +70,7 @@ spec:
 func TestNames(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	zone, conf := l.nameserver(map[string]string{"db": "10.3.0.2", "cron": "10.3.0.2"})
+	zone, conf := l.nameserver("127.0.0.1", map[string]string{"db": "10.3.0.2", "cron": "10.3.0.2"})
 	p, allow := l.startWithDomain("db.example", "-resolv", conf)
 	l.expectConnect("web", false)
 	if err := zone.Set("db", dns.Record{Type: "A", Data: "10.1.0.2", TTL: time.Second}); err != nil {
@@ -93,7 +93,7 @@ func TestNames(t *testing.T) {
 func TestNamesAsked(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	_, conf := l.nameserver(map[string]string{"db.wild": "10.1.0.2"})
+	_, conf := l.nameserver("127.0.0.1", map[string]string{"db.wild": "10.1.0.2"})
 	p, _ := l.startWithDomain("*.wild.example", "-resolv", conf, "-dns", "10.2.0.1:53")
 	l.expectConnect("web", false)
 	r := net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -105,4 +105,17 @@ func TestNamesAsked(t *testing.T) {
 	}
 	l.expectConnect("web", true)
 	p.terminate()
+}
+
+func TestResolvConfIsReadAgain(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	_, conf := l.nameserver("127.0.0.1", map[string]string{"db": "10.3.0.2"})
+	_, next := l.nameserver("127.0.0.2", map[string]string{"db": "10.1.0.2"})
+	p, _ := l.startWithDomain("db.example", "-resolv", conf)
+	l.expectConnect("web", false)
+	if err := os.Rename(next, conf); err != nil {
+		t.Fatal(err)
+	}
+	l.expectConnect("web", true)
 }

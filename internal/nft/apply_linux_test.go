@@ -252,7 +252,7 @@ func TestKernelEpochs(t *testing.T) {
 			Chains: []Chain{{Name: "in", Type: Filter, Hook: Input, Rules: []Rule{
 				{ID: "begin", Exprs: RecordEpoch("turns", R1)},
 				{ID: "same", Exprs: append(MatchSameEpoch("turns", R0), Count, Accept)},
-				{ID: "other", Exprs: append(MatchChangedEpoch("turns", R0), Count, Drop)}}}}}
+				{ID: "other", Exprs: []Expr{Count, Drop}}}}}}
 		for i := range n {
 			p.Sets[1].Elements = append(p.Sets[1].Elements, Element{Key: string(Bytes(nil).Mark(uint32(i)).Port(80)), End: string(Bytes(nil).Mark(uint32(i)).Port(uint16(90 + n)))})
 		}
@@ -263,13 +263,13 @@ func TestKernelEpochs(t *testing.T) {
 	turned := func(should bool) {
 		t.Helper()
 		es, err := c.ReadElements(t.Context(), &plan(0).Sets[0])
-		if err != nil || len(es) != 2 || es[0].Data != es[1].Data || es[0].Key != es[0].Data && es[1].Key != es[1].Data {
+		if err != nil || len(es) != 2 || es[0].Data != U32(0) || es[0].Key != es[1].Data {
 			t.Fatalf("turns %+v, %v", es, err)
 		}
-		if seen[es[0].Data] == should {
-			t.Errorf("turn %q was there: %v", es[0].Data, !should)
+		if seen[es[0].Key] == should {
+			t.Errorf("turn %q was there: %v", es[0].Key, !should)
 		}
-		seen[es[0].Data] = true
+		seen[es[0].Key] = true
 	}
 	mustSync(t, c, plan(1))
 	turned(true)

@@ -23,6 +23,8 @@ func Available(string) error { return errNotLinux }
 // TryPlan returns an error for which errors.Is(err, errors.ErrUnsupported).
 func TryPlan(string, *Plan) error { return errNotLinux }
 
+func kernelRelease() string { return "" }
+
 func (*Conn) readHostFacts(context.Context, *os.File) *hostFacts {
 	return &hostFacts{unread: errNotLinux}
 }

@@ -6,7 +6,7 @@ package nft
 // epoch has changed, the packet is evaluated again. The epoch is stored in the packet's priority, because registers do not
 // outlive a rule and the mark belongs to other programs.
 
-// currentEpochKey maps to the current epoch. The current epoch is also a key itself.
+// currentEpochKey maps to the current epoch. The current epoch is also a key itself, and maps to 0.
 const currentEpochKey = 1<<32 - 1
 
 // EpochMap returns an epoch map for a Plan. Applying a Delta whose EpochMap is set advances the epoch; Diff sets it.
@@ -18,7 +18,7 @@ func EpochMap(name string) Set {
 // epochElements returns the elements of the map in epoch n.
 func epochElements(n uint32) []Element {
 	n = n%(currentEpochKey-1) + 1
-	es := []Element{{Key: U32(n), Data: U32(n)}, {Key: U32(currentEpochKey), Data: U32(n)}}
+	es := []Element{{Key: U32(n), Data: U32(0)}, {Key: U32(currentEpochKey), Data: U32(n)}}
 	SortElements(es)
 	return es
 }
@@ -29,12 +29,7 @@ func RecordEpoch(turns string, r Reg) []Expr {
 	return []Expr{LoadMeta(Priority, r), LoadData(r-1, U32(0)+U32(currentEpochKey)), MapGet(turns, r, R15), SetMeta(Priority, R15)}
 }
 
-// MatchSameEpoch matches if the table has not changed since RecordEpoch.
+// MatchSameEpoch matches if the table has not changed since RecordEpoch, and then leaves 0 in r. It has no opposite: see InSet.
 func MatchSameEpoch(turns string, r Reg) []Expr {
-	return []Expr{LoadMeta(Priority, r), InSet(turns, r)}
-}
-
-// MatchChangedEpoch matches if the table has changed since RecordEpoch.
-func MatchChangedEpoch(turns string, r Reg) []Expr {
-	return []Expr{LoadMeta(Priority, r), NotInSet(turns, r)}
+	return []Expr{LoadMeta(Priority, r), MapGet(turns, r, r)}
 }

@@ -180,7 +180,7 @@ func Jump(chain string) *Verdict { return &Verdict{Kind: codeJump, Chain: chain}
 // Goto continues in a chain, and does not return.
 func Goto(chain string) *Verdict { return &Verdict{Kind: codeGoto, Chain: chain} }
 
-// InSet matches if the key that starts at register key is in a set.
+// InSet matches if the key that starts at register key is in a set. Before Linux 6.5 that cannot be a map.
 func InSet(set string, key Reg) Expr {
 	return &Lookup{SetName: set, SourceRegister: key.kernelNumber()}
 }

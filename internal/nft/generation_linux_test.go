@@ -22,7 +22,7 @@ func TestKernelSharedNames(t *testing.T) {
 		p := samplePlan(300 + 300*(n%2))
 		p.Sets = append(p.Sets, Set{Name: "mod-3", Key: []Type{TypeIPv4}})
 		mod := p.Chain("mod-3")
-		mod.Rules = append(mod.Rules, Rule{ID: "nets", Exprs: append(IPv4.Match(), IPv4.SrcAddr(R0), NotInSet("nets", R0), Drop)})
+		mod.Rules = append(mod.Rules, Rule{ID: "nets", Exprs: append(IPv4.Match(), IPv4.SrcAddr(R0), MapGet("nets", R0, R1), Drop)})
 		mustSync(t, c, p)
 		expectTable(t, c, p)
 		expectNoLeftovers(t, c, p)

@@ -10,6 +10,21 @@ import (
 // KernelVersion is the major and minor version of Linux.
 type KernelVersion [2]int
 
+// RunningKernel returns the version of this machine's Linux, or zero if it is unknown.
+func RunningKernel() KernelVersion { return parseKernelRelease(kernelRelease()) }
+
+func parseKernelRelease(release string) (v KernelVersion) {
+	if _, err := fmt.Sscanf(release, "%d.%d", &v[0], &v[1]); err != nil {
+		return KernelVersion{}
+	}
+	return v
+}
+
+// OlderThan reports whether v is known, and precedes w.
+func (v KernelVersion) OlderThan(w KernelVersion) bool {
+	return v != KernelVersion{} && slices.Compare(v[:], w[:]) < 0
+}
+
 // HostNeeds says what a table needs of its network namespace to have its effect. All tables need room in conntrack.
 type HostNeeds struct {
 	Kernel       KernelVersion // the oldest that has all features
@@ -65,8 +80,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	addf := func(name, format string, args ...any) {
 		problems = append(problems, hostProblem{name, fmt.Sprintf(format, args...)})
 	}
-	var have KernelVersion
-	if _, err := fmt.Sscanf(h.release, "%d.%d", &have[0], &have[1]); err == nil && slices.Compare(have[:], n.Kernel[:]) < 0 {
+	if parseKernelRelease(h.release).OlderThan(n.Kernel) {
 		addf("kernel", "Linux %s is older than %d.%d, and may ignore parts of the rules", h.release, n.Kernel[0], n.Kernel[1])
 	}
 	used := [2]bool{n.IPv4 || !n.IPv6, n.IPv6}

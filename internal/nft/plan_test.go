@@ -41,6 +41,7 @@ func TestValidate(t *testing.T) {
 		"rule twice":           func(p *Plan) { p.Chains[3].Rules[1].ID = "pick" },
 		"space in a rule":      func(p *Plan) { p.Chains[3].Rules[1].ID = "a b" },
 		"lookup in no set":     func(p *Plan) { p.Chains[3].Rules[1].Exprs = []Expr{InSet("none", R0)} },
+		"map as a set":         func(p *Plan) { p.Chains[3].Rules[1].Exprs = []Expr{InSet("nets", R0)} },
 		"get from a set":       func(p *Plan) { p.Chains[3].Rules[1].Exprs = []Expr{MapGet("hits", R0, R0)} },
 		"verdict from a map":   func(p *Plan) { p.Chains[3].Rules[1].Exprs = []Expr{VerdictMap("services", R0)} },
 		"update of a fixed":    func(p *Plan) { p.Chains[3].Rules[1].Exprs = []Expr{UpdateMap("hits", R0, R0, 0)} },

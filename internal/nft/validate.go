@@ -82,7 +82,7 @@ func (p *Plan) Validate() error {
 				case *Verdict:
 					target(path, e)
 				case *Lookup:
-					if s := sets[e.SetName]; s == nil || e.IsDestRegSet && (s.Data == nil || s.isVerdictMap() != (e.DestRegister == regVerdict)) {
+					if s := sets[e.SetName]; s == nil || e.IsDestRegSet != (s.Data != nil) || e.IsDestRegSet && s.isVerdictMap() != (e.DestRegister == regVerdict) {
 						faults.Addf(path, "no set %q of the required kind", e.SetName)
 					}
 				case *Dynset:

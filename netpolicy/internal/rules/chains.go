@@ -8,7 +8,10 @@ import (
 )
 
 // family builds the rules for one IP family.
-type family struct{ *nft.IPFamily }
+type family struct {
+	*nft.IPFamily
+	sourceCheck SourceCheck
+}
 
 // The base chains, and those for addresses in PodPrefixes (with the family's suffix).
 const (
@@ -28,7 +31,7 @@ const (
 //
 // Most packets belong to an established connection and leave at the first rule. The next rules branch by family, so that a
 // new connection meets only relevant rules. Every expression costs time, and a connect pays for two packets.
-func Chains(t Target) []nft.Chain {
+func Chains(t Target, check SourceCheck) []nft.Chain {
 	var all, regular []nft.Chain
 	established := nft.MatchCtBits(nft.CtState, nft.StateEstablished|nft.StateRelated)
 	base := func(name string, hook nft.Hook) {
@@ -45,11 +48,14 @@ func Chains(t Target) []nft.Chain {
 		base(ChainOutput, nft.Output)
 	} else {
 		base(ChainForward, nft.Forward)
-		all[0].Rules = slices.Insert(all[0].Rules, 1, earlyFastPathRule())
+		all[0].Rules = slices.Insert(all[0].Rules, 1, earlyFastPathRule(check))
+		if check == InPrerouting {
+			all = append(all, sourceCheckChain())
+		}
 	}
 	base(ChainInput, nft.Input)
 	for _, ip := range nft.IPFamilies {
-		f := family{ip}
+		f := family{ip, check}
 		out, egress := f.directionChains(Egress, t)
 		in, ingress := f.directionChains(Ingress, t)
 		if t.InsidePods() {
@@ -78,8 +84,8 @@ func Chains(t Target) []nft.Chain {
 
 // earlyFastPathRule is IPv4's fastPathRule as an attempt of its own, for the base chain. It may precede the checks of PodPrefixes,
 // because it accepts only addresses that have an identity.
-func earlyFastPathRule() nft.Rule {
-	r := family{nft.IPv4}.fastPathRule()
+func earlyFastPathRule(check SourceCheck) nft.Rule {
+	r := family{nft.IPv4, check}.fastPathRule()
 	isNew := []nft.Expr{nft.LoadCt(nft.CtState, nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.StateNew))}
 	r.Exprs = slices.Concat(isNew, nft.IPv4.Match(), nft.RecordEpoch(SetEpoch, nft.R1), r.Exprs)
 	return r
@@ -121,7 +127,13 @@ func attemptRules(t Target, directions ...nft.Rule) (rules []nft.Rule) {
 }
 
 // finishAttempt matches if the table has not changed during the attempt, and resets the packet's priority.
-var finishAttempt = appendExprs(nft.MatchSameEpoch(SetEpoch, nft.R0), nft.LoadData(nft.R0, nft.U32(0)), nft.SetMeta(nft.Priority, nft.R0))
+var finishAttempt = appendExprs(nft.MatchSameEpoch(SetEpoch, nft.R0), nft.SetMeta(nft.Priority, nft.R0))
+
+// denyUnlessChanged goes to a chain that denies, unless the table has changed during the attempt. Such a packet returns at the
+// end of its chain, and attemptRules evaluate it again.
+func denyUnlessChanged(chain string) []nft.Expr {
+	return appendExprs(nft.MatchSameEpoch(SetEpoch, nft.R0), nft.Goto(chain))
+}
 
 // appendExprs appends to a copy of list.
 func appendExprs(list []nft.Expr, more ...nft.Expr) []nft.Expr {

@@ -34,6 +34,6 @@ func rateLimitRules(loadKey []nft.Expr, id, over string) []nft.Rule {
 		nft.MapGetIntoKey(SetBuckets, rPorts, rClass))
 	return []nft.Rule{
 		{ID: ruleAllowed + id + "-within", Exprs: appendExprs(bucket, nft.InSet(SetRates, rClass), nft.Count, nft.Return)},
-		{ID: "beyond" + id, Exprs: appendExprs(bucket, nft.Goto(over))},
+		{ID: "beyond" + id, Exprs: appendExprs(bucket, denyUnlessChanged(over)...)},
 	}
 }

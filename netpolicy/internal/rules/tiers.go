@@ -50,8 +50,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 	}
 	denied := func(tier Tier, what string) nft.Chain {
 		return nft.Chain{Name: chain("-" + what + "-denied"), Rules: append([]nft.Rule{
-			{ID: "changed", Exprs: appendExprs(nft.MatchChangedEpoch(SetEpoch, nft.R0), nft.Return)}, // attemptRules evaluate it again
-			{ID: "class", Exprs: appendExprs(class(tier), nft.InSet(SetDenied, rClass))},             // its element counts
+			{ID: "class", Exprs: appendExprs(class(tier), nft.InSet(SetDenied, rClass))}, // its element counts
 		}, denyRules(ruleDenied, directionName(d), t)...)}
 	}
 	const admin, policy, baseline = "admin", "policy", "baseline"
@@ -60,23 +59,21 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 		{Name: chain("-next"), Rules: tiers[1:]},
 		{Name: chain("-policy"), Rules: f.standardTierRules(d, class(Standard), chain("-policy-denied"))},
 		denied(Admin, admin), denied(Standard, policy), denied(Baseline, baseline),
-		{Name: chain(LogLimited), Rules: append([]nft.Rule{{ID: "changed", Exprs: appendExprs(nft.MatchChangedEpoch(SetEpoch, nft.R0), nft.Return)}},
-			denyRules(ruleLimited, directionName(d)+LogLimited, t)...)},
+		{Name: chain(LogLimited), Rules: denyRules(ruleLimited, directionName(d)+LogLimited, t)},
 	}
 	chains = append(chains, f.orderedTierChains(d, admin, class(Admin), nft.Goto(chain("-next")))...)
 	chains = append(chains, f.orderedTierChains(d, baseline, class(Baseline), nft.Return)...)
 	if d == Ingress {
 		return nft.Rule{ID: chain(""), Exprs: []nft.Expr{nft.Jump(chain(""))}}, append(chains, nft.Chain{Name: chain(""), Rules: tiers})
 	}
-	enter = nft.Rule{ID: chain(""), Exprs: []nft.Expr{own(rAddr), own(rAddr + f.Words), nft.InSet(SetSelf+f.Suffix, rAddr), nft.Jump(chain(""))}}
+	enter = nft.Rule{ID: chain(""), Exprs: append(f.matchLocalSource(), nft.Jump(chain("")))}
 	if t.InsidePods() {
 		return enter, append(chains, nft.Chain{Name: chain(""), Rules: tiers})
 	}
-	// A packet from a pod's address is spoofed unless it arrives on the interface that the route to the pod uses.
-	spoofed := nft.Rule{ID: "source", Exprs: []nft.Expr{nft.ReversePath(nft.R0),
-		nft.Compare(nft.Eq, nft.R0, nft.U32(0)), nft.Jump(chain("-" + ruleSpoofed))}}
-	chains = append(chains, nft.Chain{Name: chain(""), Rules: append([]nft.Rule{spoofed}, tiers...)},
-		nft.Chain{Name: chain("-" + ruleSpoofed), Rules: denyRules(ruleSpoofed, LogSpoofed, t)})
+	if f.sourceCheck == WithPolicies {
+		tiers = slices.Concat([]nft.Rule{{ID: "source", Exprs: f.denySpoofed()}}, tiers)
+	}
+	chains = append(chains, nft.Chain{Name: chain(""), Rules: tiers}, nft.Chain{Name: chainSpoofed + f.Suffix, Rules: denyRules(ruleSpoofed, LogSpoofed, t)})
 	return enter, chains
 }
 
@@ -91,7 +88,7 @@ func (f family) loadClass(d Direction, t Tier) []nft.Expr {
 func (f family) fastPathRule() nft.Rule {
 	return nft.Rule{ID: ruleFastPath, Exprs: slices.Concat(
 		matchFirstOfPair(0, rClass, f.loadClass(Ingress, Standard)), matchFirstOfPair(0, rIdent, f.peerLookups(Ingress)[0].ident),
-		[]nft.Expr{nft.ReversePath(nft.R0), nft.Compare(nft.Ne, nft.R0, nft.U32(0))},
+		f.matchGenuineSource(),
 		matchAllowedPort(SetPairs, SetPorts), finishAttempt, []nft.Expr{nft.Count, nft.Accept})}
 }
 
@@ -146,7 +143,7 @@ func (f family) standardTierRules(d Direction, class []nft.Expr, denied string) 
 	for _, o := range f.peerLookups(d) {
 		rules = append(rules, rateLimitRules(appendExprs(class, o.ident...), o.name, directionName(d)+LogLimited+f.Suffix)...)
 	}
-	return append(rules, nft.Rule{ID: "rest", Exprs: []nft.Expr{nft.Goto(denied)}})
+	return append(rules, nft.Rule{ID: "rest", Exprs: denyUnlessChanged(denied)})
 }
 
 // orderedTierChains evaluate the Admin or Baseline tier. The most specific identity of the peer that has an entry decides: the packet
@@ -178,7 +175,7 @@ func (f family) orderedTierChains(d Direction, tier string, class []nft.Expr, ne
 				nft.Rule{ID: "next" + ports.id + "-some", Exprs: appendExprs(appendExprs(passed, matchPortSet(ports.name)...), next)})
 		}
 		rules = append(rules, rateLimitRules(loadKey, "", directionName(d)+LogLimited+f.Suffix)...)
-		chains = append(chains, nft.Chain{Name: chain(o.name), Rules: append(rules, nft.Rule{ID: "rest", Exprs: []nft.Expr{nft.Goto(chain("-denied"))}})})
+		chains = append(chains, nft.Chain{Name: chain(o.name), Rules: append(rules, nft.Rule{ID: "rest", Exprs: denyUnlessChanged(chain("-denied"))})})
 	}
 	return append(chains, enter)
 }
