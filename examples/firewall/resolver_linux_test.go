@@ -112,7 +112,7 @@ func TestResolvConfIsReadAgain(t *testing.T) {
 	l := newLab(t)
 	_, conf := l.nameserver("127.0.0.1", map[string]string{"db": "10.3.0.2"})
 	_, next := l.nameserver("127.0.0.2", map[string]string{"db": "10.1.0.2"})
-	p, _ := l.startWithDomain("db.example", "-resolv", conf)
+	l.startWithDomain("db.example", "-resolv", conf)
 	l.expectConnect("web", false)
 	if err := os.Rename(next, conf); err != nil {
 		t.Fatal(err)
