@@ -52,9 +52,20 @@ func SnapshotAndEmptyLog(t testing.TB, s *Store) {
 	t.Helper()
 	rc := s.node.raft.ReloadableConfig()
 	rc.TrailingLogs = 0
-	if err := errors.Join(s.node.raft.ReloadConfig(rc), s.node.raft.Snapshot().Error()); err != nil {
+	if err := errors.Join(s.node.raft.ReloadConfig(rc), s.node.transport.TakeSnapshot()); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// CountConfigurations returns the number of configuration entries in a node's log.
+func CountConfigurations(s *Store) (n int) {
+	var e raft.Log
+	for i := s.node.logs.OldestIndex(); s.node.logs.GetLog(i, &e) == nil; i++ {
+		if e.Type == raft.LogConfiguration {
+			n++
+		}
+	}
+	return n
 }
 
 // AppendBarrier makes a leader append an entry without effect.

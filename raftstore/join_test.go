@@ -65,3 +65,19 @@ func TestJoinFollowsHostName(t *testing.T) {
 		c.Ready()
 	})
 }
+
+// While a change is being written, Raft still shows the members before it.
+func TestMemberChangeAwaitsPreviousChange(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		c := raftstoretest.New(t, 1)
+		lead := c.Leader()
+		before := raftstore.CountConfigurations(lead)
+		c.SlowDisk(lead.Stats().Name, 200*time.Millisecond)
+		addReadReplica(c)
+		c.Ready()
+		time.Sleep(2 * time.Second)
+		if n := raftstore.CountConfigurations(lead) - before; n != 1 {
+			t.Errorf("%d changes for one new member", n)
+		}
+	})
+}

@@ -1,6 +1,8 @@
 package raftstore
 
 import (
+	"errors"
+	"math"
 	"slices"
 
 	"github.com/hashicorp/raft"
@@ -16,6 +18,15 @@ func (n *raftNode) raftServers() []raft.Server {
 		return nil
 	}
 	return f.Configuration().Servers
+}
+
+// awaitStableConfiguration waits up to a heartbeat timeout until no change of members is in progress, and reports whether
+// none is. Until a change is on disk, raftServers does not show it, and a decision would rest on the members before it.
+//
+// The change's own future may never complete if Raft stops. So this asks for a change at an impossible index, which Raft
+// takes only after the one before is committed, and then refuses at once.
+func (n *raftNode) awaitStableConfiguration() bool {
+	return !errors.Is(n.raft.RemoveServer("", math.MaxUint64, n.cfg.HeartbeatTimeout).Error(), raft.ErrEnqueueTimeout)
 }
 
 // Members returns all voters and learners.

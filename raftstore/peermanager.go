@@ -33,6 +33,7 @@ type peerManager struct {
 	// Used only by runPeerLoop.
 	planner  autopilot.Planner
 	lastStep autopilot.Step // a repeated step is logged once
+	changing bool           // Raft may still be working on the last step
 
 	loggedNeed, loggedWaiting string
 	loggedAt                  time.Time
@@ -122,6 +123,10 @@ func (pm *peerManager) autopilotView() (v autopilot.View, ok bool) {
 
 // reconcileMembers makes at most one change to the configuration, and reports whether to check again soon.
 func (pm *peerManager) reconcileMembers() (more bool) {
+	if pm.changing && !pm.node.awaitStableConfiguration() {
+		return true
+	}
+	pm.changing = false
 	v, ok := pm.autopilotView()
 	if !ok || pm.writes.transferring.Load() {
 		return true
@@ -147,8 +152,8 @@ func (pm *peerManager) reconcileMembers() (more bool) {
 		pm.lastStep = step
 		pm.node.log.Info("changing the configuration", "change", step.Kind.String(), "peer", string(step.ID), "reason", step.Reason)
 	}
-	// Raft takes a change only once the one before is committed. A later pass sees the result.
-	const index = 0 // of the configuration to change: any, because raft 1.8 does not report it
+	pm.changing = true // a later pass sees the result
+	const index = 0    // of the configuration to change: any, because raft 1.8 does not report it
 	id, addr, wait := raft.ServerID(step.ID), datadir.RaftAddress(step.Addr, step.ID), pm.node.cfg.HeartbeatTimeout
 	switch step.Kind {
 	case autopilot.AddLearner:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -68,4 +69,37 @@ func TestRolledBackDirectory(t *testing.T) {
 			mustPut(t, ctx, openStore(t, refused), "k", "recovered")
 		})
 	}
+}
+
+// A follower is still writing a snapshot of its own when the leader's newer one arrives, and no entry follows.
+func TestOverlappingSnapshotsAreNoRollback(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 1)
+		lead := c.Leader()
+		s := addReadReplica(c)
+		name := s.Stats().Name
+		mustPut(t, ctx, lead, "fill", strings.Repeat("x", 20<<10))
+		c.Ready()
+		var writing atomic.Bool
+		c.Disk(name).Intercept(func(op disk.Op) disk.Fault {
+			if op.Kind == disk.Sync && strings.Contains(op.Name, "snapshots") && !writing.Swap(true) {
+				time.Sleep(10 * time.Second)
+			}
+			return disk.Fault{}
+		})
+		raftstore.SnapshotEvery(s, 4<<10)
+		c.Until("the follower takes a snapshot", writing.Load)
+		c.Partition([]string{name})
+		for _, v := range []string{"1", "2", "3"} {
+			mustPut(t, ctx, lead, "k", v)
+			time.Sleep(100 * time.Millisecond)
+		}
+		raftstore.SnapshotAndEmptyLog(t, lead)
+		c.Heal()
+		time.Sleep(12 * time.Second)
+		if err, n := s.Err(), s.Stats().Restored; err != nil || n != 1 {
+			t.Fatalf("after %d snapshots: %v", n, err)
+		}
+		wantValue(t, ctx, s, "k", "3")
+	})
 }

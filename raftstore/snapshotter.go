@@ -70,7 +70,7 @@ func (s *snapshotter) snapshotIfDue() {
 		n.log.Warn("could not set the number of trailing log entries", "error", err)
 	}
 	start := time.Now()
-	switch err := n.raft.Snapshot().Error(); { // this future completes even if Raft stops
+	switch err := n.transport.TakeSnapshot(); {
 	case err == nil:
 		s.taken.Add(1)
 		n.notices.Send(Notice{Kind: NoticeSnapshot, Took: time.Since(start)})

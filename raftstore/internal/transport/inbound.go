@@ -97,7 +97,15 @@ func (t *Transport) receiveSnapshot(call raft.RPC, q *raft.InstallSnapshotReques
 	_ = out.Close()
 }
 
+// installUnlessPresent installs a snapshot unless this node has its last entry. It waits for TakeSnapshot first, whose
+// truncation could hide that entry from the probe.
 func (t *Transport) installUnlessPresent(q *raft.InstallSnapshotRequest, data io.Reader) raft.RPCResponse {
+	select {
+	case t.snapshotTurn <- struct{}{}:
+		defer func() { <-t.snapshotTurn }()
+	case <-t.cfg.Stop:
+		return raft.RPCResponse{Error: raft.ErrTransportShutdown}
+	}
 	t.correctLastEntry(q.RPCHeader, q.Term)
 	probe := &raft.AppendEntriesRequest{
 		RPCHeader: q.RPCHeader, Term: q.Term, PrevLogEntry: q.LastLogIndex, PrevLogTerm: q.LastLogTerm, LeaderCommitIndex: q.LastLogIndex,

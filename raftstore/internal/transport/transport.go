@@ -68,7 +68,7 @@ type Config struct {
 //
 // It gives a request the time that its size and progress call for (deadline.go, snapshot_send.go).
 //
-// It keeps Raft's picture of the log right around a snapshot: see [Transport.RunInbound].
+// It keeps Raft's picture of the log right around a snapshot: see [Transport.RunInbound] and [Transport.TakeSnapshot].
 type Transport struct {
 	*raft.NetworkTransport
 	cfg  Config
@@ -81,6 +81,7 @@ type Transport struct {
 
 	resignedTerm   atomic.Uint64             // the last term in which this node resigned
 	snapshotSentAt atomic.Pointer[time.Time] // when a snapshot was last on its way to a follower
+	snapshotTurn   chan struct{}             // full while a snapshot is taken or installed
 
 	inbound     chan raft.RPC // from RunInbound to Raft
 	snapshotEnd *raft.Log     // what Raft must yet take for its last entry; used only by RunInbound
@@ -93,7 +94,10 @@ func New(cfg Config) *Transport {
 		Stream: sizedStream{stream}, ServerAddressProvider: stream, MaxPool: 3, Timeout: cfg.RPCTimeout, Logger: cfg.Logger,
 		MaxRPCsInFlight: 1, // disables pipelines
 	})
-	return &Transport{NetworkTransport: network, cfg: cfg, followerAdvanced: make(chan struct{}, 1), inbound: make(chan raft.RPC)}
+	return &Transport{
+		NetworkTransport: network, cfg: cfg,
+		followerAdvanced: make(chan struct{}, 1), snapshotTurn: make(chan struct{}, 1), inbound: make(chan raft.RPC),
+	}
 }
 
 // Attach is called once r has started. Until then heartbeats are ignored.
