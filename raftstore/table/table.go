@@ -48,7 +48,7 @@ type Codec[T any] struct {
 }
 
 // ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps the
-// decoder's.
+// decoder's. A table whose Codec has only Encode is not checked.
 var ErrUndecodable = errors.New("table: the value would not decode")
 
 // DecodeError reports a stored value that cannot be decoded. The store itself is healthy.
@@ -141,7 +141,10 @@ func (t *Table[T]) encodeValue(key string, v T) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("table: encoding %q: %w", t.prefix+key, err)
 	}
-	if err := t.decodeValue(b, new(T)); err != nil {
+	if t.Codec.Encode != nil && t.Codec.Decode == nil { // a table that only writes; its readers have the decoder
+		return b, nil
+	}
+	if err := t.decodeValue(bytes.Clone(b), new(T)); err != nil { // a decoder may work in place
 		return nil, fmt.Errorf("%w: %q: %w", ErrUndecodable, t.prefix+key, err)
 	}
 	return b, nil

@@ -77,3 +77,18 @@ func TestWritesRefuseUndecodableValues(t *testing.T) {
 		t.Errorf("revision %d after %d, %+v", s.Revision(), rev, rows.Stats())
 	}
 }
+
+func TestWritesStoreWhatTheCodecEncoded(t *testing.T) {
+	s, ctx := oneNode(t)
+	for name, decode := range map[string]func([]byte, *string) error{
+		"none":     nil,
+		"in place": func(b []byte, v *string) error { *v = string(b); clear(b); return nil },
+	} {
+		rows := New[string](s, "/t/")
+		rows.Codec = Codec[string]{Encode: func(v string) ([]byte, error) { return []byte(v), nil }, Decode: decode}
+		must[raftstore.Revision](t)(rows.Put(ctx, name, "not JSON"))
+		if kv := must[raftstore.KV](t)(s.Get(ctx, "/t/"+name)); string(kv.Value) != "not JSON" {
+			t.Errorf("decoder %s: stored %q", name, kv.Value)
+		}
+	}
+}
