@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -108,4 +109,18 @@ func TestRecoverDamagedLog(t *testing.T) {
 	expectKV(t, exitOK, `"behind"`, "recover -drop-damaged -dir", dir)
 	_, url = serveInProcess(t, dir)
 	expectKV(t, exitOK, "kept", "list -server", url)
+}
+
+func TestLeaseKeepPassesSilentServerInTime(t *testing.T) {
+	var answered atomic.Bool
+	fallsSilent := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+		if answered.Swap(true) {
+			<-r.Context().Done()
+		}
+		io.WriteString(w, `{"id":1,"ttl":"150ms"}`)
+	})
+	next := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
+		http.Error(w, "asked with "+r.URL.Query().Get("timeout"), http.StatusNotFound)
+	})
+	expectKV(t, exitNotFound, "asked with 45ms", "lease keep 1 -server", fallsSilent+","+next)
 }

@@ -86,6 +86,7 @@ func keepLeaseAlive(ctx context.Context, c *client, id string, stdout io.Writer)
 		wait := time.Second // retry after an error: the lease may still be valid
 		if ttl, bad := time.ParseDuration(l.TTL); err == nil && bad == nil {
 			wait = ttl / 3
+			c.timeout = min(c.timeout, wait) // a silent node must leave time to ask the next one
 			if !announced {
 				if err := c.printResult(stdout, l, "keeping %d alive, %s at a time\n", l.ID, l.TTL); err != nil {
 					return err
