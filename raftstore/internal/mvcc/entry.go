@@ -165,7 +165,7 @@ type operation struct {
 }
 
 // decodeOperation decodes an operation from an entry of the given version.
-func decodeOperation(b []byte, version uint16) (operation, error) {
+func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error) {
 	d := &codec.Decoder{B: b}
 	o := operation{kind: Type(d.Byte())}
 	if o.kind.minEntryVersion() > version {
@@ -173,7 +173,7 @@ func decodeOperation(b []byte, version uint16) (operation, error) {
 	}
 	switch o.kind {
 	case Transaction:
-		o.txn = decodeTxn(d, 0)
+		o.txn = decodeTxn(d, 0, buf)
 	case BeginTerm:
 	case Grant:
 		o.lease, o.ttl, o.owner = int64(d.Uint()), d.Uint(), d.Text()
@@ -246,7 +246,7 @@ func CheckGroup(b []byte, version uint16, visit func(i int, o Request)) error {
 		return codec.ErrMalformed // without a session it could be applied twice
 	}
 	for i, op := range g.Ops {
-		o, err := decodeOperation(op, version)
+		o, err := decodeOperation(op, version, nil)
 		if err != nil {
 			return err
 		}
@@ -281,7 +281,7 @@ func DecodeEntry(b []byte, highest uint16, f func(Group) error) error {
 func AppendWrittenKeys(keys []string, entry []byte) []string {
 	_ = DecodeEntry(entry, EntryVersion, func(g Group) error {
 		for _, b := range g.Ops {
-			if o, err := decodeOperation(b, g.Version); err == nil && o.txn != nil {
+			if o, err := decodeOperation(b, g.Version, nil); err == nil && o.txn != nil {
 				keys = o.txn.appendWrittenKeys(keys)
 			}
 		}

@@ -60,9 +60,10 @@ type State struct {
 	hashCheck      *Frozen // the state at the last HashCheck, until TakeHashCheck
 	hashCheckIndex uint64
 
-	defrag   defragCursor // not replicated: see defragmentChunks
-	prefetch prefetcher
-	decoded  []operation // a buffer for ApplyGroup
+	defrag     defragCursor // not replicated: see defragmentChunks
+	prefetch   prefetcher
+	decoded    []operation // a buffer for ApplyGroup
+	decodedOps opBuffer    // the Ops of decoded
 }
 
 // New returns an empty state, at revision 1.
@@ -157,8 +158,9 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 	}
 	s.sessions[id] = session{seq, index}
 	s.decoded = s.decoded[:0]
+	defer s.decodedOps.releaseOps()
 	for _, b := range g.Ops {
-		op, err := decodeOperation(b, g.Version)
+		op, err := decodeOperation(b, g.Version, &s.decodedOps)
 		if err != nil {
 			return 0, err
 		}

@@ -77,6 +77,47 @@ func checkTreeWalks(t *testing.T, tr tree, k searchKey, model []ref, i int) {
 	}
 }
 
+// With frequent clones, splits and merges meet shared nodes. The tree starts with the full nodes of a restore.
+func TestTreeWritesLeaveClonesAlone(t *testing.T) {
+	const keys = fanout*fanout + 1 // three levels, with a single item under the last inner node
+	a, model := newArena(heap), make([]ref, 2*keys)
+	keyOf := func(i int) searchKey { return searchKey{a.table, uint64(i), "k"} }
+	newRecord := func(i int) ref {
+		r, b := a.allocRecord(newRecords, recordSize(1, 0), 1)
+		putRecord(b, 0, uint64(i), 1, 1, 0, "k", "")
+		model[i] = r
+		return r
+	}
+	for seed := range scale.Seeds(t, 10) {
+		rng, sorted := rand.New(rand.NewSource(int64(seed))), make([]ref, keys)
+		for i := range sorted {
+			sorted[i] = newRecord(2*i + 1)
+		}
+		live := buildTree(sorted, func(refs []ref, ranks []uint64) {
+			for i, r := range refs {
+				ranks[i] = a.table.versionAt(r).Mod()
+			}
+		})
+		clones, models := []tree{}, [][]ref{}
+		const puts = 200
+		for step, i := range append(rng.Perm(2 * keys)[:puts], rng.Perm(2*keys)...) {
+			if step%40 == 0 {
+				clones, models = append(clones, live.cloneTree()), append(models, slices.Clone(model))
+			}
+			if model[i] = 0; step < puts {
+				live.setRef(keyOf(i), newRecord(i))
+			} else {
+				live.deleteRef(keyOf(i))
+			}
+		}
+		for c, clone := range clones {
+			i := rng.Intn(2 * keys)
+			checkTreeShape(t, clone.root)
+			checkTreeWalks(t, clone, keyOf(i), models[c], i)
+		}
+	}
+}
+
 func TestPutsWithPrefetching(t *testing.T) {
 	const keys = prefetchMinKeys + 1024
 	s := &bench{State: New()}

@@ -167,7 +167,30 @@ func appendOps(b []byte, ops []Op) []byte {
 	return b
 }
 
-func decodeTxn(d *codec.Decoder, depth int) *Txn {
+// opBuffer lends the memory for decoded Ops, which would otherwise be most of the garbage of applying a log. A nil one allocates.
+type opBuffer []Op
+
+const maxBufferedOps = 4096
+
+// takeOps returns an empty slice with room for n, at most maxBufferedOps. It is valid until releaseOps.
+func (b *opBuffer) takeOps(n int) []Op {
+	if b == nil {
+		return make([]Op, 0, n)
+	}
+	if len(*b)+n > cap(*b) {
+		*b = make([]Op, 0, min(2*cap(*b)+n, maxBufferedOps))
+	}
+	at := len(*b)
+	*b = (*b)[:at+n]
+	return (*b)[at : at : at+n]
+}
+
+func (b *opBuffer) releaseOps() {
+	clear(*b) // they refer to the entry's memory
+	*b = (*b)[:0]
+}
+
+func decodeTxn(d *codec.Decoder, depth int, buf *opBuffer) *Txn {
 	t := &Txn{}
 	if depth > MaxDepth {
 		d.Fail()
@@ -191,16 +214,16 @@ func decodeTxn(d *codec.Decoder, depth int) *Txn {
 			t.Conds = append(t.Conds, c)
 		}
 	}
-	t.Then, t.Else = decodeOps(d, depth), decodeOps(d, depth)
+	t.Then, t.Else = decodeOps(d, depth, buf), decodeOps(d, depth, buf)
 	return t
 }
 
-func decodeOps(d *codec.Decoder, depth int) []Op {
+func decodeOps(d *codec.Decoder, depth int, buf *opBuffer) []Op {
 	n := d.Count()
 	if n == 0 {
 		return nil
 	}
-	ops := make([]Op, 0, min(n, 256))
+	ops := buf.takeOps(min(n, 256))
 	for range n {
 		o := Op{Kind: Kind(d.Byte()), Flags: d.Byte()}
 		switch o.Kind {
@@ -214,7 +237,7 @@ func decodeOps(d *codec.Decoder, depth int) []Op {
 		case DeleteKey:
 			o.Span = decodeSpan(d)
 		case Nested:
-			o.Txn = decodeTxn(d, depth+1)
+			o.Txn = decodeTxn(d, depth+1, buf)
 		default:
 			d.Fail()
 		}
