@@ -142,7 +142,8 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 				err = fmt.Errorf("%w: Raft did not start: %v", ErrStorage, p)
 			}
 		}()
-		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots, n.transport)
+		n.logs.SkipCommands(true)
+		n.raft, err = raft.NewRaft(cfg, n.fsm, spaceGuardedLog{n.logs, n.space}, n.logs, n.dir.Snapshots, scanEndingTransport{n.transport, n.logs})
 	}()
 	<-started
 	if err != nil {
@@ -157,6 +158,18 @@ func (n *raftNode) startRaft(machine *fsm.FSM) error {
 		return argumentError("Config", "Learner", "is set, but this node is already a voter; to rejoin as a learner it needs an empty Dir")
 	}
 	return nil
+}
+
+// scanEndingTransport ends SkipCommands. SetHeartbeatHandler is the only call that Raft's constructor makes between its scan
+// of the log and starting its goroutines, which need whole entries.
+type scanEndingTransport struct {
+	*transport.Transport
+	logs *logstore.Store
+}
+
+func (t scanEndingTransport) SetHeartbeatHandler(f func(raft.RPC)) {
+	t.logs.SkipCommands(false)
+	t.Transport.SetHeartbeatHandler(f)
 }
 
 // BootstrapRaft starts the log of a newly formed cluster.

@@ -174,6 +174,16 @@ func (l *Log) Get(index uint64) (Record, error) {
 	return d.toRecord(), nil
 }
 
+// RecordType returns the Type of the record at index without reading the disk. ok is false if there is no such record.
+func (l *Log) RecordType(index uint64) (typ uint8, ok bool) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if l.last == 0 || index < l.first || index > l.last {
+		return 0, false
+	}
+	return l.locs[index-l.first].typ, true
+}
+
 // locateRecord returns the cached record, or else its segment and location. In that case the caller must call readers.Done on the
 // segment.
 func (l *Log) locateRecord(index uint64) (*segment, location, Record, error) {
@@ -226,7 +236,7 @@ func (l *Log) Append(records []Record) error {
 			r := &records[i]
 			off := b.base + int64(len(b.buf))
 			b.addRecord(rawRecord{kind: kindEntry, typ: r.Type, index: r.Index, term: r.Term, a: r.Data, b: r.Extensions})
-			locs[i] = location{seq: l.activeSegment().seq, off: off, size: uint32(b.base + int64(len(b.buf)) - off)}
+			locs[i] = location{seq: l.activeSegment().seq, off: off, size: uint32(b.base + int64(len(b.buf)) - off), typ: r.Type}
 		}
 	}, func() {
 		l.appendLocations(records[0].Index, locs...)

@@ -11,6 +11,7 @@ type location struct {
 	seq  uint64
 	off  int64
 	size uint32
+	typ  uint8 // Record.Type
 }
 
 // state is the result of replaying the log.
@@ -276,7 +277,7 @@ func (l *Log) replayBatch(g *segment, recs []locatedRecord, oldest bool) error {
 			if want := l.expectedIndex(); badIndex(r.index) || want != 0 && r.index != want {
 				return g.corruptAt(r.off, "record %d where %d was expected", r.index, want)
 			}
-			l.appendLocations(r.index, location{seq: g.seq, off: r.off, size: uint32(r.size)})
+			l.appendLocations(r.index, location{seq: g.seq, off: r.off, size: uint32(r.size), typ: r.typ})
 		case kindStable:
 			l.stable[string(r.a)] = append([]byte{}, r.b...)
 		case kindFront, kindBack, kindReset:

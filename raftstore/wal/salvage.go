@@ -87,7 +87,9 @@ func (s *salvager) scanRecords(b []byte, seed, sum uint32) {
 		off, sum = off+size, r.sum
 		switch r.kind {
 		case kindEntry:
-			s.salvageEntry(r.toRecord())
+			if !badIndex(r.index) {
+				s.salvageEntry(r.toRecord())
+			}
 		case kindBack:
 			s.endLogAt(r.index)
 		case kindReset:

@@ -36,6 +36,7 @@ type Store struct {
 	writeStart       atomic.Pointer[time.Time] // of the append in progress; nil if there is none
 	setStart         atomic.Pointer[time.Time] // the same for Set
 	placeholder      atomic.Uint64             // see SetPlaceholder
+	skipCommands     atomic.Bool               // see SkipCommands
 
 	mu      sync.RWMutex
 	pending *pendingBatch // the batch that is being written or has failed; nil if there is none
@@ -132,10 +133,26 @@ func (l *Store) SetPlaceholder(index uint64) { l.placeholder.Store(index) }
 
 func (l *Store) isPlaceholder(index uint64) bool { return index != 0 && index == l.placeholder.Load() }
 
+// SkipCommands sets whether GetLog gives only the index and type of the commands before the last entry. It is for Raft's
+// constructor, which reads the whole log to find the configurations.
+func (l *Store) SkipCommands(skip bool) { l.skipCommands.Store(skip) }
+
+func (l *Store) isSkippedCommand(index uint64) bool {
+	if !l.skipCommands.Load() {
+		return false
+	}
+	typ, ok := l.wal.RecordType(index)
+	return ok && raft.LogType(typ) == raft.LogCommand && index < l.wal.Last()
+}
+
 // GetLog reads an entry.
 func (l *Store) GetLog(index uint64, out *raft.Log) error {
 	if l.isPlaceholder(index) {
 		*out = raft.Log{Index: index, Type: raft.LogNoop}
+		return nil
+	}
+	if l.isSkippedCommand(index) {
+		*out = raft.Log{Index: index, Type: raft.LogCommand}
 		return nil
 	}
 	l.mu.RLock()

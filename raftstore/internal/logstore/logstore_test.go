@@ -216,3 +216,25 @@ func TestFault(t *testing.T) {
 		t.Error(err, faults)
 	}
 }
+
+func TestSkipCommands(t *testing.T) {
+	l, entries := openLogStore(t, disk.New(), nil), makeEntries(5, 8)
+	entries[1].Type = raft.LogConfiguration
+	if err := l.StoreLogs(entries); err != nil {
+		t.Fatal(err)
+	}
+	for skip, want := range map[bool][]byte{true: {6, 8}, false: {5, 6, 7, 8}} {
+		l.SkipCommands(skip)
+		var got raft.Log
+		var read []byte
+		for _, e := range entries {
+			if err := l.GetLog(e.Index, &got); err != nil || got.Index != e.Index || got.Type != e.Type {
+				t.Fatalf("entry %d: %+v, %v", e.Index, got, err)
+			}
+			read = append(read, got.Data...)
+		}
+		if err := l.GetLog(4, &got); !bytes.Equal(read, want) || !errors.Is(err, raft.ErrLogNotFound) {
+			t.Errorf("skip %v: read %v, and before the log %v", skip, read, err)
+		}
+	}
+}
