@@ -20,7 +20,7 @@ func openThreeNodes(dir string) (stores []*raftstore.Store) {
 		if err != nil {
 			log.Fatal(err)
 		}
-		join = append(join, s.Addr().String())
+		join = append(join, s.AdvertisedHost())
 		stores = append(stores, s)
 	}
 	return stores

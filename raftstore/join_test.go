@@ -2,6 +2,7 @@ package raftstore_test
 
 import (
 	"context"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -78,6 +79,44 @@ func TestMemberChangeAwaitsPreviousChange(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		if n := raftstore.CountConfigurations(lead) - before; n != 1 {
 			t.Errorf("%d changes for one new member", n)
+		}
+	})
+}
+
+// wildcardNetwork has listeners that report a wildcard, as the kernel's do. Those of memnet report their host's address.
+type wildcardNetwork struct{ clusterparts.Network }
+
+type wildcardListener struct{ net.Listener }
+
+func (n wildcardNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	l, err := n.Network.Listen(ctx, network, address)
+	return wildcardListener{l}, err
+}
+
+func (wildcardListener) Addr() net.Addr { return &net.TCPAddr{IP: net.IPv6unspecified, Port: 7000} }
+
+func TestWildcardListenersFormCluster(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, _ context.Context) {
+		c := raftstoretest.Empty(t, raftstoretest.Configure(func(cfg *raftstore.Config) {
+			cfg.BootstrapExpect, cfg.Join, cfg.Network = 2, nil, wildcardNetwork{cfg.Network}
+			cfg.Listen, cfg.Advertise = "0.0.0.0:7000", cfg.Listen
+		}))
+		first, second := c.Node(c.Add(nil)), c.Node(c.Add(nil))
+		discover := func(peers clusterparts.Watch[raftstore.Peer]) {
+			if err := first.Discover(timeoutContext(t, time.Second), peers); err != nil {
+				t.Fatal(err)
+			}
+		}
+		discover(clusterparts.Of(raftstore.Peer.Key, raftstore.Peer{Name: "n1", Addr: second.Addr()}))
+		if got := first.Stats().Waiting; !strings.Contains(got, `"n1": "`+second.Addr().String()+`" names no address`) {
+			t.Errorf("told a wildcard, it waits %q", got)
+		}
+		discover(c.Peers())
+		c.Ready()
+		c.Stop("n1")
+		c.Until("the leader is lost", func() bool { return first.Stats().Waiting != "" })
+		if got := first.Stats().Waiting; strings.Contains(got, "names no address") {
+			t.Errorf("after the address was corrected, it waits %q", got)
 		}
 	})
 }

@@ -180,6 +180,7 @@ func (pm *peerManager) followDiscovery(ctx context.Context, peers iter.Seq2[clus
 			pm.recordPeerHint(ev.Value)
 		case clusterparts.Delete:
 			pm.node.peerTable.DeleteHint(ev.Key)
+			pm.node.peerTable.SetHintRefusal(ev.Key, "")
 		}
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -197,6 +198,7 @@ func (pm *peerManager) recordPeerHint(p Peer) {
 		_, bad = rpc.CheckAddresses(addr, addr)
 		bad = cmp.Or(bad, rpc.CheckHostPort(addr))
 	}
+	pm.node.peerTable.SetHintRefusal(p.Name, bad)
 	if bad != "" {
 		pm.invalidHints.Add(1)
 		pm.node.log.Warn("ignoring an invalid peer", "peer", p.Name, "addr", addr, "reason", bad)

@@ -91,7 +91,7 @@ func openNode(cfg nodeConfig) (_ *node, err error) {
 		return nil, err
 	}
 	n.closers = append(n.closers, n.store.Close)
-	attrs.Offers = map[string]netip.AddrPort{"store": n.store.Addr()}
+	attrs.Offers = map[string]netip.AddrPort{"store": n.store.Advertised()}
 	gossip := membership.Config{Name: cfg.name, Cluster: cfg.cluster, Seeds: cfg.seeds, Attributes: attrs,
 		ProbeInterval: 100 * time.Millisecond, ProbeTimeout: 50 * time.Millisecond, GossipInterval: 20 * time.Millisecond}
 	if n.members, err = membership.Open(gossip); err != nil {

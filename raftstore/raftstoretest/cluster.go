@@ -448,7 +448,7 @@ func (c *Cluster) Peers() clusterparts.Watch[raftstore.Peer] {
 		m := c.memberNamed(n)
 		p := raftstore.Peer{Name: n, Learner: m.cfg.Learner}
 		if s := c.Node(n); s != nil {
-			p.Addr = s.Addr()
+			p.Addr, p.Host = s.Advertised(), s.AdvertisedHost()
 		}
 		ps = append(ps, p)
 	}

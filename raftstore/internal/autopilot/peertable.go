@@ -1,6 +1,7 @@
 package autopilot
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -56,7 +57,8 @@ const (
 // learned from other peers. It is safe for concurrent use.
 type PeerTable struct {
 	mu             sync.Mutex
-	hints          map[string]Hint // by name
+	hints          map[string]Hint   // by name
+	refusedHints   map[string]string // why, by name
 	forgotten      map[datadir.NodeID]bool
 	forgottenOrder []datadir.NodeID // oldest first
 	statuses       map[datadir.NodeID]PeerStatus
@@ -66,7 +68,7 @@ type PeerTable struct {
 // NewPeerTable returns an empty table.
 func NewPeerTable() *PeerTable {
 	return &PeerTable{
-		hints: map[string]Hint{}, forgotten: map[datadir.NodeID]bool{},
+		hints: map[string]Hint{}, refusedHints: map[string]string{}, forgotten: map[datadir.NodeID]bool{},
 		statuses: map[datadir.NodeID]PeerStatus{}, indirectAddrs: map[string]time.Time{},
 	}
 }
@@ -256,4 +258,24 @@ func (t *PeerTable) DeleteHint(name string) {
 	} else {
 		delete(t.hints, name)
 	}
+}
+
+// SetHintRefusal records why a discovery source's latest report of a peer is invalid. The reason "" clears that.
+func (t *PeerTable) SetHintRefusal(name, reason string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if delete(t.refusedHints, name); reason != "" && len(t.refusedHints) < maxPeers {
+		t.refusedHints[name] = reason
+	}
+}
+
+// DescribeHintRefusals counts the invalid peers and gives the first one's reason. It returns "" if there are none.
+func (t *PeerTable) DescribeHintRefusals() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.refusedHints) == 0 {
+		return ""
+	}
+	name := slices.Min(slices.Collect(maps.Keys(t.refusedHints)))
+	return fmt.Sprintf("ignoring %d of the discovered peers, such as %.63q: %s", len(t.refusedHints), name, t.refusedHints[name])
 }

@@ -52,20 +52,22 @@ func (b *Bootstrapper) RecentPeers() []autopilot.PeerStatus {
 	return b.Peers.RecentStatuses(time.Now(), b.StatusTTL)
 }
 
-// WaitingFor describes what this node needs before it can serve, and which connections fail. It returns "" if the node is
-// ready or has stopped.
+// WaitingFor describes what this node needs before it can serve, which peers are invalid and which connections fail. It
+// returns "" if the node is ready or has stopped.
 func (b *Bootstrapper) WaitingFor() string {
 	need := b.DescribeNeed()
 	if need == "" {
 		return ""
 	}
-	if failures := b.RPC.DescribeFailures(); failures != "" {
-		return need + "; " + failures
+	for _, obstacle := range []string{b.Peers.DescribeHintRefusals(), b.RPC.DescribeFailures()} {
+		if obstacle != "" {
+			need += "; " + obstacle
+		}
 	}
 	return need
 }
 
-// DescribeNeed is WaitingFor without the connections.
+// DescribeNeed is WaitingFor without the invalid peers and the connections.
 func (b *Bootstrapper) DescribeNeed() string {
 	select {
 	case <-b.Stop:
