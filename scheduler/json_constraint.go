@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -18,7 +17,7 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 		decodeAffinity(a, p, l)
 	}
 	for i, c := range s.TopologySpreadConstraints {
-		path := fmt.Sprintf("spec.topologySpreadConstraints[%d]", i)
+		path := elementPath(pathSpread, i)
 		t := Spread{MaxSkew: c.MaxSkew, TopologyKey: c.TopologyKey, Selector: kube.MergeLabelKeys(c.LabelSelector, p.Labels, c.MatchLabelKeys, nil)}
 		t.Soft = kube.ParseEither(path+".whenUnsatisfiable", c.WhenUnsatisfiable, "ScheduleAnyway", "DoNotSchedule", l)
 		t.IgnoreAffinity = c.NodeAffinityPolicy != "" && kube.ParseEither(path+".nodeAffinityPolicy", c.NodeAffinityPolicy, "Ignore", "Honor", l)
@@ -41,7 +40,7 @@ func decodeAffinity(a *kube.Affinity, p *Pod, l *[]manifest.Fault) {
 	if n := a.NodeAffinity; n != nil {
 		if n.Required != nil {
 			if len(n.Required.NodeSelectorTerms) == 0 {
-				*l = append(*l, manifest.Fault{Path: "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms", Reason: "required"})
+				*l = append(*l, manifest.Fault{Path: pathNodeAffinity, Reason: "required"})
 			}
 			for _, t := range n.Required.NodeSelectorTerms {
 				p.NodeAffinity = append(p.NodeAffinity, NodeTerm{t.MatchExpressions, t.MatchFields})

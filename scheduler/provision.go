@@ -17,7 +17,8 @@ type Shape struct {
 
 	// DaemonSets are pod templates as for [State.DaemonSetPods]. Those that select a new node take their requests and ports
 	// first. The DaemonSets that have pods in the State (Pod.DaemonSet) count without being listed; a template of the same
-	// namespace and name takes precedence.
+	// namespace and name takes precedence. List those that select nodes by affinity: Kubernetes replaces it in their pods,
+	// so they would count on every shape.
 	DaemonSets []Pod
 }
 

@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -41,12 +42,19 @@ func (l fieldPaths) affectsIdentity() bool {
 }
 
 func (l fieldPaths) affectsRequests() bool {
-	return l.hasAny("spec.containers", "spec.initContainers") || l.mentionsAny(".resources.requests", ".resources.limits", "spec.overhead")
+	return slices.ContainsFunc(l, enclosesRequests) || l.mentionsAny(".resources.requests", ".resources.limits", ".allocatedResources", "spec.overhead")
+}
+
+// enclosesRequests reports whether a path is that of a list of containers, a whole container, or all resources of one.
+func enclosesRequests(path string) bool {
+	list := strings.TrimRight(path, "[0123456789]")
+	return list == "spec.containers" || list == "spec.initContainers" || strings.HasSuffix(path, ".resources")
 }
 
 // affectsPlacement reports whether a pod with these unread fields may not fit on a node that passes all filters.
 func (l fieldPaths) affectsPlacement() bool {
-	return l.affectsRequests() || l.mentionsAny("spec.affinity", "spec.nodeSelector", pathTolerations, pathSpread, ".ports[", "spec.resourceClaims")
+	return l.affectsRequests() ||
+		l.mentionsAny("spec.affinity", "spec.nodeSelector", pathTolerations, pathSpread, ".ports", "spec.resourceClaims", "spec.volumes")
 }
 
 func (l fieldPaths) isAllStatus() bool {
@@ -123,14 +131,15 @@ func (p *Pod) salvageTolerations(invalid fieldPaths) {
 	p.Tolerations = kept
 }
 
-// keepKnownRequests raises the requests of a bound pod to their previous values if some cannot be read.
+// keepKnownRequests raises the requests of a bound pod to their previous values, and keeps its share, if some cannot be read.
 func (s *sharedState) keepKnownRequests(p *Pod) {
 	if len(p.Unread) == 0 || !fieldPaths(p.Unread).affectsRequests() {
 		return
 	}
 	if old := s.lookupPod(p.Ref()); old != nil && p.Node != "" && old.Node == p.Node {
-		p.Requests = validAmounts(p.Requests)
-		for name, amount := range compiledSpecOf(old.Spec).pod.Requests {
+		known := exportPod(old)
+		p.Requests, p.Share = validAmounts(p.Requests), cmp.Or(p.Share, known.Share)
+		for name, amount := range known.Requests {
 			p.Requests[name] = max(p.Requests[name], amount)
 		}
 	}

@@ -65,6 +65,42 @@ func TestSetPodSalvagesEveryField(t *testing.T) {
 	}
 }
 
+func decodeBoundPod(t *testing.T, spec string) (p Pod) {
+	t.Helper()
+	must(t, json.Unmarshal([]byte(`{"metadata":{"name":"p"},"spec":{"nodeName":"n",`+spec+`}}`), &p))
+	return p
+}
+
+func TestUnreadUpdateKeepsRequestsAndShare(t *testing.T) {
+	known := Pod{Namespace: "default", Name: "p", Node: "n", Requests: Resources{"cpu": 3}, Share: Share{Resource: "gpu", Milli: 600, Device: 2}}
+	for _, containers := range []string{`1`, `[1]`, `[{"resources":"large"}]`, `[{"resources":{"requests":{"cpu":"x","gpu":"x"}}}]`} {
+		s := newTestState(t)
+		must(t, s.SetNode(Node{Name: "n", Allocatable: Resources{"cpu": 4, "gpu": 2}}))
+		must(t, s.SetPod(known))
+		must(t, s.SetPod(decodeBoundPod(t, `"containers":`+containers)))
+		if got, _ := s.Pod(known.Ref()); !maps.Equal(got.Requests, known.Requests) || got.Share != known.Share {
+			t.Errorf("%s: holds %v and %v, unread %v", containers, got.Requests, got.Share, got.Unread)
+		}
+	}
+}
+
+func TestPodWithUnreadConstraintIsNotMoved(t *testing.T) {
+	for spec, moves := range map[string]int{
+		`"containers":[{"later":1}]`:                   1,
+		`"containers":[{"ports":80}]`:                  0,
+		`"containers":[{"resources":"large"}]`:         0,
+		`"volumes":[{"persistentVolumeClaim":"data"}]`: 0,
+	} {
+		s := newTestState(t)
+		must(t, s.SetNode(Node{Name: "n"}))
+		must(t, s.SetNode(Node{Name: "spare"}))
+		must(t, s.SetPod(decodeBoundPod(t, spec)))
+		if m := s.Drain("n", MoveOptions{}); len(m.Moves) != moves || len(m.Stuck) != 1-moves {
+			t.Errorf("%s: %+v", spec, m)
+		}
+	}
+}
+
 func TestUnreadTolerationNeitherEvictsNorMoves(t *testing.T) {
 	s := newTestState(t)
 	must(t, s.SetNode(Node{Name: "spare"}))
