@@ -5,6 +5,9 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 func yamlObject(apiVersion, kind, metadata, rest string) string {
@@ -30,6 +33,7 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 	}
 	const member, labeled = "schedulingGroup: {podGroupName: g}", ", labels: {" + labelPodGroup + ": g}"
 	group := yamlObject("scheduling.k8s.io/v1beta1", "PodGroup", "g", "spec: {schedulingPolicy: {gang: {minCount: 2}}}")
+	later := strings.Replace(app("Deployment", "w", ""), "containers:", "later: 1, containers:", 1)
 	running := pod("w-0, labels: {a: b}", 1, "nodeName: n1")
 	for name, c := range map[string]struct {
 		input, placed, says string
@@ -48,6 +52,9 @@ func TestEveryObjectIsUsedOrNamed(t *testing.T) {
 		"gang too large":  {pod("a", 3, member) + pod("b", 3, member) + group, "", "no room together", exitPending},
 		"gang by label":   {pod("a"+labeled, 1, "") + yamlObject("scheduling.x-k8s.io/v1alpha1", "PodGroup", "g", "spec: {minMember: 2}"), "", "too few pods", exitPending},
 		"deployment":      {app("Deployment", "w", "replicas: 3") + app("ReplicaSet", "r, ownerReferences: [{kind: Deployment, name: w}]", "replicas: 3") + running, "w-1 w-2", "", exitOK},
+		"later, running":  {later + running, "", "already bound", exitOK},
+		"later, missing":  {later, "", "spec.later", exitFailed},
+		"job with a pod":  {job("j", "") + pod("x, labels: {job-name: j}", 1, "nodeName: n1"), "j-0 j-1", "", exitOK},
 		"stateful set":    {app("StatefulSet", "w", "volumeClaimTemplates: [{}]"), "w-0", "ignored: volumeClaimTemplates", exitOK},
 		"daemon set":      {app("DaemonSet", "w", "") + running + yamlObject("v1", "Node", "n2", "status: {allocatable: {cpu: 1}}"), "w-n2", "", exitOK},
 		"jobs":            {job("j", "succeeded: 3") + job("k", `conditions: [{type: Failed, status: "True"}]`), "j-0 j-1", "", exitOK},
@@ -93,5 +100,20 @@ func TestExplainIsLinearInPods(t *testing.T) {
 	}
 	if few, many := allocations(100), allocations(400); many > 5*few {
 		t.Errorf("%.0f allocations for 100 pods, %.0f for 400", few, many)
+	}
+}
+
+// Matching each workload against its whole namespace would be quadratic.
+func TestWorkloadIsMatchedAgainstFewPods(t *testing.T) {
+	var pods []scheduler.Pod
+	for i := range 100 {
+		pods = append(pods, scheduler.Pod{Namespace: fmt.Sprint(i % 2), Labels: clusterparts.Labels{"all": "", "app": fmt.Sprint(i / 10)}})
+	}
+	index := indexActivePods(pods)
+	for text, want := range map[string]int{"all=,app=3": 5, "app=none": 0, "app!=3": 50, "app in (1,2)": 50} {
+		selector, err := clusterparts.ParseSelector(text)
+		if got := len(index.candidatesFor("0", selector)); err != nil || got != want {
+			t.Errorf("%s: %d candidates, want %d; %v", text, got, want, err)
+		}
 	}
 }

@@ -72,28 +72,57 @@ func (w *workload) desiredPods() int {
 	return n
 }
 
-func (w *workload) selectsPod(p *scheduler.Pod) bool {
-	if w.Spec.Selector == nil { // the API server generates that of a Job
-		return w.kind == "Job" && p.Labels["job-name"] == w.Metadata.Name
+// existingPods returns the active pods that the workload selects.
+func (w *workload) existingPods(active podIndex) []*scheduler.Pod {
+	namespace, selector := w.Metadata.namespaceOrDefault(), w.Spec.Selector
+	if selector == nil && w.kind == "Job" { // the API server generates it
+		return active[namespacedLabel{namespace, "job-name", w.Metadata.Name}]
 	}
-	return w.Spec.Selector.Matches(p.Labels)
+	return slices.DeleteFunc(active.candidatesFor(namespace, selector), func(p *scheduler.Pod) bool { return !selector.Matches(p.Labels) })
+}
+
+// podIndex lists pods under each of their labels, and under the empty label of their namespace.
+type podIndex map[namespacedLabel][]*scheduler.Pod
+
+type namespacedLabel struct{ namespace, key, value string }
+
+func indexActivePods(pods []scheduler.Pod) podIndex {
+	index := podIndex{}
+	for i := range pods {
+		p := &pods[i]
+		if p.Finished || p.Terminating {
+			continue
+		}
+		label := namespacedLabel{namespace: p.Namespace}
+		index[label] = append(index[label], p)
+		for label.key, label.value = range p.Labels {
+			index[label] = append(index[label], p)
+		}
+	}
+	return index
+}
+
+// candidatesFor returns a new list of the pods that have the rarest label that the selector requires.
+func (index podIndex) candidatesFor(namespace string, selector *clusterparts.Selector) []*scheduler.Pod {
+	fewest := index[namespacedLabel{namespace: namespace}]
+	for _, r := range selector.Requirements() {
+		if r.Operator != clusterparts.OpIn || len(r.Values) != 1 {
+			continue
+		}
+		if pods := index[namespacedLabel{namespace, r.Key, r.Values[0]}]; len(pods) < len(fewest) {
+			fewest = pods
+		}
+	}
+	return slices.Clone(fewest)
 }
 
 // expandWorkloads adds the pods that the workloads' controllers would create, beside those in the manifests.
 func (c *cluster) expandWorkloads() {
-	active := map[string][]*scheduler.Pod{} // by namespace
-	for i := range c.pods {
-		if p := &c.pods[i]; !p.Finished && !p.Terminating {
-			active[p.Namespace] = append(active[p.Namespace], p)
-		}
-	}
+	active := indexActivePods(c.pods)
 	for i := range c.workloads {
-		w := &c.workloads[i]
-		if c.hasOwnerOf(w) {
-			continue
+		if w := &c.workloads[i]; !c.hasOwnerOf(w) {
+			c.reportRejection(c.addMissingPods(w, w.existingPods(active)))
 		}
-		existing := slices.DeleteFunc(slices.Clone(active[w.Metadata.namespaceOrDefault()]), func(p *scheduler.Pod) bool { return !w.selectsPod(p) })
-		c.reportRejection(c.addMissingPods(w, existing))
 	}
 }
 
@@ -108,6 +137,9 @@ func (c *cluster) hasOwnerOf(w *workload) bool {
 }
 
 func (c *cluster) addMissingPods(w *workload, existing []*scheduler.Pod) error {
+	if w.kind != "DaemonSet" && len(existing) >= w.desiredPods() {
+		return nil // it runs, whether or not its template can be read
+	}
 	template, err := c.decodeTemplate(w)
 	if err != nil {
 		return err
