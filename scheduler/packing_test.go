@@ -88,3 +88,28 @@ func TestPackingUsesLargeNodesLast(t *testing.T) {
 	c.mustPlace(24, Resources{"cpu": 12_000, "gpu": 1})
 	c.mustPlace(1, Resources{"cpu": 120_000, "gpu": 8})
 }
+
+// The tightest nodes for these pods are those whose GPUs would be left without CPU.
+func TestPackingExpectsDevicePodsBeforeAnyArrive(t *testing.T) {
+	c := newGPUCluster(t)
+	c.setNodes("common", 2, Resources{"cpu": 96_000, "gpu": 8})
+	c.setNodes("lean", 4, Resources{"cpu": 24_000, "gpu": 2})
+	c.setNodes("rich", 2, Resources{"cpu": 96_000, "gpu": 2})
+	c.mustPlace(6, Resources{"cpu": 24_000})
+	c.mustPlace(28, Resources{"cpu": 12_000, "gpu": 1})
+}
+
+// The small pods would strand fewer GPUs on the typical nodes, which have no price for being the largest.
+func TestPackingExpectsWholeNodeJobsAmongShares(t *testing.T) {
+	c := newGPUCluster(t)
+	c.setNodes("largest", 1, Resources{"cpu": 200_000, "gpu": 8})
+	c.setNodes("typical", 3, Resources{"cpu": 128_000, "gpu": 8})
+	c.setNodes("lean", 2, Resources{"cpu": 64_000, "gpu": 8})
+	for i := range 500 {
+		p := Pod{Namespace: "d", Name: fmt.Sprint("share", i), Requests: Resources{"cpu": 4000}, Share: Share{Resource: "gpu", Milli: 500}}
+		must(t, c.SetPod(p))
+		must(t, c.DeletePod(p.Key()))
+	}
+	c.mustPlace(4, Resources{"cpu": 32_000})
+	c.mustPlace(4, Resources{"cpu": 120_000, "gpu": 8})
+}

@@ -19,7 +19,7 @@ type packingState struct {
 	arrivalCount    int
 	retrainAt       int // the arrivalCount at which the model is trained again
 
-	nodeSets    []*Spec // by node set: a spec that passes the static filters on exactly those nodes
+	nodeSets    []*Spec // by node set: a spec that passes the static filters on exactly those nodes; nil: all nodes
 	nodeSetIDs  map[string]int16
 	nodeTypeIDs map[string]int16 // keyed by the node sets that a node belongs to
 	nodes       []packedNode     // by slot
@@ -107,6 +107,9 @@ func (e *Engine) maybeRetrainModel() {
 		}
 		a.NodeSet = set
 		workload = append(workload, workloadEntry{packingRequest: a.packingRequest, Count: a.n})
+	}
+	if prior := e.priorRequests(workload, int16(len(ps.nodeSets))); len(prior) > 0 {
+		workload, ps.nodeSets = append(workload, prior...), append(ps.nodeSets, nil)
 	}
 	ps.model = newPackingModel(workload, len(ps.nodeSets), e.opts.Objective == Fragmentation)
 	ps.nodes, ps.staleSlots, ps.sizes = nil, nil, nil
@@ -200,7 +203,7 @@ func (e *Engine) remainderOf(i int) (f nodeRemainder) {
 	}
 	takes := make([]byte, len(e.packing.nodeSets))
 	for k, sp := range e.packing.nodeSets {
-		takes[k] = byte(n.Static.CheckStatic(sp) & PassesStatic)
+		takes[k] = byte(BoolToInt(sp == nil || n.Static.CheckStatic(sp)&PassesStatic != 0))
 	}
 	kind, known := e.packing.nodeTypeIDs[string(takes)]
 	if !known {
