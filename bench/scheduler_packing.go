@@ -34,8 +34,9 @@ type allocationCurves [len(packingPolicies)][lastLoad + 1]float64
 
 // packingResult has the curves of one pod list, for each order of arrival.
 type packingResult struct {
-	list   string
-	orders []allocationCurves
+	list      string
+	orders    []allocationCurves // random ones
+	fileOrder allocationCurves   // kept out of the means, because a file may be sorted
 }
 
 // runPacking replays the traces in a directory under each policy, and writes table and plot. It fails if Packing is behind
@@ -56,7 +57,7 @@ func runPacking(ctx context.Context, docs, traces string) error {
 	}
 	var missed error
 	for _, r := range results {
-		if lead := r.leastLead(firstLoad, lastLoad); lead < 0 {
+		if lead := min(leastLead(firstLoad, lastLoad, r.orders...), leastLead(firstLoad, lastLoad, r.fileOrder)); lead < 0 {
 			missed = errors.Join(missed, fmt.Errorf("%s: Packing is up to %.3g points behind", r.list, -lead))
 		}
 	}
@@ -67,15 +68,15 @@ func runPacking(ctx context.Context, docs, traces string) error {
 }
 
 func replayOrders(ctx context.Context, traces, list string) (packingResult, error) {
-	r := packingResult{list: list}
-	for seed := 1; seed <= packingOrders; seed++ {
+	var all []allocationCurves
+	for seed := range 1 + packingOrders { // seed 0 keeps the order of the file
 		curves, err := replayTrace(ctx, traces, list, seed)
 		if err != nil {
-			return r, fmt.Errorf("replaying %s: %w", list, err)
+			return packingResult{}, fmt.Errorf("replaying %s: %w", list, err)
 		}
-		r.orders = append(r.orders, curves)
+		all = append(all, curves)
 	}
-	return r, nil
+	return packingResult{list, all[1:], all[0]}, nil
 }
 
 // replayTrace runs examples/place on one order of a pod list.
@@ -113,12 +114,12 @@ func (r packingResult) meanAllocation(policy, load int) (mean float64) {
 }
 
 // leastLead returns Packing's smallest lead over another policy, in any order and at any load of a closed range.
-func (r packingResult) leastLead(from, to int) float64 {
+func leastLead(from, to int, orders ...allocationCurves) float64 {
 	least := math.Inf(1)
-	for i := range r.orders {
+	for i := range orders {
 		for p := 1; p < len(packingPolicies); p++ {
 			for load := from; load <= to; load++ {
-				least = min(least, r.orders[i][0][load]-r.orders[i][p][load])
+				least = min(least, orders[i][0][load]-orders[i][p][load])
 			}
 		}
 	}
@@ -134,6 +135,9 @@ func formatPackingTable(results []packingResult) string {
 		}
 		b.WriteString("\n")
 	}
+	addLeadRow := func(list, title string, orders ...allocationCurves) {
+		addRow(list, title, "%+.2f", func(load int) float64 { return leastLead(max(firstLoad, load-loadStep+1), load, orders...) })
+	}
 	fmt.Fprintf(&b, "## GPU packing\n\n%s, %d random orders of arrival, `cd bench && go run . -packing DIR`\n\n", time.Now().Format(time.DateOnly), len(results[0].orders))
 	b.WriteString("![The table below, as lines over the load](packing.svg)\n\n" +
 		"Mean percentage of GPUs allocated, by the percentage requested. \"Least lead\" is that of Packing over the better of the\n" +
@@ -144,7 +148,8 @@ func formatPackingTable(results []packingResult) string {
 		for p, policy := range packingPolicies {
 			addRow(r.list, policy, "%.2f", func(load int) float64 { return r.meanAllocation(p, load) })
 		}
-		addRow(r.list, "least lead", "%+.2f", func(load int) float64 { return r.leastLead(max(firstLoad, load-loadStep+1), load) })
+		addLeadRow(r.list, "least lead", r.orders...)
+		addLeadRow(r.list, "least lead in file order", r.fileOrder)
 	}
 	return b.String() + "\n" + traceCredit + "\n"
 }
@@ -153,8 +158,14 @@ func formatPackingTable(results []packingResult) string {
 // curves of the allocation itself differ by less than their width.
 func drawPackingPlot(results []packingResult) string {
 	var b strings.Builder
+	most := 2.0 // one scale for all panels; even, so that its half is whole
+	for _, r := range results {
+		for p := range packingPolicies {
+			most = max(most, 2*math.Ceil(r.meanIdle(p, 100)/2)) // where each curve peaks
+		}
+	}
 	for i, r := range results {
-		r.drawIdlePanel(&b, plotLeft+i*panelWidth, plotTop)
+		r.drawIdlePanel(&b, plotLeft+i*panelWidth, plotTop, most)
 	}
 	for p, policy := range packingPolicies {
 		drawLegendEntry(&b, p, policy)
@@ -165,13 +176,12 @@ func drawPackingPlot(results []packingResult) string {
 	return wrapSVG("GPUs that stay idle although requested, by load and policy", len(results)*panelWidth, bottom+60, b.String())
 }
 
-func (r packingResult) drawIdlePanel(b *strings.Builder, x, y int) {
-	idle := func(policy, load int) float64 { return float64(min(load, 100)) - r.meanAllocation(policy, load) }
+func (r packingResult) meanIdle(policy, load int) float64 {
+	return float64(min(load, 100)) - r.meanAllocation(policy, load)
+}
+
+func (r packingResult) drawIdlePanel(b *strings.Builder, x, y int, most float64) {
 	along := func(load int) float64 { return float64(x) + axisWidth*float64(load-firstLoad)/(lastLoad-firstLoad) }
-	most := 0.0
-	for p := range packingPolicies {
-		most = max(most, axisEnd(idle(p, 100))) // where each curve peaks
-	}
 	drawGrid(b, x, y, r.list+": requested but idle, %", most)
 	for load := firstLoad; load <= lastLoad; load += 2 * loadStep {
 		drawTick(b, along(load), y, load)
@@ -179,7 +189,7 @@ func (r packingResult) drawIdlePanel(b *strings.Builder, x, y int) {
 	for p := len(packingPolicies) - 1; p >= 0; p-- { // Packing on top
 		var points []string
 		for load := firstLoad; load <= lastLoad; load++ {
-			points = append(points, fmt.Sprintf("%.1f,%.1f", along(load), float64(y)+axisHeight*(1-idle(p, load)/most)))
+			points = append(points, fmt.Sprintf("%.1f,%.1f", along(load), float64(y)+axisHeight*(1-r.meanIdle(p, load)/most)))
 		}
 		fmt.Fprintf(b, `<polyline class="c%d" points="%s"/>`+"\n", p, strings.Join(points, " "))
 	}
