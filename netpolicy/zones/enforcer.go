@@ -77,7 +77,7 @@ type Enforcer struct {
 
 	mu    sync.Mutex
 	stats Stats
-	needs nft.HostNeeds // of the firewall in force
+	needs *nft.HostNeeds // of the firewall in force; a pointer, because Enforcer was released as a comparable type
 
 	// Guarded by the owner's lock.
 	pods          *podIndex
@@ -116,7 +116,7 @@ func Open(cfg Config) (*Enforcer, error) {
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy/zones: opening: %w", err)
 	}
-	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(definition).hostNeeds()}
+	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(new(definition).hostNeeds())}
 	if cfg.Cut {
 		if e.routes, err = openRoutes(cfg.NetNS); err != nil {
 			return nil, fmt.Errorf("netpolicy/zones: opening: %w", owner.Abort(err))
@@ -170,7 +170,7 @@ func (e *Enforcer) Apply(ctx context.Context, fw *Firewall) error {
 		}
 		e.mu.Lock()
 		e.stats.Zones, e.stats.Rules = len(fw.def.Zones), len(fw.def.Rules)
-		e.needs = fw.def.hostNeeds()
+		e.needs = new(fw.def.hostNeeds())
 		e.mu.Unlock()
 		e.owner.CheckHost()
 		return e.revokeIfPending(ctx)

@@ -45,5 +45,5 @@ func (m *definition) hostNeeds() nft.HostNeeds {
 func (e *Enforcer) currentHostNeeds() nft.HostNeeds {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.needs
+	return *e.needs
 }
