@@ -9,12 +9,14 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -29,20 +31,27 @@ type options struct {
 }
 
 func main() {
-	opt, err := parseFlags(os.Args[1:])
-	switch {
-	case errors.Is(err, flag.ErrHelp):
-		os.Exit(0)
-	case err != nil:
-		os.Exit(2)
-	}
-	os.Exit(run(opt))
+	tool := cli.Tool{Name: "quickstart", Dispatch: dispatch}
+	os.Exit(tool.Run(context.Background(), os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
 
-func parseFlags(args []string) (options, error) {
+func dispatch(_ context.Context, args []string, _ io.Reader, _, stderr io.Writer) int {
+	opt, err := parseFlags(args, stderr)
+	switch {
+	case errors.Is(err, flag.ErrHelp):
+		return 0
+	case err != nil:
+		fmt.Fprintln(stderr, "quickstart:", err)
+		return 2
+	}
+	return run(opt)
+}
+
+func parseFlags(args []string, usage io.Writer) (options, error) {
 	var opt options
 	f := flag.NewFlagSet("quickstart", flag.ContinueOnError)
-	f.BoolVar(&opt.json, "json", false, "print JSON, one object per line")
+	f.SetOutput(usage)
+	cli.OutputFlag(f, &opt.json, "one object per line")
 	f.StringVar(&opt.mode, "mode", "auto", "where packets go: kernel (nftables in a namespace of its own), userspace, or auto: kernel where permitted")
 	f.StringVar(&opt.breakStep, "break", "", "sabotage a step, which must then fail: "+strings.Join(stepNames(), ", "))
 	f.DurationVar(&opt.limit, "limit", 20*time.Second, "how long a step may take")
@@ -50,7 +59,7 @@ func parseFlags(args []string) (options, error) {
 		fmt.Fprintf(f.Output(), "usage: quickstart [flags]\n\nA cluster in one process, explained and checked step by step. Exit status 1: a step failed.\n\n")
 		f.PrintDefaults()
 	}
-	if err := f.Parse(args); err != nil {
+	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
 	var err error
@@ -63,9 +72,6 @@ func parseFlags(args []string) (options, error) {
 		err = fmt.Errorf("-break has no step %q; there are %s", opt.breakStep, strings.Join(stepNames(), ", "))
 	case opt.limit <= 0:
 		err = errors.New("-limit must be more than 0")
-	}
-	if err != nil {
-		fmt.Fprintln(f.Output(), "quickstart:", err)
 	}
 	return opt, err
 }

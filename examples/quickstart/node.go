@@ -133,9 +133,7 @@ func (n *node) openDataPlane(cfg nodeConfig) (err error) {
 	pc := proxy.Config{Node: n.name, NetNS: n.machine.namespacePath(), Mode: proxy.NFTables, OnClose: proxy.Keep}
 	if !n.machine.testbed.kernel {
 		pc.Mode, pc.OnClose, pc.ClientAddress = proxy.Userspace, proxy.Remove, true
-		pc.Admit = func(ctx context.Context, f proxy.Flow) error {
-			return n.policyTracker.Admit(ctx, f.Client, f.Endpoint, f.Protocol)
-		}
+		pc.Admit = netpolicy.AdmitFunc[proxy.Flow](n.policyTracker)
 	}
 	if n.proxy, err = proxy.Open(pc); err != nil {
 		return err
