@@ -18,8 +18,8 @@ const (
 	PriorityDNAT = -100
 	// PriorityForward is where zones forward ports to inner hosts: after VIPs, before policy.
 	PriorityForward = -90
-	// PriorityInvalid is where the proxy drops packets of its endpoints that belong to no connection, in forward and input,
-	// before policy.
+	// PriorityInvalid is where the proxy drops packets of its endpoints that belong to no connection, in forward, input
+	// and output, before policy.
 	PriorityInvalid = -10
 	// PriorityPolicy is where netpolicy and zones filter, in forward, input and output. It is the kernel's filter priority,
 	// so in output it follows PriorityDNAT. A filter chain in prerouting would have to follow PriorityForward too.

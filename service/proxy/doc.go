@@ -76,8 +76,8 @@
 // (net.ipv4.ip_forward). The node's own connections need a route that covers the VIPs, such as a default route, which
 // determines only their initial source address.
 //
-// Open has the kernel check every kind of rule that the proxy uses. The least version follows from those rules; it has not
-// been tested. Open also checks forwarding, other tables that drop forwarded packets, bridges with pods (br_netfilter, hairpin)
+// Open has the kernel check every kind of rule that the proxy uses. The least version follows from those rules; the oldest
+// tested is 5.10. Open also checks forwarding, other tables that drop forwarded packets, bridges with pods (br_netfilter, hairpin)
 // and the room in conntrack, and repeats that every 30 s. Problems are logged and listed in Stats.HostWarnings.
 //
 // # Requirements of the Userspace mode
