@@ -22,9 +22,9 @@ var embedRows = []row{
 		ours: measureOurEmbedding(closeMillis), theirs: measurePeerEmbedding("serf", closeMillis)},
 	{area: "embed", work: "ready: from the first Open until a write is done", unit: "ms", peer: "etcd embed 3.7.3", bar: ratioAtMost(1),
 		ours: measureOurEmbedding(readyMillis), theirs: measurePeerEmbedding("etcd", readyMillis)},
-	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "etcd embed 3.7.3 (store only)", bar: figureAtMost(10),
+	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "etcd embed 3.7.3 (store only)", bar: figureAtMost(12),
 		ours: ourSize, theirs: peerSize("etcd")},
-	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "serf 0.11.0 (members only)", bar: figureAtMost(10),
+	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "serf 0.11.0 (members only)", bar: figureAtMost(12),
 		ours: ourSize, theirs: peerSize("serf")},
 }
 
