@@ -2,6 +2,7 @@ package raftstore_test
 
 import (
 	"context"
+	"errors"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -38,6 +39,25 @@ func TestWaitingNamesTheCause(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestWaitReadyNamesRefusalsWhileLeaderIsKnown(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+		c := raftstoretest.New(t, 1)
+		c.Add(func(cfg *raftstore.Config) { cfg.BootstrapExpect, cfg.Cluster, cfg.Join = 1, "x", nil })
+		name := c.Add(func(cfg *raftstore.Config) { cfg.Join = []string{"n0:7000", "n1:7000"} })
+		if err := c.Node(name).WaitReady(ctx); err != nil {
+			t.Fatal(err)
+		}
+		c.Cut(name, "n0")
+		err := c.Node(name).WaitReady(timeoutContext(t, 10*time.Millisecond))
+		if c.Node(name).Stats().Leader == "" {
+			t.Fatal("the leader is not known")
+		}
+		if !errors.Is(err, raftstore.ErrCluster) || !strings.Contains(err.Error(), `n1 to "x"`) {
+			t.Errorf("got %v; want the other cluster's name", err)
+		}
+	})
 }
 
 // resolvingNetwork answers each lookup with the node itself, followed by others.

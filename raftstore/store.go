@@ -182,6 +182,8 @@ func (s *Store) WaitReady(ctx context.Context) error {
 	}
 	if w := s.peers.bootstrapper.WaitingFor(); w != "" {
 		err = fmt.Errorf("%w; waiting %s", err, w)
+	} else if failures := s.node.rpc.DescribeFailures(); failures != "" { // a leader is known, but may refuse this node
+		err = fmt.Errorf("%w; %s", err, failures)
 	}
 	if refusal := s.node.rpc.RecentRefusal(); refusal != nil {
 		err = fmt.Errorf("%w%.0w", err, refusal) // only for errors.Is: the text names it already
