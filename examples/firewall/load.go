@@ -21,7 +21,7 @@ type objects struct {
 	planned  []clusterparts.Pod // pods that Deployments and other workloads would start
 	old      bool               // see -old
 	skip     bool               // see -skip-unenforced
-	skipped  []string           // why objects were left out
+	skipped  []string           // why objects or fields were left out
 	services []manifests.Object // only lint decodes them
 }
 
@@ -121,6 +121,13 @@ func (p *policyManifest) UnmarshalJSON(data []byte) (err error) {
 
 // addPodTemplate plans a pod from a workload's template.
 func (o *objects) addPodTemplate(m manifests.Object) error {
+	ignored, err := m.CheckFields()
+	if err != nil {
+		return err
+	}
+	for _, path := range ignored {
+		o.skipped = append(o.skipped, fmt.Sprintf("%s: %s: %s: unknown field", m.Source, m.Kind, path))
+	}
 	type meta struct {
 		Name      string          `json:"name"`
 		Namespace string          `json:"namespace,omitempty"`

@@ -105,6 +105,11 @@ func loadCluster(paths []string, stdin io.Reader, stderr io.Writer) (*cluster, e
 }
 
 func (c *cluster) addObject(obj manifests.Object) error {
+	ignored, err := obj.CheckFields()
+	if err != nil {
+		return err
+	}
+	c.warnOfIgnoredFields(obj.Source+": "+obj.Kind, ignored)
 	switch kind := qualifiedKind(obj); kind {
 	case "Node":
 		return decodeAndApply(obj, c.addNode)

@@ -144,6 +144,9 @@ func (c *cluster) addMissingPods(w *workload, existing []*scheduler.Pod) error {
 	if err != nil {
 		return err
 	}
+	if s := w.Spec.Selector; s != nil && !s.Matches(template.Labels) {
+		return fmt.Errorf("%s: %v: spec.selector: does not match spec.template.metadata.labels", w.source, w)
+	}
 	var missing []scheduler.Pod
 	if w.kind == "DaemonSet" {
 		missing = c.missingDaemonPods(template, existing)
