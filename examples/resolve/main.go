@@ -198,7 +198,7 @@ func serveDNS(ctx context.Context, opt options, stdin io.Reader, stdout, stderr 
 	case err != nil:
 		return err
 	case opt.query != "":
-		return printLookup(ctx, srv.Addr(), opt.query, opt.asJSON, stdout)
+		return explainRefusal(printLookup(ctx, srv.Addr(), opt.query, opt.asJSON, stdout), srv, zone)
 	}
 	if err := printServing(zone, srv, opt, stdout); err != nil {
 		return err
@@ -239,6 +239,15 @@ func printServing(zone *dns.Zone, srv *dns.Server, opt options, stdout io.Writer
 	}
 	_, err := fmt.Fprintln(stdout, line)
 	return err
+}
+
+// explainRefusal adds the cause to the error of a refused query, which Go's resolver only calls "server misbehaving".
+func explainRefusal(err error, srv *dns.Server, zone *dns.Zone) error {
+	if err == nil || srv.Stats().Refused == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: refused, and not in %s (use the full name, or see -reverse, -upstream and -recursion)",
+		err, strings.Join(zone.Origins(), " or "))
 }
 
 // printLookup prints the addresses of a name, or the names of an address, as Go's resolver gets them.

@@ -291,3 +291,11 @@ func writeTempFile(t *testing.T, text string) string {
 	}
 	return file
 }
+
+func TestRefusedQueryIsExplained(t *testing.T) {
+	for name, want := range map[string]bool{"web.shop": true, "10.96.0.10": true, "none.shop.svc.cluster.local": false} {
+		if status, _, errs := resolve(t, "", "-query", name, "testdata"); status != 1 || strings.Contains(errs, "not in cluster.local.") != want {
+			t.Errorf("%s: status %d, %s", name, status, errs)
+		}
+	}
+}

@@ -539,3 +539,11 @@ spec: {clusterIP: 192.0.2.1, clusterIPs: [192.0.2.1], ports: [{port: 80}]}
 		t.Error("still served after the end")
 	}
 }
+
+func TestUnknownNodeIsNamed(t *testing.T) {
+	for node, want := range map[string]bool{"n1": false, "N1": true} {
+		if status, _, errs := runVIP(t, "", "-plan", "-node", node, "testdata"); status != 0 || strings.Contains(errs, "no Node") != want {
+			t.Errorf("%s: status %d, %s", node, status, errs)
+		}
+	}
+}

@@ -55,6 +55,10 @@ func (in *input) loadTracker(ctx context.Context) (*service.Tracker, error) {
 	// If the manifests have nodes, pods on unknown nodes are omitted, as in Kubernetes.
 	keys := slices.Sorted(maps.Keys(all))
 	nodes := slices.ContainsFunc(keys, func(key string) bool { return strings.HasPrefix(key, "Node ") })
+	// A query may ask about any node.
+	if node := in.opt.proxy.Node; nodes && in.opt.query == "" && node != "" && !slices.Contains(keys, "Node "+node) {
+		in.Say("-node: there is no Node %q in the manifests", node)
+	}
 	tracker, err := service.NewTracker(service.TrackerConfig{NeedNode: nodes})
 	if err != nil {
 		return nil, err
