@@ -170,7 +170,7 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 	target := Target{Node: cfg.Node, Pods: slices.Clone(cfg.Pods), Table: cfg.Table, PodPrefixes: slices.Clone(cfg.PodPrefixes), LogDenied: cfg.LogDenied, DryRun: cfg.DryRun}
 	sourceCheck := rules.SourceCheckFor(nft.RunningKernel())
-	c.Trial, _ = snapshot{}.compilePlan(rules.Target(target), sourceCheck)
+	c.Trial = snapshot{}.compilePlan(rules.Target(target), sourceCheck)
 	owner, err := nft.OpenOwner(c)
 	if err != nil {
 		return nil, fmt.Errorf("netpolicy: opening: %w", err)

@@ -54,17 +54,17 @@ func (p *Plan) Elements() int {
 // Compile builds the plan for t. It does no I/O, and takes time proportional to the plan's size. Before Linux 5.19, an
 // Enforcer's table differs from it: the check for spoofed sources has a chain of its own.
 func (p *Policies) Compile(t Target) *Plan {
-	plan, _ := p.state.compilePlan(rules.Target(t), rules.WithPolicies)
+	plan := p.state.compilePlan(rules.Target(t), rules.WithPolicies)
 	return &Plan{*plan}
 }
 
-// compilePlan returns the complete table, and the index from which later changes are computed.
-func (s snapshot) compilePlan(t rules.Target, check rules.SourceCheck) (*nft.Plan, *elementIndex) {
-	plan, index := s.compileUnsorted(t, check)
-	return sortPlan(plan), index
+// compilePlan returns the complete table.
+func (s snapshot) compilePlan(t rules.Target, check rules.SourceCheck) *nft.Plan {
+	plan, _ := s.compileUnsorted(t, check)
+	return sortPlan(plan)
 }
 
-// compileUnsorted is compilePlan with the elements in any order.
+// compileUnsorted is compilePlan with the elements in any order. It also returns the index from which later changes are computed.
 func (s snapshot) compileUnsorted(t rules.Target, check rules.SourceCheck) (*nft.Plan, *elementIndex) {
 	plan := &nft.Plan{Table: cmp.Or(t.Table, nft.PolicyTable), Chains: rules.Chains(t, check), Sets: rules.Sets()}
 	tables := newElementIndex(t)

@@ -306,7 +306,7 @@ func TestSwapUnderPacket(t *testing.T) {
 
 // Linux 5.10 looks up reverse paths only in prerouting. Validate knows its other restriction: a map is not a set.
 func TestPlanFitsOldKernels(t *testing.T) {
-	plan, _ := snapshot{}.compilePlan(rules.Target{}, rules.SourceCheckFor(nft.KernelVersion{5, 10}))
+	plan := snapshot{}.compilePlan(rules.Target{}, rules.SourceCheckFor(nft.KernelVersion{5, 10}))
 	must(t, plan.Validate())
 	var found []string
 	for _, c := range plan.Chains {

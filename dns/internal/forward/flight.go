@@ -203,7 +203,7 @@ func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) 
 	}
 	if !ok {
 		if reply = fl.truncatedReply; reply == nil {
-			reply = appendFailure(nil, fl.key, cmp.Or(fl.rcode, rcodeServFail))
+			reply = buildFailure(fl.key, cmp.Or(fl.rcode, rcodeServFail))
 			f.stats.Failed++
 		}
 		f.cache.storeFailure(fl.key, reply, now)

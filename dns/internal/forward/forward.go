@@ -96,7 +96,7 @@ func (f *Forwarder) startOrJoinFlight(key []byte, done func([]byte)) {
 	if p, ok := f.loopProbes[string(firstLabel(key))]; ok && done != nil {
 		f.mu.Unlock()
 		f.breakLoop(p)
-		done(appendFailure(nil, key, rcodeServFail))
+		done(buildFailure(key, rcodeServFail))
 		return
 	}
 	fl := f.flights[string(key)]
@@ -128,7 +128,7 @@ func (f *Forwarder) shedQuery(key []byte, now time.Duration, done func([]byte)) 
 	}
 	reply, ok := f.cache.lookupStale(nil, key, now, 0)
 	if !ok {
-		reply = appendFailure(nil, key, rcodeServFail)
+		reply = buildFailure(key, rcodeServFail)
 	}
 	done(reply)
 }
@@ -235,7 +235,7 @@ func (f *Forwarder) Close() error {
 	for f.timeline.Len() > 0 {
 		fl := f.timeline.flights[0]
 		if fl.state == flightOpen {
-			left = append(left, f.finishFlight(fl, flightFailed, appendFailure(nil, fl.key, rcodeServFail)))
+			left = append(left, f.finishFlight(fl, flightFailed, buildFailure(fl.key, rcodeServFail)))
 		} else {
 			f.releaseFlight(fl)
 		}

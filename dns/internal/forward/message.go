@@ -56,9 +56,9 @@ func appendHeader(dst, key []byte, flags, rcode byte) []byte {
 	return append(dst, key[:len(key)-1]...)
 }
 
-// appendFailure appends a reply with rcode and no records.
-func appendFailure(dst, key []byte, rcode byte) []byte {
-	return appendHeader(dst, key, 0x81, 0x80|rcode) // QR and RD; RA
+// buildFailure builds a reply with rcode and no records.
+func buildFailure(key []byte, rcode byte) []byte {
+	return appendHeader(nil, key, 0x81, 0x80|rcode) // QR and RD; RA
 }
 
 // buildUpstreamQuery builds the message for an upstream. Its OPT record has only the payload size and DO; clients' options are never

@@ -88,7 +88,7 @@ func prefetchNodes(nodes []*treeNode) (sum uint64) {
 // prefetchRecords loads the headers of records and the start of their keys. It skips 0.
 //
 //go:noinline
-func (t chunkTable) prefetchRecords(refs []ref) (sum byte) {
+func (t chunkTable) prefetchRecords(refs []ref) (sum byte) { //nolint:unparam // without a result the compiler drops the loads
 	for _, r := range refs {
 		if r != 0 {
 			record := t[r.chunkIndex()].mem[uint32(r):]
