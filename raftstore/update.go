@@ -119,7 +119,20 @@ func (o *Op) uncommittedKV(keysOnly bool) KV {
 // Put sets a key when the transaction commits. Update returns ErrConflict without retrying if an If condition fails at
 // commit, or if IfRevision or IfAbsent fails at the transaction's revision: waiting would not make them true.
 func (t *Tx) Put(key string, value []byte, opts ...WriteOption) {
-	o, err := collectWriteOptions("Tx", key, true, opts)
+	t.addConditionalWrite(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...)}, opts)
+}
+
+// Delete deletes a key when the transaction is committed.
+func (t *Tx) Delete(key string) { t.addToWriteSet(Op{Kind: DeleteKey, Key: key}) }
+
+// DeleteIf is Delete with conditions, which work as in [Tx.Put].
+func (t *Tx) DeleteIf(key string, opts ...WriteOption) {
+	t.addConditionalWrite(Op{Kind: DeleteKey, Key: key}, opts)
+}
+
+func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
+	key := op.Key
+	o, err := collectWriteOptions("Tx", key, op.Kind == PutKey, opts)
 	n := len(o.conds)
 	if err == nil && len(o.ifRevisions) == 1 {
 		n--
@@ -135,11 +148,9 @@ func (t *Tx) Put(key string, value []byte, opts ...WriteOption) {
 	for _, c := range o.conds[n:] {
 		t.addToReadSet(mvcc.Span{Lo: key}, c)
 	}
-	t.addToWriteSet(Op{Kind: PutKey, Key: key, Value: append([]byte{}, value...), Lease: o.lease})
+	op.Lease = o.lease
+	t.addToWriteSet(op)
 }
-
-// Delete deletes a key when the transaction is committed.
-func (t *Tx) Delete(key string) { t.addToWriteSet(Op{Kind: DeleteKey, Key: key}) }
 
 func (t *Tx) addToWriteSet(o Op) {
 	if _, again := t.writes[o.Key]; !again {

@@ -26,8 +26,8 @@ func If(conds ...Cond) WriteOption {
 	return writeOption(func(o *writeOptions) { o.conds = append(o.conds, conds...) })
 }
 
-// IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put], [Store.Delete] and
-// [Tx.Put] accept it, and only once.
+// IfRevision requires that the key was last put at revision r, or is absent if r is 0. Only [Store.Put], [Store.Delete],
+// [Tx.Put] and [Tx.DeleteIf] accept it, and only once.
 func IfRevision(r Revision) WriteOption {
 	return writeOption(func(o *writeOptions) { o.ifRevisions = append(o.ifRevisions, r) })
 }

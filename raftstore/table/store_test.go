@@ -194,3 +194,45 @@ func TestReconcileWhileLeading(t *testing.T) {
 		t.Errorf("a write with the fence of a leadership that is over: %v", err)
 	}
 }
+
+// Admit sees every kind of write with the stored value, and its own writes share the transaction.
+func TestAdmit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, s := t.Context(), raftstoretest.New(t, 1).Any()
+		type row struct{ Wanted, Allotted int }
+		rows, errOdd := New[row](s, "/rows/"), errors.New("odd")
+		rows.Admit = func(tx *raftstore.Tx, key string, old, v *row) error {
+			switch {
+			case v == nil:
+				tx.Delete("/claims/" + key)
+			case v.Wanted%2 == 1:
+				tx.Put("/claims/odd", nil)
+				return errOdd
+			case old == nil:
+				tx.Put("/claims/"+key, nil)
+				v.Allotted = 7
+			default:
+				v.Allotted = old.Allotted
+			}
+			return nil
+		}
+		expect := func(_ raftstore.Revision, err error) func(error, row, int) {
+			return func(wantErr error, want row, claims int) {
+				t.Helper()
+				got, _ := rows.Get(ctx, "a")
+				n, _ := s.Count(ctx, raftstore.Range{Prefix: "/claims/"})
+				if !errors.Is(err, wantErr) || got.Value != want || n != claims {
+					t.Errorf("%v, %v, %d claims; want %v, %v, %d", err, got.Value, n, wantErr, want, claims)
+				}
+			}
+		}
+		expect(rows.Put(ctx, "a", row{Wanted: 2}))(nil, row{2, 7}, 1)
+		expect(rows.Put(ctx, "a", row{Wanted: 4, Allotted: 1}))(nil, row{4, 7}, 1)
+		expect(rows.Put(ctx, "a", row{Wanted: 5}))(errOdd, row{4, 7}, 1)
+		expect(rows.Put(ctx, "a", row{Wanted: 6}, raftstore.IfAbsent()))(raftstore.ErrConflict, row{4, 7}, 1)
+		expect(rows.Update(ctx, "a", func(r *row) error { *r = row{Wanted: 8}; return nil }))(nil, row{8, 7}, 1)
+		expect(rows.Update(ctx, "a", func(r *row) error { r.Wanted++; return nil }))(errOdd, row{8, 7}, 1)
+		expect(rows.Delete(ctx, "a", raftstore.IfRevision(1)))(raftstore.ErrConflict, row{8, 7}, 1)
+		expect(rows.Delete(ctx, "a"))(nil, row{}, 0)
+	})
+}

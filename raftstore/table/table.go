@@ -68,10 +68,15 @@ func (e *DecodeError) Unwrap() error { return e.Err }
 // methods are safe for concurrent use, and return the errors of the store's methods of the same name.
 type Table[T any] struct {
 	// Logger gets one warning for each version of a value that cannot be decoded, and one when an Index panics. Default:
-	// none. Set Logger and Codec before using the table.
+	// none. Set Logger, Codec and Admit before using the table.
 	Logger *slog.Logger
 	// Codec encodes and decodes values. Default: JSON.
 	Codec Codec[T]
+	// Admit sees each write through this Table, in the write's transaction. old is the stored value, or nil if there is none
+	// that decodes; v is the new one, or nil for a deletion. It may refuse the write, change *v (to keep the fields that have
+	// another author, say) and use other keys through tx. It may run several times, and must not modify what the maps and
+	// slices of v hold, since the caller owns them. With Admit, Put and Delete read the row first. Default: none.
+	Admit func(tx *raftstore.Tx, key string, old, v *T) error
 
 	store   store
 	prefix  string
@@ -245,6 +250,9 @@ func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.Wr
 	if err := t.checkRowKey(key); err != nil {
 		return err
 	}
+	if err := t.admitWrite(tx, key, &v); err != nil {
+		return err
+	}
 	b, err := t.encodeValue(key, v)
 	if err == nil {
 		tx.Put(t.prefix+key, b, opts...)
@@ -252,9 +260,29 @@ func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.Wr
 	return err
 }
 
+// admitWrite calls Admit, if it is set, with the stored value.
+func (t *Table[T]) admitWrite(tx *raftstore.Tx, key string, v *T) error {
+	if t.Admit == nil {
+		return nil
+	}
+	var old *T
+	switch kv, err := tx.Get(t.prefix + key); {
+	case err == nil:
+		if row, err := t.decodeRow(kv); err == nil {
+			old = &row.Value
+		}
+	case !errors.Is(err, raftstore.ErrNotFound):
+		return err
+	}
+	return t.Admit(tx, key, old, v)
+}
+
 // DeleteTx is Delete in a transaction.
 func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error {
 	err := t.checkRowKey(key)
+	if err == nil {
+		err = t.admitWrite(tx, key, nil)
+	}
 	if err == nil {
 		tx.Delete(t.prefix + key)
 	}
@@ -265,6 +293,9 @@ func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error {
 func (t *Table[T]) Put(ctx context.Context, key string, v T, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
+	}
+	if t.Admit != nil {
+		return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.PutTx(tx, key, v, opts...) })
 	}
 	b, err := t.encodeValue(key, v)
 	if err != nil {
@@ -290,21 +321,28 @@ func (t *Table[T]) Update(ctx context.Context, key string, f func(*T) error, opt
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
 	}
-	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
-		kv, err := tx.Get(t.prefix + key)
-		if err != nil {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.UpdateTx(tx, key, f, opts...) })
+}
+
+// UpdateTx is Update in a transaction.
+func (t *Table[T]) UpdateTx(tx *raftstore.Tx, key string, f func(*T) error, opts ...raftstore.WriteOption) error {
+	if err := t.checkRowKey(key); err != nil {
+		return err
+	}
+	kv, err := tx.Get(t.prefix + key)
+	if err != nil {
+		return err
+	}
+	b, err := t.modifyValue(kv, func(v *T) error {
+		if err := f(v); err != nil {
 			return err
 		}
-		b, err := t.modifyValue(kv, f)
-		if err != nil {
-			return err
-		}
-		if len(opts) == 0 && bytes.Equal(b, kv.Value) {
-			return nil
-		}
-		tx.Put(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
-		return nil
+		return t.admitWrite(tx, key, v)
 	})
+	if err == nil && (len(opts) > 0 || !bytes.Equal(b, kv.Value)) {
+		tx.Put(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
+	}
+	return err
 }
 
 // modifyValue returns what a stored value becomes through f.
@@ -334,7 +372,16 @@ func (t *Table[T]) Delete(ctx context.Context, key string, opts ...raftstore.Wri
 	if err := t.checkRowKey(key); err != nil {
 		return 0, err
 	}
-	return t.store.Delete(ctx, t.prefix+key, opts...)
+	if t.Admit == nil {
+		return t.store.Delete(ctx, t.prefix+key, opts...)
+	}
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		if err := t.admitWrite(tx, key, nil); err != nil {
+			return err
+		}
+		tx.DeleteIf(t.prefix+key, opts...)
+		return nil
+	})
 }
 
 // All yields all rows at one revision, sorted by key, and skips values that cannot be decoded. An error ends the sequence.
