@@ -34,9 +34,17 @@ func (s *State) DaemonSetPods(pod Pod) []Pod {
 	return pods
 }
 
+// DaemonSetPod returns the copy that [State.DaemonSetPods] makes for a node, whether or not the template selects that node.
+func DaemonSetPod(template Pod, node string) Pod { return pinDaemonPod(asDaemonTemplate(template), node) }
+
+func asDaemonTemplate(template Pod) Pod {
+	p := template.clonePod()
+	p.DaemonSet, p.Tolerations = template.Name, append(p.Tolerations, daemonTolerations...)
+	return p
+}
+
 func compileDaemonSet(template Pod) *compiledSpec {
-	spec := &compiledSpec{pod: template.clonePod()}
-	spec.pod.DaemonSet, spec.pod.Tolerations = template.Name, append(spec.pod.Tolerations, daemonTolerations...)
+	spec := &compiledSpec{pod: asDaemonTemplate(template)}
 	for _, term := range template.NodeAffinity {
 		var c validator
 		if c.checkNodeTerm("", term); len(c.Faults) == 0 { // SetPod reports the others
