@@ -33,7 +33,7 @@ func (m *Members) chooseAdvertiseAddr(current netip.Addr, seeds, peers []netip.A
 	if addr := routes.ChooseSource(m.ctx, current, seeds, peers); addr.IsValid() {
 		return addr
 	}
-	if m.cfg.Network == nil && (current.IsLoopback() || len(seeds)+len(peers) == 0) {
+	if m.cfg.usesSystemNetwork() && (current.IsLoopback() || len(seeds)+len(peers) == 0) {
 		if addr := discovery.DefaultAdvertiseAddr(routes.IPv4Only); !addr.IsLoopback() {
 			return addr
 		}

@@ -68,7 +68,9 @@ type Config struct {
 	// the same rule on all members, or their views will differ. Default: every node with the cluster's name and key is
 	// admitted.
 	Admit func(name string, addr netip.AddrPort) error
-	// Network is where to listen and dial. Default: the operating system's.
+	// Network is where to listen and dial. One that only wraps the operating system's says so with a method
+	// Unwrap() clusterparts.Network, and the machine's addresses are then detected as they are by default. Default: the
+	// operating system's.
 	Network clusterparts.Network
 	// Preset chooses timings. Default LAN.
 	Preset Preset
@@ -238,7 +240,12 @@ func isHostNameAndPort(addr string) bool {
 }
 
 // detectsAddrs reports whether Attributes.Addrs comes from the machine's interfaces.
-func (s *settings) detectsAddrs() bool { return s.Network == nil && s.Attributes.Addrs == nil }
+func (s *settings) detectsAddrs() bool { return s.usesSystemNetwork() && s.Attributes.Addrs == nil }
+
+func (s *settings) usesSystemNetwork() bool {
+	wrapper, ok := s.Network.(interface{ Unwrap() clusterparts.Network })
+	return s.Network == nil || ok && wrapper.Unwrap() == clusterparts.SystemNetwork{}
+}
 
 // isValidMemberName reports whether name is an RFC 1123 subdomain: labels of a to z, 0 to 9 and inner dashes. This excludes
 // '~', the separator in wire names.
