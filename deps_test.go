@@ -42,6 +42,9 @@ var linked = map[string]int{
 
 const linkedTogether = 28
 
+// linkedAbove is the same for the packages above the parts.
+var linkedAbove = map[string]int{"cluster/workload": 14, "cluster": 31}
+
 // parts are the packages that never import one another. Each includes its subpackages.
 var parts = []string{"raftstore", "membership", "scheduler", "service", "dns", "netpolicy"}
 
@@ -98,6 +101,11 @@ func TestLinkedModules(t *testing.T) {
 	if got := modulesOf(t, all...); len(got) > linkedTogether {
 		t.Errorf("all packages link %d modules, at most %d: %v", len(got), linkedTogether, got)
 	}
+	for p, limit := range linkedAbove {
+		if got := modulesOf(t, module+"/"+p); len(got) > limit {
+			t.Errorf("%s links %d modules, at most %d: %v", p, len(got), limit, got)
+		}
+	}
 }
 
 // part is the part that the import path belongs to, or "".
@@ -113,6 +121,9 @@ func part(path string) string {
 	return ""
 }
 
+// isAboveParts reports whether a package is cluster or one below it, which wire the parts together.
+func isAboveParts(path string) bool { return strings.HasPrefix(path+"/", module+"/cluster/") }
+
 func TestPartsImportNoneOfEachOther(t *testing.T) {
 	for _, p := range golist(t, module+"/...") {
 		rel := strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, module), "/")
@@ -121,7 +132,9 @@ func TestPartsImportNoneOfEachOther(t *testing.T) {
 		}
 		for _, i := range p.Imports {
 			switch of := part(i); {
-			case of != "" && of != part(p.ImportPath):
+			case isAboveParts(i) && !isAboveParts(p.ImportPath):
+				t.Errorf("%s imports %s, which stands above it", p.ImportPath, i)
+			case of != "" && of != part(p.ImportPath) && !isAboveParts(p.ImportPath):
 				t.Errorf("%s imports %s: the parts import none of each other, and root and internal import no part", p.ImportPath, i)
 			case strings.HasPrefix(i, module+"/examples/"):
 				t.Errorf("%s imports the example %s", p.ImportPath, i)

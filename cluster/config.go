@@ -1,0 +1,144 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// Config describes a node. Name and Dir are required; with nothing else set, the node is a cluster of one on the loopback
+// interface.
+type Config struct {
+	// Name is unique in the cluster: a DNS name in lower case, of at most 63 characters. Required.
+	Name string
+	// Dir holds the node's store, and the logs and claims of its pods. It is created if it is missing. Required.
+	Dir string
+	// Cluster is the cluster's name, a DNS label. Nodes with different names refuse each other. Default "cluster".
+	Cluster string
+
+	// Listen is the address for all traffic between nodes: one port, TCP and UDP. Default "127.0.0.1:0". Give a fixed port to a
+	// node that is to be restarted, and that others name in Join.
+	Listen string
+	// Advertise is the address at which the others reach the node; port 0 means that of Listen. Default: Listen or, for a
+	// wildcard, the local address that leads to the other nodes.
+	Advertise netip.AddrPort
+	// Join lists host:port addresses of any nodes; it may include this one. They are retried indefinitely.
+	Join []string
+	// BootstrapExpect forms a cluster once this many nodes with the same setting have met: 1 to 9, usually 3. A node that has
+	// data ignores it. Default: 1 without Join, so that the first node starts a cluster; with Join, the node only joins.
+	BootstrapExpect int
+	// Learner keeps the node from voting in the store and from running the controllers. By default up to five nodes vote.
+	Learner bool
+	// TLS makes all connections between nodes use mutual TLS, and signs gossip: see raftstore.Config.TLS and raftstore.LoadTLS.
+	// Each node needs a certificate for its Name. It does not cover the traffic of pods. Default: no authentication, so whoever
+	// reaches Listen can run pods.
+	TLS *tls.Config
+	// Network is where the node listens and dials. Default: the operating system's.
+	Network clusterparts.Network
+
+	// Run runs one pod until it ends, and returns nil if the pod succeeded. An error with a method ExitCode() int sets the
+	// exit code; a panic is a failure. When ctx ends, Run stops the pod and returns; [Running] has the details. Calls for
+	// different pods are concurrent. [Processes] and [Goroutines] are ready to use. Default: the node takes no pods.
+	Run func(ctx context.Context, r Running) error
+	// Probe is the check of pods that have no Readiness of their own, and of probes that name no check. It returns nil if the
+	// pod is well, and by ctx's end at the latest. Default [ProbeTCP].
+	Probe func(ctx context.Context, r Running) error
+	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine.
+	Resources scheduler.Resources
+	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.Members.Set.
+	Labels clusterparts.Labels
+	Taints []scheduler.Taint
+	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address on Linux or Windows,
+	// else [SharedAddress].
+	PodNetwork PodNetwork
+
+	// Failover is the time within which the pods of a node that has died or is cut off are started elsewhere. Heartbeats and
+	// leases follow from it. A short one mistakes a stalled machine for a dead one. 1 s to 1 h, the same on all nodes. Default 30 s.
+	Failover time.Duration
+	// Controllers run on the node that leads, besides the built-in ones. Give all nodes that are not learners the same.
+	Controllers []workload.Controller
+	// Tune is called once by Open. It may change the parts' configurations, replace parts, and leave them out.
+	Tune func(*Parts)
+	// Logger receives the log of all parts. Default: no logging.
+	Logger *slog.Logger
+}
+
+// timings follow from Failover. The worst case is the death of the node that leads: after up to four heartbeats the store has
+// a new leader, which gives every lease its whole time again, and then the node has to stay down for a while.
+type timings struct {
+	heartbeat time.Duration // of the store
+	lease     time.Duration // of a node, and of the leadership
+	lost      time.Duration // from the end of a node's lease to the eviction of its pods; AtMostOne pods stop within it
+}
+
+func timingsFor(failover time.Duration) timings {
+	heartbeat := min(max(failover/20, 50*time.Millisecond), 500*time.Millisecond)
+	return timings{heartbeat: heartbeat, lease: max(6*heartbeat, failover*3/10), lost: failover / 4}
+}
+
+// defaultAndValidateConfig checks what no part checks by itself, before anything is opened.
+func (c *Config) defaultAndValidateConfig() error {
+	c.Cluster, c.Listen, c.Failover = cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, "127.0.0.1:0"), cmp.Or(c.Failover, 30*time.Second)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if c.Network == nil {
+		c.Network = clusterparts.SystemNetwork{}
+	}
+	if c.Probe == nil {
+		c.Probe = ProbeTCP
+	}
+	if c.Resources == nil && c.Run != nil {
+		c.Resources = machineResources()
+	}
+	if len(c.Join) == 0 && c.BootstrapExpect == 0 && !c.Learner {
+		c.BootstrapExpect = 1
+	}
+
+	errs := validation.FieldErrors{Object: "cluster.Config"}
+	if errs.Check("Name", manifest.DNSSubdomain(c.Name)); len(c.Name) > 63 {
+		errs.Addf("Name", "has %d characters; must have at most 63", len(c.Name))
+	}
+	if c.Dir == "" {
+		errs.Add("Dir", "is required")
+	}
+	errs.Check("Cluster", manifest.DNSLabel(c.Cluster))
+	errs.Check("Listen", checkHostPort(c.Listen))
+	for i, addr := range c.Join {
+		errs.Check("Join["+strconv.Itoa(i)+"]", checkHostPort(addr))
+	}
+	if c.Advertise.IsValid() && c.Advertise.Addr().IsUnspecified() {
+		errs.Addf("Advertise", "is %v; must be an address that others can reach", c.Advertise)
+	}
+	if c.BootstrapExpect < 0 || c.BootstrapExpect > 9 || c.BootstrapExpect > 0 && c.Learner {
+		errs.Addf("BootstrapExpect", "is %d; must be 0 to 9, and 0 for a learner", c.BootstrapExpect)
+	}
+	if c.Failover < time.Second || c.Failover > time.Hour {
+		errs.Addf("Failover", "is %v; must be 1s to 1h", c.Failover)
+	}
+	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
+	c.PodNetwork.defaultAndValidateNetwork(c, &errs)
+	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
+	errs.AddErrors("", described.Validate())
+	return errors.Join(errs.Err(), workload.ValidateControllers(c.Controllers))
+}
+
+func checkHostPort(addr string) string {
+	if _, port, err := net.SplitHostPort(addr); err == nil {
+		if _, err := strconv.ParseUint(port, 10, 16); err == nil {
+			return ""
+		}
+	}
+	return "is " + strconv.Quote(addr) + "; must be host:port"
+}

@@ -1,0 +1,2 @@
+// Package cluster opens a node with all parts of clusterparts wired together.
+package cluster

@@ -1,0 +1,350 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
+	"golang.org/x/sync/errgroup"
+)
+
+// heartbeat keeps the node's row and lease. A session is the life of one lease. While it lasts, nobody evicts the node's pods.
+type heartbeat struct {
+	node    *Node
+	rows    *table.Table[NodeInfo] // without Admit
+	stop    context.CancelFunc
+	stopped chan struct{}
+
+	mu         sync.Mutex
+	session    uint64
+	endSession context.CancelCauseFunc
+	validUntil time.Time // the lease lives at least that long
+	up         bool      // the node has caught up in this session
+	expiry     *time.Timer
+	lastErr    error
+}
+
+func newHeartbeat(n *Node) *heartbeat {
+	return &heartbeat{node: n, rows: table.New[NodeInfo](n.Store, nodePrefix), stopped: make(chan struct{})}
+}
+
+func (h *heartbeat) startHeartbeat() {
+	n := h.node
+	ctx, stop := context.WithCancel(n.ctx)
+	h.stop = stop
+	n.loops.Go(func() {
+		n.repeatLoop(ctx, "heartbeat", h.runSession)
+		close(h.stopped)
+		<-n.ctx.Done()
+		h.extendLease(time.Time{})
+	})
+}
+
+// leaseEnd returns until when the node is sure that its pods are its own, or the zero time if it is not sure now.
+func (h *heartbeat) leaseEnd() time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.up || !time.Now().Before(h.validUntil) {
+		return time.Time{}
+	}
+	return h.validUntil
+}
+
+func (h *heartbeat) describeLease() string {
+	if !h.leaseEnd().IsZero() {
+		return ""
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lastErr != nil {
+		return "it has no lease: " + h.lastErr.Error()
+	}
+	return "it is catching up with the cluster"
+}
+
+// extendLease records how long the lease lives. The timer does not depend on any call to the store coming back.
+func (h *heartbeat) extendLease(until time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.expiry != nil {
+		h.expiry.Stop()
+	}
+	if h.validUntil = until; !until.IsZero() && h.node.agent != nil {
+		h.expiry = time.AfterFunc(time.Until(until), h.node.agent.reconsiderAllPods)
+	}
+}
+
+func (h *heartbeat) setUp(up bool, err error) {
+	h.mu.Lock()
+	h.up, h.lastErr = up, err
+	h.mu.Unlock()
+	if h.node.agent != nil {
+		h.node.agent.reconsiderAllPods()
+	}
+}
+
+// runSession gets a lease, and renews it until that fails.
+func (h *heartbeat) runSession(parent context.Context) (err error) {
+	n := h.node
+	ctx, end := context.WithCancelCause(parent)
+	defer end(nil)
+	defer func() {
+		if parent.Err() == nil { // otherwise the node shuts down, and the lease still covers its pods
+			h.setUp(false, err)
+		}
+	}()
+	if err := n.Store.WaitReady(ctx); err != nil {
+		return err
+	}
+	began := time.Now()
+	lease, err := n.Store.GrantLease(ctx, 0, n.timings.lease)
+	if err != nil {
+		return err
+	}
+	h.extendLease(began.Add(lease.TTL))
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return h.renewLease(ctx, lease) })
+	g.Go(func() error {
+		if err := h.joinCluster(ctx, lease.ID, end); err != nil {
+			return err
+		}
+		return h.followAttributes(ctx)
+	})
+	return cmp.Or(g.Wait(), context.Cause(ctx))
+}
+
+func (h *heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) error {
+	for retry.Sleep(ctx, lease.TTL/6) {
+		began := time.Now()
+		h.mu.Lock()
+		deadline := h.validUntil
+		h.mu.Unlock()
+		attempt, cancel := context.WithDeadline(ctx, deadline)
+		renewed, err := h.node.Store.KeepAlive(attempt, lease.ID)
+		cancel()
+		if err != nil {
+			return fmt.Errorf("cluster: renewing the node's lease: %w", err)
+		}
+		h.extendLease(began.Add(renewed.Left))
+	}
+	return nil
+}
+
+// joinCluster registers the node, and calls it Up once it knows all that was decided while it was gone.
+func (h *heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, end context.CancelCauseFunc) error {
+	n := h.node
+	var status NodeStatus
+	rev, err := n.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
+		status, err = h.registerTx(tx, lease)
+		return err
+	})
+	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) {
+		n.stopForFault(err)
+	}
+	if err != nil {
+		return err
+	}
+	h.mu.Lock()
+	h.session, h.endSession = status.Session, end
+	h.mu.Unlock()
+	if err := n.waitLocally(ctx, rev); err != nil {
+		return err
+	}
+	if n.agent != nil {
+		n.agent.startAgent(status.Prefixes)
+	}
+	n.barrier.reconnectToHub()
+	if rev, err = h.changeStatus(ctx, func(s *NodeStatus) { s.State, s.Since = Up, time.Now().UTC() }); err != nil {
+		return err
+	}
+	h.setUp(true, nil)
+	if err := n.waitLocally(ctx, rev); err != nil || isClosed(n.ready) {
+		return err
+	}
+	close(n.ready)
+	return nil
+}
+
+// settings are what all nodes must agree on. Version is that of the format of everything under workload.Prefix.
+type settings struct {
+	Version  int         `json:"version"`
+	Mode     NetworkMode `json:"mode"`
+	NodeBits int         `json:"nodeBits,omitempty"`
+}
+
+const formatVersion = 1
+
+// checkSettings compares the stored settings with the node's own.
+func (n *Node) checkSettings(data []byte) error {
+	var stored settings
+	if err := json.Unmarshal(data, &stored); err != nil || stored.Version != formatVersion {
+		return fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", settingsKey, stored.Version, formatVersion, raftstore.ErrVersion)
+	}
+	if own := n.cfg.PodNetwork; stored.Mode != own.Mode || stored.NodeBits != own.NodeBits {
+		return &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork", Reason: fmt.Sprintf(
+			"has Mode %s and NodeBits %d; the cluster has %s and %d", own.Mode, own.NodeBits, stored.Mode, stored.NodeBits)}
+	}
+	return nil
+}
+
+func (h *heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (NodeStatus, error) {
+	n, name := h.node, h.node.cfg.Name
+	if kv, err := tx.Get(settingsKey); err != nil {
+		data, _ := json.Marshal(settings{formatVersion, n.cfg.PodNetwork.Mode, n.cfg.PodNetwork.NodeBits}) // plain fields
+		tx.Put(settingsKey, data)
+	} else if err := n.checkSettings(kv.Value); err != nil {
+		return NodeStatus{}, err
+	}
+	row, err := h.rows.GetTx(tx, name)
+	if err != nil {
+		if err := h.rows.PutTx(tx, name, NodeInfo{Name: name}); err != nil {
+			return NodeStatus{}, err
+		}
+	}
+	old, id := row.Value.Status, n.Store.Stats().ID
+	if old.State != "" && old.State != Lost && old.ID != id { // both would run the same pods
+		return old, fmt.Errorf("cluster: the name %s belongs to the node at %v, which is %s", name, old.Addr, old.State)
+	}
+	s := NodeStatus{
+		State: Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: n.cfg.Failover, Addr: n.addr,
+		RunsPods: n.agent != nil, NodeAttributes: n.currentAttributes(), Prefixes: old.Prefixes,
+	}
+	if s.RunsPods {
+		if s.Prefixes, err = allocatePrefixes(tx, &n.cfg.PodNetwork, name, old.Prefixes); err != nil {
+			return s, err
+		}
+	}
+	tx.Put(leasePrefix+name, nil, raftstore.OnLease(lease))
+	return s, h.rows.UpdateTx(tx, name, func(i *NodeInfo) error { i.Status = s; return nil })
+}
+
+var errSessionOver = errors.New("cluster: the leader has found the node down")
+
+// changeStatus changes the node's row, provided that the session still lasts.
+func (h *heartbeat) changeStatus(ctx context.Context, change func(*NodeStatus)) (raftstore.Revision, error) {
+	return h.node.Store.Update(ctx, func(tx *raftstore.Tx) error { return h.changeStatusTx(tx, change) })
+}
+
+func (h *heartbeat) changeStatusTx(tx *raftstore.Tx, change func(*NodeStatus)) error {
+	h.mu.Lock()
+	session := h.session
+	h.mu.Unlock()
+	return h.rows.UpdateTx(tx, h.node.cfg.Name, func(i *NodeInfo) error {
+		if i.Status.Session != session || !i.Status.State.hasLease() {
+			return errSessionOver
+		}
+		change(&i.Status)
+		return nil
+	})
+}
+
+// observeOwnRow ends the session if the store says that it is over, as after somebody has deleted the lease's key.
+func (h *heartbeat) observeOwnRow(s NodeStatus) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.endSession != nil && s.Session == h.session && !s.State.hasLease() {
+		h.endSession(errSessionOver)
+	}
+}
+
+// followAttributes copies the changes of the node's gossip attributes to its row, until ctx ends.
+func (h *heartbeat) followAttributes(ctx context.Context) error {
+	n := h.node
+	if n.Members != nil {
+		for ev, err := range n.Members.Watch(ctx) {
+			if err != nil { // the row keeps the last attributes
+				break
+			}
+			if ev.Op == clusterparts.Put && ev.Key == n.Members.Self().Name {
+				if _, err := h.changeStatus(ctx, func(s *NodeStatus) { s.NodeAttributes = n.currentAttributes() }); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	<-ctx.Done()
+	return nil
+}
+
+func (n *Node) currentAttributes() NodeAttributes {
+	a := n.cfg.initialAttributes()
+	if n.Members != nil {
+		a = n.Members.Self().Attributes
+	}
+	out := NodeAttributes{
+		Addrs: n.machineAddrs(), Labels: a.Labels, Resources: maps.Clone(a.Resources),
+		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining,
+	}
+	for _, text := range a.Taints {
+		if t, err := scheduler.ParseTaint(text); err == nil { // membership has validated it
+			out.Taints = append(out.Taints, t)
+		}
+	}
+	if addresses := int64(n.cfg.PodNetwork.addressesPerNode()); addresses > 0 && n.agent != nil {
+		if out.Resources == nil {
+			out.Resources = map[string]int64{}
+		}
+		if pods, limited := out.Resources[scheduler.ResourcePods]; !limited || pods > addresses {
+			out.Resources[scheduler.ResourcePods] = addresses
+		}
+	}
+	return out
+}
+
+// machineAddrs returns the advertised address, and one of the other family if the machine has one.
+func (n *Node) machineAddrs() []netip.Addr {
+	addrs := []netip.Addr{n.addr.Addr().WithZone("")}
+	var others []netip.Addr
+	if n.Members != nil {
+		others = n.Members.Self().Attributes.Addrs
+	}
+	if n.namespaces != nil {
+		others = append(slices.Clip(others), n.namespaces.siblingAddrs(addrs[0])...)
+	}
+	if i := slices.IndexFunc(others, func(a netip.Addr) bool { return a.Is4() != addrs[0].Is4() }); i >= 0 {
+		addrs = append(addrs, others[i])
+	}
+	return addrs
+}
+
+// stopRenewing ends the heartbeat, and leaves the lease to run out.
+func (h *heartbeat) stopRenewing() {
+	h.stop()
+	<-h.stopped
+}
+
+// announceAbsence moves the node to a long lease that nobody renews.
+func (h *heartbeat) announceAbsence(ctx context.Context) error {
+	n := h.node
+	ctx, cancel := context.WithTimeout(ctx, 2*n.timings.lease) // the last nodes of a cluster to stop have no majority
+	defer cancel()
+	h.stopRenewing()
+	began := time.Now()
+	lease, err := n.Store.GrantLease(ctx, 0, max(n.cfg.Failover, time.Minute))
+	if err != nil {
+		return err
+	}
+	_, err = n.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if _, err := tx.Get(leasePrefix + n.cfg.Name); err != nil {
+			return errSessionOver
+		}
+		tx.Put(leasePrefix+n.cfg.Name, nil, raftstore.OnLease(lease.ID))
+		return h.changeStatusTx(tx, func(s *NodeStatus) { s.State, s.Since = Away, time.Now().UTC() })
+	})
+	if err == nil {
+		h.extendLease(began.Add(lease.TTL))
+	}
+	return err
+}

@@ -1,0 +1,214 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
+)
+
+// LocalConfig configures [Local]. The zero value is three nodes that take no pods.
+type LocalConfig struct {
+	// Nodes is how many there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default 3.
+	Nodes int
+	// Node is the Config of every node. Local sets Name, Dir, Listen, Join, BootstrapExpect, Learner and Network in it. Failover
+	// defaults to 5 s here.
+	Node Config
+	// Configure may change one node's Config, each time before it is opened.
+	Configure func(*Config)
+	// Dir has a directory for each node. Default: a temporary one, which Close removes.
+	Dir string
+	// InMemory also keeps the stores' disks and the pods' sockets in memory, so that the cluster can run in a testing/synctest
+	// bubble, in virtual time. Pods then have to use Running.Listen or Running.Network, and services are reached through those and
+	// Node.Dialer: there is no Proxy. Default: pods have real addresses of the loopback network, and may be processes.
+	InMemory bool
+}
+
+// LocalCluster is several nodes in one process. They talk over a network in memory, which can be cut. It is safe for concurrent use.
+type LocalCluster struct {
+	cfg       LocalConfig
+	names     []string
+	temporary bool
+	network   *memnet.Net
+	ports     *memoryPorts
+
+	mu    sync.Mutex
+	nodes map[string]*Node
+	disks map[string]*disk.Disk
+}
+
+const localPort = 7000
+
+// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready; ctx limits only that wait.
+// Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
+func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
+	if cfg.Nodes = cmp.Or(cfg.Nodes, 3); cfg.Nodes < 1 || cfg.Nodes > 1000 {
+		errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
+		errs.Addf("Nodes", "is %d; must be 1 to 1000", cfg.Nodes)
+		return nil, errs.Err()
+	}
+	c := &LocalCluster{cfg: cfg, temporary: cfg.Dir == "", nodes: map[string]*Node{}, disks: map[string]*disk.Disk{}}
+	if c.temporary {
+		if c.cfg.Dir, err = os.MkdirTemp("", "cluster"); err != nil {
+			return nil, fmt.Errorf("cluster: %w", err)
+		}
+	}
+	c.network, c.ports = memnet.New(memnet.Config{Backlog: 1024}), &memoryPorts{real: map[string]string{}}
+	for i := range cfg.Nodes {
+		c.names = append(c.names, fmt.Sprint("n", i+1))
+		c.network.Host(c.names[i]) // in this order, so that each has the same address in every run
+	}
+	for _, name := range c.names {
+		if _, err := c.Start(name); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
+	for _, n := range c.Nodes() {
+		if err := n.WaitReady(ctx); err != nil {
+			return nil, errors.Join(err, c.Close())
+		}
+	}
+	return c, nil
+}
+
+// Start opens a node that has been closed, from its directory, and returns it without waiting for it to be ready. Errors: a
+// *clusterparts.FieldError if there is no such node or it is running, and those of [Open].
+func (c *LocalCluster) Start(name string) (*Node, error) {
+	c.mu.Lock() // held across Open, so that a node is not opened twice
+	defer c.mu.Unlock()
+	i := slices.Index(c.names, name)
+	if n := c.nodes[name]; i < 0 || n != nil && !isClosed(n.done) {
+		return nil, &clusterparts.FieldError{Object: "cluster.LocalCluster", Path: "name", Reason: fmt.Sprintf("is %q; must be a node that is closed", name)}
+	}
+	n, err := Open(c.configureNode(name, i))
+	if err == nil {
+		c.nodes[name] = n
+	}
+	return n, err
+}
+
+func (c *LocalCluster) configureNode(name string, i int) Config {
+	cfg, host, voters := c.cfg.Node, c.network.Host(name), min(len(c.names), 3)
+	addrOf := func(name string) string { return netip.AddrPortFrom(c.network.Host(name).Addr(), localPort).String() }
+	cfg.Name, cfg.Dir, cfg.Listen, cfg.Network = name, filepath.Join(c.cfg.Dir, name), addrOf(name), host
+	cfg.Join, cfg.BootstrapExpect, cfg.Learner, cfg.Failover = nil, 0, i >= voters, cmp.Or(cfg.Failover, 5*time.Second)
+	for _, other := range c.names[:voters] {
+		if other != name {
+			cfg.Join = append(cfg.Join, addrOf(other))
+		}
+	}
+	if !cfg.Learner {
+		cfg.BootstrapExpect = voters
+	}
+	if cfg.PodNetwork.Mode = cmp.Or(cfg.PodNetwork.Mode, Loopback); !c.cfg.InMemory {
+		cfg.PodNetwork.Network = clusterparts.SystemNetwork{}
+	} else if cfg.PodNetwork.Mode == Loopback {
+		cfg.PodNetwork.Network = memoryPodNetwork{host, c.ports}
+	}
+	if c.cfg.Configure != nil {
+		c.cfg.Configure(&cfg)
+	}
+	if c.cfg.InMemory {
+		if c.disks[name] == nil {
+			c.disks[name] = disk.New()
+		}
+		tune, storeDisk := cfg.Tune, c.disks[name]
+		cfg.Tune = func(p *Parts) {
+			p.Store.FS, p.Gossip.Dir, p.Proxy = storeDisk, "", nil
+			if p.DNS.Listen = []string{netip.AddrPortFrom(host.Addr(), 53).String()}; tune != nil {
+				tune(p)
+			}
+		}
+	}
+	return cfg
+}
+
+// Nodes returns the nodes that have not been closed, in the order of their numbers.
+func (c *LocalCluster) Nodes() (open []*Node) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, name := range c.names {
+		if n := c.nodes[name]; n != nil && !isClosed(n.done) {
+			open = append(open, n)
+		}
+	}
+	return open
+}
+
+// Node returns the named node as it was last started, or nil. Close it to simulate a crash of its program.
+func (c *LocalCluster) Node(name string) *Node {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.nodes[name]
+}
+
+// Partition cuts the named nodes off from all others, until the next Partition or Heal. They still reach each other. Unless the
+// cluster is InMemory, their pods stay reachable.
+func (c *LocalCluster) Partition(names ...string) { c.network.Partition(names) }
+
+// Heal ends the partition.
+func (c *LocalCluster) Heal() { c.network.Heal() }
+
+// SetLatency sets how long everything takes on its way to the named node. The default is no time at all.
+func (c *LocalCluster) SetLatency(name string, d time.Duration) {
+	for _, from := range c.names {
+		c.network.SetLink(from, name, memnet.Link{Latency: d})
+	}
+}
+
+// Close closes all nodes, and kills the pods that would outlive them. It may be called any number of times.
+func (c *LocalCluster) Close() error {
+	errs := make([]error, len(c.names))
+	var wg sync.WaitGroup
+	for i, name := range c.names {
+		if n := c.Node(name); n != nil {
+			wg.Go(func() {
+				errs[i] = n.Close()
+				n.killDetachedPods()
+			})
+		}
+	}
+	wg.Wait()
+	if errs = append(errs, c.network.Close()); c.temporary {
+		errs = append(errs, os.RemoveAll(c.cfg.Dir))
+	}
+	return errors.Join(errs...)
+}
+
+// killDetachedPods ends the pods that a closed node has left running, as the end of its machine would.
+func (n *Node) killDetachedPods() {
+	if n.agent == nil {
+		return
+	}
+	n.agent.mu.Lock()
+	records := n.agent.records
+	n.agent.records = nil
+	n.agent.mu.Unlock()
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	var wg sync.WaitGroup
+	for key, p := range records {
+		if !p.Finished() {
+			r := n.describeRun(ctx, p)
+			r.Resumed, r.Kill, r.Log = true, ctx.Done(), io.Discard
+			wg.Go(func() {
+				_ = retry.CatchPanic(func() error { return n.cfg.Run(ctx, r) }) // it can only say how the pod ended
+				_ = os.RemoveAll(n.podDir(key))
+			})
+		}
+	}
+	wg.Wait()
+}

@@ -1,0 +1,209 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"golang.org/x/sync/errgroup"
+)
+
+// nodeController notices nodes whose lease has ended, takes their pods away, and drains nodes. It runs on the leader.
+type nodeController struct {
+	node *Node
+	view *clusterView
+}
+
+// nodeReconciler is one run of a nodeController.
+type nodeReconciler struct {
+	*nodeController
+	env  *workload.Env
+	rows *table.Table[NodeInfo] // without Admit
+
+	mu   sync.Mutex
+	down map[string]downtime
+}
+
+// downtime is since when this leader has seen a session be over. Only its own clock counts, not those in the rows.
+type downtime struct {
+	session uint64
+	since   time.Time
+}
+
+const drainRetry = 250 * time.Millisecond
+
+func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
+	r := &nodeReconciler{nodeController: c, env: env, rows: table.New[NodeInfo](env.Store, nodePrefix), down: map[string]downtime{}}
+	leases := table.New[struct{}](env.Store, leasePrefix)
+	leases.Codec.Decode = func([]byte, *struct{}) error { return nil }
+	return table.Reconcile(ctx, c.view.nodes, r.reconcileNode, table.ReconcileConfig{
+		Held: env.Held, Workers: 16, MinBackoff: 10 * time.Millisecond, MaxBackoff: time.Second, Logger: env.Logger,
+		Also: []func(context.Context, func(string)) error{
+			table.Mapped(leases.Watch, func(node string, _ struct{}) []string { return []string{node} }),
+			table.Mapped(c.view.pods.Watch, func(_ string, p *workload.Pod) []string { return nonEmpty(p.Status.Node) }),
+			table.Mapped(c.view.claims.Watch, func(_ string, c workload.Claim) []string { return nonEmpty(c.Status.Node) }),
+		},
+	})
+}
+
+func nonEmpty(s string) []string {
+	if s == "" {
+		return nil
+	}
+	return []string{s}
+}
+
+func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after time.Duration, err error) {
+	row, _ := r.view.nodes.Get(name)
+	// Each write depends on the row being the one that it was decided on. A node that comes back changes its row.
+	unchanged := raftstore.If(r.env.Held.Fence(), raftstore.Cond{Key: nodePrefix + name, Number: row.Revision})
+	switch s := row.Value.Status; {
+	case s.State.hasLease():
+		after, err = r.watchLiveNode(ctx, row, unchanged)
+	case s.State == Down:
+		after, err = r.awaitLoss(ctx, row, unchanged)
+	default:
+		r.mu.Lock()
+		delete(r.down, name)
+		r.mu.Unlock()
+		if err = r.releasePods(ctx, name, unchanged); err == nil && row.Revision == 0 {
+			err = r.releaseClaims(ctx, name, unchanged)
+		}
+	}
+	if errors.Is(err, raftstore.ErrConflict) {
+		return 10 * time.Millisecond, nil
+	}
+	return after, err
+}
+
+func (r *nodeReconciler) updateStatus(ctx context.Context, name string, change func(*NodeStatus), opts ...raftstore.WriteOption) error {
+	_, err := r.rows.Update(ctx, name, func(i *NodeInfo) error { change(&i.Status); return nil }, opts...)
+	return err
+}
+
+func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[NodeInfo], unchanged raftstore.WriteOption) (time.Duration, error) {
+	name, lease := row.Key, leasePrefix+row.Key
+	if _, err := r.env.Store.Get(ctx, lease, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
+		return 0, r.updateStatus(ctx, name, func(s *NodeStatus) { s.State, s.Since, s.Message = Down, time.Now().UTC(), "" },
+			unchanged, raftstore.If(raftstore.Absent(lease)))
+	}
+	after, message := time.Duration(0), ""
+	if row.Value.isDraining() {
+		for _, pod := range r.view.pods.By(workload.ByNode, name) {
+			if !leavesOnDrain(pod.Value) || pod.Value.Status.Stop != "" {
+				continue
+			}
+			switch err := r.env.Evict(ctx, pod.Key, "node "+name+" is drained"); {
+			case errors.Is(err, workload.ErrBudget):
+				after, message = drainRetry, "the drain waits: "+err.Error()
+			case err != nil:
+				return 0, err
+			}
+		}
+	}
+	if message == row.Value.Status.Message {
+		return after, nil
+	}
+	return after, r.updateStatus(ctx, name, func(s *NodeStatus) { s.Message = message }, unchanged)
+}
+
+func leavesOnDrain(p *workload.Pod) bool { return p.Origin.Kind != workload.DaemonSet && !p.Finished() }
+
+// awaitLoss takes the pods of a node that is down out of their services, and calls the node lost when it has stayed down.
+func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[NodeInfo], unchanged raftstore.WriteOption) (time.Duration, error) {
+	name, s := row.Key, row.Value.Status
+	wait := timingsFor(cmp.Or(s.Failover, r.node.cfg.Failover)).lost // its own, since its AtMostOne pods stop by that
+	brake := ""
+	if !row.Value.Draining { // an operator says that it is really gone
+		brake = r.checkBrake()
+	}
+	r.mu.Lock()
+	d := r.down[name]
+	if d.since.IsZero() || d.session != s.Session || s.Braked { // once the brake opens, the last nodes get time to come back too
+		d = downtime{s.Session, time.Now()}
+		r.down[name] = d
+	}
+	r.mu.Unlock()
+
+	err := r.eachPodOn(name, func(p *workload.Pod) error {
+		if !p.Status.Ready {
+			return nil
+		}
+		_, err := r.env.Pods.Report(ctx, p, func(s *workload.PodStatus) { s.Ready, s.Message = false, "node "+name+" is down" }, unchanged)
+		return err
+	})
+	switch left := wait - time.Since(d.since); {
+	case err != nil:
+		return 0, err
+	case brake != s.Message:
+		if brake != "" && !s.Braked {
+			r.env.Logger.Warn("no pods are evicted", "node", name, "reason", brake)
+		}
+		return 0, r.updateStatus(ctx, name, func(s *NodeStatus) { s.Braked, s.Message = brake != "", brake }, unchanged)
+	case brake != "":
+		return wait / 2, nil
+	case left > 0:
+		return left, nil
+	}
+	return 0, r.updateStatus(ctx, name, func(s *NodeStatus) { s.State = Lost }, unchanged)
+}
+
+// checkBrake returns why no pods are to be evicted, or "". If most nodes are gone at once, the fault is more likely in the network
+// around the store's voters, and the few nodes that are left could not take all pods anyway.
+func (r *nodeReconciler) checkBrake() string {
+	down, all := 0, 0
+	for _, row := range r.view.nodes.All() {
+		if s := row.Value.Status; s.RunsPods && s.State != Lost {
+			if all++; s.State == Down {
+				down++
+			}
+		}
+	}
+	if down < 2 || 2*down <= all {
+		return ""
+	}
+	return fmt.Sprintf("%d of the %d nodes that run pods are down at once; Drain or Forget those that are really gone", down, all)
+}
+
+// releasePods ends the placements on a node that is lost or unknown. Those of DaemonSets stay, for they have nowhere else to go.
+func (r *nodeReconciler) releasePods(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
+	return r.eachPodOn(node, func(p *workload.Pod) (err error) {
+		if leavesOnDrain(p) || p.Status.Stop != "" {
+			_, err = r.env.Pods.Release(ctx, p, "node "+node+" is lost", unchanged)
+		}
+		return err
+	})
+}
+
+// releaseClaims removes the deleted claims of a node that has been forgotten.
+func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
+	for _, row := range r.view.claims.All() {
+		if row.Value.Status == (workload.ClaimStatus{Node: node, Deleting: true}) {
+			if _, err := r.env.Claims.Release(ctx, row.Key, node, unchanged); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// eachPodOn calls f for the pods of a node, many at once, so that their writes share the store's log entries.
+func (r *nodeReconciler) eachPodOn(node string, f func(*workload.Pod) error) error {
+	var g errgroup.Group
+	g.SetLimit(256)
+	for _, row := range r.view.pods.By(workload.ByNode, node) {
+		g.Go(func() error {
+			if err := f(row.Value); !errors.Is(err, workload.ErrMoved) {
+				return err
+			}
+			return nil
+		})
+	}
+	return g.Wait()
+}

@@ -1,0 +1,129 @@
+package cluster
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// NodeInfo is a row of [Tables.Nodes]. The fields outside Status are an operator's, and survive the node's restarts. They may be
+// put before the node first joins.
+type NodeInfo struct {
+	Name     string              `json:"name"`
+	Labels   clusterparts.Labels `json:"labels,omitempty"`   // besides the node's own, and before them
+	Taints   []scheduler.Taint   `json:"taints,omitempty"`   // besides the node's own
+	Cordoned bool                `json:"cordoned,omitempty"` // it gets no new pods, except those of DaemonSets
+	Draining bool                `json:"draining,omitempty"` // as Cordoned, and its pods move away within their budgets
+
+	// Status is written by the cluster. Put and Update keep it as it is.
+	Status NodeStatus `json:"status,omitzero"`
+}
+
+// NodeState says whether a node's program runs. It follows from the node's lease in the store, not from gossip.
+type NodeState string
+
+// The states of a node. Only one that is Up gets new pods.
+const (
+	Starting NodeState = "Starting" // it has a lease, and is catching up
+	Up       NodeState = "Up"
+	Away     NodeState = "Away" // it has called Shutdown, and is expected back; its pods stay ready
+	Down     NodeState = "Down" // its lease has ended: its pods are not ready, and will be evicted
+	Lost     NodeState = "Lost" // its pods have been evicted, except those of DaemonSets
+)
+
+func (s NodeState) hasLease() bool { return s == Starting || s == Up || s == Away }
+
+// NodeStatus is what a node says of itself, and what the leader has found.
+type NodeStatus struct {
+	State   NodeState `json:"state,omitempty"` // empty: it has never joined
+	Since   time.Time `json:"since,omitzero"`
+	Message string    `json:"message,omitempty"` // what holds up its drain or the eviction of its pods
+	Braked  bool      `json:"braked,omitempty"`  // it is Down, but keeps its pods because most nodes are
+
+	ID       string         `json:"id,omitempty"`      // of its store's directory
+	Session  uint64         `json:"session,omitempty"` // counts its leases
+	Failover time.Duration  `json:"failover,omitempty"`
+	Addr     netip.AddrPort `json:"addr,omitzero"`      // Node.Addr
+	Prefixes []netip.Prefix `json:"prefixes,omitempty"` // of its pods
+	RunsPods bool           `json:"runsPods,omitempty"`
+
+	NodeAttributes
+}
+
+// NodeAttributes come from a node's Config, and then from its membership.Attributes.
+type NodeAttributes struct {
+	Addrs     []netip.Addr        `json:"addrs,omitempty"` // of its machine, at most one per family
+	Labels    clusterparts.Labels `json:"labels,omitempty"`
+	Taints    []scheduler.Taint   `json:"taints,omitempty"`
+	Resources map[string]int64    `json:"resources,omitempty"`
+	// Conditions keep new pods away: "DiskPressure" acts as the taint node.kubernetes.io/disk-pressure:NoSchedule.
+	Conditions map[string]string `json:"conditions,omitempty"`
+	Cordoned   bool              `json:"cordoned,omitempty"`
+	Draining   bool              `json:"draining,omitempty"`
+}
+
+// Key is the node's name.
+func (i NodeInfo) Key() string { return i.Name }
+
+func (i *NodeInfo) isDraining() bool { return i.Draining || i.Status.Draining }
+
+func (i *NodeInfo) allLabels() clusterparts.Labels {
+	labels := clusterparts.Labels{}
+	maps.Copy(labels, i.Status.Labels)
+	maps.Copy(labels, i.Labels)
+	labels[clusterparts.LabelHostname] = i.Name
+	return labels
+}
+
+// ForScheduler returns the node as package scheduler sees it. One that is not Up has a NoSchedule taint, as in Kubernetes.
+func (i NodeInfo) ForScheduler() scheduler.Node {
+	n := scheduler.Node{
+		Name: i.Name, Labels: i.allLabels(), Allocatable: i.Status.Resources,
+		Unschedulable: i.Cordoned || i.Status.Cordoned || i.isDraining(),
+	}
+	conditions := slices.Sorted(maps.Keys(i.Status.Conditions))
+	if !i.Status.State.hasLease() {
+		conditions = append(conditions, "Unreachable")
+	} else if i.Status.State != Up {
+		conditions = append(conditions, "NotReady")
+	}
+	taints := slices.Concat(i.Taints, i.Status.Taints)
+	for _, name := range conditions {
+		taints = append(taints, scheduler.Taint{Key: conditionTaintKey(name), Effect: scheduler.NoSchedule})
+	}
+	for _, t := range taints { // a key and effect may occur only once
+		if !slices.ContainsFunc(n.Taints, func(o scheduler.Taint) bool { return o.Key == t.Key && o.Effect == t.Effect }) {
+			n.Taints = append(n.Taints, t)
+		}
+	}
+	return n
+}
+
+// conditionTaintKey turns DiskPressure into node.kubernetes.io/disk-pressure, and PIDPressure into …/pid-pressure.
+func conditionTaintKey(condition string) string {
+	var key strings.Builder
+	key.WriteString("node.kubernetes.io/")
+	letters := []rune(condition)
+	for i, c := range letters {
+		if i > 0 && unicode.IsUpper(c) && (unicode.IsLower(letters[i-1]) || i+1 < len(letters) && unicode.IsLower(letters[i+1])) {
+			key.WriteByte('-')
+		}
+		key.WriteRune(unicode.ToLower(c))
+	}
+	if manifest.LabelKey(key.String()) != "" {
+		return "node.kubernetes.io/condition"
+	}
+	return key.String()
+}
+
+// ForNetwork returns the node as packages service and netpolicy see it.
+func (i NodeInfo) ForNetwork() clusterparts.Node {
+	return clusterparts.Node{Name: i.Name, Labels: i.allLabels(), Addrs: i.Status.Addrs}
+}

@@ -1,0 +1,193 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// podAddresses hands out the node's addresses to its pods or, if they share the node's address, its ports. A slot is the last bits
+// of an address, the same in both families, or a port. Slots are used in turn, and a used one is given again only when all nodes
+// know that it was freed: until then one of them would take the new pod for the old one.
+type podAddresses struct {
+	node        *Node
+	prefixes    []netip.Prefix
+	first, last int
+
+	mu      sync.Mutex
+	next    int
+	owners  map[int]string
+	freedAt map[int]raftstore.Revision
+}
+
+// errNoAddress means that every slot has a pod.
+var errNoAddress = errors.New("cluster: the node has no free address or port")
+
+// addressesPerNode leaves out the first address of a prefix, the second, which is the node's, and the last.
+func (p *PodNetwork) addressesPerNode() int { return max(1<<p.NodeBits-3, 0) }
+
+func newPodAddresses(n *Node, prefixes []netip.Prefix) *podAddresses {
+	network := &n.cfg.PodNetwork
+	a := &podAddresses{
+		node: n, prefixes: prefixes, first: 2, last: network.addressesPerNode() + 1,
+		owners: map[int]string{}, freedAt: map[int]raftstore.Revision{},
+	}
+	if network.Mode == SharedAddress {
+		a.first, a.last = int(network.Ports[0]), int(network.Ports[1])
+	}
+	a.next = a.first + rand.IntN(a.last-a.first+1) // so that a restart does not begin with the slots that were just freed
+	return a
+}
+
+func lastBits(addr netip.Addr) int {
+	b := addr.As16()
+	return int(binary.BigEndian.Uint16(b[14:]))
+}
+
+func addrOfSlot(prefix netip.Prefix, slot int) netip.Addr {
+	b := prefix.Addr().As16()
+	binary.BigEndian.PutUint16(b[14:], uint16(lastBits(prefix.Addr())+slot))
+	return netip.AddrFrom16(b).Unmap()
+}
+
+func (a *podAddresses) slotsOf(s workload.PodStatus) (slots []int) {
+	for _, port := range s.Ports {
+		slots = append(slots, int(port))
+	}
+	for _, prefix := range a.prefixes {
+		if i := slices.IndexFunc(s.Addrs, prefix.Contains); i >= 0 {
+			slots = append(slots, lastBits(s.Addrs[i])-lastBits(prefix.Addr()))
+		}
+	}
+	return slots
+}
+
+// reserveSlots marks what a pod had before the node's program was restarted.
+func (a *podAddresses) reserveSlots(key string, s workload.PodStatus) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, slot := range a.slotsOf(s) {
+		a.owners[slot] = key
+	}
+}
+
+// ownsSlots is false for a finished pod whose address has gone to another.
+func (a *podAddresses) ownsSlots(key string, s workload.PodStatus) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return !slices.ContainsFunc(a.slotsOf(s), func(slot int) bool { return a.owners[slot] != key })
+}
+
+// freeSlots frees those of a pod, which the store has known to be gone since rev.
+func (a *podAddresses) freeSlots(key string, s workload.PodStatus, rev raftstore.Revision) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, slot := range a.slotsOf(s) {
+		if a.owners[slot] == key {
+			delete(a.owners, slot)
+			a.freedAt[slot] = rev
+		}
+	}
+}
+
+// assignAddresses returns the Addrs and Ports for a new pod.
+func (a *podAddresses) assignAddresses(ctx context.Context, p *workload.Pod) (s workload.PodStatus, err error) {
+	if a.node.cfg.PodNetwork.Mode != SharedAddress {
+		slot, err := a.takeSlot(ctx, p.Key())
+		for _, prefix := range a.prefixes {
+			s.Addrs = append(s.Addrs, addrOfSlot(prefix, slot))
+		}
+		return s, err
+	}
+	s.Addrs = a.node.machineAddrs()
+	for _, port := range p.Ports {
+		number := port.Port
+		if !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port.Port }) {
+			if number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol); err != nil {
+				a.freeSlots(p.Key(), s, 0)
+				return s, err
+			}
+		}
+		s.Ports = append(s.Ports, number)
+	}
+	return s, nil
+}
+
+// takePort skips the ports that other programs have.
+func (a *podAddresses) takePort(ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol) (uint16, error) {
+	var busy error
+	for range a.last - a.first + 1 {
+		slot, err := a.takeSlot(ctx, key)
+		if err != nil {
+			return 0, err
+		}
+		if busy = tryListening(ctx, a.node.cfg.PodNetwork.Network, netip.AddrPortFrom(addr, uint16(slot)), protocol); busy == nil {
+			return uint16(slot), nil
+		}
+		a.freeSlots(key, workload.PodStatus{Ports: []uint16{uint16(slot)}}, 0)
+	}
+	return 0, fmt.Errorf("%w: %w", errNoAddress, busy)
+}
+
+func tryListening(ctx context.Context, network clusterparts.Network, at netip.AddrPort, protocol clusterparts.Protocol) error {
+	if protocol == clusterparts.UDP {
+		c, err := network.ListenPacket(ctx, "udp", at.String())
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	}
+	l, err := network.Listen(ctx, "tcp", at.String())
+	if err != nil {
+		return err
+	}
+	return l.Close()
+}
+
+// takeSlot waits if all free slots may still be taken for their former pods.
+func (a *podAddresses) takeSlot(ctx context.Context, key string) (int, error) {
+	for {
+		known, _ := a.node.barrier.everywhere.Get()
+		slot, usableAt := a.takeUsableSlot(key, known)
+		if slot > 0 {
+			return slot, nil
+		}
+		if usableAt == 0 {
+			return 0, errNoAddress
+		}
+		if err := a.node.WaitRevision(ctx, usableAt); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// takeUsableSlot returns a slot, or else 0 and the revision from which there is one, if any.
+func (a *podAddresses) takeUsableSlot(key string, known raftstore.Revision) (slot int, usableAt raftstore.Revision) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for range a.last - a.first + 1 {
+		if slot, a.next = a.next, a.next+1; a.next > a.last {
+			a.next = a.first
+		}
+		switch freed := a.freedAt[slot]; {
+		case a.owners[slot] != "":
+		case freed <= known:
+			a.owners[slot] = key
+			delete(a.freedAt, slot)
+			return slot, 0
+		case usableAt == 0 || freed < usableAt:
+			usableAt = freed
+		}
+	}
+	return 0, usableAt
+}

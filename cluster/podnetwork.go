@@ -1,0 +1,155 @@
+package cluster
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"runtime"
+	"slices"
+	"strconv"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// NetworkMode says how pods get their addresses. All nodes of a cluster have the same mode.
+type NetworkMode string
+
+const (
+	// Loopback gives each pod an address of the loopback network. It needs no privileges, and all nodes must be on one machine.
+	// Policy is checked for connections to a service's address and for those through Running.Network; a process can get around it.
+	Loopback NetworkMode = "Loopback"
+	// SharedAddress runs pods at their node's address, with a port of the node for each of their ports. It needs no privileges
+	// and works across machines. Policy cannot tell such pods apart, so policies are refused.
+	SharedAddress NetworkMode = "SharedAddress"
+	// Namespaces gives each pod a network namespace with addresses of its own, and routes them between the nodes without NAT.
+	// Services and policy are nftables rules. It needs Linux and root, and nodes that share a link, or a network that routes each
+	// node's prefixes to it.
+	Namespaces NetworkMode = "Namespaces"
+)
+
+// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for NetNS and Network.
+type PodNetwork struct {
+	// Mode has the default that Config.PodNetwork describes.
+	Mode NetworkMode
+	// Pods are the ranges that nodes take their pods' addresses from, at most one per family; the first is the primary one.
+	// Default: 127.64.0.0/12 for Loopback, 10.244.0.0/16 for Namespaces. SharedAddress has none.
+	Pods []netip.Prefix
+	// Services are the ranges of the services' virtual IPs, at most one per family. Default: 10.96.0.0/16 for Namespaces, and
+	// otherwise 127.96.0.0/16, where each machine serves them to its own programs.
+	Services []netip.Prefix
+	// NodeBits is the size of each node's share of Pods, in bits of the address: 3 to 16, and never changed. Default 8, which is a
+	// /24 or a /120, and 253 pods a node.
+	NodeBits int
+	// Ports are the first and the last port that SharedAddress gives to pods. Default 20000 to 29999.
+	Ports [2]uint16
+	// Masquerade lets pods in Namespaces reach addresses outside the cluster under their node's address. Default: their packets
+	// leave with their own address.
+	Masquerade bool
+	// NetNS is the path of the network namespace that stands for the machine in Namespaces mode. Config.Network must listen in
+	// it. Default: the process's own.
+	NetNS string
+	// Network is where pods, probes, DNS and the proxy listen and dial. Default: Config.Network.
+	Network clusterparts.Network
+}
+
+func (p *PodNetwork) defaultAndValidateNetwork(c *Config, errs *validation.FieldErrors) {
+	if p.Network == nil {
+		p.Network = c.Network
+	}
+	if p.Mode == "" {
+		host, _, _ := net.SplitHostPort(c.Listen)
+		addr, _ := netip.ParseAddr(host)
+		// Other systems have only the first address of the loopback network.
+		if p.Mode = SharedAddress; (host == "localhost" || addr.IsLoopback()) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
+			p.Mode = Loopback
+		}
+	}
+	pods, services := "127.64.0.0/12", "127.96.0.0/16"
+	switch p.Mode {
+	case Namespaces:
+		pods, services = "10.244.0.0/16", "10.96.0.0/16"
+	case Loopback, SharedAddress:
+	default:
+		errs.Addf("PodNetwork.Mode", "is %q; must be Loopback, SharedAddress or Namespaces", p.Mode)
+	}
+	if p.Mode != Namespaces && (p.Masquerade || p.NetNS != "") {
+		errs.Addf("PodNetwork.Mode", "is %s; Masquerade and NetNS need Namespaces", p.Mode)
+	}
+	if len(p.Services) == 0 {
+		p.Services = []netip.Prefix{netip.MustParsePrefix(services)}
+	}
+	checkRanges(errs, "PodNetwork.Services", p.Services, 2, nil)
+	if p.Mode == SharedAddress {
+		if p.Ports = cmp.Or(p.Ports, [2]uint16{20000, 29999}); p.Ports[0] == 0 || p.Ports[0] > p.Ports[1] {
+			errs.Addf("PodNetwork.Ports", "is %v; must be a first and a last port", p.Ports)
+		}
+		if len(p.Pods) > 0 || p.NodeBits != 0 {
+			errs.Add("PodNetwork.Mode", "is SharedAddress; Pods and NodeBits need another mode")
+		}
+		return
+	}
+	if p.Ports != [2]uint16{} {
+		errs.Addf("PodNetwork.Mode", "is %s; Ports needs SharedAddress", p.Mode)
+	}
+	if p.NodeBits = cmp.Or(p.NodeBits, 8); p.NodeBits < 3 || p.NodeBits > 16 {
+		errs.Addf("PodNetwork.NodeBits", "is %d; must be 3 to 16", p.NodeBits)
+	}
+	if len(p.Pods) == 0 {
+		p.Pods = []netip.Prefix{netip.MustParsePrefix(pods)}
+	}
+	checkRanges(errs, "PodNetwork.Pods", p.Pods, p.NodeBits, p.Services)
+}
+
+func checkRanges(errs *validation.FieldErrors, field string, ranges []netip.Prefix, minHostBits int, others []netip.Prefix) {
+	for i, r := range ranges {
+		switch path := fmt.Sprintf("%s[%d]", field, i); {
+		case !r.IsValid() || r != r.Masked() || r.Addr().Is4In6():
+			errs.Addf(path, "is %v; must be a network without host bits", r)
+		case r.Addr().BitLen()-r.Bits() < minHostBits:
+			errs.Addf(path, "is %v; must have at least %d bits for addresses", r, minHostBits)
+		case slices.ContainsFunc(ranges[:i], func(o netip.Prefix) bool { return o.Addr().Is4() == r.Addr().Is4() }):
+			errs.Addf(path, "is %v; there must be at most one range per family", r)
+		case slices.ContainsFunc(others, r.Overlaps):
+			errs.Addf(path, "is %v; must not overlap with %v", r, others)
+		}
+	}
+}
+
+// podForNetwork returns a pod as the trackers see it. One that shares its node's address has the node's ports instead of its own,
+// and a second name for each, by which services find it that know only its number.
+func podForNetwork(p *workload.Pod, mode NetworkMode) clusterparts.Pod {
+	out := p.ForNetwork()
+	if mode != SharedAddress {
+		return out
+	}
+	out.HostNetwork, out.Ports = true, nil
+	for i, port := range p.Ports[:min(len(p.Ports), len(p.Status.Ports))] {
+		for _, name := range []string{port.Name, portAlias(port.Port, port.Protocol)} {
+			if name != "" && workload.FindPort(out.Ports, name) < 0 {
+				out.Ports = append(out.Ports, clusterparts.PodPort{Name: name, Protocol: port.Protocol, Port: p.Status.Ports[i]})
+			}
+		}
+	}
+	return out
+}
+
+func portAlias(port uint16, protocol clusterparts.Protocol) string {
+	return "of-" + strconv.Itoa(int(port)) + "-" + map[clusterparts.Protocol]string{"": "t", "TCP": "t", "UDP": "u", "SCTP": "s"}[protocol]
+}
+
+// serviceForNetwork is the counterpart of podForNetwork.
+func serviceForNetwork(s clusterparts.Service, mode NetworkMode) clusterparts.Service {
+	if mode != SharedAddress || len(s.Selector) == 0 {
+		return s
+	}
+	s.Ports = slices.Clone(s.Ports)
+	for i := range s.Ports {
+		if p := &s.Ports[i]; p.TargetName == "" {
+			p.TargetName, p.TargetPort = portAlias(cmp.Or(p.TargetPort, p.Port), p.Protocol), 0
+		}
+	}
+	return s
+}

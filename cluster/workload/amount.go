@@ -1,0 +1,65 @@
+package workload
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
+
+// Amount is a number of pods from 0 to 1,000,000, or the result of [Percent]. Its JSON form is 2 or "25%".
+type Amount int
+
+const (
+	maxPods     = 1_000_000
+	percentZero = 1 << 30 // the Amount that stands for 0 %
+)
+
+// Percent returns n percent, 0 to 100, of the pods that a set wants. MaxSurge may be above 100.
+func Percent(n int) Amount { return Amount(percentZero + n) }
+
+func (a Amount) asPercent() (n int, ok bool) { return int(a - percentZero), a > percentZero/2 }
+
+// resolveAmount returns the number of pods that a stands for, out of total.
+func (a Amount) resolveAmount(total int, roundUp bool) int {
+	percent, ok := a.asPercent()
+	switch {
+	case !ok:
+		return int(a)
+	case roundUp:
+		return (percent*total + 99) / 100
+	}
+	return percent * total / 100
+}
+
+// String returns "2" or "25%".
+func (a Amount) String() string {
+	if percent, ok := a.asPercent(); ok {
+		return strconv.Itoa(percent) + "%"
+	}
+	return strconv.Itoa(int(a))
+}
+
+// MarshalJSON writes a number, or a percentage as a string.
+func (a Amount) MarshalJSON() ([]byte, error) {
+	if _, ok := a.asPercent(); ok {
+		return strconv.AppendQuote(nil, a.String()), nil
+	}
+	return []byte(a.String()), nil
+}
+
+// UnmarshalJSON is the inverse of MarshalJSON.
+func (a *Amount) UnmarshalJSON(data []byte) error {
+	text := string(data)
+	if text == "null" {
+		return nil
+	}
+	digits, isPercent := strings.CutSuffix(strings.TrimPrefix(text, `"`), `%"`)
+	n, err := strconv.Atoi(digits)
+	if err != nil || n < 0 || n > maxPods {
+		return fmt.Errorf(`is %s; must be a number of pods or a percentage such as "25%%"`, text)
+	}
+	if *a = Amount(n); isPercent {
+		*a = Percent(n)
+	}
+	return nil
+}

@@ -1,0 +1,226 @@
+package workload
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"time"
+)
+
+// Autoscale sets the number of a set's pods from numbers that the application reports ([Table.Report], [Pods.ReportMetric]),
+// by the algorithm of Kubernetes' HorizontalPodAutoscaler.
+type Autoscale struct {
+	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero, and comes back when a number
+	// for the whole set rises.
+	Min int `json:"min,omitempty"`
+	Max int `json:"max"`
+	// Targets has at least one target. The one that needs the most pods decides. While one of them has no reading, the set
+	// does not shrink.
+	Targets []Target `json:"targets"`
+	// Period is the time between two evaluations. Default 15 s; at least 100 ms.
+	Period time.Duration `json:"period,omitempty"`
+	// MaxAge is how long a reading counts, by the clocks of its reporter and of the leader. Default 2 min.
+	MaxAge time.Duration `json:"maxAge,omitempty"`
+	// Up defaults to no window, and to 4 pods or 100 % per 15 s, whichever is more. Down defaults to a window of 5 min, and to
+	// 100 % per 15 s.
+	Up   ScalingRules `json:"up,omitzero"`
+	Down ScalingRules `json:"down,omitzero"`
+}
+
+// Target is the value that a metric should have. Set one of PerPod and Value, above 0.
+type Target struct {
+	// Metric is the name under which the number is reported: a label key, such as "queue" or "cpu".
+	Metric string `json:"metric"`
+	// PerPod is the target for the average of the pods' numbers, or for the set's number divided by its pods.
+	PerPod float64 `json:"perPod,omitempty"`
+	// Value is the target for the set's number itself, such as a latency.
+	Value float64 `json:"value,omitempty"`
+}
+
+// ScalingRules limit autoscaling in one direction.
+type ScalingRules struct {
+	// Window is the stabilization window, at most 1 h: the set moves only as far as all evaluations in it agree. Negative: none.
+	Window time.Duration `json:"window,omitempty"`
+	// Tolerance is the fraction by which a metric may miss its target without effect. Default 0.1; negative: none.
+	Tolerance float64 `json:"tolerance,omitempty"`
+	// Rates limit the speed. The most permissive one applies or, with Strictest, the least.
+	Rates     []ScalingRate `json:"rates,omitempty"`
+	Strictest bool          `json:"strictest,omitempty"`
+	Disabled  bool          `json:"disabled,omitempty"` // never scale in this direction
+}
+
+// ScalingRate allows a change of Pods, which may be a percentage, within each period of length Per, at most 30 min.
+type ScalingRate struct {
+	Pods Amount        `json:"pods"`
+	Per  time.Duration `json:"per"`
+}
+
+// Readings are the current numbers of one metric. If there is one for the set, those of the pods are not used.
+type Readings struct {
+	Set  *float64
+	Pods map[string]float64 // by the pod's name
+}
+
+func (a *Autoscale) effectivePeriod() time.Duration { return cmp.Or(a.Period, 15*time.Second) }
+
+func (a *Autoscale) isDue(s Status, now time.Time) bool {
+	return a != nil && !now.Before(s.Memory.Evaluated.Add(a.effectivePeriod()))
+}
+
+func (a *Autoscale) effectiveRules() (up, down ScalingRules) {
+	up, down = a.Up, a.Down
+	if len(up.Rates) == 0 {
+		up.Rates = []ScalingRate{{4, 15 * time.Second}, {Percent(100), 15 * time.Second}}
+	}
+	if len(down.Rates) == 0 {
+		down.Rates = []ScalingRate{{Percent(100), 15 * time.Second}}
+	}
+	up.Window, down.Window = max(up.Window, 0), max(cmp.Or(down.Window, 5*time.Minute), 0)
+	up.Tolerance, down.Tolerance = max(cmp.Or(up.Tolerance, 0.1), 0), max(cmp.Or(down.Tolerance, 0.1), 0)
+	return up, down
+}
+
+// wantedReplicas returns Set.Replicas, or what autoscaling makes of it.
+func (r *plan) wantedReplicas() int {
+	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
+	if a == nil {
+		m.Evaluated, m.Unscaled, m.Recommendations, m.Scalings = time.Time{}, "", nil, nil
+		return r.set.Replicas
+	}
+	current := r.in.Status.Replicas
+	if len(r.in.Status.Templates) == 0 {
+		current = r.set.Replicas
+	}
+	if m.Evaluated.IsZero() { // so that the set does not shrink before a whole window has agreed
+		m.Recommendations = []TimedCount{{now, current}}
+	}
+	wanted := min(max(current, a.Min), a.Max)
+	if a.isDue(r.in.Status, now) {
+		if m.Evaluated = now; wanted == current {
+			wanted = r.evaluateAutoscale(current)
+		}
+	}
+	if wanted != current {
+		m.Scalings = append(m.Scalings, TimedCount{now, wanted - current})
+	}
+	r.status.Message = m.Unscaled
+	r.planAgainAt(m.Evaluated.Add(a.effectivePeriod()))
+	return wanted
+}
+
+func (r *plan) evaluateAutoscale(current int) int {
+	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
+	up, down := a.effectiveRules()
+	tolerated := func(ratio float64) bool { return 1-down.Tolerance <= ratio && ratio <= 1+up.Tolerance }
+	proposal := -1
+	m.Unscaled = ""
+	for _, t := range a.Targets {
+		n, ok := r.proposeReplicas(t, current, tolerated)
+		if proposal = max(proposal, n); !ok {
+			m.Unscaled = "autoscaling has no reading of " + t.Metric
+		}
+	}
+	if m.Unscaled != "" && proposal < current {
+		return current
+	}
+
+	lowest, highest := proposal, proposal
+	m.Recommendations = dropOlderThan(m.Recommendations, now.Add(-max(up.Window, down.Window)))
+	for _, earlier := range m.Recommendations {
+		if now.Sub(earlier.Time) < up.Window {
+			lowest = min(lowest, earlier.Count)
+		}
+		if now.Sub(earlier.Time) < down.Window {
+			highest = max(highest, earlier.Count)
+		}
+	}
+	// Of equal recommendations the latest says it all, and the list stays short.
+	m.Recommendations = slices.DeleteFunc(m.Recommendations, func(c TimedCount) bool { return c.Count == proposal })
+	m.Recommendations = append(m.Recommendations, TimedCount{now, proposal})
+	m.Scalings = dropOlderThan(m.Scalings, now.Add(-maxRatePeriod))
+
+	wanted := min(max(current, lowest), highest)
+	wanted = min(wanted, a.Max, current+r.allowedStep(up, current, 1))
+	return max(wanted, a.Min, current-r.allowedStep(down, current, -1))
+}
+
+const maxRatePeriod = 30 * time.Minute
+
+func dropOlderThan(counts []TimedCount, cutoff time.Time) []TimedCount {
+	return slices.DeleteFunc(counts, func(c TimedCount) bool { return !c.Time.After(cutoff) })
+}
+
+// allowedStep returns by how many pods the rules let the set change now, in the direction of sign.
+func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
+	if rules.Disabled {
+		return 0
+	}
+	var steps []int
+	for _, rate := range rules.Rates {
+		start := current // the replicas when the period began
+		for _, s := range r.status.Memory.Scalings {
+			if r.in.Now.Sub(s.Time) < rate.Per {
+				start -= s.Count
+			}
+		}
+		steps = append(steps, max(rate.Pods.resolveAmount(start, true)-sign*(current-start), 0))
+	}
+	if rules.Strictest {
+		return slices.Min(steps)
+	}
+	return slices.Max(steps)
+}
+
+// proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading.
+func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float64) bool) (int, bool) {
+	readings := r.in.Readings[t.Metric]
+	if readings.Set == nil {
+		return r.proposeFromPods(t.PerPod, readings.Pods, current, tolerated)
+	}
+	switch total := *readings.Set; {
+	case t.PerPod > 0 && tolerated(total/(t.PerPod*float64(r.status.Active))):
+		return r.status.Active, true
+	case t.PerPod > 0:
+		return ceilPods(total / t.PerPod), true
+	case current == 0:
+		return ceilPods(total / t.Value), true
+	case tolerated(total / t.Value):
+		return current, true
+	default:
+		return ceilPods(total / t.Value * float64(r.status.Ready)), true
+	}
+}
+
+// proposeFromPods assumes of pods without a reading whatever argues against the change, so that it errs on the side of none.
+func (r *plan) proposeFromPods(target float64, readings map[string]float64, current int, tolerated func(float64) bool) (int, bool) {
+	var sum, counted, missing, starting float64
+	r.pods.active.Scan(func(number int) bool {
+		p := r.pods.byNumber[number]
+		switch value, ok := readings[p.Name]; {
+		case p.Status.Phase != Running:
+			starting++
+		case !ok:
+			missing++
+		default:
+			sum, counted = sum+value, counted+1
+		}
+		return true
+	})
+	if counted == 0 || target == 0 {
+		return -1, false
+	}
+	measured := sum / counted / target
+	if measured < 1 {
+		sum, counted = sum+missing*target, counted+missing
+	} else if measured > 1 {
+		counted += missing + starting
+	}
+	ratio, wanted := sum/counted/target, ceilPods(sum/target)
+	guessed := missing > 0 || starting > 0 && measured > 1
+	if tolerated(ratio) || guessed && ((measured < 1) != (ratio < 1) || (ratio < 1) != (wanted < current)) {
+		return current, true
+	}
+	return wanted, true
+}
+
+func ceilPods(x float64) int { return int(math.Ceil(min(max(x, 0), maxPods))) }

@@ -1,0 +1,271 @@
+package workload
+
+import (
+	"errors"
+	"maps"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// ErrBudget means that a disruption budget does not allow an eviction now.
+var ErrBudget = errors.New("workload: the disruption budget is exhausted")
+
+// Budget limits how many of the selected pods drains and rolling updates take away at once (PodDisruptionBudget). Preemption
+// respects it if it can. It does not limit scaling, deletion, or the loss of a node.
+type Budget struct {
+	Namespace string                 `json:"namespace,omitempty"` // default: from the row's key
+	Name      string                 `json:"name,omitempty"`      // default: from the row's key
+	Selector  *clusterparts.Selector `json:"selector"`            // pods of the namespace; required
+	// Set one of MinAvailable and MaxUnavailable; with neither, no pod may be unavailable. Percentages are rounded up. They and
+	// MaxUnavailable refer to the replicas that the selected pods' sets want.
+	MinAvailable   Amount `json:"minAvailable,omitempty"`
+	MaxUnavailable Amount `json:"maxUnavailable,omitempty"`
+	// AlwaysEvictUnready lets a drain take running pods that are not ready even while the budget is not met.
+	AlwaysEvictUnready bool `json:"alwaysEvictUnready,omitempty"`
+}
+
+// Key is namespace/name.
+func (b Budget) Key() string { return b.Namespace + "/" + b.Name }
+
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
+func (b Budget) Validate() error {
+	v := newValidator("Budget", b.Key())
+	v.Check("namespace", manifest.DNSLabel(b.Namespace))
+	v.Check("name", manifest.DNSSubdomain(b.Name))
+	if b.Selector == nil {
+		v.Add("selector", "is required")
+	}
+	v.checkAmount("minAvailable", b.MinAvailable, 100)
+	v.checkAmount("maxUnavailable", b.MaxUnavailable, 100)
+	if b.MinAvailable != 0 && b.MaxUnavailable != 0 {
+		v.Add("minAvailable", "and maxUnavailable exclude each other")
+	}
+	return v.Err()
+}
+
+func admitBudget(_ *raftstore.Tx, key string, _, b *Budget) error {
+	if b == nil {
+		return nil
+	}
+	if err := validation.NameFromKey("Budget", key, &b.Namespace, &b.Name); err != nil {
+		return err
+	}
+	return b.Validate()
+}
+
+// budgetLedger counts the healthy pods of each budget. Drains and updates spend from the same ledger, so together they cannot
+// exceed a budget. It is safe for concurrent use.
+type budgetLedger struct {
+	allowances watch.Set[scheduler.Budget]
+
+	mu       sync.Mutex
+	pods     map[string]*Pod
+	spent    map[string]uint64 // the placements that are about to be stopped, by pod
+	replicas map[string]int    // what Deployments and StatefulSets want, by owner
+	budgets  map[string]*budgetTally
+	// A budget is filed under one label that it requires, so a pod is compared only with the budgets that may select it.
+	podsByLabel    multiMap[scopedLabel, string]
+	budgetsByLabel multiMap[scopedLabel, *budgetTally]
+	budgetsByOwner multiMap[string, *budgetTally]
+}
+
+// scopedLabel is a label within a namespace. Every pod has the one with the empty key.
+type scopedLabel struct{ namespace, key, value string }
+
+type budgetTally struct {
+	Budget
+	label   scopedLabel
+	healthy int
+	byOwner map[string]int // the unfinished pods that it selects
+}
+
+// multiMap maps a key to a set of values.
+type multiMap[K, V comparable] map[K]map[V]struct{}
+
+func (m multiMap[K, V]) setEntry(key K, value V, present bool) {
+	if !present {
+		if delete(m[key], value); len(m[key]) == 0 {
+			delete(m, key)
+		}
+		return
+	}
+	if m[key] == nil {
+		m[key] = map[V]struct{}{}
+	}
+	m[key][value] = struct{}{}
+}
+
+func newBudgetLedger() *budgetLedger {
+	return &budgetLedger{
+		pods: map[string]*Pod{}, spent: map[string]uint64{}, replicas: map[string]int{}, budgets: map[string]*budgetTally{},
+		podsByLabel: multiMap[scopedLabel, string]{}, budgetsByLabel: multiMap[scopedLabel, *budgetTally]{},
+		budgetsByOwner: multiMap[string, *budgetTally]{},
+	}
+}
+
+func (p *Pod) eachScopedLabel(f func(scopedLabel)) {
+	f(scopedLabel{namespace: p.Namespace})
+	for key, value := range p.Labels {
+		f(scopedLabel{p.Namespace, key, value})
+	}
+}
+
+func (l *budgetLedger) budgetsOf(p *Pod) (selecting []*budgetTally) {
+	if p == nil || len(l.budgets) == 0 {
+		return nil
+	}
+	p.eachScopedLabel(func(label scopedLabel) {
+		for b := range l.budgetsByLabel[label] {
+			if b.Selector.Matches(p.Labels) {
+				selecting = append(selecting, b)
+			}
+		}
+	})
+	return selecting
+}
+
+func (l *budgetLedger) countPodIn(b *budgetTally, key string, add bool) {
+	p := l.pods[key]
+	if _, spent := l.spent[key]; p.isHealthy() && !spent {
+		b.healthy += signOf(add)
+	}
+	if !p.Finished() {
+		if b.byOwner[p.Owner] += signOf(add); b.byOwner[p.Owner] == 0 {
+			delete(b.byOwner, p.Owner)
+		}
+		l.budgetsByOwner.setEntry(p.Owner, b, b.byOwner[p.Owner] > 0)
+	}
+}
+
+// recountPod takes a pod out of its budgets, makes a change, and counts it again.
+func (l *budgetLedger) recountPod(key string, change func()) {
+	before := l.budgetsOf(l.pods[key])
+	for _, b := range before {
+		l.countPodIn(b, key, false)
+	}
+	change()
+	after := l.budgetsOf(l.pods[key])
+	for _, b := range after {
+		l.countPodIn(b, key, true)
+	}
+	for _, b := range append(before, after...) {
+		l.publishAllowance(b)
+	}
+}
+
+// observePod records a pod's new version; nil is a deletion.
+func (l *budgetLedger) observePod(key string, p *Pod) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recountPod(key, func() {
+		if old := l.pods[key]; old == nil || p == nil || !maps.Equal(old.Labels, p.Labels) {
+			if old != nil {
+				old.eachScopedLabel(func(label scopedLabel) { l.podsByLabel.setEntry(label, key, false) })
+			}
+			if p != nil {
+				p.eachScopedLabel(func(label scopedLabel) { l.podsByLabel.setEntry(label, key, true) })
+			}
+		}
+		if p == nil || p.Status.Stop != "" || p.Status.Placement != l.spent[key] {
+			delete(l.spent, key)
+		}
+		if l.pods[key] = p; p == nil {
+			delete(l.pods, key)
+		}
+	})
+}
+
+// observeBudget records a budget's new version; nil is a deletion.
+func (l *budgetLedger) observeBudget(key string, budget *Budget) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if old := l.budgets[key]; old != nil {
+		delete(l.budgets, key)
+		l.budgetsByLabel.setEntry(old.label, old, false)
+		for owner := range old.byOwner {
+			l.budgetsByOwner.setEntry(owner, old, false)
+		}
+		l.allowances.Delete(old.Key(), 0)
+	}
+	if budget == nil || budget.Selector == nil {
+		return
+	}
+	b := &budgetTally{Budget: *budget, label: scopedLabel{namespace: budget.Namespace}, byOwner: map[string]int{}}
+	for _, r := range b.Selector.Requirements() {
+		if r.Operator == clusterparts.OpIn && len(r.Values) == 1 {
+			b.label.key, b.label.value = r.Key, r.Values[0]
+		}
+	}
+	l.budgets[key] = b
+	l.budgetsByLabel.setEntry(b.label, b, true)
+	for pod := range l.podsByLabel[b.label] {
+		if b.Selector.Matches(l.pods[pod].Labels) {
+			l.countPodIn(b, pod, true)
+		}
+	}
+	l.publishAllowance(b)
+}
+
+// observeStatus records how many pods a set wants; nil is a deletion.
+func (l *budgetLedger) observeStatus(owner string, s *Status) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if delete(l.replicas, owner); s != nil && s.Kind != Job {
+		l.replicas[owner] = s.Replicas
+	}
+	for b := range l.budgetsByOwner[owner] {
+		l.publishAllowance(b)
+	}
+}
+
+// surplusOf returns how many healthy pods a budget has beyond its minimum. It is negative if the budget is not met.
+func (l *budgetLedger) surplusOf(b *budgetTally) int {
+	expected := 0
+	for owner, pods := range b.byOwner {
+		if replicas, ok := l.replicas[owner]; ok {
+			pods = replicas
+		}
+		expected += pods
+	}
+	if b.MinAvailable != 0 {
+		return b.healthy - b.MinAvailable.resolveAmount(expected, true)
+	}
+	return b.healthy - max(expected-b.MaxUnavailable.resolveAmount(expected, true), 0)
+}
+
+func (l *budgetLedger) publishAllowance(b *budgetTally) {
+	allowed := int32(max(l.surplusOf(b), 0))
+	if old, ok := l.allowances.Get(b.Key()); !ok || old.Allowed != allowed {
+		l.allowances.Put(b.Key(), scheduler.Budget{Namespace: b.Namespace, Name: b.Name, Selector: b.Selector, Allowed: allowed}, 0)
+	}
+}
+
+// spendOn counts a pod as disrupted, or returns the key of a budget that forbids it. Unless the pod is then stopped, call refundPod.
+func (l *budgetLedger) spendOn(asked *Pod) (exhausted string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	key := asked.Key()
+	p := l.pods[key]
+	if _, spent := l.spent[key]; spent || p == nil || p.Status.Phase != Running || p.Status.Stop != "" {
+		return ""
+	}
+	for _, b := range l.budgetsOf(p) {
+		if surplus := l.surplusOf(b); p.isHealthy() && surplus < 1 || !p.isHealthy() && surplus < 0 && !b.AlwaysEvictUnready {
+			return b.Key()
+		}
+	}
+	l.recountPod(key, func() { l.spent[key] = p.Status.Placement })
+	return ""
+}
+
+func (l *budgetLedger) refundPod(key string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.recountPod(key, func() { delete(l.spent, key) })
+}

@@ -1,0 +1,137 @@
+package workload
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// Claim is storage that outlives the pods that use it (PersistentVolumeClaim). By default it is a directory on the node of
+// its first pod, and later pods are placed on that node: they wait while it is down.
+type Claim struct {
+	Namespace string `json:"namespace,omitempty"` // default: from the row's key
+	Name      string `json:"name,omitempty"`      // default: from the row's key
+	// Shared means that the application's Run attaches the storage on any node. There is no directory, and the pods may
+	// move. It cannot change.
+	Shared bool `json:"shared,omitempty"`
+	// Class and Size, in bytes, are for such a Run. The size of a directory is not limited.
+	Class string `json:"class,omitempty"`
+	Size  int64  `json:"size,omitempty"`
+	// Owner and OwnerCreated are as in [Set].
+	Owner        string             `json:"owner,omitempty"`
+	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
+
+	// Status is written by the cluster. Put and Update keep it as it is.
+	Status ClaimStatus `json:"status,omitzero"`
+}
+
+// ClaimStatus is what has become of a claim.
+type ClaimStatus struct {
+	Node     string `json:"node,omitempty"`     // that has the directory
+	Deleting bool   `json:"deleting,omitempty"` // that node removes the directory once no pod uses it, and then the row
+}
+
+// Key is namespace/name.
+func (c Claim) Key() string { return c.Namespace + "/" + c.Name }
+
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
+func (c Claim) Validate() error {
+	v := newValidator("Claim", c.Key())
+	v.Check("namespace", manifest.DNSLabel(c.Namespace))
+	v.Check("name", checkClaimName(c.Name))
+	v.checkOwner("owner", c.Owner)
+	if c.Size < 0 {
+		v.Addf("size", "is %d; must not be negative", c.Size)
+	}
+	return v.Err()
+}
+
+func checkClaimName(name string) string {
+	if len(name) > 128 { // it names a directory
+		return "must have at most 128 characters"
+	}
+	return manifest.DNSSubdomain(name)
+}
+
+func (v *validator) checkClaimTemplate(prefix string, c Claim, earlier []Claim) {
+	v.Check(prefix+"name", manifest.DNSLabel(c.Name))
+	if slices.ContainsFunc(earlier, func(other Claim) bool { return other.Name == c.Name }) {
+		v.Addf(prefix+"name", "is %q again; must be unique", c.Name)
+	}
+	if c.Size < 0 || c != (Claim{Name: c.Name, Shared: c.Shared, Class: c.Class, Size: c.Size}) {
+		v.Add(prefix[:len(prefix)-1], "is a template; may have only name, shared, class, and a size that is not negative")
+	}
+}
+
+// Claims is the table of claims, by namespace/name.
+type Claims struct {
+	*table.Table[Claim]
+	store *raftstore.Store
+	raw   *table.Table[Claim] // without Admit
+}
+
+func admitClaim(_ *raftstore.Tx, key string, old, c *Claim) error {
+	if c == nil {
+		return nil
+	}
+	if err := validation.NameFromKey("Claim", key, &c.Namespace, &c.Name); err != nil {
+		return err
+	}
+	if c.Status = (ClaimStatus{}); old != nil {
+		if c.Status = old.Status; c.Status.Deleting {
+			return fmt.Errorf("workload: claim %s is being deleted: %w", key, raftstore.ErrConflict)
+		}
+		if c.Shared != old.Shared {
+			return fieldError("Claim", key, "shared", "cannot change")
+		}
+	}
+	return c.Validate()
+}
+
+// Delete deletes a claim with its data. If it has a directory, the row stays until no pod uses it and its node has removed it.
+// A missing claim is no error. Of the options only raftstore.If is allowed.
+func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
+}
+
+// DeleteTx is Delete in a transaction.
+func (t *Claims) DeleteTx(tx *raftstore.Tx, key string) error {
+	row, err := t.raw.GetTx(tx, key)
+	if err != nil || row.Value.Status.Node == "" {
+		return t.raw.DeleteTx(tx, key)
+	}
+	return t.raw.UpdateTx(tx, key, func(c *Claim) error { c.Status.Deleting = true; return nil })
+}
+
+// Release removes the row of a claim that is being deleted. The claim's node calls it when the data is gone, and the leader when
+// that node is.
+func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		row, err := t.raw.GetTx(tx, key)
+		if err != nil || row.Value.Status != (ClaimStatus{Node: node, Deleting: true}) {
+			return ignoreNotFound(err)
+		}
+		return t.raw.DeleteTx(tx, key)
+	}, opts...)
+}
+
+// bindClaimTx ties a claim to the node that one of its pods is being placed on.
+func (t *Claims) bindClaimTx(tx *raftstore.Tx, key, node string) error {
+	return t.raw.UpdateTx(tx, key, func(c *Claim) error {
+		switch {
+		case c.Status.Deleting:
+			return fmt.Errorf("workload: claim %s is being deleted", key)
+		case c.Shared:
+		case c.Status.Node != "" && c.Status.Node != node:
+			return fmt.Errorf("workload: claim %s is on %s", key, c.Status.Node)
+		default:
+			c.Status.Node = node
+		}
+		return nil
+	})
+}

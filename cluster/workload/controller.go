@@ -1,0 +1,231 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// Controller keeps something as it is wanted, on one node at a time. An [Owner] is one.
+type Controller interface {
+	// Run works until ctx ends. If it returns earlier or panics, that is logged and it is called again, with backoff.
+	Run(ctx context.Context, env *Env) error
+}
+
+// ControllerFunc is a function as a Controller.
+type ControllerFunc func(ctx context.Context, env *Env) error
+
+// Run calls f.
+func (f ControllerFunc) Run(ctx context.Context, env *Env) error { return f(ctx, env) }
+
+// Config configures [Run].
+type Config struct {
+	// Store is required.
+	Store *raftstore.Store
+	// Held is the leadership that the caller has. Required. Fence each write with raftstore.If(Held.Fence()).
+	Held *raftstore.Held
+	// PodCache comes from [Pods.OpenCache]. Required.
+	PodCache *table.Cache[*Pod]
+	// Nodes are those that DaemonSets may use. Default: none.
+	Nodes clusterparts.Watch[scheduler.Node]
+	// Controllers run besides those of [Tables.Sets] and [Tables.Manifests], and the garbage collector. Default: none.
+	Controllers []Controller
+	// Logger gets a warning for each failure of a controller, and for each invalid row. Default: no logging.
+	Logger *slog.Logger
+}
+
+// Env is what controllers work with. Its caches have all writes of earlier leaders. It is safe for concurrent use.
+type Env struct {
+	Config
+	Tables
+
+	statuses *table.Cache[Status] // by the owner's store key
+	setCache *table.Cache[Set]
+	budgets  *table.Cache[Budget]
+	claims   *table.Cache[Claim]
+
+	ledger                   *budgetLedger
+	podsCounted, budgetsRead watch.Revision // what the ledger has reached
+	statusesRead             watch.Revision
+}
+
+// Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster does. A
+// failing controller ends nothing. The error joins a *clusterparts.FieldError for each invalid field, or is why the store stopped.
+func Run(ctx context.Context, cfg Config) error {
+	if err := cfg.validateConfig(); err != nil {
+		return err
+	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
+	if cfg.Nodes == nil {
+		cfg.Nodes = clusterparts.Of(scheduler.Node.Key)
+	}
+	running, stop := context.WithCancelCause(ctx)
+	defer stop(nil)
+	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), ledger: newBudgetLedger()}
+	var wg sync.WaitGroup
+	closeCaches, err := env.openCaches(running)
+	defer closeCaches()
+	if err == nil {
+		wg.Go(func() { stop(feedLedger(running, env.PodCache, &env.podsCounted, env.observePodPointer)) })
+		wg.Go(func() { stop(feedLedger(running, env.budgets, &env.budgetsRead, env.ledger.observeBudget)) })
+		wg.Go(func() { stop(feedLedger(running, env.statuses, &env.statusesRead, env.ledger.observeStatus)) })
+		err = errors.Join(env.podsCounted.Wait(running, 0), env.budgetsRead.Wait(running, 0), env.statusesRead.Wait(running, 0))
+	}
+	if err != nil {
+		stop(err)
+	} else {
+		env.ledger.allowances.Sync(0)
+		for _, c := range append([]Controller{setOwner(), manifestOwner(), ControllerFunc(collectGarbage)}, cfg.Controllers...) {
+			wg.Go(func() { env.superviseController(running, c) })
+		}
+	}
+	wg.Wait()
+	if ctx.Err() != nil {
+		return nil
+	}
+	return context.Cause(running)
+}
+
+func (c *Config) validateConfig() error {
+	errs := validation.FieldErrors{Object: "workload.Config"}
+	if c.Store == nil || c.Held == nil || c.PodCache == nil {
+		errs.Add("", "Store, Held and PodCache are required")
+	}
+	return errors.Join(errs.Err(), ValidateControllers(c.Controllers))
+}
+
+// ValidateControllers returns a *clusterparts.FieldError for each controller that is nil, and for each [Owner] that is invalid or
+// whose rows overlap with another's, joined.
+func ValidateControllers(all []Controller) error {
+	v := newValidator("Controllers", "")
+	prefixes := []string{Prefix}
+	for i, c := range all {
+		path := fmt.Sprintf("[%d]", i)
+		if f, isFunc := c.(ControllerFunc); c == nil || isFunc && f == nil {
+			v.Add(path, "is nil")
+		} else if o, ok := c.(interface {
+			checkAmong(v *validator, path string, prefixes []string) string
+		}); ok {
+			prefixes = append(prefixes, o.checkAmong(v, path+".", prefixes))
+		}
+	}
+	return v.Err()
+}
+
+func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
+	var closers []func() error
+	closeAll = func() {
+		for _, closeCache := range closers {
+			_ = closeCache() // it never fails
+		}
+	}
+	ownedSets := table.Index[Set]{Name: ByOwner, Keys: func(s Set) []string { return listUnlessEmpty(s.Owner) }}
+	ownedClaims := table.Index[Claim]{Name: ByOwner, Keys: func(c Claim) []string { return listUnlessEmpty(c.Owner) }}
+	e.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
+	e.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
+	e.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)
+	e.budgets = openCacheUnlessFailed(ctx, e.Budgets, &closers, &err)
+	if err == nil { // the others were read just now
+		err = e.PodCache.WaitRevision(ctx, e.Held.Since())
+	}
+	return closeAll, err
+}
+
+func openCacheUnlessFailed[T any](ctx context.Context, t *table.Table[T], closers *[]func() error, err *error) (c *table.Cache[T]) {
+	if *err == nil {
+		if c, *err = table.OpenCache(ctx, t); *err == nil {
+			*closers = append(*closers, c.Close)
+		}
+	}
+	return c
+}
+
+// feedLedger passes each change of a cache to observe, a deletion as nil.
+func feedLedger[T any](ctx context.Context, c *table.Cache[T], reached *watch.Revision, observe func(key string, value *T)) error {
+	for ev, err := range c.Watch(ctx) {
+		switch {
+		case err != nil:
+			return err
+		case ev.Op == clusterparts.Put:
+			observe(ev.Key, &ev.Value)
+		case ev.Op == clusterparts.Delete:
+			observe(ev.Key, nil)
+		default:
+			reached.Set(ev.Revision)
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+func (e *Env) observePodPointer(key string, p **Pod) {
+	if p == nil {
+		p = new(*Pod)
+	}
+	e.ledger.observePod(key, *p)
+}
+
+// awaitLedger waits until the ledger knows what the local store knows, so that a budget holds from its Put on.
+func (e *Env) awaitLedger(ctx context.Context) error {
+	rev := e.Store.Revision()
+	if err := e.budgets.WaitRevision(ctx, rev); err != nil {
+		return err
+	}
+	if err := e.budgetsRead.Wait(ctx, rev); err != nil || e.budgets.Len() == 0 {
+		return err
+	}
+	if err := errors.Join(e.PodCache.WaitRevision(ctx, rev), e.statuses.WaitRevision(ctx, rev)); err != nil {
+		return err
+	}
+	return errors.Join(e.podsCounted.Wait(ctx, rev), e.statusesRead.Wait(ctx, rev))
+}
+
+// superviseController runs a controller again after each failure, until ctx ends.
+func (e *Env) superviseController(ctx context.Context, c Controller) {
+	retry.Forever(ctx, 30*time.Second, func(ctx context.Context) error { return c.Run(ctx, e) }, func(err error) {
+		select {
+		case <-e.Held.Done(): // the failure is only the end of the leadership
+		default:
+			e.Logger.Warn("controller failed and is started again", "controller", fmt.Sprintf("%T", c), "error", err)
+		}
+	})
+}
+
+// Fenced is the option that makes a write fail once the leadership has ended.
+func (e *Env) Fenced() raftstore.WriteOption { return raftstore.If(e.Held.Fence()) }
+
+// Evict is [Pods.Evict] within the disruption budgets. Errors: ErrBudget, with the budget's key, and those of the store.
+func (e *Env) Evict(ctx context.Context, key, why string) error {
+	if err := e.awaitLedger(ctx); err != nil {
+		return err
+	}
+	row, ok := e.PodCache.Get(key)
+	if !ok || row.Value.Status.Node == "" {
+		return nil
+	}
+	if budget := e.ledger.spendOn(row.Value); budget != "" {
+		return fmt.Errorf("%w: %s", ErrBudget, budget)
+	}
+	_, err := e.Pods.Evict(ctx, key, why, e.Fenced(), raftstore.If(row.Value.PlacementFence()))
+	if err != nil {
+		e.ledger.refundPod(key)
+	}
+	return err
+}
+
+// Allowances watches how many disruptions each budget allows now, for scheduler/loop.
+func (e *Env) Allowances(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Budget], error] {
+	return e.ledger.allowances.Watch(ctx)
+}

@@ -1,0 +1,171 @@
+package workload
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/tidwall/btree"
+)
+
+// daemonIndex sorts the nodes of a DaemonSet, so that a plan looks only at those where something is to be done.
+type daemonIndex struct {
+	hash     string
+	template scheduler.Pod
+	filter   *scheduler.State // holds one node at a time, to ask whether the template fits it
+
+	nodes     map[string]*daemonNode
+	wanted    int               // nodes that are to have a pod
+	outdated  btree.Set[string] // wanted nodes that have just one pod, available but of an earlier template
+	unsettled btree.Set[string] // nodes that are neither outdated nor as they should be
+}
+
+type daemonNode struct {
+	wanted    bool // it is to have a pod
+	tolerated bool // a pod that it has may stay: only a NoSchedule taint can be against it
+	pods      []*indexedPod
+}
+
+func newDaemonIndex(template Pod, hash string) *daemonIndex {
+	filter, _ := scheduler.New(scheduler.Config{}) // the zero Config is valid
+	return &daemonIndex{hash: hash, template: template.ForScheduler(), filter: filter, nodes: map[string]*daemonNode{}}
+}
+
+func (x *daemonIndex) templateFits(n scheduler.Node) bool {
+	n.Allocatable = nil // a pod that lacks room is created all the same, and waits
+	if x.filter.SetNode(n) != nil {
+		return false
+	}
+	defer func() { _ = x.filter.DeleteNode(n.Name) }() // it never fails
+	return len(x.filter.DaemonSetPods(x.template)) > 0
+}
+
+func (x *daemonIndex) setDaemonNode(name string, n *scheduler.Node) {
+	x.changeDaemonNode(name, func(d *daemonNode) {
+		d.wanted = n != nil && x.templateFits(*n)
+		if d.tolerated = d.wanted; n != nil && !d.wanted {
+			lenient := *n
+			lenient.Taints = slices.DeleteFunc(slices.Clone(n.Taints), func(t scheduler.Taint) bool { return t.Effect != scheduler.NoExecute })
+			d.tolerated = x.templateFits(lenient)
+		}
+	})
+}
+
+func (x *daemonIndex) tallyDaemonPod(p *indexedPod, added bool) {
+	x.changeDaemonNode(p.Origin.Node, func(d *daemonNode) {
+		if added {
+			d.pods = append(d.pods, p)
+		} else {
+			d.pods = slices.DeleteFunc(d.pods, func(other *indexedPod) bool { return other == p })
+		}
+	})
+}
+
+// changeDaemonNode sorts a node again after a change.
+func (x *daemonIndex) changeDaemonNode(name string, change func(*daemonNode)) {
+	d := x.nodes[name]
+	if d == nil {
+		d = &daemonNode{}
+		x.nodes[name] = d
+	}
+	wasWanted := d.wanted
+	if change(d); d.wanted != wasWanted {
+		x.wanted += signOf(d.wanted)
+	}
+	x.outdated.Delete(name)
+	x.unsettled.Delete(name)
+	switch {
+	case !d.wanted && len(d.pods) == 0:
+		if !d.tolerated {
+			delete(x.nodes, name)
+		}
+	case !d.wanted || len(d.pods) != 1 || !d.pods[0].available:
+		x.unsettled.Insert(name)
+	case d.pods[0].Origin.Template != x.hash:
+		x.outdated.Insert(name)
+	}
+}
+
+func (r *plan) planDaemonSet() {
+	x, s := r.daemons, r.status
+	s.Replicas = x.wanted
+	r.promoteTemplate()
+	r.removeDiscardedPods()
+	surge := r.set.MaxSurge.resolveAmount(x.wanted, true)
+	allowed := cmp.Or(surge, r.set.MaxUnavailable.resolveAmount(x.wanted, true), 1)
+	settled := true
+	x.unsettled.Scan(func(name string) bool {
+		d := x.nodes[name]
+		if r.settleDaemonNode(name, d, surge > 0) {
+			allowed--
+		}
+		settled = settled && !d.wanted && d.tolerated
+		return r.room > 0
+	})
+	if r.set.Strategy != OnDelete {
+		settled = settled && x.outdated.Len() == 0
+		x.outdated.Scan(func(name string) bool {
+			if allowed--; surge > 0 {
+				return allowed >= 0 && r.createDaemonPod(name)
+			}
+			return allowed >= 0 && r.replacePod(x.nodes[name].pods[0])
+		})
+	}
+	if settled && !r.changesPods() {
+		s.State = Complete
+	}
+}
+
+// settleDaemonNode does what a node needs, and reports whether it counts against the limit of the update: as one that
+// surges, or as one that is unavailable.
+func (r *plan) settleDaemonNode(name string, d *daemonNode, surging bool) (counts bool) {
+	current, old := r.deleteExtraDaemonPods(d, surging)
+	updating := r.set.Strategy != OnDelete
+	switch {
+	case current != nil && old != nil: // only when surging
+		if !old.isHealthy() || current.available {
+			r.replacePod(old)
+		}
+		return !current.available
+	case !d.wanted: // a node that is down must not hold up the update of the others
+		return false
+	case len(d.pods) == 0:
+		r.createDaemonPod(name)
+	case old != nil && !old.available && updating && surging:
+		r.createDaemonPod(name)
+	case old != nil && !old.available && updating:
+		r.replacePod(old)
+	case old != nil && old.available, current != nil && current.available:
+		return false // another pod is still stopping there
+	}
+	return !surging
+}
+
+// deleteExtraDaemonPods leaves a node its oldest pod or, when surging, the oldest current and the oldest outdated one.
+func (r *plan) deleteExtraDaemonPods(d *daemonNode, surging bool) (current, old *indexedPod) {
+	byAge := func(a, b *indexedPod) int {
+		return cmp.Or(a.Status.Created.Compare(b.Status.Created), a.Origin.Number-b.Origin.Number)
+	}
+	for _, p := range slices.SortedFunc(slices.Values(d.pods), byAge) {
+		keep := &old
+		if p.Origin.Template == r.hash {
+			keep = &current
+		}
+		switch {
+		case !p.isActive():
+		case !d.tolerated || *keep != nil || !surging && (current != nil || old != nil):
+			r.deletePod(p)
+		default:
+			*keep = p
+		}
+	}
+	return current, old
+}
+
+func (r *plan) createDaemonPod(node string) bool {
+	p := r.createPod(r.hash)
+	if p != nil {
+		p.Origin.Node = node
+	}
+	return p != nil
+}

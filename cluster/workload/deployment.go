@@ -1,0 +1,294 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+)
+
+// A Deployment is planned in two steps, as in Kubernetes: first how many pods each template is to have, and then which pods
+// to create and delete for that.
+
+func (r *plan) planDeployment() {
+	s, before := r.status, r.in.Status
+	s.Replicas = r.wantedReplicas()
+	r.adoptUnlistedTemplates()
+	if !r.set.Paused {
+		r.promoteTemplate()
+	}
+	surge, unavailable := r.rolloutLimits()
+	if r.set.Paused || s.Replicas != before.Replicas {
+		r.scaleTemplates(surge)
+	}
+	s.Memory.Ceiling = s.Replicas + surge
+	r.removeDiscardedPods()
+	for _, t := range s.Templates {
+		r.deleteSurplusPods(t)
+	}
+	switch {
+	case r.set.Paused:
+	case r.set.Strategy == Recreate:
+		r.recreateTemplates()
+	default:
+		r.rollTemplates(surge, unavailable)
+	}
+	r.createMissingPods()
+	r.judgeRollout(before)
+}
+
+// adoptUnlistedTemplates lists the templates of pods that the status does not know, so that a lost status strands no pod.
+func (r *plan) adoptUnlistedTemplates() {
+	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
+		if !slices.ContainsFunc(r.status.Templates, func(t TemplateStatus) bool { return t.Hash == hash }) {
+			active, _ := r.pods.countTemplate(hash)
+			r.status.Templates = slices.Insert(r.status.Templates, 0, TemplateStatus{Hash: hash, Replicas: active})
+		}
+	}
+}
+
+func (r *plan) rolloutLimits() (surge, unavailable int) {
+	replicas, maxSurge, maxUnavailable := r.status.Replicas, r.set.MaxSurge, r.set.MaxUnavailable
+	if r.set.Strategy == Recreate {
+		return 0, 0
+	}
+	if maxSurge == 0 && maxUnavailable == 0 {
+		maxSurge, maxUnavailable = Percent(25), Percent(25)
+	}
+	if !r.set.Pod.AtMostOne {
+		surge = maxSurge.resolveAmount(replicas, true)
+	}
+	if unavailable = maxUnavailable.resolveAmount(replicas, false); surge == 0 && unavailable == 0 {
+		unavailable = 1
+	}
+	return surge, min(unavailable, replicas)
+}
+
+// scaleTemplates follows a change of the replicas. During a rollout all templates grow or shrink in proportion, so that
+// scaling does not hasten a rollout that may be bad.
+func (r *plan) scaleTemplates(surge int) {
+	var used []*TemplateStatus
+	all, replicas := r.status.Templates, r.status.Replicas
+	for i := range all {
+		if all[i].Replicas > 0 {
+			used = append(used, &all[i])
+		}
+	}
+	if len(all) == 0 {
+		return
+	}
+	newest := &all[len(all)-1]
+	_, available := r.pods.countTemplate(newest.Hash)
+	switch {
+	case len(used) == 0 && (r.set.Paused || r.set.Strategy != Recreate):
+		newest.Replicas = replicas
+	case len(used) == 1:
+		used[0].Replicas = replicas
+	case newest.Hash == r.hash && newest.Replicas == replicas && available == replicas && r.in.Status.Replicas == replicas:
+		for _, t := range used {
+			if t != newest {
+				t.Replicas = 0
+			}
+		}
+	case len(used) > 1 && r.set.Strategy != Recreate:
+		r.scaleInProportion(used, surge)
+	}
+}
+
+func (r *plan) scaleInProportion(used []*TemplateStatus, surge int) {
+	ceiling, total := 0, r.sumTemplateReplicas()
+	if r.status.Replicas > 0 {
+		ceiling = r.status.Replicas + surge
+	}
+	left, previous := ceiling-total, cmp.Or(r.status.Memory.Ceiling, total)
+	growing := left > 0
+	if growing {
+		slices.Reverse(used) // among equally large ones the newest grows first, and the oldest shrinks first
+	}
+	slices.SortStableFunc(used, func(a, b *TemplateStatus) int { return b.Replicas - a.Replicas })
+	for _, t := range used {
+		share := int(math.Round(float64(t.Replicas*ceiling)/float64(previous))) - t.Replicas
+		switch {
+		case left == 0:
+			share = 0
+		case growing:
+			share = min(share, left)
+		default:
+			share = max(share, left)
+		}
+		t.Replicas += share
+		left -= share
+	}
+	used[0].Replicas = max(used[0].Replicas+left, 0)
+}
+
+func (r *plan) sumTemplateReplicas() (total int) {
+	for _, t := range r.status.Templates {
+		total += t.Replicas
+	}
+	return total
+}
+
+// recreateTemplates starts the new template when the last old pod has stopped.
+func (r *plan) recreateTemplates() {
+	all := r.status.Templates
+	for i := range all[:len(all)-1] {
+		all[i].Replicas = 0
+		r.deleteSurplusPods(all[i])
+	}
+	newest := &all[len(all)-1]
+	if r.status.Active == r.status.Updated && (r.status.Stopping == 0 || newest.Replicas > 0) {
+		newest.Replicas = r.status.Replicas
+		r.deleteSurplusPods(*newest)
+	}
+}
+
+// rollTemplates shrinks the old templates as far as availability allows, and grows the new one into the room.
+func (r *plan) rollTemplates(surge, unavailable int) {
+	all, replicas := r.status.Templates, r.status.Replicas
+	old, newest := all[:len(all)-1], &all[len(all)-1]
+	grow := func() {
+		newest.Replicas = min(newest.Replicas+max(replicas+surge-r.sumTemplateReplicas(), 0), replicas)
+	}
+	grow()
+	r.deleteSurplusPods(*newest)
+
+	floor := replicas - unavailable
+	// New pods that are not available yet may never be, so they give no room to remove old ones, not even unavailable ones.
+	if room := r.sumTemplateReplicas() - floor - (newest.Replicas - r.countAvailable(*newest)); room > 0 {
+		spare := r.countAvailable(*newest) - floor
+		for i := range old {
+			spare += r.countAvailable(old[i])
+			room -= r.shrinkTemplate(&old[i], min(room, old[i].Replicas-r.countAvailable(old[i])))
+		}
+		for i := range old {
+			spare -= r.shrinkTemplate(&old[i], min(spare, old[i].Replicas))
+		}
+	}
+	grow()
+}
+
+// countAvailable returns how many of the pods that a template keeps are available.
+func (r *plan) countAvailable(t TemplateStatus) int {
+	_, available := r.pods.countTemplate(t.Hash)
+	return min(available, t.Replicas)
+}
+
+// shrinkTemplate takes up to n pods from a template, as far as the budgets allow, and returns how many.
+func (r *plan) shrinkTemplate(t *TemplateStatus, n int) int {
+	if n <= 0 {
+		return 0
+	}
+	active, _ := r.pods.countTemplate(t.Hash)
+	taken := min(n, max(t.Replicas-active, 0)) // pods that are wanted but do not exist cost nothing
+	if pods := r.pods.templates[t.Hash]; pods != nil && taken < n {
+		pods.byValue.Scan(func(p *indexedPod) bool {
+			if r.deleted[p] {
+				return true
+			}
+			if !r.replacePod(p) {
+				return false
+			}
+			taken++
+			return taken < n
+		})
+	}
+	t.Replicas -= taken
+	return taken
+}
+
+// deleteSurplusPods deletes the pods that a template has beyond its replicas. This is scaling, which budgets do not limit.
+func (r *plan) deleteSurplusPods(t TemplateStatus) {
+	pods := r.pods.templates[t.Hash]
+	if pods == nil {
+		return
+	}
+	surplus := pods.byValue.Len() - t.Replicas
+	for p := range r.deleted {
+		if p.Origin.Template == t.Hash && p.isActive() {
+			surplus--
+		}
+	}
+	if surplus <= 0 {
+		return
+	}
+	pods.byValue.Scan(func(p *indexedPod) bool {
+		if p.available && t.Replicas > 0 || r.room == 0 {
+			return false
+		}
+		if !r.deleted[p] && r.deletePod(p) {
+			surplus--
+		}
+		return surplus > 0
+	})
+	if surplus > 0 && r.room > 0 {
+		r.deleteCrowdedPods(pods, surplus)
+	}
+}
+
+// deleteCrowdedPods deletes n pods from the nodes that have the most, so that the rest stay spread out.
+func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
+	type candidate struct {
+		*indexedPod
+		neighbours int // on its node, that are worth more
+	}
+	var candidates []candidate
+	onNode := map[string]int{}
+	pods.byValue.Reverse(func(p *indexedPod) bool {
+		if !r.deleted[p] {
+			candidates = append(candidates, candidate{p, onNode[p.Status.Node]})
+			onNode[p.Status.Node]++
+		}
+		return true
+	})
+	slices.SortStableFunc(candidates, func(a, b candidate) int { return a.neighbours - b.neighbours })
+	for _, c := range slices.Backward(candidates[len(candidates)-n:]) {
+		r.deletePod(c.indexedPod)
+	}
+}
+
+func (r *plan) createMissingPods() {
+	allowed := math.MaxInt
+	if r.set.Pod.AtMostOne {
+		allowed = r.status.Replicas - r.status.Active - r.status.Stopping
+	}
+	for _, t := range slices.Backward(r.status.Templates) {
+		active, _ := r.pods.countTemplate(t.Hash)
+		for ; active < t.Replicas && allowed > 0 && r.createPod(t.Hash) != nil; active++ {
+			allowed--
+		}
+	}
+}
+
+// judgeRollout sets the state, and watches the progress deadline.
+func (r *plan) judgeRollout(before Status) {
+	s, deadline := r.status, cmp.Or(r.set.ProgressDeadline, 10*time.Minute)
+	rolledOut := s.Updated == s.Replicas && s.Active == s.Replicas && !r.changesPods()
+	switch {
+	case r.set.Paused:
+		s.State, s.Progressed = Paused, time.Time{}
+		return
+	case rolledOut && s.Available == s.Replicas:
+		s.State, s.Progressed = Complete, time.Time{}
+		return
+	case before.Progressed.IsZero() && before.State != Paused && s.Active == s.Updated && hasNewestTemplate(before, r.hash):
+		return // no rollout: a pod has failed, or the set was scaled
+	}
+	if s.Progressed.IsZero() || !hasNewestTemplate(before, r.hash) || s.Updated > before.Updated || s.Ready > before.Ready ||
+		s.Available > before.Available || s.Active-s.Updated < before.Active-before.Updated {
+		s.Progressed = r.in.Now
+	}
+	switch end := s.Progressed.Add(deadline); {
+	case deadline < 0:
+	case r.in.Now.Before(end):
+		r.planAgainAt(end)
+	default:
+		s.State, s.Message = Stalled, cmp.Or(s.Message, fmt.Sprintf("no progress for %v", deadline))
+	}
+}
+
+func hasNewestTemplate(s Status, hash string) bool {
+	return len(s.Templates) > 0 && s.Templates[len(s.Templates)-1].Hash == hash
+}

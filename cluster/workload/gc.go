@@ -1,0 +1,152 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// garbageCollector deletes what belongs to a key that is gone. It knows nothing of the owners' types, so a leader that lacks
+// one of the application's controllers leaves that controller's pods alone.
+type garbageCollector struct {
+	*Env
+	since    raftstore.Revision // deletions after this revision are watched; earlier ones show in their dependents
+	suspects sync.Map           // the owners whose dependents are to be searched, which a mere change of a status does not need
+}
+
+// dependent is a row that has an owner.
+type dependent struct {
+	owner   string
+	created raftstore.Revision // of the owner; 0: any row with that key
+}
+
+func (s Set) asDependent() dependent   { return dependent{s.Owner, s.OwnerCreated} }
+func (c Claim) asDependent() dependent { return dependent{c.Owner, c.OwnerCreated} }
+
+func (p *Pod) asDependent() dependent {
+	if p.Status.Stop == Delete && !p.Finished() { // its node does the rest
+		return dependent{}
+	}
+	return dependent{p.Owner, p.Origin.Created}
+}
+
+// isOrphaned interprets the result of reading the dependent's owner.
+func (d dependent) isOrphaned(owner raftstore.KV, err error) bool {
+	return d.owner != "" && (errors.Is(err, raftstore.ErrNotFound) || err == nil && d.created != 0 && d.created != owner.Create)
+}
+
+func collectGarbage(ctx context.Context, env *Env) error {
+	gc := &garbageCollector{Env: env, since: env.Store.Revision()}
+	return table.Reconcile(ctx, env.statuses, gc.collectOwner, table.ReconcileConfig{ // the keys of statuses are owners
+		Held: env.Held, Workers: 8, MaxBackoff: 5 * time.Second, Logger: env.Logger,
+		Also: []func(context.Context, func(string)) error{
+			gc.watchDeletions,
+			watchOrphans(gc, env.PodCache, (*Pod).asDependent),
+			watchOrphans(gc, env.setCache, Set.asDependent),
+			watchOrphans(gc, env.claims, Claim.asDependent),
+		},
+	})
+}
+
+// watchOrphans queues the owner of each row that appears or changes while that owner is gone.
+func watchOrphans[T any](gc *garbageCollector, c *table.Cache[T], describe func(T) dependent) func(context.Context, func(string)) error {
+	return func(ctx context.Context, due func(string)) error {
+		for ev, err := range c.Watch(ctx) {
+			if err != nil {
+				return err
+			}
+			if ev.Op != clusterparts.Put {
+				continue
+			}
+			if d := describe(ev.Value); d.owner != "" && d.isOrphaned(gc.Store.Get(ctx, d.owner, raftstore.Local())) {
+				gc.suspects.Store(d.owner, true)
+				due(d.owner)
+			}
+		}
+		return clusterparts.ErrWatchEnded
+	}
+}
+
+// watchDeletions queues each deleted key. One that owns nothing costs a few look-ups.
+func (gc *garbageCollector) watchDeletions(ctx context.Context, due func(string)) error {
+	for batch, err := range gc.Store.History(ctx, raftstore.Range{KeysOnly: true}, gc.since+1, raftstore.NoPuts()) {
+		if err != nil {
+			return err // if the history was compacted, the next run looks at every dependent again
+		}
+		for _, change := range batch.Changes {
+			gc.suspects.Store(change.KV.Key, true)
+			due(change.KV.Key)
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (time.Duration, error) {
+	_, suspect := gc.suspects.LoadAndDelete(owner) // before the read, which then has what raised the suspicion
+	kv, readErr := gc.Store.Get(ctx, owner, raftstore.Local())
+	if suspect {
+		orphaned := func(d dependent) bool { return d.isOrphaned(kv, readErr) }
+		err := errors.Join(
+			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), Set.asDependent, orphaned, gc.Sets.DeleteTx),
+			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardPodTx),
+			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned, gc.Claims.DeleteTx))
+		if err != nil {
+			gc.suspects.Store(owner, true)
+			return 0, err
+		}
+	}
+	// If the key exists again, its controller replaces the status.
+	if status, ok := gc.statuses.Get(owner); ok && errors.Is(readErr, raftstore.ErrNotFound) {
+		return 0, gc.deleteBookkeeping(ctx, owner, status.Revision)
+	}
+	return 0, nil
+}
+
+// deleteOrphans deletes those of the rows, which are under prefix, that have lost their owner.
+func deleteOrphans[T any](ctx context.Context, env *Env, prefix string, rows []table.Row[T], describe func(T) dependent,
+	orphaned func(dependent) bool, deleteTx func(*raftstore.Tx, string) error,
+) error {
+	rows = slices.DeleteFunc(rows, func(r table.Row[T]) bool { return !orphaned(describe(r.Value)) })
+	for len(rows) > 0 {
+		n := 0
+		_, err := env.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			size := 0
+			for n = 0; n < min(len(rows), maxPodsPerWrite) && size < maxBytesPerWrite-maxPodBytes; n++ {
+				row := rows[n]
+				stored, err := tx.Get(prefix + row.Key)
+				if d := describe(row.Value); err != nil || stored.Mod != row.Revision || !d.isOrphaned(tx.Get(d.owner)) {
+					continue // a row that has changed is queued again
+				}
+				if err := deleteTx(tx, row.Key); err != nil {
+					return err
+				}
+				size += len(stored.Value)
+			}
+			return nil
+		}, env.Fenced())
+		if err != nil {
+			return err
+		}
+		rows = rows[n:]
+	}
+	return nil
+}
+
+// deleteBookkeeping removes the status, the revisions and the readings of an owner that is gone.
+func (gc *garbageCollector) deleteBookkeeping(ctx context.Context, owner string, statusRevision raftstore.Revision) error {
+	_, err := gc.Store.Txn(ctx, raftstore.Txn{
+		If: []raftstore.Cond{gc.Held.Fence(), raftstore.Absent(owner), {Key: statusPrefix + owner, Number: statusRevision}},
+		Then: []raftstore.Op{
+			{Kind: raftstore.DeleteKey, Key: statusPrefix + owner},
+			{Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: revisionKey(owner, "")}},
+			{Kind: raftstore.DeleteKey, Range: &raftstore.Range{Prefix: readingPrefix + owner + "|"}},
+		},
+	})
+	return err // a condition fails only through a change that queues the owner again
+}

@@ -1,0 +1,195 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+)
+
+const maxJobBackoff = 10 * time.Minute
+
+// jobIndexes tracks which completion indexes of a Job have a pod that runs or has succeeded.
+type jobIndexes struct {
+	pods    map[int]int // how many, by index
+	covered intSet      // the keys of pods
+}
+
+func (x *jobIndexes) tallyJobPod(p *indexedPod, added bool) {
+	if p.isActive() || p.Status.Phase == Succeeded || p.AtMostOne && !p.Finished() {
+		i := p.Origin.Index
+		if x.pods[i] += signOf(added); x.pods[i] == 0 {
+			delete(x.pods, i)
+		}
+		x.covered.setMember(i, x.pods[i] > 0)
+	}
+}
+
+func (r *plan) planJob() {
+	s, before := r.status, r.in.Status
+	r.promoteTemplate()
+	s.Replicas = max(r.set.Completions, 1)
+	s.Succeeded += s.Memory.Succeeded
+	s.Failed += s.Memory.Failed
+	r.removeDiscardedPods()
+	r.rememberRemovedPods()
+	if s.Finished.IsZero() {
+		if before.State == Paused {
+			s.Started = r.in.Now
+		}
+		r.advanceJob()
+	}
+	if s.Message = cmp.Or(s.Memory.Failure, s.Message); s.Finished.IsZero() {
+		return
+	}
+	if s.State = Complete; s.Memory.Failure != "" {
+		s.State = JobFailed
+	}
+	if end := s.Finished.Add(r.set.TTL); r.set.TTL > 0 {
+		if r.out.Expired = !r.in.Now.Before(end); !r.out.Expired {
+			r.planAgainAt(end)
+		}
+	}
+}
+
+// rememberRemovedPods counts the finished pods whose rows this plan removes, so that their work is not done again.
+func (r *plan) rememberRemovedPods() {
+	m := &r.status.Memory
+	for _, p := range r.out.Delete {
+		if p.Status.Phase == Failed {
+			m.Failed++
+			continue
+		}
+		if m.Succeeded++; r.set.Indexed {
+			m.Indexes = addToRuns(m.Indexes, p.Origin.Index)
+		}
+	}
+}
+
+// addToRuns adds n to sorted runs of numbers, and joins the runs that then touch.
+func addToRuns(runs [][2]int, n int) [][2]int {
+	i, _ := slices.BinarySearchFunc(runs, n, func(run [2]int, n int) int { return run[1] - (n - 1) })
+	if i == len(runs) || runs[i][0] > n+1 {
+		return slices.Insert(runs, i, [2]int{n, n})
+	}
+	runs[i] = [2]int{min(runs[i][0], n), max(runs[i][1], n)}
+	if i+1 < len(runs) && runs[i+1][0] == runs[i][1]+1 {
+		runs[i][1] = runs[i+1][1]
+		return slices.Delete(runs, i+1, i+2)
+	}
+	return runs
+}
+
+func (r *plan) advanceJob() {
+	s := r.status
+	if s.Memory.Failure == "" {
+		s.Memory.Failure = r.findJobFailure()
+	}
+	ending := s.Memory.Failure != "" || s.Succeeded >= s.Replicas && s.Active == 0
+	wanted := cmp.Or(r.set.Parallelism, 1)
+	switch {
+	case ending && s.Active+s.Stopping == 0:
+		s.Finished = r.in.Now
+		return
+	case ending:
+		wanted = 0
+	case r.set.Paused:
+		s.State, wanted = Paused, 0
+	case r.set.Completions > 0:
+		wanted = max(min(wanted, r.set.Completions-s.Succeeded), 0)
+	case s.Succeeded > 0:
+		wanted = s.Active
+	}
+	surplus := s.Active - wanted
+	for _, t := range s.Templates {
+		if pods := r.pods.templates[t.Hash]; pods != nil && surplus > 0 {
+			pods.byValue.Scan(func(p *indexedPod) bool { surplus--; return r.deletePod(p) && surplus > 0 })
+		}
+	}
+	missing := wanted - s.Active
+	if r.set.Pod.AtMostOne {
+		missing -= s.Stopping
+	}
+	if missing > 0 && !r.backsOff() {
+		r.createJobPods(missing)
+	}
+}
+
+// findJobFailure returns why the job fails, or "".
+func (r *plan) findJobFailure() string {
+	s, set := r.status, r.set
+	switch end := s.Started.Add(set.Deadline); {
+	case s.Failed > set.Retries:
+		return fmt.Sprintf("%d pods have failed, and Retries is %d%s", s.Failed, set.Retries, r.describeLastFailure())
+	case set.Pod.Restart == OnFailure && r.pods.restarts >= max(set.Retries, 1):
+		return fmt.Sprintf("its pods were restarted %d times, and Retries is %d", r.pods.restarts, set.Retries)
+	case set.Deadline == 0 || set.Paused:
+	case r.in.Now.Before(end):
+		r.planAgainAt(end)
+	default:
+		return fmt.Sprintf("it ran longer than its Deadline of %v", set.Deadline)
+	}
+	return ""
+}
+
+func (r *plan) describeLastFailure() (text string) {
+	r.pods.finished.Reverse(func(p *indexedPod) bool {
+		if p.Status.Phase == Failed && p.Status.Exit != nil {
+			text = "; " + p.Name + ": " + p.Status.Exit.Message
+		}
+		return p.Status.Phase != Failed
+	})
+	return text
+}
+
+// backsOff reports whether the wait after the latest failures still lasts.
+func (r *plan) backsOff() bool {
+	var last time.Time
+	var wait time.Duration
+	r.pods.finished.Reverse(func(p *indexedPod) bool {
+		if p.Status.Phase == Succeeded {
+			return false
+		}
+		if wait *= 2; wait == 0 {
+			last, wait = p.exitTime(), cmp.Or(r.set.Backoff, 10*time.Second)
+		}
+		return wait < maxJobBackoff
+	})
+	end := last.Add(min(wait, maxJobBackoff))
+	if wait == 0 || !r.in.Now.Before(end) {
+		return false
+	}
+	r.status.Message = "waits after a failure" + r.describeLastFailure()
+	r.planAgainAt(end)
+	return true
+}
+
+func (r *plan) createJobPods(n int) {
+	for index := 0; n > 0; n, index = n-1, index+1 {
+		if r.set.Indexed {
+			if index = r.firstOpenIndex(index); index >= r.set.Completions {
+				return
+			}
+		}
+		p := r.createPod(r.hash)
+		if p == nil {
+			return
+		}
+		if p.Restart = cmp.Or(p.Restart, Never); r.set.Indexed {
+			p.Origin.Index, p.Labels[LabelPodIndex] = index, strconv.Itoa(index)
+			p.Env = withEntry(p.Env, "JOB_COMPLETION_INDEX", strconv.Itoa(index))
+		}
+	}
+}
+
+// firstOpenIndex returns the lowest index, at least from, that has neither succeeded nor a pod that runs.
+func (r *plan) firstOpenIndex(from int) int {
+	from = r.indexes.covered.firstMissing(from)
+	for _, run := range r.status.Memory.Indexes {
+		if run[0] <= from && from <= run[1] {
+			from = r.indexes.covered.firstMissing(run[1] + 1)
+		}
+	}
+	return from
+}

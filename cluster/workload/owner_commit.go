@@ -1,0 +1,166 @@
+package workload
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// The limits of one transaction stay well within the store's: 1 MiB, and 4,096 conditions and operations.
+const (
+	maxPodsPerWrite  = 256
+	maxBytesPerWrite = 768 << 10
+	perPodOverhead   = 2 << 10 // keys, name, status and conditions
+)
+
+// countsInterval is how often a status is written if only its numbers have changed. Otherwise each step of a pod would cost
+// a second write.
+const countsInterval = 500 * time.Millisecond
+
+// errOutdated means that the store has changed since a plan was made.
+var errOutdated = errors.New("workload: the plan is outdated")
+
+// commitChanges applies a plan in one transaction, and returns when to plan again.
+func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, changes Changes, expiredReadings []string) (time.Duration, error) {
+	c.dropBlockedPods(ctx, m, &changes)
+	s := &changes.Status
+	if s.Created, s.Observed = m.row.Create, m.row.Mod; m.invalid != nil {
+		s.State, s.Message = Invalid, m.invalid.Error()
+	}
+	acts := changes.Expired || len(changes.Create)+len(changes.Delete)+len(changes.CreateJobs)+len(changes.DeleteJobs)+len(expiredReadings) > 0
+	if !acts && sameStatus(withoutCounts(*s), withoutCounts(m.stored)) {
+		m.status = *s
+		if sameStatus(*s, m.stored) {
+			return changes.Again, nil
+		}
+		if wait := countsInterval - time.Since(m.storedAt); wait > 0 {
+			return soonerOf(changes.Again, wait), nil
+		}
+	}
+	rev, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod {
+			return errOutdated
+		}
+		for _, key := range expiredReadings {
+			tx.Delete(key)
+		}
+		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes))
+	}, c.Fenced())
+	if err != nil {
+		return 0, err
+	}
+	m.status, m.stored, m.storedAt, m.inherited = *s, *s, time.Now(), false
+	if !acts {
+		return changes.Again, nil
+	}
+	// The next plan must see what this one did, or it would do it again.
+	c.mu.Lock()
+	for _, pods := range [][]Pod{changes.Create, changes.Delete} {
+		for i := range pods {
+			m.changedPods[pods[i].Key()] = true
+		}
+	}
+	c.mu.Unlock()
+	return changes.Again, c.PodCache.WaitRevision(ctx, rev)
+}
+
+// dropBlockedPods takes the pods out of a plan whose name or claims are still somebody else's, and says so in the status.
+func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, changes *Changes) {
+	changes.Create = slices.DeleteFunc(changes.Create, func(p Pod) bool {
+		reason := ""
+		if row, taken := c.PodCache.Get(p.Key()); taken && !m.ownsPod(row.Value) {
+			reason = "the name " + p.Key() + " is taken by another pod"
+		}
+		for _, name := range p.Claims {
+			if row, err := c.Claims.Get(ctx, p.Namespace+"/"+name, raftstore.Local()); err == nil && row.Value.Status.Deleting {
+				reason = "the claim " + row.Key + " is being deleted"
+			}
+		}
+		if reason != "" {
+			changes.Status.Message, changes.Again = reason, soonerOf(changes.Again, blockedRetry)
+		}
+		return reason != ""
+	})
+}
+
+// withoutCounts leaves out what a later plan can do without, and what changes all the time.
+func withoutCounts(s Status) Status {
+	s.PodCounts, s.Progressed, s.Memory.Evaluated, s.Memory.Recommendations = PodCounts{}, time.Time{}, time.Time{}, nil
+	return s
+}
+
+func sameStatus(a, b Status) bool {
+	x, _ := json.Marshal(a) // a status has nothing that cannot be encoded
+	y, _ := json.Marshal(b)
+	return bytes.Equal(x, y)
+}
+
+// writeStatusTx also keeps the stored revisions in step with the status.
+func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Status) error {
+	for _, old := range m.stored.Templates {
+		if m.inherited || !slices.ContainsFunc(s.Templates, func(t TemplateStatus) bool { return t.Hash == old.Hash }) {
+			tx.Delete(revisionKey(m.owner, old.Hash))
+		}
+	}
+	if m.planner != nil && hasNewestTemplate(*s, m.planner.hash) && (m.stored.Observed != s.Observed || !hasNewestTemplate(m.stored, m.planner.hash)) {
+		newest := s.Templates[len(s.Templates)-1]
+		data, err := json.Marshal(Revision{Number: newest.Number, Hash: newest.Hash, Pod: m.set.Pod, Manifest: m.set.Manifest, Row: m.validRow})
+		if err != nil {
+			return err
+		}
+		tx.Put(revisionKey(m.owner, newest.Hash), data)
+	}
+	return Statuses(c.Store).PutTx(tx, m.owner, *s)
+}
+
+func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error {
+	for _, p := range changes.Create {
+		if _, err := tx.Get(podPrefix + p.Key()); err == nil {
+			return fmt.Errorf("workload: creating pod %s: %w", p.Key(), raftstore.ErrConflict)
+		}
+		if err := c.Pods.raw.PutTx(tx, p.Key(), p); err != nil {
+			return err
+		}
+	}
+	for _, p := range changes.Delete {
+		row, err := c.Pods.raw.GetTx(tx, p.Key())
+		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
+			return errOutdated
+		}
+		if err := c.Pods.discardPodTx(tx, p.Key()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *ownerController) writeOtherRowsTx(tx *raftstore.Tx, m *managedSet, changes *Changes) (err error) {
+	namespace := path.Dir(splitSetKey(m.key)) + "/"
+	for _, claim := range changes.CreateClaims {
+		if _, missing := tx.Get(claimPrefix + claim.Key()); missing != nil {
+			err = errors.Join(err, c.Claims.PutTx(tx, claim.Key(), claim))
+		}
+	}
+	for _, name := range changes.DeleteClaims {
+		err = errors.Join(err, c.Claims.DeleteTx(tx, namespace+name))
+	}
+	for _, name := range changes.DeleteJobs {
+		err = errors.Join(err, c.Sets.DeleteTx(tx, namespace+name))
+	}
+	for name, job := range changes.CreateJobs {
+		if _, missing := tx.Get(setPrefix + namespace + name); missing != nil {
+			err = errors.Join(err, c.Sets.PutTx(tx, namespace+name, job))
+		}
+	}
+	if changes.Expired {
+		tx.Delete(m.owner)
+	}
+	return err
+}

@@ -1,0 +1,359 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// ownerController runs the plans for the rows under one prefix.
+type ownerController struct {
+	*Env
+	prefix string
+	decode func(rowKey string, data []byte) (Set, error)
+
+	mu          sync.Mutex
+	sets        map[string]*managedSet // by the row's key
+	daemonSets  map[string]*managedSet // those of sets that follow the nodes
+	nodes       map[string]*scheduler.Node
+	nodesSynced bool
+}
+
+// managedSet is the controller's state of one row. Only the worker that has the row's key uses it, except for the changes.
+type managedSet struct {
+	key, owner string
+	row        raftstore.KV // the version that was last decoded
+	invalid    error        // why that version gives no set
+	set        Set          // of the last valid version
+	validRow   []byte
+	planner    *planner // nil until there is a valid version
+	podBytes   int      // the size of the largest template seen
+	history    map[string]Pod
+
+	status    Status // of the last plan
+	stored    Status // as in the store
+	storedAt  time.Time
+	inherited bool // stored belongs to an earlier row with the same key
+
+	// Guarded by the controller's mu.
+	changedPods  map[string]bool
+	changedNodes map[string]bool
+}
+
+func runOwnerController(ctx context.Context, env *Env, prefix string, decode func(string, []byte) (Set, error)) error {
+	keys := table.New[struct{}](env.Store, prefix)
+	keys.Codec.Decode = func([]byte, *struct{}) error { return nil }
+	rows, err := table.OpenCache(ctx, keys)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	c := &ownerController{
+		Env: env, prefix: prefix, decode: decode,
+		sets: map[string]*managedSet{}, daemonSets: map[string]*managedSet{}, nodes: map[string]*scheduler.Node{},
+	}
+	return table.Reconcile(ctx, rows, c.reconcileRow, table.ReconcileConfig{
+		Held: env.Held, Workers: 32, MaxBackoff: 2 * time.Second, Logger: env.Logger,
+		Also: []func(context.Context, func(string)) error{
+			c.watchPods, c.watchNodes,
+			table.Mapped(env.statuses.Watch, func(_ string, job Status) []string { return c.rowsOf(job.Owner) }),
+		},
+	})
+}
+
+// rowsOf returns the row that an owner's store key stands for, if it is one of this controller's.
+func (c *ownerController) rowsOf(owner string) []string {
+	if key, ok := strings.CutPrefix(owner, c.prefix); ok {
+		return []string{key}
+	}
+	return nil
+}
+
+// watchPods notes which pods of which rows have changed.
+func (c *ownerController) watchPods(ctx context.Context, due func(string)) error {
+	rowOfPod := map[string]string{}
+	noteChange := func(row, pod string) {
+		c.mu.Lock()
+		if m := c.sets[row]; m != nil {
+			m.changedPods[pod] = true
+		}
+		c.mu.Unlock()
+		due(row)
+	}
+	for ev, err := range c.PodCache.Watch(ctx) {
+		if err != nil {
+			return err
+		}
+		if ev.Op != clusterparts.Put && ev.Op != clusterparts.Delete {
+			continue
+		}
+		row, ours := "", false
+		if ev.Op == clusterparts.Put && ev.Value.Origin.Kind != "" {
+			row, ours = strings.CutPrefix(ev.Value.Owner, c.prefix)
+		}
+		if before, had := rowOfPod[ev.Key]; had && (!ours || before != row) {
+			delete(rowOfPod, ev.Key)
+			noteChange(before, ev.Key)
+		}
+		if ours {
+			rowOfPod[ev.Key] = row
+			noteChange(row, ev.Key)
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+// watchNodes notes the changed nodes for each DaemonSet.
+func (c *ownerController) watchNodes(ctx context.Context, due func(string)) error {
+	noteChange := func(change func() (node string)) error {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		node := change()
+		for key, m := range c.daemonSets {
+			m.changedNodes[node] = true
+			due(key)
+		}
+		return nil
+	}
+	var first sync.Once
+	return clusterparts.Follow(ctx,
+		func(uint64) (err error) {
+			first.Do(func() { err = noteChange(func() string { c.nodesSynced = true; return "" }) })
+			return err
+		},
+		clusterparts.In(c.Nodes,
+			func(n scheduler.Node) error { return noteChange(func() string { c.nodes[n.Name] = &n; return n.Name }) },
+			func(name string) error { return noteChange(func() string { delete(c.nodes, name); return name }) }))
+}
+
+func (c *ownerController) forgetSet(key string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.sets, key)
+	delete(c.daemonSets, key)
+}
+
+func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Duration, error) {
+	kv, err := c.Store.Get(ctx, c.prefix+key, raftstore.Local())
+	if err != nil {
+		c.forgetSet(key) // the garbage collector deletes its pods
+		return 0, ignoreNotFound(err)
+	}
+	m, err := c.loadSet(ctx, key, kv)
+	if err != nil {
+		return 0, err
+	}
+	if m.planner == nil {
+		after, err := c.commitChanges(ctx, m, Changes{Status: m.status}, nil)
+		return retryIfOutdated(after, err)
+	}
+	if !c.updatePlanner(m) {
+		return 0, nil
+	}
+	in, expired, err := c.gatherInput(ctx, m)
+	if err != nil {
+		return 0, err
+	}
+	var spent []string
+	changes := m.planner.planChanges(in, func(p *Pod) (exhausted string) {
+		if len(spent) == 0 {
+			if err = c.awaitLedger(ctx); err != nil {
+				return "that cannot be read"
+			}
+		}
+		if exhausted = c.ledger.spendOn(p); exhausted == "" {
+			spent = append(spent, p.Key())
+		}
+		return exhausted
+	})
+	if changes.waitsForBudget { // the pods of other sets may be what frees it
+		changes.Again = soonerOf(changes.Again, blockedRetry)
+	}
+	after := time.Duration(0)
+	if err == nil {
+		after, err = c.commitChanges(ctx, m, changes, expired)
+	}
+	if err != nil {
+		for _, pod := range spent {
+			c.ledger.refundPod(pod)
+		}
+	}
+	return retryIfOutdated(after, err)
+}
+
+// retryIfOutdated plans again at once, without a warning, after a write that met a newer state than its plan knew.
+func retryIfOutdated(after time.Duration, err error) (time.Duration, error) {
+	if errors.Is(err, errOutdated) {
+		return time.Millisecond, nil
+	}
+	return after, err
+}
+
+// blockedRetry is how often a set is planned while it waits for something that is not its own.
+const blockedRetry = 250 * time.Millisecond
+
+// soonerOf is min for a wait in which 0 means never.
+func soonerOf(wait, other time.Duration) time.Duration { return min(cmp.Or(wait, other), other) }
+
+// loadSet returns the state of a row, brought up to the version in kv.
+func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.KV) (*managedSet, error) {
+	c.mu.Lock()
+	m := c.sets[key]
+	c.mu.Unlock()
+	if m == nil || m.row.Create != kv.Create {
+		c.forgetSet(key)
+		m = &managedSet{key: key, owner: kv.Key, history: map[string]Pod{}, changedPods: map[string]bool{}, changedNodes: map[string]bool{}}
+		row, err := Statuses(c.Store).Get(ctx, kv.Key, raftstore.Local())
+		if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
+			return nil, err
+		}
+		if m.stored, m.inherited = row.Value, row.Value.Created != kv.Create; !m.inherited {
+			m.status = m.stored
+		}
+		c.mu.Lock()
+		c.sets[key] = m
+		c.mu.Unlock()
+	}
+	if m.row.Mod == kv.Mod {
+		return m, nil
+	}
+	m.row = kv
+	if m.invalid = c.adoptRow(m, kv.Value); m.invalid == nil {
+		return m, nil
+	}
+	c.Logger.Warn("invalid row; its last valid version stays in effect", "key", kv.Key, "error", m.invalid)
+	if n := len(m.status.Templates); m.planner == nil && n > 0 { // an earlier leader has seen a valid version
+		if r, err := readRevision(ctx, c.Store, m.owner, m.status.Templates[n-1].Hash); err == nil {
+			_ = c.adoptRow(m, r.Row) // if that fails too, the pods stay as they are
+		}
+	}
+	return m, nil
+}
+
+// adoptRow makes a version of the row the one in effect, if it is valid.
+func (c *ownerController) adoptRow(m *managedSet, data []byte) error {
+	set, err := c.decode(m.key, data)
+	switch {
+	case err != nil:
+		return err
+	case m.status.Kind != "" && m.status.Kind != set.effectiveKind():
+		return fieldError(string(set.effectiveKind()), m.key, "kind", fmt.Sprintf("cannot change from %s; delete the row first", m.status.Kind))
+	case len(data) > maxRowBytes:
+		return fieldError(string(set.effectiveKind()), m.key, "", fmt.Sprintf("has %d bytes; must have at most %d", len(data), maxRowBytes))
+	}
+	m.set, m.validRow, m.podBytes = set, data, max(m.podBytes, encodedSize(set.Pod))
+	if m.planner != nil && m.planner.fitsSet(&set) {
+		return nil
+	}
+	m.planner = newPlanner(&set)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, row := range c.PodCache.By(ByOwner, m.owner) {
+		m.changedPods[row.Key] = true
+	}
+	if set.Kind == DaemonSet {
+		c.daemonSets[m.key] = m
+		for name := range c.nodes {
+			m.changedNodes[name] = true
+		}
+	}
+	return nil
+}
+
+func encodedSize(v any) int {
+	data, _ := json.Marshal(v) // it was decoded or validated
+	return len(data)
+}
+
+// updatePlanner gives the planner the pods and nodes that have changed, and reports whether it may plan.
+func (c *ownerController) updatePlanner(m *managedSet) bool {
+	c.mu.Lock()
+	pods, nodes, synced := m.changedPods, map[string]*scheduler.Node{}, c.nodesSynced
+	for name := range m.changedNodes {
+		nodes[name] = c.nodes[name]
+	}
+	m.changedPods, m.changedNodes = map[string]bool{}, map[string]bool{}
+	c.mu.Unlock()
+	for name, n := range nodes {
+		m.planner.setNode(name, n)
+	}
+	for key := range pods {
+		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
+			m.planner.pods.putPod(row.Value)
+		} else {
+			m.planner.pods.dropPod(path.Base(key))
+		}
+	}
+	return synced || m.set.Kind != DaemonSet
+}
+
+func (m *managedSet) ownsPod(p *Pod) bool {
+	return p.Owner == m.owner && p.Origin.Created == m.row.Create
+}
+
+// gatherInput also returns the keys of readings that have expired.
+func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in Input, expired []string, err error) {
+	in = Input{
+		Key: splitSetKey(m.key), Owner: m.owner, Created: m.row.Create, Set: m.set, Now: time.Now().UTC(), Status: m.status, History: m.history,
+	}
+	if err := c.loadHistory(ctx, m); err != nil {
+		return in, nil, err
+	}
+	room := maxBytesPerWrite
+	if m.stored.Observed != m.row.Mod {
+		room -= len(m.validRow) + len(m.set.Manifest) + m.podBytes // the revision
+	}
+	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1), max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
+	if m.set.Kind == CronJob {
+		in.Jobs, err = c.readJobs(ctx, m)
+	}
+	if m.set.Autoscale.isDue(m.status, in.Now) {
+		in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, m.set.Autoscale, in.Now)
+	}
+	return in, expired, err
+}
+
+// loadHistory reads the earlier templates that pods may be made from.
+func (c *ownerController) loadHistory(ctx context.Context, m *managedSet) error {
+	for _, t := range m.status.Templates {
+		_, loaded := m.history[t.Hash]
+		switch inUse := t.Replicas > 0 || t.Hash == m.status.Memory.Settled || m.planner.pods.templates[t.Hash] != nil; {
+		case !inUse:
+			delete(m.history, t.Hash)
+		case !loaded && t.Hash != m.planner.hash:
+			r, err := readRevision(ctx, c.Store, m.owner, t.Hash)
+			if err == nil {
+				m.history[t.Hash], m.podBytes = r.Pod, max(m.podBytes, encodedSize(r.Pod))
+			} else if ctx.Err() != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// readJobs returns the statuses of a CronJob's jobs.
+func (c *ownerController) readJobs(ctx context.Context, m *managedSet) (map[string]Status, error) {
+	if err := c.setCache.WaitRevision(ctx, c.Store.Revision()); err != nil {
+		return nil, err
+	}
+	jobs := map[string]Status{}
+	for _, row := range c.setCache.By(ByOwner, m.owner) {
+		if row.Value.OwnerCreated == m.row.Create {
+			status, _ := c.statuses.Get(setPrefix + row.Key) // a job without a status counts as running
+			jobs[path.Base(row.Key)] = status.Value
+		}
+	}
+	return jobs, nil
+}

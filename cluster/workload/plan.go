@@ -1,0 +1,294 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// Input is all that [Plan] knows. Key, Set and Now are required.
+type Input struct {
+	Key     string             // the set's namespace/name
+	Owner   string             // the store key of its row, for Pod.Owner
+	Created raftstore.Revision // of that row
+	Set     Set
+	Now     time.Time
+
+	Status  Status         // from the previous plan; zero at first
+	History map[string]Pod // the earlier templates that Status.Templates lists, by hash
+	Pods    []Pod          // the set's pods, as earlier plans made them and with their present status
+
+	Nodes    []scheduler.Node    // for a DaemonSet
+	Jobs     map[string]Status   // for a CronJob: its jobs, by name
+	Readings map[string]Readings // for Set.Autoscale, by metric
+	Budgets  []scheduler.Budget  // how many ready pods an update may take away
+
+	// Limit is the most pods to create and delete, so that the changes fit one transaction. Later plans do the rest. Default:
+	// no limit.
+	Limit int
+}
+
+// Changes bring a set closer to what is wanted. Apply them, with Status, all or not at all.
+type Changes struct {
+	Create []Pod
+	Delete []Pod // to be stopped; the rows of finished pods are to be removed
+
+	CreateClaims []Claim  // unless they exist
+	DeleteClaims []string // names in the set's namespace, like those of the jobs
+	CreateJobs   map[string]Set
+	DeleteJobs   []string
+	Expired      bool // the Job's TTL is over: its row is to be deleted
+
+	Status Status
+	Again  time.Duration // when to plan again if nothing changes; 0: never
+
+	waitsForBudget bool
+}
+
+// Plan compares a set with its pods, and says what to create and delete. It is pure: it has no clock and no I/O, does not
+// modify its input, and gives the same result for the same input. Plan again after each change of the input.
+//
+// It takes time in proportion to the pods. The controller of an [Owner] keeps them indexed between plans, so its cost is
+// that of the changes. The error joins a *clusterparts.FieldError for each invalid field.
+func Plan(in Input) (Changes, error) {
+	if err := validateSet(in.Key, &in.Set); err != nil {
+		return Changes{}, err
+	}
+	p := newPlanner(&in.Set)
+	for i := range in.Pods {
+		p.pods.putPod(&in.Pods[i])
+	}
+	for _, n := range in.Nodes {
+		p.setNode(n.Name, &n)
+	}
+	budgets := slices.Clone(in.Budgets)
+	return p.planChanges(in, func(pod *Pod) string { return spendBudgets(budgets, pod) }), nil
+}
+
+// spendBudgets takes one disruption from each budget that selects the pod, or returns the key of one that has none left.
+func spendBudgets(budgets []scheduler.Budget, pod *Pod) (exhausted string) {
+	var selecting []*scheduler.Budget
+	for i := range budgets {
+		if b := &budgets[i]; b.Namespace == pod.Namespace && b.Selector.Matches(pod.Labels) {
+			if b.Allowed <= 0 {
+				return b.Key()
+			}
+			selecting = append(selecting, b)
+		}
+	}
+	for _, b := range selecting {
+		b.Allowed--
+	}
+	return ""
+}
+
+// planner is what stays between the plans of one set while the Set itself does not change.
+type planner struct {
+	hash    string
+	pods    *podIndex
+	daemons *daemonIndex // only for a DaemonSet
+	indexes *jobIndexes  // only for an indexed Job
+}
+
+func newPlanner(s *Set) *planner {
+	p := &planner{hash: s.templateHash(), pods: newPodIndex(s.MinReady)}
+	switch {
+	case s.Kind == DaemonSet:
+		p.daemons = newDaemonIndex(s.Pod, p.hash)
+		p.pods.onAddOrCut = p.daemons.tallyDaemonPod
+	case s.Kind == Job && s.Indexed:
+		p.indexes = &jobIndexes{pods: map[int]int{}}
+		p.pods.onAddOrCut = p.indexes.tallyJobPod
+	}
+	return p
+}
+
+// fitsSet reports whether the planner's indexes are valid for a new version of its set.
+func (p *planner) fitsSet(s *Set) bool {
+	return p.hash == s.templateHash() && p.pods.minReady == s.MinReady && (p.indexes != nil) == (s.Kind == Job && s.Indexed)
+}
+
+// setNode adds or replaces a node; nil removes it.
+func (p *planner) setNode(name string, n *scheduler.Node) {
+	if p.daemons != nil {
+		p.daemons.setDaemonNode(name, n)
+	}
+}
+
+// plan is one run of a planner.
+type plan struct {
+	*planner
+	in      Input
+	set     *Set
+	status  *Status
+	out     Changes
+	ref     scheduler.PodRef  // of the set
+	disrupt func(*Pod) string // spends the budgets of a pod, or names one that is exhausted
+
+	room       int // how many more pods may be created or deleted
+	nextNumber int // those below are taken
+	deleted    map[*indexedPod]bool
+}
+
+// planChanges ignores the Pods, Nodes and Budgets of in.
+func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
+	r := &plan{
+		planner: p, in: in, ref: scheduler.ParseRef(in.Key), disrupt: disrupt, out: Changes{Status: in.Status.cloneStatus()},
+		room: cmp.Or(max(in.Limit, 0), math.MaxInt), deleted: map[*indexedPod]bool{},
+	}
+	r.set, r.status = &r.in.Set, &r.out.Status
+	r.planAgainAt(p.pods.matureUntil(in.Now))
+	r.beginStatus()
+	switch r.status.Kind {
+	case Deployment:
+		r.planDeployment()
+	case StatefulSet:
+		r.planStatefulSet()
+	case DaemonSet:
+		r.planDaemonSet()
+	case Job:
+		r.planJob()
+	case CronJob:
+		r.planCronJob()
+	}
+	r.trimTemplates()
+	return r.out
+}
+
+func (r *plan) beginStatus() {
+	s := r.status
+	s.Kind, s.Created, s.Owner, s.Unread, s.Message = r.set.effectiveKind(), r.in.Created, r.set.Owner, r.set.Unread, ""
+	s.State, s.PodCounts = Progressing, r.pods.counts
+	s.Updated, _ = r.pods.countTemplate(r.hash)
+	if s.Started.IsZero() {
+		s.Started = r.in.Now
+	}
+}
+
+// planAgainAt asks for another plan at a time, unless that is zero.
+func (r *plan) planAgainAt(t time.Time) {
+	if d := max(t.Sub(r.in.Now), 1); !t.IsZero() && (r.out.Again == 0 || d < r.out.Again) {
+		r.out.Again = d
+	}
+}
+
+func (r *plan) changesPods() bool { return len(r.out.Create)+len(r.out.Delete) > 0 }
+
+// promoteTemplate makes the set's template the newest one, also if it is an earlier one again.
+func (r *plan) promoteTemplate() {
+	all, current := r.status.Templates, TemplateStatus{Hash: r.hash}
+	if n := len(all); n > 0 {
+		if all[n-1].Hash == r.hash {
+			return
+		}
+		current.Number = all[n-1].Number
+	}
+	current.Number++
+	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
+		current.Replicas, all = all[i].Replicas, slices.Delete(all, i, i+1)
+	}
+	r.status.Templates = append(all, current)
+}
+
+// trimTemplates forgets the oldest unused templates beyond Set.History.
+func (r *plan) trimTemplates() {
+	all := r.status.Templates
+	if len(all) == 0 {
+		return
+	}
+	newest := all[len(all)-1].Hash
+	surplus := len(all) - 1 - countOrDefault(r.set.History, 10)
+	r.status.Templates = slices.DeleteFunc(all, func(t TemplateStatus) bool {
+		if surplus <= 0 || t.Hash == newest || t.Replicas > 0 || r.pods.templates[t.Hash] != nil || t.Hash == r.status.Memory.Settled {
+			return false
+		}
+		surplus--
+		return true
+	})
+}
+
+// createPod adds a pod with the lowest free number, and returns it. It returns nil if it cannot.
+func (r *plan) createPod(hash string) *Pod {
+	number := r.pods.numbers.firstMissing(r.nextNumber)
+	// The name differs from those of other owners, and from those of an earlier row that are still stopping.
+	tag := shortHash(fmt.Append(nil, r.in.Owner, " ", r.in.Created, " ", hash), 6)
+	p := r.createNamedPod(hash, tag+"-", number)
+	if p != nil {
+		r.nextNumber = number + 1
+	}
+	return p
+}
+
+// createNamedPod is createPod with a given number. The result is valid until the next pod is created.
+func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
+	p, known := r.set.Pod, true
+	if hash != r.hash {
+		p, known = r.in.History[hash]
+	}
+	if !known {
+		r.status.Message = "the template " + hash + " is no longer stored"
+	}
+	if !known || r.room == 0 {
+		return nil
+	}
+	r.room--
+	p.Namespace, p.Name, p.Owner = r.ref.Namespace, r.ref.Name+"-"+tag+strconv.Itoa(number), r.in.Owner
+	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
+	p.Origin = Origin{Kind: r.status.Kind, Created: r.in.Created, Template: hash, Number: number}
+	p.Status = PodStatus{Created: r.in.Now}
+	r.out.Create = append(r.out.Create, p)
+	return &r.out.Create[len(r.out.Create)-1]
+}
+
+// withEntry returns a copy of m with one more entry.
+func withEntry(m map[string]string, key, value string) clusterparts.Labels {
+	out := make(clusterparts.Labels, len(m)+1)
+	maps.Copy(out, m)
+	out[key] = value
+	return out
+}
+
+// deletePod reports whether this plan deletes the pod.
+func (r *plan) deletePod(p *indexedPod) bool {
+	if !r.deleted[p] && r.room > 0 {
+		r.room--
+		r.deleted[p] = true
+		r.out.Delete = append(r.out.Delete, *p.Pod)
+	}
+	return r.deleted[p]
+}
+
+// replacePod is deletePod for an update, which obeys disruption budgets.
+func (r *plan) replacePod(p *indexedPod) bool {
+	if p.isHealthy() && !r.deleted[p] && r.room > 0 {
+		if budget := r.disrupt(p.Pod); budget != "" {
+			r.status.Message, r.out.waitsForBudget = "the update waits for the disruption budget "+budget, true
+			return false
+		}
+	}
+	return r.deletePod(p)
+}
+
+// removeDiscardedPods deletes the finished pods that nobody needs.
+func (r *plan) removeDiscardedPods() {
+	r.pods.discarded.Scan(func(number int) bool { return r.deletePod(r.pods.byNumber[number]) })
+}
+
+// splitSetKey returns the namespace/name of the set in a row. Of a longer key the last two elements count, and a key
+// without a slash is in the namespace "default".
+func splitSetKey(rowKey string) string {
+	parts := strings.Split(rowKey, "/")
+	if len(parts) == 1 {
+		return "default/" + rowKey
+	}
+	return strings.Join(parts[len(parts)-2:], "/")
+}

@@ -1,0 +1,243 @@
+package workload
+
+import (
+	"cmp"
+	"encoding/json"
+	"net/netip"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// Pod is one thing that runs: a process, a container, a goroutine. What that means is up to the function that runs it
+// (cluster.Config.Run). As the template of a [Set] it has no Namespace, Name, Owner, Origin or Status.
+//
+// Its JSON form is flat, since every node decodes every change of every pod, and has at most 128 KiB. Durations in it are
+// nanoseconds.
+type Pod struct {
+	// A new field must be omitempty or omitzero. Otherwise it changes the hash of every template, and an upgrade replaces
+	// every pod.
+
+	Namespace string `json:"namespace,omitempty"` // default: from the row's key
+	Name      string `json:"name,omitempty"`      // default: from the row's key
+	// Owner is any key of the store, such as "/rooms/lobby". The pod is deleted when that key does not exist. Default: none.
+	Owner       string              `json:"owner,omitempty"`
+	Labels      clusterparts.Labels `json:"labels,omitempty"`
+	Annotations map[string]string   `json:"annotations,omitempty"`
+
+	Image   string            `json:"image,omitempty"`   // for a Run that starts containers
+	Command []string          `json:"command,omitempty"` // the program and its arguments
+	Env     map[string]string `json:"env,omitempty"`
+	WorkDir string            `json:"workDir,omitempty"`
+	Data    json.RawMessage   `json:"data,omitempty"` // anything else that Run needs
+	// Ports are those that the pod listens on. Services find them by name or by number.
+	Ports []clusterparts.PodPort `json:"ports,omitempty"`
+	// Service is a headless service under which the pod has a DNS name of its own, as in db-0.db.default.svc. Default: none.
+	Service string `json:"service,omitempty"`
+	// Claims are the names of the [Claim]s in its namespace that the pod uses. It is not placed before they exist.
+	Claims []string `json:"claims,omitempty"`
+	// Limits bound what the pod may use, in the units of Requests, if Run enforces them.
+	Limits map[string]int64 `json:"limits,omitempty"`
+
+	// Restart says when the pod is run again on its node. Default: Always, and in a Job Never.
+	Restart Restart `json:"restart,omitempty"`
+	// Grace is how long the pod may take to stop. Default 30 s.
+	Grace time.Duration `json:"grace,omitempty"`
+	// StopDelay is how long the pod keeps running after every node has stopped sending to it, for load balancers outside the
+	// cluster. It does not count against Grace. Default: 100 ms for a ready pod with Ports, else none.
+	StopDelay time.Duration `json:"stopDelay,omitempty"`
+	// Readiness decides whether services send to the pod. Default: the node's cluster.Config.Probe.
+	Readiness *Probe `json:"readiness,omitempty"`
+	// Liveness stops the pod, as if it had failed, when the probe fails. Default: none.
+	Liveness *Probe `json:"liveness,omitempty"`
+	// Startup delays the other two probes until it succeeds, and stops the pod when it fails. Default: none.
+	Startup *Probe `json:"startup,omitempty"`
+	// AtMostOne stops the pod as soon as its node cannot rule out that it is being replaced, and when the node's program ends.
+	// A set of such pods never runs more than it wants, not even during an update. Default: the pod runs on while its node is
+	// cut off, so it may overlap with its replacement.
+	AtMostOne bool `json:"atMostOne,omitempty"`
+
+	// Requests is what the pod needs of its node: "cpu" in millicores, "memory" in bytes, others in units. It and the
+	// following fields are those of [scheduler.Pod]. Without a Spread, the pods of a set prefer different nodes.
+	Requests        map[string]int64           `json:"requests,omitempty"`
+	Priority        int32                      `json:"priority,omitempty"`
+	NoPreemption    bool                       `json:"noPreemption,omitempty"`
+	Profile         string                     `json:"profile,omitempty"`
+	Gang            string                     `json:"gang,omitempty"`
+	Gates           []string                   `json:"gates,omitempty"`
+	NodeSelector    clusterparts.Labels        `json:"nodeSelector,omitempty"`
+	Tolerations     []scheduler.Toleration     `json:"tolerations,omitempty"`
+	NodeAffinity    []scheduler.NodeTerm       `json:"nodeAffinity,omitempty"`
+	PodAffinity     []scheduler.PodTerm        `json:"podAffinity,omitempty"`
+	PodAntiAffinity []scheduler.PodTerm        `json:"podAntiAffinity,omitempty"`
+	Spread          []scheduler.Spread         `json:"spread,omitempty"`
+	HostPorts       []scheduler.HostPort       `json:"hostPorts,omitempty"`
+	PreferNodes     []scheduler.PreferredNodes `json:"preferNodes,omitempty"`
+	PreferPods      []scheduler.PreferredPods  `json:"preferPods,omitempty"`
+	Share           scheduler.Share            `json:"share,omitzero"`
+
+	// Origin and Status are written by the cluster. Put and Update keep them as they are.
+	Origin Origin    `json:"origin,omitzero"`
+	Status PodStatus `json:"status,omitzero"`
+}
+
+// Origin says which set made a pod. It is zero for a pod that was put by itself.
+type Origin struct {
+	Kind     Kind               `json:"kind,omitempty"`
+	Created  raftstore.Revision `json:"created,omitempty"`  // of the owner's row; it tells the row from a later one with its key
+	Template string             `json:"template,omitempty"` // the hash of the template; see [Revision]
+	Number   int                `json:"number,omitempty"`   // unique among the set's pods; it ends the pod's name
+	Index    int                `json:"index,omitempty"`    // the ordinal in a StatefulSet, the completion index in an indexed Job
+	Node     string             `json:"node,omitempty"`     // the node that a DaemonSet made it for
+}
+
+// PodStatus is what has become of a pod.
+type PodStatus struct {
+	Created time.Time `json:"created,omitzero"`
+	Node    string    `json:"node,omitempty"` // where it is placed; empty: nowhere yet
+	// Placement identifies this stay on Node. It grows each time a pod with this key is placed, so other systems can use it
+	// as a fencing token.
+	Placement uint64 `json:"placement,omitempty"`
+	Device    int32  `json:"device,omitempty"` // for its Share
+	Stop      Stop   `json:"stop,omitempty"`
+	Phase     Phase  `json:"phase,omitempty"`
+
+	Addrs []netip.Addr `json:"addrs,omitempty"` // at most one per family
+	// Ports has, for each of Pod.Ports, the port of the node that stands for it. It is empty if the pod has addresses of its own.
+	Ports []uint16 `json:"ports,omitempty"`
+
+	Ready      bool      `json:"ready,omitempty"`     // it passes its readiness probe, and its node is not down
+	ReadySince time.Time `json:"readySince,omitzero"` // when it last became ready, by its node's clock
+	Restarts   int       `json:"restarts,omitempty"`
+	Exit       *Exit     `json:"exit,omitempty"`    // how its last run ended
+	Message    string    `json:"message,omitempty"` // why it waits, is not ready, or moves
+}
+
+// Exit is how a run of a pod ended.
+type Exit struct {
+	Code    int       `json:"code"` // 0: success; for a process that a signal ended, 128 plus the signal
+	Message string    `json:"message,omitempty"`
+	Time    time.Time `json:"time"`
+}
+
+// Restart says after which ends a pod is run again on the same node. The delay doubles from 100 ms to 5 min.
+type Restart string
+
+// The restart policies.
+const (
+	Always    Restart = "Always"
+	OnFailure Restart = "OnFailure"
+	Never     Restart = "Never"
+)
+
+// Stop tells a pod's node to stop it. The row stays until it has stopped, because it still holds an address and resources.
+type Stop string
+
+// What follows once the pod has stopped.
+const (
+	Delete Stop = "Delete" // its row is removed
+	Move   Stop = "Move"   // it is placed anew
+)
+
+// Phase is how far a pod has come.
+type Phase string
+
+// The phases.
+const (
+	Pending   Phase = ""         // it waits for a node, or for its node to notice it
+	Starting  Phase = "Starting" // it has its address
+	Running   Phase = "Running"  // it runs, or waits for a restart
+	Succeeded Phase = "Succeeded"
+	Failed    Phase = "Failed"
+)
+
+// String returns the phase's name, also for Pending.
+func (p Phase) String() string { return cmp.Or(string(p), "Pending") }
+
+// Probe checks a running pod again and again. Set at most one of TCP, HTTP and Command; with none, the check is the node's
+// cluster.Config.Probe.
+type Probe struct {
+	TCP     bool              `json:"tcp,omitempty"`     // Port accepts a connection
+	HTTP    string            `json:"http,omitempty"`    // a GET of this path on Port has a status from 200 to 399
+	Command []string          `json:"command,omitempty"` // it exits with 0; only for cluster.Processes
+	Port    string            `json:"port,omitempty"`    // a port's name or number; default: the pod's first TCP port
+	HTTPS   bool              `json:"https,omitempty"`   // the certificate is not verified
+	Headers map[string]string `json:"headers,omitempty"`
+
+	Delay     time.Duration `json:"delay,omitempty"`     // before the first check; default none
+	Period    time.Duration `json:"period,omitempty"`    // default 10 s; a pod that has not been ready yet is checked more often
+	Timeout   time.Duration `json:"timeout,omitempty"`   // default 1 s
+	Failures  int           `json:"failures,omitempty"`  // in a row, for the probe to fail; default 3
+	Successes int           `json:"successes,omitempty"` // in a row, for a readiness probe to pass; default 1
+}
+
+// The labels that a set gives its pods.
+const (
+	LabelSet      = "clusterparts.github.io/set"         // the set's name
+	LabelPodName  = "statefulset.kubernetes.io/pod-name" // in a StatefulSet
+	LabelPodIndex = "apps.kubernetes.io/pod-index"       // in a StatefulSet and an indexed Job: Origin.Index
+)
+
+// Key is namespace/name.
+func (p Pod) Key() string { return p.Namespace + "/" + p.Name }
+
+// Finished reports whether the pod has succeeded or failed, and will not run again.
+func (p Pod) Finished() bool { return p.Status.Phase == Succeeded || p.Status.Phase == Failed }
+
+// GracePeriod returns Grace, or its default.
+func (p Pod) GracePeriod() time.Duration { return cmp.Or(p.Grace, 30*time.Second) }
+
+// PlacementFence returns a condition that holds for as long as this placement of the pod lasts. A write with it in raftstore.If
+// fails with raftstore.ErrConflict once the pod has been moved or removed, even if this copy has not noticed yet.
+func (p Pod) PlacementFence() raftstore.Cond {
+	return raftstore.Cond{Key: placementPrefix + p.Key(), Field: raftstore.Value, Bytes: strconv.AppendUint(nil, p.Status.Placement, 10)}
+}
+
+// isActive reports whether the pod counts as one of its set's copies. One that moves does.
+func (p *Pod) isActive() bool { return p.Status.Stop != Delete && !p.Finished() }
+
+// isHealthy reports whether the pod serves and is not about to stop.
+func (p *Pod) isHealthy() bool { return p.Status.Ready && p.Status.Stop == "" && !p.Finished() }
+
+// ForScheduler returns the pod as package scheduler sees it.
+func (p Pod) ForScheduler() scheduler.Pod {
+	out := scheduler.Pod{
+		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Node: p.Status.Node, Requests: p.Requests, Priority: p.Priority,
+		NoPreemption: p.NoPreemption, Profile: p.Profile, Gang: p.Gang, Gates: p.Gates, NodeSelector: p.NodeSelector,
+		Tolerations: p.Tolerations, NodeAffinity: p.NodeAffinity, PodAffinity: p.PodAffinity, PodAntiAffinity: p.PodAntiAffinity,
+		Spread: p.Spread, HostPorts: p.HostPorts, Share: p.Share, Claims: p.Claims, PreferNodes: p.PreferNodes, PreferPods: p.PreferPods,
+		Terminating: p.Status.Stop != "", Finished: p.Finished(),
+	}
+	if out.Node != "" {
+		out.Started, out.Share.Device = p.Status.Created, p.Status.Device
+	}
+	switch set := p.Labels[LabelSet]; {
+	case p.Origin.Kind == DaemonSet:
+		out = scheduler.DaemonSetPod(out, p.Origin.Node)
+		out.Name, out.DaemonSet = p.Name, set
+	case set != "" && len(p.Spread) == 0: // best fit alone would put all copies on one node
+		if copies, err := clusterparts.NewSelector(clusterparts.Labels{LabelSet: set}); err == nil {
+			out.Spread = []scheduler.Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelHostname, Selector: copies, Soft: true}}
+		}
+	}
+	return out
+}
+
+// ForNetwork returns the pod as packages service, dns and netpolicy see it, if it has addresses of its own.
+func (p Pod) ForNetwork() clusterparts.Pod {
+	out := clusterparts.Pod{
+		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Node: p.Status.Node, Addrs: p.Status.Addrs, Ports: p.Ports,
+		Subdomain: p.Service, Ready: p.Status.Ready, Terminating: p.Status.Stop != "", Finished: p.Finished(),
+	}
+	if unnamed := func(q clusterparts.PodPort) bool { return q.Name == "" }; slices.ContainsFunc(p.Ports, unnamed) {
+		out.Ports = slices.DeleteFunc(slices.Clone(p.Ports), unnamed)
+	}
+	if p.Service != "" {
+		out.Hostname = p.Name
+	}
+	return out
+}

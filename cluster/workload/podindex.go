@@ -1,0 +1,234 @@
+package workload
+
+import (
+	"cmp"
+	"sort"
+	"time"
+
+	"github.com/tidwall/btree"
+)
+
+// podIndex holds the pods of one set in the orders that the plans need, so that a plan costs what it changes and not what
+// the set has.
+type podIndex struct {
+	minReady time.Duration
+
+	byName    map[string]*indexedPod
+	byNumber  map[int]*indexedPod
+	templates map[string]*templatePods // by hash; only those with active pods
+	counts    PodCounts                // without Updated
+	restarts  int                      // of the active pods
+
+	numbers    intSet                     // of all pods
+	active     intSet                     // the numbers of the active pods
+	available  intSet                     // the numbers of the available pods
+	maturing   *btree.BTreeG[*indexedPod] // ready but not yet available, the longest ready first
+	finished   *btree.BTreeG[*indexedPod] // in the order of their ends
+	discarded  intSet                     // the numbers of the finished pods whose rows are to go
+	onAddOrCut func(p *indexedPod, added bool)
+}
+
+type indexedPod struct {
+	*Pod
+	available bool
+}
+
+// templatePods are the active pods of one template.
+type templatePods struct {
+	byValue   *btree.BTreeG[*indexedPod] // the first is the cheapest to lose
+	numbers   intSet
+	available int
+}
+
+func newPodIndex(minReady time.Duration) *podIndex {
+	return &podIndex{
+		minReady: minReady, byName: map[string]*indexedPod{}, byNumber: map[int]*indexedPod{}, templates: map[string]*templatePods{},
+		maturing: newPodTree(func(a, b *indexedPod) int { return a.Status.ReadySince.Compare(b.Status.ReadySince) }),
+		finished: newPodTree(func(a, b *indexedPod) int { return a.exitTime().Compare(b.exitTime()) }),
+	}
+}
+
+func newPodTree(compare func(a, b *indexedPod) int) *btree.BTreeG[*indexedPod] {
+	less := func(a, b *indexedPod) bool { return cmp.Or(compare(a, b), b.Origin.Number-a.Origin.Number) < 0 }
+	return btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})
+}
+
+func (p *Pod) exitTime() time.Time {
+	if p.Status.Exit == nil {
+		return p.Status.Created
+	}
+	return p.Status.Exit.Time
+}
+
+// compareByValue orders pods as Kubernetes chooses those to delete: the less far a pod has come, the earlier.
+func compareByValue(a, b *indexedPod) int {
+	if c := a.progressRank() - b.progressRank(); c != 0 {
+		return c
+	}
+	if c := b.Status.ReadySince.Compare(a.Status.ReadySince); c != 0 && a.isHealthy() {
+		return c
+	}
+	return cmp.Or(b.Status.Restarts-a.Status.Restarts, b.Status.Created.Compare(a.Status.Created))
+}
+
+func (p *Pod) progressRank() int {
+	switch {
+	case p.Status.Node == "":
+		return 0
+	case p.Status.Phase != Running:
+		return 1
+	case !p.isHealthy():
+		return 2
+	}
+	return 3
+}
+
+// putPod adds or replaces a pod.
+func (x *podIndex) putPod(p *Pod) {
+	x.dropPod(p.Name)
+	if other := x.byNumber[p.Origin.Number]; other != nil { // it is gone, and its removal is yet to be reported
+		x.dropPod(other.Name)
+	}
+	x.tallyPod(&indexedPod{Pod: p, available: p.isHealthy() && x.minReady == 0}, true)
+}
+
+func (x *podIndex) dropPod(name string) {
+	if p := x.byName[name]; p != nil {
+		x.tallyPod(p, false)
+	}
+}
+
+// matureUntil makes the pods available that have been ready long enough. It returns when the next one will be, or zero.
+func (x *podIndex) matureUntil(now time.Time) time.Time {
+	for {
+		p, ok := x.maturing.Min()
+		if !ok {
+			return time.Time{}
+		}
+		if at := p.Status.ReadySince.Add(x.minReady); at.After(now) {
+			return at
+		}
+		x.tallyPod(p, false)
+		p.available = true
+		x.tallyPod(p, true)
+	}
+}
+
+// tallyPod enters a pod everywhere, or takes it out. One function does both, so that they cannot disagree.
+func (x *podIndex) tallyPod(p *indexedPod, add bool) {
+	sign, number := signOf(add), p.Origin.Number
+	if add {
+		x.byName[p.Name], x.byNumber[number] = p, p
+	} else {
+		delete(x.byName, p.Name)
+		delete(x.byNumber, number)
+	}
+	x.numbers.setMember(number, add)
+	switch {
+	case p.Finished():
+		setTreeMember(x.finished, p, add)
+		if p.Status.Phase == Succeeded {
+			x.counts.Succeeded += sign
+		} else {
+			x.counts.Failed += sign
+		}
+		if p.Origin.Kind != Job || p.Status.Stop == Delete {
+			x.discarded.setMember(number, add)
+		}
+	case p.isActive():
+		x.tallyActivePod(p, add)
+	default:
+		x.counts.Stopping += sign
+	}
+	if x.onAddOrCut != nil {
+		x.onAddOrCut(p, add)
+	}
+}
+
+func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
+	sign, t := signOf(add), x.templates[p.Origin.Template]
+	if t == nil {
+		t = &templatePods{byValue: newPodTree(compareByValue)}
+		x.templates[p.Origin.Template] = t
+	}
+	setTreeMember(t.byValue, p, add)
+	t.numbers.setMember(p.Origin.Number, add)
+	x.active.setMember(p.Origin.Number, add)
+	x.counts.Active += sign
+	x.restarts += sign * p.Status.Restarts
+	if p.isHealthy() {
+		x.counts.Ready += sign
+	}
+	if p.available {
+		x.available.setMember(p.Origin.Number, add)
+		x.counts.Available += sign
+		t.available += sign
+	} else if p.isHealthy() {
+		setTreeMember(x.maturing, p, add)
+	}
+	if t.byValue.Len() == 0 {
+		delete(x.templates, p.Origin.Template)
+	}
+}
+
+// countTemplate returns how many active pods have a template, and how many of these are available.
+func (x *podIndex) countTemplate(hash string) (active, available int) {
+	if t := x.templates[hash]; t != nil {
+		return t.byValue.Len(), t.available
+	}
+	return 0, 0
+}
+
+func signOf(add bool) int {
+	if add {
+		return 1
+	}
+	return -1
+}
+
+func setTreeMember(tree *btree.BTreeG[*indexedPod], p *indexedPod, member bool) {
+	if member {
+		tree.Set(p)
+	} else {
+		tree.Delete(p)
+	}
+}
+
+// intSet is an ordered set that counts ranges and finds gaps in logarithmic time. The zero value is empty.
+type intSet struct{ btree.Set[int] }
+
+func (s *intSet) setMember(n int, member bool) {
+	if member {
+		s.Insert(n)
+	} else {
+		s.Delete(n)
+	}
+}
+
+func (s *intSet) memberAt(i int) int {
+	n, _ := s.GetAt(i)
+	return n
+}
+
+func (s *intSet) countBelow(n int) int {
+	return sort.Search(s.Len(), func(i int) bool { return s.memberAt(i) >= n })
+}
+
+// countRange counts the members in [from, to).
+func (s *intSet) countRange(from, to int) int { return max(s.countBelow(to)-s.countBelow(from), 0) }
+
+// firstMissing returns the lowest number that is at least from and is no member.
+func (s *intSet) firstMissing(from int) int {
+	if !s.Contains(from) {
+		return from
+	}
+	start := s.countBelow(from)
+	return from + sort.Search(s.Len()-start, func(i int) bool { return s.memberAt(start+i) != from+i })
+}
+
+// lastBelow returns the highest member below n, or -1.
+func (s *intSet) lastBelow(n int) int {
+	last := -1
+	s.Descend(n-1, func(member int) bool { last = member; return false })
+	return last
+}

@@ -1,0 +1,221 @@
+package workload
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// ErrMoved means that a placement has ended: the pod is gone, waits for a node, or has been placed anew.
+var ErrMoved = errors.New("workload: the pod is no longer placed there")
+
+// Pods is the table of pods, by namespace/name.
+//
+// Put and Update change the labels, annotations and owner of a running pod in place. Any other change stops the pod and
+// places it anew, or runs a finished one again; in a set's pod it is refused. A pod that is being deleted refuses them with
+// raftstore.ErrConflict.
+//
+// Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option raftstore.If.
+type Pods struct {
+	*table.Table[Pod]
+	store  *raftstore.Store
+	raw    *table.Table[Pod] // without Admit
+	claims *Claims
+}
+
+func newPods(store *raftstore.Store, claims *Claims, log *slog.Logger) *Pods {
+	t := &Pods{Table: table.New[Pod](store, podPrefix), store: store, raw: table.New[Pod](store, podPrefix), claims: claims}
+	t.Admit, t.Logger = admitPod, log
+	return t
+}
+
+func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
+	if p == nil {
+		tx.Delete(placementPrefix + key)
+		return nil
+	}
+	if err := validation.NameFromKey("Pod", key, &p.Namespace, &p.Name); err != nil {
+		return err
+	}
+	if p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC()}); old != nil {
+		p.Origin, p.Status = old.Origin, old.Status
+	}
+	if err := p.Validate(); err != nil || old == nil {
+		return err
+	}
+	changed := !bytes.Equal(encodeImmutablePart(*old), encodeImmutablePart(*p))
+	switch {
+	case old.Status.Stop == Delete:
+		return fmt.Errorf("workload: pod %s is being deleted: %w", key, raftstore.ErrConflict)
+	case old.Origin.Kind != "" && (changed || p.Owner != old.Owner):
+		return fieldError("Pod", key, "", "belongs to "+old.Owner+"; only its labels and annotations can change")
+	case changed && p.Finished():
+		tx.Delete(placementPrefix + key)
+		p.Status = PodStatus{Created: p.Status.Created}
+	case changed && p.Status.Node != "":
+		p.Status.Stop, p.Status.Message = Move, "it was changed"
+	}
+	return nil
+}
+
+func encodeImmutablePart(p Pod) []byte {
+	p.Labels, p.Annotations, p.Owner = nil, nil, ""
+	data, _ := json.Marshal(p) // it was decoded or validated
+	return data
+}
+
+// Delete stops a pod in good order; its row goes when it has stopped. A set replaces its pods. A missing pod is no error.
+func (t *Pods) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
+}
+
+// DeleteTx is Delete in a transaction.
+func (t *Pods) DeleteTx(tx *raftstore.Tx, key string) error {
+	return t.deletePodTx(tx, key, func(p *Pod) bool { return p.Finished() && p.Origin.Kind != Job })
+}
+
+// discardPodTx is DeleteTx for a caller that has counted the pod, or for a pod whose Job is gone.
+func (t *Pods) discardPodTx(tx *raftstore.Tx, key string) error {
+	return t.deletePodTx(tx, key, (*Pod).Finished)
+}
+
+// deletePodTx removes the row of a pod that has no node or that isDone accepts, and tells any other pod to stop. A Job's finished
+// pod is not done until its controller has counted it.
+func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool) error {
+	errRemove := errors.New("remove the row")
+	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
+		if p.Status.Node == "" || isDone(p) {
+			return errRemove
+		}
+		p.Status.Stop = Delete
+		return nil
+	})
+	if _, undecodable := errors.AsType[*table.DecodeError](err); undecodable || errors.Is(err, errRemove) {
+		return t.removeRowTx(tx, key)
+	}
+	return ignoreNotFound(err)
+}
+
+func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
+	tx.Delete(placementPrefix + key)
+	return t.raw.DeleteTx(tx, key)
+}
+
+// Bind places a pending pod on a node, and ties its claims to that node. It does nothing if the pod is gone or has a node.
+func (t *Pods) Bind(ctx context.Context, to scheduler.Placement, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	if to.Node == "" {
+		return 0, fieldError("Placement", to.Pod.String(), "Node", "is required")
+	}
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		var bound *Pod
+		err := t.raw.UpdateTx(tx, to.Pod.String(), func(p *Pod) error {
+			if s := &p.Status; s.Node == "" {
+				s.Node, s.Device, s.Placement, s.Message = to.Node, to.Device, tx.Revision(), ""
+				bound = p
+			}
+			return nil
+		})
+		if err != nil || bound == nil {
+			return ignoreNotFound(err)
+		}
+		for _, name := range bound.Claims {
+			if err := t.claims.bindClaimTx(tx, bound.Namespace+"/"+name, to.Node); err != nil {
+				return err
+			}
+		}
+		fence := bound.PlacementFence()
+		tx.Put(fence.Key, fence.Bytes)
+		return nil
+	}, opts...)
+}
+
+// Evict stops a pod in good order, to be placed anew. why becomes its message. It asks no disruption budget ([Env.Evict] does),
+// and does nothing if the pod does not run or is stopping.
+func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		return ignoreNotFound(t.raw.UpdateTx(tx, key, func(p *Pod) error {
+			if p.Status.Node != "" && p.Status.Stop == "" && !p.Finished() {
+				p.Status.Stop, p.Status.Message = Move, why
+			}
+			return nil
+		}))
+	}, opts...)
+}
+
+// Report changes the status of a pod, provided that it still has the placement of p, which may be none. change may run several
+// times, and must leave Node, Placement and Stop alone. Errors: ErrMoved, and those of the store.
+func (t *Pods) Report(ctx context.Context, p *Pod, change func(*PodStatus), opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
+			if stored.Status.Placement != p.Status.Placement {
+				return ErrMoved
+			}
+			change(&stored.Status)
+			return nil
+		})
+	}, opts...)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		err = ErrMoved
+	}
+	return rev, err
+}
+
+// Release ends the placement of p, whose pod no longer runs: a pod that is being deleted is removed, and another one is placed
+// anew, with why as its message unless it has one for its move. A finished pod stays. If the placement has ended already,
+// Release does nothing.
+func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		row, err := t.raw.GetTx(tx, p.Key())
+		s := row.Value.Status
+		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
+			return ignoreNotFound(err)
+		}
+		if s.Stop == Delete {
+			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool { return !p.Finished() || p.Origin.Kind != Job })
+		}
+		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
+			// A set's pod has done its work. One without a set moves only if it was evicted or changed, and then runs again.
+			if stored.Finished() && (s.Stop == "" || stored.Origin.Kind != "") {
+				stored.Status.Stop = ""
+				return nil
+			}
+			if s.Stop == "" {
+				s.Message = why
+			}
+			tx.Delete(placementPrefix + p.Key())
+			stored.Status = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: s.Message}
+			return nil
+		})
+	}, opts...)
+}
+
+// The indexes of the cache that [Pods.OpenCache] returns.
+const (
+	ByNode  = "node"  // Status.Node
+	ByOwner = "owner" // Owner
+)
+
+// OpenCache returns a cache of all pods, as table.OpenCache does. Pods of one template share their maps and slices in it.
+func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
+	shared := table.New(t.store, podPrefix,
+		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
+		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
+	shared.Logger, shared.Codec.Decode = t.Logger, newPodDecoder().decodePod
+	return table.OpenCache(ctx, shared)
+}
+
+func listUnlessEmpty(s string) []string {
+	if s == "" {
+		return nil
+	}
+	return []string{s}
+}

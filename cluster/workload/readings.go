@@ -1,0 +1,76 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"math"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// reading is a stored number for autoscaling.
+type reading struct {
+	Value float64   `json:"value"`
+	Time  time.Time `json:"time"`
+}
+
+// Report stores the current value of a metric of a row's set as a whole, such as the length of its queue: see [Autoscale].
+// Repeat it within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative or not finite, or an
+// invalid name; raftstore.ErrConflict if the row does not exist; those of the store.
+func (t *Table[T]) Report(ctx context.Context, key, metric string, value float64) error {
+	return putReading(ctx, t.store, t.Prefix()+key, metric, "", value)
+}
+
+// ReportMetric is [Table.Report] for one pod of a set, such as the requests that it serves per second.
+func (t *Pods) ReportMetric(ctx context.Context, p Pod, metric string, value float64) error {
+	if p.Origin.Kind == "" {
+		return fieldError("Pod", p.Key(), "", "belongs to no set")
+	}
+	return putReading(ctx, t.store, p.Owner, metric, p.Name, value)
+}
+
+func putReading(ctx context.Context, store *raftstore.Store, owner, metric, pod string, value float64) error {
+	v := newValidator("Reading of", owner)
+	v.Check("metric", manifest.LabelKey(metric))
+	checkRange(v, "value", value, 0, math.MaxFloat64)
+	if err := v.Err(); err != nil {
+		return err
+	}
+	data, _ := json.Marshal(reading{value, time.Now().UTC()}) // the value is finite
+	_, err := store.Put(ctx, readingPrefix+owner+"|"+metric+"|"+pod, data, raftstore.If(raftstore.Exists(owner)))
+	return err
+}
+
+// loadReadings returns the current readings of an owner by metric, and the keys of some that are too old.
+func loadReadings(ctx context.Context, store *raftstore.Store, owner string, a *Autoscale, now time.Time) (map[string]Readings, []string, error) {
+	all, prefix := map[string]Readings{}, readingPrefix+owner+"|"
+	var expired []string
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix}, raftstore.Local()) {
+		if err != nil {
+			return nil, nil, err
+		}
+		var r reading
+		if json.Unmarshal(kv.Value, &r) != nil || now.Sub(r.Time) > cmp.Or(a.MaxAge, 2*time.Minute) {
+			if len(expired) < maxPodsPerWrite {
+				expired = append(expired, kv.Key)
+			}
+			continue
+		}
+		metric, pod, _ := strings.Cut(kv.Key[len(prefix):], "|")
+		of := all[metric]
+		if of.Pods == nil {
+			of.Pods = map[string]float64{}
+		}
+		if pod == "" {
+			of.Set = &r.Value
+		} else {
+			of.Pods[pod] = r.Value
+		}
+		all[metric] = of
+	}
+	return all, expired, nil
+}

@@ -1,0 +1,90 @@
+package workload
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Revision is a version of a set's template. It is stored while a pod has it, and within Set.History.
+type Revision struct {
+	Number   int             `json:"number"` // as in [TemplateStatus]
+	Hash     string          `json:"hash"`
+	Pod      Pod             `json:"pod"`
+	Manifest json.RawMessage `json:"manifest,omitempty"` // Set.Manifest
+	Row      json.RawMessage `json:"row"`                // the last version of the row that had this template
+}
+
+func revisionKey(owner, hash string) string { return revisionPrefix + owner + "|" + hash }
+
+// RevisionOf returns the revision that a pod was made from. That is where a container runtime finds the pod's whole manifest,
+// and any Run the row that the pod is for. Errors: raftstore.ErrNotFound if no set made the pod or the set is gone, and those
+// of the store.
+func RevisionOf(ctx context.Context, store *raftstore.Store, p Pod) (Revision, error) {
+	return readRevision(ctx, store, p.Owner, p.Origin.Template)
+}
+
+// readRevision reads the local replica, where a revision arrives before or with whatever refers to it.
+func readRevision(ctx context.Context, store *raftstore.Store, owner, hash string) (r Revision, err error) {
+	kv, err := store.Get(ctx, revisionKey(owner, hash), raftstore.Local())
+	if err == nil {
+		err = json.Unmarshal(kv.Value, &r)
+	}
+	return r, err
+}
+
+// History returns the stored revisions of a row, the oldest first. Errors: those of [Table.Status].
+func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err error) {
+	kv, s, err := t.readRowAndStatus(ctx, key)
+	if err != nil {
+		return nil, err
+	}
+	for _, template := range s.Templates {
+		r, err := readRevision(ctx, t.store, kv.Key, template.Hash)
+		if ignoreNotFound(err) != nil {
+			return nil, err
+		}
+		if r.Number = template.Number; err == nil {
+			all = append(all, r)
+		}
+	}
+	return all, nil
+}
+
+// Rollback gives a row the template of the revision with that number again, or with 0 that of the one before its current
+// template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
+//
+// Errors: raftstore.ErrNotFound if the row or the revision does not exist, and those of Update.
+func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftstore.Revision, error) {
+	history, err := t.History(ctx, key)
+	if err != nil {
+		return 0, err
+	}
+	return t.Update(ctx, key, func(row *T) error {
+		current := ""
+		if set, err := t.owner.convertRow(key, *row); err == nil {
+			current = set.templateHash()
+		}
+		for _, r := range slices.Backward(history) {
+			if number == 0 && r.Hash != current || number != 0 && r.Number == number {
+				return t.owner.restoreRow(row, r)
+			}
+		}
+		return fmt.Errorf("workload: %s has no such revision to roll back to: %w", key, raftstore.ErrNotFound)
+	})
+}
+
+func (o Owner[T]) restoreRow(row *T, r Revision) (err error) {
+	var earlier T
+	if err := json.Unmarshal(r.Row, &earlier); err != nil {
+		return fmt.Errorf("workload: decoding revision %d: %w", r.Number, err)
+	}
+	if o.Rollback != nil {
+		earlier, err = o.Rollback(*row, earlier)
+	}
+	*row = earlier
+	return err
+}

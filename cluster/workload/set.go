@@ -1,0 +1,145 @@
+package workload
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Kind says how the pods of a [Set] are kept. Each kind behaves as in Kubernetes; DESIGN.md lists the differences.
+type Kind string
+
+// The kinds.
+const (
+	Deployment  Kind = "Deployment"  // interchangeable copies; the default
+	StatefulSet Kind = "StatefulSet" // db-0, db-1 …: stable names, started in order, each with its own claims
+	DaemonSet   Kind = "DaemonSet"   // one copy on each node that the pod selects and tolerates
+	Job         Kind = "Job"         // pods that run until enough have succeeded
+	CronJob     Kind = "CronJob"     // a Job on a schedule
+)
+
+// Strategy says how a changed template reaches the pods.
+type Strategy string
+
+// The strategies.
+const (
+	RollingUpdate Strategy = "RollingUpdate" // a few pods at a time, within disruption budgets; the default
+	Recreate      Strategy = "Recreate"      // Deployment: all old pods stop first, whatever the budgets say
+	OnDelete      Strategy = "OnDelete"      // StatefulSet, DaemonSet: a pod is updated when somebody deletes it
+)
+
+// Concurrency says what a CronJob does when its previous job still runs.
+type Concurrency string
+
+// The concurrency policies.
+const (
+	Allow   Concurrency = "Allow"   // both run; the default
+	Forbid  Concurrency = "Forbid"  // the new one waits, at most for StartingDeadline
+	Replace Concurrency = "Replace" // the old one is deleted
+)
+
+// Set is a number of pods made from one template. Each field names the kinds that it applies to; on another kind it is refused.
+// Its JSON form has at most 256 KiB, and durations in it are nanoseconds.
+type Set struct {
+	// Kind cannot change while the row exists. Default Deployment.
+	Kind Kind `json:"kind,omitempty"`
+	// Pod is the template. Any change of it replaces the pods. That of a Job cannot change.
+	Pod Pod `json:"pod"`
+	// Paused keeps a Deployment from rolling out its template, a Job from running pods, and a CronJob from starting jobs.
+	Paused bool `json:"paused,omitempty"`
+
+	// Replicas is how many pods a Deployment or StatefulSet has, 0 to 1,000,000. With Autoscale it is the number to begin with.
+	Replicas int `json:"replicas,omitempty"`
+	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
+	Autoscale *Autoscale `json:"autoscale,omitempty"`
+
+	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next four fields. Default RollingUpdate.
+	Strategy Strategy `json:"strategy,omitempty"`
+	// MaxSurge is how many extra pods a rolling update may have, and MaxUnavailable how many may be unavailable. If both are
+	// zero, a Deployment has 25 % of each, and the other kinds have one unavailable pod. A StatefulSet and a set of AtMostOne
+	// pods cannot surge. A DaemonSet uses only one of the two.
+	MaxSurge       Amount `json:"maxSurge,omitempty"`
+	MaxUnavailable Amount `json:"maxUnavailable,omitempty"`
+	// MinReady is how long a pod must be ready to count as available. Default 0.
+	MinReady time.Duration `json:"minReady,omitempty"`
+	// History is how many earlier templates are stored for a rollback. Default 10; negative: none.
+	History int `json:"history,omitempty"`
+	// ProgressDeadline is how long a Deployment's rollout may stall before its state is Stalled. The rollout goes on all the
+	// same. Default 10 min; negative: no limit.
+	ProgressDeadline time.Duration `json:"progressDeadline,omitempty"`
+
+	// Unordered lets a StatefulSet start and remove its pods all at once. Updates still go from the last to the first.
+	Unordered bool `json:"unordered,omitempty"`
+	// Partition is how many of a StatefulSet's first pods keep the previous template. Default 0.
+	Partition int `json:"partition,omitempty"`
+	// FirstOrdinal is the number of a StatefulSet's first pod. Default 0.
+	FirstOrdinal int `json:"firstOrdinal,omitempty"`
+	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0".
+	Claims []Claim `json:"claims,omitempty"`
+	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay.
+	DeleteClaimsWithSet     bool `json:"deleteClaimsWithSet,omitempty"`
+	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
+
+	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first success, and
+	// the Job is complete when the others have ended too. This and the next six fields also describe a CronJob's jobs.
+	Completions int `json:"completions,omitempty"`
+	// Parallelism is how many pods run at once. Default 1.
+	Parallelism int `json:"parallelism,omitempty"`
+	// Indexed gives each completion an index from 0, in Origin.Index and in the variable JOB_COMPLETION_INDEX.
+	Indexed bool `json:"indexed,omitempty"`
+	// Retries is how many failures the Job survives (backoffLimit). Default 0. A pod that moves has not failed.
+	Retries int `json:"retries,omitempty"`
+	// Backoff is the wait after a failed pod. It doubles with each failure in a row, up to 10 min. Default 10 s.
+	Backoff time.Duration `json:"backoff,omitempty"`
+	// Deadline is how long the Job may run before it fails. It starts again after a pause. Default: no limit.
+	Deadline time.Duration `json:"deadline,omitempty"`
+	// TTL is how long the Job's row stays once it is complete or has failed. Default: until it is deleted.
+	TTL time.Duration `json:"ttl,omitempty"`
+
+	// Schedule is when a CronJob starts a job: five fields as in a crontab, "@hourly" and the like, or "@every 90s". Required.
+	Schedule string `json:"schedule,omitempty"`
+	// TimeZone is the IANA name of the zone that Schedule is in. If a node may lack the zone database, import time/tzdata.
+	// Default UTC.
+	TimeZone string `json:"timeZone,omitempty"`
+	// Concurrency defaults to Allow.
+	Concurrency Concurrency `json:"concurrency,omitempty"`
+	// StartingDeadline is how late a job may start. Of several missed times only the last one counts. Default: no limit.
+	StartingDeadline time.Duration `json:"startingDeadline,omitempty"`
+	// KeepSucceeded and KeepFailed are how many finished jobs stay. Default 3 and 1; negative: none.
+	KeepSucceeded int `json:"keepSucceeded,omitempty"`
+	KeepFailed    int `json:"keepFailed,omitempty"`
+
+	// Owner is any key of the store. A row of [Tables.Sets] is deleted when that key does not exist or, if OwnerCreated is not
+	// 0, was created at another revision. A CronJob sets both on its jobs. Default: none.
+	Owner        string             `json:"owner,omitempty"`
+	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
+
+	// Manifest is the pod template as its author wrote it, if Pod is only a part of that. It counts as part of the template,
+	// and is stored once per [Revision], not in each pod. [FromManifest] sets it.
+	Manifest json.RawMessage `json:"manifest,omitempty"`
+	// Unread names the fields of the source that the Set leaves out. [Status] repeats it.
+	Unread []string `json:"unread,omitempty"`
+}
+
+func (s *Set) effectiveKind() Kind { return cmp.Or(s.Kind, Deployment) }
+
+// templateHash names the template. Stored pods carry it, so the result for a given template must never change.
+func (s *Set) templateHash() string {
+	template, _ := json.Marshal(struct { // Validate has encoded both
+		Pod      Pod             `json:"pod"`
+		Manifest json.RawMessage `json:"manifest,omitempty"`
+	}{s.Pod, s.Manifest})
+	return shortHash(template, 10)
+}
+
+func shortHash(data []byte, digits int) string {
+	sum := sha256.Sum256(data)
+	return hex.EncodeToString(sum[:])[:digits]
+}
+
+// countOrDefault resolves a field in which 0 means the default, and a negative number none.
+func countOrDefault(n, byDefault int) int { return max(cmp.Or(n, byDefault), 0) }

@@ -1,0 +1,142 @@
+package workload
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strconv"
+)
+
+// A StatefulSet's pods are numbered by their ordinals.
+
+func (r *plan) planStatefulSet() {
+	s := r.status
+	s.Replicas = r.wantedReplicas()
+	r.promoteTemplate()
+	s.Memory.Settled = cmp.Or(s.Memory.Settled, r.hash)
+	first, end := r.set.FirstOrdinal, r.set.FirstOrdinal+s.Replicas
+	r.removeDiscardedPods()
+	if r.startOrdinals(first, end) && r.removeOrdinalsOutside(first, end) && r.set.Strategy != OnDelete {
+		r.updateOrdinals(first, end)
+	}
+	if s.Active != s.Replicas || s.Stopping > 0 || r.changesPods() || r.pods.available.countRange(first, end) != s.Replicas {
+		return
+	}
+	if s.Updated == s.Replicas {
+		s.Memory.Settled = r.hash
+	}
+	if r.set.Strategy == OnDelete || r.lastOutdatedBelow(end) < first+r.set.Partition {
+		s.State = Complete
+	}
+}
+
+// startOrdinals creates the missing pods, and reports whether the plan may go on to remove and update others.
+func (r *plan) startOrdinals(first, end int) bool {
+	if r.set.Unordered {
+		for n := r.pods.numbers.firstMissing(first); n < end && r.createOrdinal(n); {
+			n = r.pods.numbers.firstMissing(n + 1)
+		}
+		for n := r.pods.available.firstMissing(first + r.set.Partition); n < end && r.status.Updated < r.status.Active; {
+			r.replaceIfNeverReady(r.pods.byNumber[n])
+			n = r.pods.available.firstMissing(n + 1)
+		}
+		return true
+	}
+	n := r.pods.available.firstMissing(first)
+	if n >= end {
+		return true
+	}
+	if p := r.pods.byNumber[n]; p == nil {
+		r.createOrdinal(n)
+	} else if r.status.Message = "waits for " + p.Name; n >= first+r.set.Partition {
+		r.replaceIfNeverReady(p)
+	}
+	return false
+}
+
+// replaceIfNeverReady deletes an outdated pod that has never been ready. Otherwise a bad template would block the update
+// that mends it, and somebody would have to delete the pod.
+func (r *plan) replaceIfNeverReady(p *indexedPod) {
+	if p != nil && p.isActive() && p.Origin.Template != r.hash && !p.Status.Ready && p.Status.ReadySince.IsZero() && r.set.Strategy != OnDelete {
+		r.deletePod(p)
+	}
+}
+
+func (r *plan) createOrdinal(n int) bool {
+	hash := r.hash
+	if n < r.set.FirstOrdinal+r.set.Partition {
+		hash = r.status.Memory.Settled
+	}
+	p := r.createNamedPod(hash, "", n)
+	if p == nil {
+		return false
+	}
+	p.Origin.Index, p.Labels[LabelPodName], p.Labels[LabelPodIndex] = n, p.Name, strconv.Itoa(n)
+	for _, c := range r.set.Claims {
+		c.Namespace, c.Name = p.Namespace, c.Name+"-"+p.Name
+		if r.set.DeleteClaimsWithSet {
+			c.Owner, c.OwnerCreated = r.in.Owner, r.in.Created
+		}
+		p.Claims = append(slices.Clip(p.Claims), c.Name)
+		r.out.CreateClaims = append(r.out.CreateClaims, c)
+	}
+	return true
+}
+
+// removeOrdinalsOutside deletes the pods that are no longer wanted, the last first, and reports whether the plan may go on.
+func (r *plan) removeOrdinalsOutside(first, end int) bool {
+	among := &r.pods.numbers
+	if r.set.Unordered {
+		among = &r.pods.active
+	}
+	for n := among.lastBelow(math.MaxInt); n >= 0 && r.room > 0; n = among.lastBelow(n) {
+		if n >= first && n < end {
+			n = first
+			continue
+		}
+		p := r.pods.byNumber[n]
+		if !r.set.Unordered && (!p.isActive() || !p.available && n != r.firstUnavailableOrdinal()) {
+			r.status.Message = "waits for " + p.Name
+			return false
+		}
+		if r.deletePod(p); r.set.DeleteClaimsOnScaleDown {
+			for _, c := range r.set.Claims {
+				r.out.DeleteClaims = append(r.out.DeleteClaims, c.Name+"-"+p.Name)
+			}
+		}
+		if !r.set.Unordered {
+			return false
+		}
+	}
+	return true
+}
+
+func (r *plan) firstUnavailableOrdinal() int {
+	for n := r.pods.numbers.memberAt(0); ; n = r.pods.numbers.memberAt(r.pods.numbers.countBelow(n)) {
+		if n = r.pods.available.firstMissing(n); r.pods.numbers.Contains(n) {
+			return n
+		}
+	}
+}
+
+// updateOrdinals deletes outdated pods, the last first. They come back with the new template.
+func (r *plan) updateOrdinals(first, end int) {
+	allowed := max(r.set.MaxUnavailable.resolveAmount(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
+	for n := r.lastOutdatedBelow(end); allowed > 0 && n >= first+r.set.Partition; n = r.lastOutdatedBelow(n) {
+		if !r.replacePod(r.pods.byNumber[n]) {
+			return
+		}
+		allowed--
+	}
+}
+
+// lastOutdatedBelow returns the highest ordinal below end whose pod is active and has an earlier template, or -1.
+func (r *plan) lastOutdatedBelow(end int) int {
+	last := -1
+	for hash, pods := range r.pods.templates {
+		if hash != r.hash {
+			last = max(last, pods.numbers.lastBelow(end))
+		}
+	}
+	return last
+}

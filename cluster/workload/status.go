@@ -1,0 +1,104 @@
+package workload
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// State is how a set stands as a whole.
+type State string
+
+// The states.
+const (
+	Progressing State = "Progressing" // pods are being started, replaced or removed
+	Complete    State = "Complete"    // all pods are updated and available; a Job has succeeded; a CronJob is scheduled
+	Paused      State = "Paused"
+	Stalled     State = "Stalled"   // a Deployment has made no progress for its ProgressDeadline
+	JobFailed   State = "JobFailed" // a Job has run out of retries or time, for good
+	Invalid     State = "Invalid"   // the row does not describe a valid set; its last valid version stays in effect
+)
+
+// Status is what the controller knows of a set. It is also [Plan]'s memory. The stored numbers of pods lag by up to half a
+// second, except when State changes.
+type Status struct {
+	Kind     Kind               `json:"kind"`
+	Created  raftstore.Revision `json:"created,omitempty"`  // of the set's row
+	Observed raftstore.Revision `json:"observed,omitempty"` // the version of the row that this describes
+	Owner    string             `json:"owner,omitempty"`    // Set.Owner
+	State    State              `json:"state"`
+	Message  string             `json:"message,omitempty"` // what it waits for, or why it failed
+	Unread   []string           `json:"unread,omitempty"`  // Set.Unread
+
+	Replicas int `json:"replicas"` // wanted: after autoscaling; the nodes of a DaemonSet; the completions of a Job
+	PodCounts
+
+	Started    time.Time `json:"started,omitzero"`    // when it was first seen; for a Job, last resumed
+	Progressed time.Time `json:"progressed,omitzero"` // the last progress of a Deployment's rollout; zero when there is none
+	Finished   time.Time `json:"finished,omitzero"`   // when a Job ended
+	Scheduled  time.Time `json:"scheduled,omitzero"`  // the time that a CronJob last started a job for
+
+	Templates []TemplateStatus `json:"templates,omitempty"` // the stored revisions, the oldest first
+	Memory    Memory           `json:"memory,omitzero"`
+}
+
+// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead.
+type PodCounts struct {
+	Active    int `json:"active"`    // neither finished nor being deleted
+	Updated   int `json:"updated"`   // active, with the current template
+	Ready     int `json:"ready"`     // active and ready
+	Available int `json:"available"` // ready for at least MinReady
+	Stopping  int `json:"stopping,omitempty"`
+	Succeeded int `json:"succeeded,omitempty"`
+	Failed    int `json:"failed,omitempty"`
+}
+
+// TemplateStatus is one version of a set's template. For a Deployment it is what Kubernetes has a ReplicaSet for.
+type TemplateStatus struct {
+	Hash     string `json:"hash"`
+	Number   int    `json:"number"`             // counts the changes of the template, from 1
+	Replicas int    `json:"replicas,omitempty"` // how many pods a Deployment wants of it now
+}
+
+// Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass it on unchanged.
+type Memory struct {
+	Ceiling int    `json:"ceiling,omitempty"` // Deployment: the replicas and the surge that Templates were sized for
+	Settled string `json:"settled,omitempty"` // StatefulSet: the template that was last rolled out completely
+
+	// A Job's finished pods whose rows have been deleted, and why it is failing.
+	Succeeded int      `json:"succeeded,omitempty"`
+	Failed    int      `json:"failed,omitempty"`
+	Indexes   [][2]int `json:"indexes,omitempty"` // that succeeded: the first and the last of each run
+	Failure   string   `json:"failure,omitempty"`
+
+	// Autoscaling: the last evaluation, why it failed, and what stabilization and rate limits look back on.
+	Evaluated       time.Time    `json:"evaluated,omitzero"`
+	Unscaled        string       `json:"unscaled,omitempty"`
+	Recommendations []TimedCount `json:"recommendations,omitempty"`
+	Scalings        []TimedCount `json:"scalings,omitempty"` // pods added; negative: removed
+}
+
+// TimedCount is a number of pods at a time.
+type TimedCount struct {
+	Time  time.Time `json:"time"`
+	Count int       `json:"count"`
+}
+
+func (s Status) cloneStatus() Status {
+	s.Templates = slices.Clone(s.Templates)
+	m := &s.Memory
+	m.Indexes, m.Recommendations, m.Scalings = slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)
+	return s
+}
+
+// StateError is returned by [Table.Wait] for a set that is Stalled, JobFailed or Invalid.
+type StateError struct {
+	Key    string
+	Status Status
+}
+
+func (e *StateError) Error() string {
+	return fmt.Sprintf("workload: %s %s: %s: %s", e.Status.Kind, e.Key, e.Status.State, e.Status.Message)
+}

@@ -1,0 +1,71 @@
+package workload
+
+import (
+	"encoding/json"
+	"errors"
+	"log/slog"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// Prefix begins all keys that this package and package cluster write. Applications keep their own keys elsewhere.
+const Prefix = "/cluster/"
+
+const (
+	podPrefix       = Prefix + "pods/"
+	placementPrefix = Prefix + "placements/" // by pod: what Pod.PlacementFence compares
+	setPrefix       = Prefix + "sets/"
+	manifestPrefix  = Prefix + "manifests/"
+	budgetPrefix    = Prefix + "budgets/"
+	claimPrefix     = Prefix + "claims/"
+	// These three are keyed by the owner's store key.
+	statusPrefix   = Prefix + "status/"
+	revisionPrefix = Prefix + "revisions/" // owner|hash
+	readingPrefix  = Prefix + "readings/"  // owner|metric|pod
+)
+
+// Tables are the tables of this package in one store. Their Put and Update refuse invalid values with joined
+// *clusterparts.FieldErrors, and keep the fields that the cluster writes.
+type Tables struct {
+	Pods *Pods
+	Sets *Table[Set]
+	// Manifests holds Kubernetes manifests as their authors wrote them, by kind/namespace/name: see [FromManifest].
+	Manifests *Table[json.RawMessage]
+	Budgets   *table.Table[Budget]
+	Claims    *Claims
+}
+
+// NewTables returns the tables of a store. It does no I/O. log gets a line for each row that cannot be decoded, and may be nil.
+func NewTables(store *raftstore.Store, log *slog.Logger) Tables {
+	claims := &Claims{Table: table.New[Claim](store, claimPrefix), store: store, raw: table.New[Claim](store, claimPrefix)}
+	t := Tables{
+		Pods: newPods(store, claims, log), Sets: setOwner().Table(store), Manifests: manifestOwner().Table(store),
+		Budgets: table.New[Budget](store, budgetPrefix), Claims: claims,
+	}
+	t.Claims.Admit, t.Budgets.Admit = admitClaim, admitBudget
+	t.Sets.Logger, t.Manifests.Logger, t.Budgets.Logger, t.Claims.Logger = log, log, log, log
+	return t
+}
+
+func setOwner() Owner[Set] {
+	return Owner[Set]{
+		Prefix: setPrefix, Set: func(s Set) (Set, error) { return s, nil },
+		Rollback: func(current, earlier Set) (Set, error) {
+			current.Pod, current.Manifest = earlier.Pod, earlier.Manifest
+			return current, nil
+		},
+	}
+}
+
+func ignoreNotFound(err error) error {
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+func fieldError(kind, key, path, reason string) error {
+	return &clusterparts.FieldError{Object: kind + " " + key, Path: path, Reason: reason}
+}

@@ -1,0 +1,54 @@
+// Package retry waits, and restarts loops that fail.
+package retry
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"time"
+)
+
+// Sleep waits for d, and reports whether ctx is still alive.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// CatchPanic calls f, and turns a panic into an error with the stack.
+func CatchPanic(f func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v\n%s", p, debug.Stack())
+		}
+	}()
+	return f()
+}
+
+// Forever runs a loop until ctx ends. If the loop returns earlier or panics, Forever calls failed and starts it again, after a
+// wait that doubles from 20 ms to maxWait. A run that lasted longer than maxWait resets the wait.
+func Forever(ctx context.Context, maxWait time.Duration, loop func(context.Context) error, failed func(error)) {
+	const firstWait = 20 * time.Millisecond
+	for wait := firstWait; ; wait = min(2*wait, maxWait) {
+		began := time.Now()
+		err := CatchPanic(func() error { return loop(ctx) })
+		if ctx.Err() != nil {
+			return
+		}
+		if time.Since(began) > maxWait {
+			wait = firstWait
+		}
+		failed(cmp.Or(err, errReturned))
+		if !Sleep(ctx, wait) {
+			return
+		}
+	}
+}
+
+var errReturned = errors.New("it returned before its context ended")
