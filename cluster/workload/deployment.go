@@ -82,7 +82,7 @@ func (r *plan) scaleTemplates(surge int) {
 	newest := &all[len(all)-1]
 	_, available := r.pods.countTemplate(newest.Hash)
 	switch {
-	case len(used) == 0 && (r.set.Paused || r.set.Strategy != Recreate):
+	case len(used) == 0:
 		newest.Replicas = replicas
 	case len(used) == 1:
 		used[0].Replicas = replicas
@@ -131,17 +131,14 @@ func (r *plan) sumTemplateReplicas() (total int) {
 	return total
 }
 
-// recreateTemplates starts the new template when the last old pod has stopped.
+// recreateTemplates gives all replicas to the new template. Its pods wait until the old ones have stopped.
 func (r *plan) recreateTemplates() {
-	all := r.status.Templates
-	for i := range all[:len(all)-1] {
-		all[i].Replicas = 0
-		r.deleteSurplusPods(all[i])
-	}
-	newest := &all[len(all)-1]
-	if r.status.Active == r.status.Updated && (r.status.Stopping == 0 || newest.Replicas > 0) {
-		newest.Replicas = r.status.Replicas
-		r.deleteSurplusPods(*newest)
+	for i := range r.status.Templates {
+		t := &r.status.Templates[i]
+		if t.Replicas = 0; t.Hash == r.hash {
+			t.Replicas = r.status.Replicas
+		}
+		r.deleteSurplusPods(*t)
 	}
 }
 
@@ -256,6 +253,9 @@ func (r *plan) createMissingPods() {
 	}
 	for _, t := range slices.Backward(r.status.Templates) {
 		active, _ := r.pods.countTemplate(t.Hash)
+		if r.set.Strategy == Recreate && (active < r.status.Active || active == 0 && r.status.Stopping > 0) {
+			continue
+		}
 		for ; active < t.Replicas && allowed > 0 && r.createPod(t.Hash) != nil; active++ {
 			allowed--
 		}

@@ -194,7 +194,8 @@ func (r *plan) promoteTemplate() {
 	}
 	current.Number++
 	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
-		current.Replicas, all = all[i].Replicas, slices.Delete(all, i, i+1)
+		current.Replicas = all[i].Replicas
+		all = slices.Delete(all, i, i+1)
 	}
 	r.status.Templates = append(all, current)
 }

@@ -57,10 +57,12 @@ func (r *plan) startOrdinals(first, end int) bool {
 // replaceIfNeverReady deletes an outdated pod that has never been ready. Otherwise a bad template would block the update
 // that mends it, and somebody would have to delete the pod.
 func (r *plan) replaceIfNeverReady(p *indexedPod) {
-	if p != nil && p.isActive() && p.Origin.Template != r.hash && !p.Status.Ready && p.Status.ReadySince.IsZero() && r.set.Strategy != OnDelete {
+	if p != nil && p.isActive() && p.Origin.Template != r.hash && !p.hasBeenReady() && r.set.Strategy != OnDelete {
 		r.deletePod(p)
 	}
 }
+
+func (p *Pod) hasBeenReady() bool { return p.Status.Ready || !p.Status.ReadySince.IsZero() }
 
 func (r *plan) createOrdinal(n int) bool {
 	hash := r.hash
@@ -95,7 +97,7 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 			continue
 		}
 		p := r.pods.byNumber[n]
-		if !r.set.Unordered && (!p.isActive() || !p.available && n != r.firstUnavailableOrdinal()) {
+		if !r.set.Unordered && (!p.isActive() || !p.available && p.hasBeenReady() && n != r.firstUnavailableOrdinal()) {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
