@@ -27,6 +27,12 @@ func lockFile(f *os.File) error {
 	return err
 }
 
+// Close unlocks first, because a child that another goroutine has forked shares the lock until its exec.
+func (l osLock) Close() error {
+	_ = unix.Flock(int(l.Fd()), unix.LOCK_UN) // if it fails, closing does the same a little later
+	return l.File.Close()
+}
+
 // removeFile frees a large file in pieces and pauses after each for as long as it took, because freeing and discarding blocks
 // stalls all syncs on the file system. It unlinks the file first, so that a partial file is never visible.
 func removeFile(name string) error {

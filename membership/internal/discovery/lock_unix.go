@@ -16,3 +16,6 @@ func lockExclusively(f *os.File) error {
 	}
 	return err
 }
+
+// unlockFile is needed before Close, because a child that another goroutine has forked shares the lock until its exec.
+func unlockFile(f *os.File) { _ = syscall.Flock(int(f.Fd()), syscall.LOCK_UN) }

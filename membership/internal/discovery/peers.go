@@ -50,7 +50,7 @@ func LockDir(dir string) (unlock func(), err error) {
 		_ = f.Close()
 		return nil, fmt.Errorf("membership: locking %s: %w", dir, err)
 	}
-	return func() { _ = f.Close() }, nil
+	return func() { unlockFile(f); _ = f.Close() }, nil
 }
 
 // ReadPeers returns the addresses that an earlier run saved, if any. The error wraps ErrDirVersion for an unknown format;
