@@ -54,6 +54,8 @@ type Node struct {
 	hub        *barrierHub
 	agent      *agent // nil without Run
 	leadership leadership
+	logs       logRegistry
+	warned     sync.Map // what Processes has said once
 
 	view   atomic.Pointer[clusterView] // nil until the caches are loaded
 	loaded chan struct{}               // closed when view is set

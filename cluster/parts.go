@@ -59,6 +59,12 @@ type Parts struct {
 	// WaitRevision is for a data plane of the application's own, which follows Node.Endpoints or Node.Policy. It returns when that
 	// has reached a revision. Pods start and stop only when all nodes have.
 	WaitRevision func(ctx context.Context, rev uint64) error
+
+	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file of a process is
+	// looked at once a second, and not while the node's program is away.
+	LogFileSize int64
+	// LogFiles is how many log files a pod keeps, with the one that it writes: 2 to 1,000. Default 5.
+	LogFiles int
 }
 
 // deriveParts returns what Tune sees.
@@ -84,6 +90,8 @@ func (n *Node) deriveParts() Parts {
 			Node: c.Name, Zone: zone, Mode: proxy.Userspace, ClientAddress: pods.Mode == Loopback, Network: unlessSystem(pods.Network), Logger: log,
 		},
 		Policy: &netpolicy.TrackerConfig{Logger: log},
+
+		LogFileSize: 10 << 20, LogFiles: 5,
 	}
 	if pods.Mode == Namespaces {
 		p.useKernelDataPlanes(c, log)
@@ -139,6 +147,12 @@ func (p *Parts) settleParts(c *Config) error {
 		errs.Add("Store", "is left out; Config.Run needs a store")
 	case p.WatchOnly && c.Run != nil:
 		errs.Add("WatchOnly", "excludes Config.Run")
+	}
+	if p.LogFileSize < 4<<10 || p.LogFileSize > 1<<40 {
+		errs.Addf("LogFileSize", "is %d; must be 4 KiB to 1 TiB", p.LogFileSize)
+	}
+	if p.LogFiles < 2 || p.LogFiles > 1000 {
+		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)
 	}
 	return errs.Err()
 }

@@ -32,7 +32,7 @@ func (w *podWorker) runPod(p *workload.Pod) *workload.Exit {
 	ctx, stop := context.WithCancelCause(context.Background())
 	kill := make(chan struct{})
 	s := &runSupervisor{podWorker: w, placed: p, stop: stop, kill: sync.OnceFunc(func() { close(kill) })}
-	log := newPodLog(w.node.podDir(w.key))
+	log := w.node.openLogWriter(p)
 	r := w.newRunning(ctx, p)
 	r.Kill, r.Log = kill, log
 	w.setRun(r.run)
@@ -47,8 +47,10 @@ func (w *podWorker) runPod(p *workload.Pod) *workload.Exit {
 		s.beginStop(context.Canceled)
 		s.obeyVerdict(withdraw)
 	}
-	helpers.Go(func() { ended <- retry.CatchPanic(func() error { return w.node.cfg.Run(ctx, r) }) })
-	w.probePod(helping, &helpers, r, unhealthy)
+	helpers.Go(func() {
+		w.probePod(helping, &helpers, r, unhealthy) // from here, so that Run has a head start
+		ended <- retry.CatchPanic(func() error { return w.node.cfg.Run(ctx, r) })
+	})
 	err := s.superviseRun(ended, unhealthy, withdrawn, withdraw)
 
 	closing := errors.Is(context.Cause(ctx), ErrNodeClosed)
@@ -80,7 +82,9 @@ func (n *Node) describeRun(ctx context.Context, p *workload.Pod) Running {
 	return Running{
 		Pod: *p, Store: n.Store, Fence: p.PlacementFence(), Dir: filepath.Join(dir, "work"),
 		Network: &podSockets{node: n, addrs: p.Status.Addrs, base: n.cfg.PodNetwork.Network},
-		run:     &podRun{node: n, ctx: ctx, dir: dir, listens: make(chan struct{}, 1), listening: map[int]bool{}},
+		run: &podRun{
+			node: n, ctx: ctx, dir: dir, listens: make(chan struct{}, 1), started: make(chan struct{}), listening: map[int]bool{},
+		},
 	}
 }
 

@@ -114,6 +114,12 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 
 // checkOnce runs a probe's check.
 func (r Running) checkOnce(ctx context.Context, p *workload.Probe) error {
+	r.run.mu.Lock()
+	held := r.run.starting
+	r.run.mu.Unlock()
+	if held && !r.run.awaitStart(ctx) {
+		return ctx.Err()
+	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, time.Second))
 	defer cancel()
 	switch {
@@ -124,13 +130,22 @@ func (r Running) checkOnce(ctx context.Context, p *workload.Probe) error {
 	case len(p.Command) == 0:
 		return retry.CatchPanic(func() error { return r.run.node.cfg.Probe(ctx, r) })
 	}
+	if !r.run.awaitStart(ctx) {
+		return errors.New("a probe's Command needs cluster.Processes, and a process that has started")
+	}
 	r.run.mu.Lock()
 	exec := r.run.execProbe
 	r.run.mu.Unlock()
-	if exec == nil {
-		return errors.New("a probe's Command needs cluster.Processes, and a process that has started")
-	}
 	return exec(ctx, p.Command)
+}
+
+func (r *podRun) awaitStart(ctx context.Context) bool {
+	select {
+	case <-r.started:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // prober runs the probes of one run.

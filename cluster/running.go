@@ -65,12 +65,21 @@ type podRun struct {
 	ctx     context.Context // that of Run
 	dir     string          // the node's directory for the pod, around Running.Dir
 	listens chan struct{}   // a port has been opened through Listen
+	started chan struct{}   // closed by setExecProbe
 
 	mu        sync.Mutex
 	listening map[int]bool // by index in Pod.Ports
 	listeners []*podListener
 	inProcess bool // the pod cannot outlive the node's program
+	starting  bool // Run has said that it will call setExecProbe
 	execProbe func(ctx context.Context, command []string) error
+}
+
+// holdProbes keeps the pod from being probed until setExecProbe, so that one whose program is missing is not ready for a moment.
+func (r *podRun) holdProbes() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.starting = true
 }
 
 // markInProcess records that the pod ends with the node's program, so that Shutdown takes it out of its services first.
@@ -84,7 +93,9 @@ func (r *podRun) markInProcess() {
 func (r *podRun) setExecProbe(f func(ctx context.Context, command []string) error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.execProbe = f
+	if r.execProbe = f; !isClosed(r.started) {
+		close(r.started)
+	}
 }
 
 // mustBeGoneBy returns when a pod with AtMostOne has to be dead unless the node renews its lease, or the zero time if that is now.
