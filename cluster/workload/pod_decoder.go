@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"reflect"
 )
 
 // podDecoder decodes the part that the pods of a template have in common only once. Every node decodes every change of every
@@ -17,14 +18,6 @@ type podDecoder struct {
 const maxCachedTemplateBytes = 8 << 20
 
 func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
-
-// ownPart is what differs between the pods of a template.
-type ownPart struct {
-	Namespace string    `json:"namespace"`
-	Name      string    `json:"name"`
-	Origin    Origin    `json:"origin"`
-	Status    PodStatus `json:"status"`
-}
 
 func (d *podDecoder) decodePod(data []byte, into **Pod) error {
 	if *into = d.decodeWithTemplate(data); *into != nil {
@@ -55,11 +48,19 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *Pod {
 		}
 		d.templates[string(members)] = template
 	}
-	var own ownPart
+	var own Pod
 	if d.scratch = append(append(d.scratch[:0], data[:from]...), data[to:]...); json.Unmarshal(d.scratch, &own) != nil {
 		return nil
 	}
 	p := *template
-	p.Namespace, p.Name, p.Origin, p.Status = own.Namespace, own.Name, own.Origin, own.Status
+	if swapOwnFields(&p, &own); !reflect.ValueOf(&own).Elem().IsZero() { // either part has members of the other
+		return nil
+	}
 	return &p
+}
+
+// swapOwnFields swaps the fields that differ between the pods of a template.
+func swapOwnFields(a, b *Pod) {
+	a.Namespace, a.Name, a.Origin, a.Status, b.Namespace, b.Name, b.Origin, b.Status =
+		b.Namespace, b.Name, b.Origin, b.Status, a.Namespace, a.Name, a.Origin, a.Status
 }

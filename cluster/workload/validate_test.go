@@ -1,0 +1,160 @@
+package workload
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"net/netip"
+	"reflect"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+func TestInvalidSetsNameTheField(t *testing.T) {
+	scaled := func(a Autoscale) Set { return Set{Autoscale: &a} }
+	queue := []Target{{Metric: "queue", PerPod: 1}}
+	for i, c := range []struct {
+		path string
+		set  Set
+	}{
+		{"kind", Set{Kind: "deployment"}},
+		{"replicas", Set{Replicas: -1}},
+		{"replicas", Set{Kind: Job, Replicas: 3}},
+		{"retries", Set{Retries: 3}},
+		{"paused", Set{Kind: DaemonSet, Paused: true}},
+		{"strategy", Set{Kind: StatefulSet, Strategy: Recreate}},
+		{"strategy", Set{Strategy: Recreate, MaxSurge: 1}},
+		{"maxSurge", Set{MaxSurge: 1, Pod: Pod{AtMostOne: true}}},
+		{"maxSurge", Set{Kind: DaemonSet, MaxSurge: 1, MaxUnavailable: 1}},
+		{"maxUnavailable", Set{MaxUnavailable: Percent(101)}},
+		{"maxUnavailable", Set{MaxUnavailable: Percent(-1)}},
+		{"minReady", Set{MinReady: -1}},
+		{"completions", Set{Kind: Job, Indexed: true}},
+		{"schedule", Set{Kind: CronJob}},
+		{"schedule", Set{Kind: CronJob, Schedule: "TZ=UTC"}},
+		{"schedule", Set{Kind: CronJob, Schedule: "61 * * * *"}},
+		{"timeZone", Set{Kind: CronJob, Schedule: "@daily", TimeZone: "Mars/Olympus"}},
+		{"claims[1].name", Set{Kind: StatefulSet, Claims: []Claim{{Name: "a"}, {Name: "a"}}}},
+		{"autoscale.max", scaled(Autoscale{Targets: queue})},
+		{"autoscale.min", scaled(Autoscale{Min: 3, Max: 2, Targets: queue})},
+		{"autoscale.targets[0]", scaled(Autoscale{Max: 2, Targets: []Target{{Metric: "q", Value: math.NaN()}}})},
+		{"autoscale.up.rates[0].per", scaled(Autoscale{Max: 2, Targets: queue, Up: ScalingRules{Rates: []ScalingRate{{Pods: 1}}}})},
+		{"pod", Set{Pod: Pod{Name: "named"}}},
+		{"pod", Set{Pod: Pod{Data: json.RawMessage("{")}}},
+		{"pod", Set{Pod: Pod{Image: strings.Repeat("x", 200_000)}}},
+		{"pod.restart", Set{Pod: Pod{Restart: Never}}},
+		{"pod.restart", Set{Kind: Job, Pod: Pod{Restart: Always}}},
+		{"pod.env", Set{Pod: Pod{Env: map[string]string{"A=B": ""}}}},
+		{"pod.ports[0].port", Set{Pod: Pod{Ports: []clusterparts.PodPort{{Name: "http"}}}}},
+		{"pod.readiness.port", Set{Pod: Pod{Readiness: &Probe{HTTP: "/"}}}},
+		{"pod.liveness.successes", Set{Pod: Pod{Liveness: &Probe{Successes: 2}}}},
+		{"pod.limits[cpu]", Set{Pod: Pod{Requests: scheduler.Resources{"cpu": 2}, Limits: scheduler.Resources{"cpu": 1}}}},
+		{"pod.metadata.labels", Set{Pod: Pod{Labels: clusterparts.Labels{"a b": ""}}}},
+	} {
+		_, err := Plan(Input{Key: "default/app", Set: c.set})
+		if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || !strings.HasPrefix(field.Path, c.path) {
+			t.Errorf("case %d, %s: %v", i, c.path, err)
+		}
+	}
+	for _, key := range []string{"app", "Default/app", "default/App", "default/" + strings.Repeat("a", 64)} {
+		if _, err := Plan(Input{Key: key}); err == nil {
+			t.Errorf("%q is accepted", key)
+		}
+	}
+}
+
+// fullTemplate uses every type that a template can hold.
+func fullTemplate() Pod {
+	selector, _ := clusterparts.ParseSelector("app=web,tier in (a,b)")
+	nodes := scheduler.NodeTerm{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpExists}}}
+	pods := scheduler.PodTerm{Selector: selector, TopologyKey: clusterparts.LabelZone}
+	return Pod{
+		Labels: clusterparts.Labels{"owner": "x", "origin": "y"}, Command: []string{"/bin/web", `,"origin":`}, Data: json.RawMessage(`{"a":1,"origin":{}}`),
+		Ports: []clusterparts.PodPort{{Name: "http", Port: 80}}, Grace: time.Second, Readiness: &Probe{HTTP: "/"},
+		Tolerations:  []scheduler.Toleration{{Key: "k", Operator: scheduler.OpExists}},
+		NodeAffinity: []scheduler.NodeTerm{nodes}, PodAntiAffinity: []scheduler.PodTerm{pods},
+		Spread:      []scheduler.Spread{{MaxSkew: 1, TopologyKey: clusterparts.LabelZone, Selector: selector}},
+		HostPorts:   []scheduler.HostPort{{IP: netip.MustParseAddr("10.0.0.1"), Port: 80}},
+		PreferNodes: []scheduler.PreferredNodes{{Weight: 1, Term: nodes}}, PreferPods: []scheduler.PreferredPods{{Weight: 1, Term: pods}},
+		Share: scheduler.Share{Resource: "nvidia.com/gpu", Milli: 500},
+	}
+}
+
+// If a hash changes, an upgrade replaces every pod. That happens when a new field, here or in a type of another package, is not
+// left out of the JSON while it is empty.
+func TestTemplateHashesNeverChange(t *testing.T) {
+	for want, set := range map[string]Set{"78c4918680": {}, "a02101ad09": {Pod: fullTemplate()}} {
+		if got := set.templateHash(); got != want || set.Validate() != nil {
+			t.Errorf("%s, want %s; %v", got, want, set.Validate())
+		}
+	}
+}
+
+func FuzzPodDecoder(f *testing.F) {
+	changes, _ := Plan(Input{Key: "default/app", Owner: "/o", Set: Set{Replicas: 2, Pod: fullTemplate()}, Now: modelEpoch})
+	for _, p := range append(changes.Create, Pod{Namespace: "a", Name: "bare", Labels: clusterparts.Labels{"a": "", "owner": "", "z": ""}}) {
+		data, _ := json.Marshal(p)
+		f.Add(data)
+		var sorted map[string]any // as a program writes it that had to keep unknown members
+		json.Unmarshal(data, &sorted)
+		data, _ = json.Marshal(sorted)
+		f.Add(data)
+	}
+	f.Add([]byte(`null`))
+	f.Add([]byte(`{"namespace":"a","image":"first","owner":"o","name":"n","origin":{},"grace":1}`))
+	d := newPodDecoder()
+	f.Fuzz(func(t *testing.T, data []byte) {
+		var got, want *Pod
+		err, wantErr := d.decodePod(data, &got), json.Unmarshal(data, &want)
+		if (err == nil) != (wantErr == nil && want != nil) || err == nil && !reflect.DeepEqual(got, want) {
+			t.Errorf("%+v, %v\nwant %+v, %v", got, err, want, wantErr)
+		}
+	})
+}
+
+// Whatever set is valid gives valid pods, and no panic.
+func FuzzPlan(f *testing.F) {
+	f.Add(`{"replicas": 2, "maxSurge": "50%", "pod": {"service": "s", "ports": [{"port": 1}]}}`)
+	f.Add(`{"kind": "StatefulSet", "replicas": 2, "unordered": true, "claims": [{"name": "d"}], "firstOrdinal": 9}`)
+	f.Add(`{"kind": "CronJob", "schedule": "*/5 1-3 * JAN ?", "timeZone": "Asia/Tokyo", "completions": 2, "indexed": true}`)
+	f.Add(`{"kind": "DaemonSet", "maxUnavailable": 3}`)
+	f.Add(`{"autoscale": {"max": 3, "targets": [{"metric": "m", "value": 1e-300}], "up": {"rates": [{"pods": "1%", "per": 1000000}]}}}`)
+	f.Fuzz(func(t *testing.T, text string) {
+		in := Input{Key: "default/app", Owner: "/o", Now: modelEpoch, Limit: 5, Nodes: []scheduler.Node{{Name: "n"}}}
+		in.Readings = map[string]Readings{"m": {Set: new(1e300)}}
+		if json.Unmarshal([]byte(text), &in.Set) != nil {
+			return
+		}
+		for range 3 {
+			c, err := Plan(in)
+			if err != nil {
+				return
+			}
+			for _, p := range c.Create {
+				err = errors.Join(err, p.Validate())
+			}
+			for name, job := range c.CreateJobs {
+				err = errors.Join(err, validateSet("default/"+name, &job))
+			}
+			if _, encodeErr := json.Marshal(c.Status); err != nil || encodeErr != nil {
+				t.Fatal(err, encodeErr)
+			}
+			in.Pods, in.Status, in.Now = append(in.Pods, c.Create...), c.Status, in.Now.Add(48*time.Hour)
+		}
+	})
+}
+
+func TestAmountJSON(t *testing.T) {
+	for text, want := range map[string]string{`3`: "3", `"25%"`: "25%", `"0%"`: "0%", `"3"`: "", `-1`: "", `"x%"`: "", `1.5`: ""} {
+		var a Amount
+		err := json.Unmarshal([]byte(text), &a)
+		if again, _ := json.Marshal(a); (err != nil) != (want == "") || err == nil && (fmt.Sprint(a) != want || string(again) != text) {
+			t.Errorf("%s: %v, %v", text, a, err)
+		}
+	}
+}
