@@ -137,8 +137,16 @@ func (n *Node) Leave(ctx context.Context) error {
 		n.leadership.resign(ctx)
 		errs = append(errs, n.heartbeat.removeOwnRow(ctx))
 	}
-	errs = append(errs, n.stopParts(ctx, (*membership.Members).Leave))
-	if n.namespaces != nil {
+	n.stoppingParts.Store(true)
+	if n.parts.Store != nil && len(n.Store.Peers()) > 1 { // while it still counts towards the majority that has to agree
+		if err := n.Store.Forget(ctx, n.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
+			errs = append(errs, err)
+		}
+	}
+	if n.parts.Gossip != nil {
+		errs = append(errs, n.Members.Leave(ctx))
+	}
+	if errs = append(errs, n.Close()); n.namespaces != nil {
 		errs = append(errs, n.removeKernelState())
 	}
 	return errors.Join(errs...)

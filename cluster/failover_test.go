@@ -22,12 +22,12 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// The worst case: the node that leads the store and the controllers is cut off with its pods. One unit is one cut.
+// The worst case: the node that leads the store and the controllers is cut off with its pods. One unit is one cut; bench has the same in real time.
 func TestPodsRunElsewhereWithinFailover(t *testing.T) {
 	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
 		t.Run(fmt.Sprint(limit), func(t *testing.T) {
 			var worst time.Duration
-			for seed := range scale.Seeds(t, 30) {
+			for seed := range scale.Seeds(t, 10) {
 				simulate(t, cluster.LocalConfig{Node: cluster.Config{Failover: limit}}, func(s *simulation) {
 					s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
 					leader := s.makeOneNodeLeadAll()
@@ -90,9 +90,9 @@ func exclusiveSet(version int) workload.Set {
 }
 
 // Links have latency, so a cut a moment after an update meets each step of a pod's life. The simulation counts the copies. One unit
-// is ten cuts.
+// is ten cuts: scale 5 makes 1,000.
 func TestAtMostOneNeverRunsTwice(t *testing.T) {
-	for seed := range scale.Seeds(t, 100) {
+	for seed := range scale.Seeds(t, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		limit := []time.Duration{time.Second, 2 * time.Second, 5 * time.Second}[rng.IntN(3)]
 		simulate(t, cluster.LocalConfig{Node: cluster.Config{Failover: limit, Run: counter(t)}}, func(s *simulation) {

@@ -148,6 +148,17 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	return loop.Run(ctx, cfg)
 }
 
+// validateScheduler finds at Open what the loop would refuse when the node comes to lead, by running it on nothing for no time.
+func validateScheduler(cfg loop.Config) error {
+	ended, end := context.WithCancel(context.Background())
+	end()
+	cfg.Nodes, cfg.Pods = clusterparts.Of(scheduler.Node.Key), clusterparts.Of(scheduler.Pod.Key)
+	cfg.Namespaces, cfg.Budgets, cfg.Quotas, cfg.Gangs, cfg.Volumes, cfg.Claims, cfg.StorageClasses = nil, nil, nil, nil, nil, nil, nil
+	cfg.Provide, cfg.Bind = nil, func(context.Context, scheduler.Placement) error { return nil }
+	cfg.Evict = func(context.Context, scheduler.PodRef, string) error { return nil }
+	return loop.Run(ended, cfg)
+}
+
 func fillWatch[T any](field *clusterparts.Watch[T], w clusterparts.Watch[T]) {
 	if *field == nil {
 		*field = w

@@ -61,12 +61,13 @@ type Node struct {
 	loaded chan struct{}               // closed when view is set
 	ready  chan struct{}
 
-	ctx       context.Context // ends when the node stops
-	cancel    context.CancelCauseFunc
-	loops     sync.WaitGroup
-	closeOnce sync.Once
-	closeErr  error
-	done      chan struct{}
+	ctx           context.Context // ends when the node stops
+	cancel        context.CancelCauseFunc
+	loops         sync.WaitGroup
+	stoppingParts atomic.Bool // Shutdown or Leave stops them, so their end is no fault
+	closing       atomic.Bool
+	closeErr      error
+	done          chan struct{}
 }
 
 // Open starts a node, and returns once it listens. It joins in the background, for as long as that takes. Calls on its tables
@@ -173,7 +174,9 @@ func (n *Node) closeAfter(stopped <-chan struct{}, why func() error) {
 	n.loops.Go(func() {
 		select {
 		case <-stopped:
-			n.stopForFault(fmt.Errorf("cluster: %w", why()))
+			if !n.stoppingParts.Load() {
+				n.stopForFault(fmt.Errorf("cluster: %w", why()))
+			}
 		case <-n.ctx.Done():
 		}
 	})
@@ -258,20 +261,22 @@ func (n *Node) Err() error {
 // links and rules, and the next Open of the directory finds them again. Close waits for the calls of Config.Run, so they must
 // not call it. It may be called any number of times.
 func (n *Node) Close() error {
-	n.closeOnce.Do(func() {
-		n.cancel(fmt.Errorf("cluster: %w", clusterparts.ErrClosed))
-		if n.agent != nil { // first, since the last thing that a pod does may need the parts
-			n.agent.closeAgent()
-		}
-		for _, closePart := range slices.Backward(n.closers) {
-			n.closeErr = errors.Join(n.closeErr, closePart())
-		}
-		n.loops.Wait() // last: without a majority, only a closed store ends a leadership at once
-		if v := n.view.Load(); v != nil {
-			v.closeCaches()
-		}
-		close(n.done)
-	})
+	if n.closing.Swap(true) { // not a sync.Once: waiting for its mutex would stop the clock of a synctest bubble
+		<-n.done
+		return n.closeErr
+	}
+	n.cancel(fmt.Errorf("cluster: %w", clusterparts.ErrClosed))
+	if n.agent != nil { // first, since the last thing that a pod does may need the parts
+		n.agent.closeAgent()
+	}
+	for _, closePart := range slices.Backward(n.closers) {
+		n.closeErr = errors.Join(n.closeErr, closePart())
+	}
+	n.loops.Wait() // last: without a majority, only a closed store ends a leadership at once
+	if v := n.view.Load(); v != nil {
+		v.closeCaches()
+	}
+	close(n.done)
 	return n.closeErr
 }
 
@@ -295,14 +300,9 @@ func (n *Node) Shutdown(ctx context.Context) error {
 		}
 		n.leadership.resign(ctx)
 	}
-	return errors.Join(append(errs, n.stopParts(ctx, (*membership.Members).Shutdown))...)
-}
-
-// stopParts says goodbye in gossip, hands the store's leadership over, and closes the node.
-func (n *Node) stopParts(ctx context.Context, goodbye func(*membership.Members, context.Context) error) error {
-	var errs []error
+	n.stoppingParts.Store(true)
 	if n.parts.Gossip != nil {
-		errs = append(errs, goodbye(n.Members, ctx))
+		errs = append(errs, n.Members.Shutdown(ctx))
 	}
 	if n.parts.Store != nil {
 		errs = append(errs, n.Store.Shutdown(ctx))

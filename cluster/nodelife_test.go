@@ -264,12 +264,17 @@ func TestLeaveAndForget(t *testing.T) {
 			addresses := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: workload.Prefix + "addresses/"}))(t)
 			return s.countPods(n) == 8 && len(s.runs()) == 8 && len(n.Store.Peers()) == 3 && addresses == 3 && n.Stats().Nodes[cluster.Up] == 3
 		})
+		// Voters leave one after the other, whether or not they lead, and the last one still has a majority.
+		check(t, s.Node(s.makeOneNodeLeadAll()).Leave(s.ctx))
+		check(t, s.Nodes()[1].Leave(s.ctx))
+		s.rollOut(s.Nodes()[0], "default/web", webSet(2, "2"))
+		check(t, s.Nodes()[0].Leave(s.ctx))
 	})
 }
 
 // A node that has lost its directory cannot be told from a second machine with the same name.
 func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
-	cfg := cluster.LocalConfig{Nodes: 4, Configure: workersOnly}
+	cfg := cluster.LocalConfig{Nodes: 4}
 	second := false
 	cfg.Configure = func(c *cluster.Config) {
 		if workersOnly(c); second {

@@ -154,7 +154,13 @@ func (p *Parts) settleParts(c *Config) error {
 	if p.LogFiles < 2 || p.LogFiles > 1000 {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)
 	}
-	return errs.Err()
+	if p.Scheduler == nil {
+		return errs.Err()
+	}
+	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {
+		errs.Add("Scheduler", "must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
+	}
+	return errors.Join(errs.Err(), validateScheduler(*p.Scheduler))
 }
 
 // openGossip also settles the node's advertised address, which gossip finds for a wildcard.

@@ -28,6 +28,8 @@ type simulation struct {
 	t   *testing.T
 	ctx context.Context
 
+	ignoreCloseError bool
+
 	mu      sync.Mutex
 	running map[*cluster.Running]bool
 	starts  map[string]int // by pod
@@ -60,7 +62,7 @@ func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 					t.Log(e.Time.Format("15:04:05.000"), e.Object, e.Reason, e.Message)
 				}
 			}
-			if err := s.Close(); err != nil {
+			if err := s.Close(); err != nil && !s.ignoreCloseError {
 				t.Error(err)
 			}
 			if len(s.overlap) > 0 {

@@ -1,0 +1,67 @@
+package cluster_test
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// The nightly scale rolls 10,000 pods over 100 nodes.
+func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
+	nodes := min(max(scale.N(2), 3), 100)
+	pods := min(max(scale.N(200), 300), 10_000)
+	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Failover: 30 * time.Second}}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.Services.Put(s.ctx, "default/web", webService()))(t)
+		s.rollOut(n, "default/web", webSet(pods, "1"))
+		from, began := n.Store.Revision(), time.Now()
+		s.rollOut(n, "default/web", webSet(pods, "2"))
+		s.within(time.Minute, "the old pods are gone", func() bool { return n.Stats().Pods == pods })
+		to, versions := n.Store.Revision(), 0
+		for batch, err := range n.Store.History(s.ctx, raftstore.Range{Prefix: n.Pods.Prefix(), KeysOnly: true}, from+1) {
+			check(t, err)
+			if versions += len(batch.Changes); batch.Revision >= to {
+				break
+			}
+		}
+		writes := float64(to-from) / float64(pods)
+		t.Logf("%d pods on %d nodes in %v: %.2f transactions and %.2f versions of its row a pod", pods, nodes, time.Since(began), writes, float64(versions)/float64(pods))
+		if runs := s.runs(); writes > 6 || versions > 6*pods || len(runs) != pods || runs[0].Image != "2" {
+			t.Errorf("%d pods run", len(runs))
+		}
+	})
+}
+
+// BenchmarkChangeOneSet scales one set up and down among many sets, and in a set with many pods. Nothing is scheduled, so it
+// measures the store, the caches and the controllers.
+func BenchmarkChangeOneSet(b *testing.B) {
+	for _, size := range []struct{ sets, pods int }{{1, 10}, {10_000, 1}, {1, 10_000}} {
+		b.Run(fmt.Sprintf("sets=%d/pods=%d", size.sets, size.pods), func(b *testing.B) {
+			ctx := context.Background()
+			c := must(cluster.Local(ctx, cluster.LocalConfig{Nodes: 1, InMemory: true, Node: cluster.Config{
+				Failover: time.Minute, Tune: func(p *cluster.Parts) { p.Scheduler = nil },
+			}}))(b)
+			defer c.Close()
+			n := c.Node("n1")
+			awaitPods := func(count int) {
+				for n.Stats().Pods != count {
+					time.Sleep(20 * time.Microsecond)
+				}
+			}
+			for i := range size.sets {
+				must(n.Sets.Put(ctx, fmt.Sprint("default/s", i), workload.Set{Replicas: size.pods}))(b)
+			}
+			awaitPods(size.sets * size.pods)
+			for extra := 1; b.Loop(); extra = 1 - extra {
+				must(n.Sets.Put(ctx, "default/s0", workload.Set{Replicas: size.pods + extra}))(b)
+				awaitPods(size.sets*size.pods + extra)
+			}
+		})
+	}
+}
