@@ -185,11 +185,11 @@ func (c *Cache[T]) Len() int {
 // All returns all rows as they were at one moment, in the order of their keys.
 func (c *Cache[T]) All() []Row[T] {
 	c.mu.RLock()
-	defer c.mu.RUnlock()
 	rows := make([]Row[T], 0, len(c.rows))
 	for _, e := range c.rows {
 		rows = append(rows, e.Row)
 	}
+	c.mu.RUnlock() // before sorting, which would hold up the cache's changes
 	return sortRowsByKey(rows)
 }
 
