@@ -2,6 +2,7 @@
 // depend on Prometheus.
 //
 //	prometheus.MustRegister(prom.Collector("raftstore", store.Stats))
+//	prometheus.MustRegister(prom.Collector("cluster", node.Stats)) // all parts of a node
 //
 // Names are the collector's name and the field's in snake case: LogBytes of raftstore is raftstore_log_bytes. What a
 // field becomes follows from its type:
@@ -19,5 +20,5 @@
 //
 // The defaults exist so that the parts need to know nothing of Prometheus.
 // A tag overrides them: `prom:"gauge"`, `prom:"counter"`, `prom:"-"` to leave it out, `prom:"label=peer"` to name a
-// map's label; separate two options with a comma.
+// map's label, `prom:"omit=Waiting"` on a struct to leave out one of its fields; separate two options with a comma.
 package prom

@@ -33,7 +33,7 @@ func Collector[S any](name string, stats func() S) prometheus.Collector {
 	case t.Kind() != reflect.Struct:
 		c.bad = fmt.Errorf("prom: %s: stats returns %v, which is no struct", name, t)
 	default:
-		c.plan = p.planFields(t, "", nil, 0)
+		c.plan = p.planFields(t, "", nil, nil, 0)
 		c.bad = p.checkDuplicateNames()
 	}
 	if len(p.infoLabels) > 0 {
@@ -110,12 +110,13 @@ type planner struct {
 
 var positions = []string{"Revision", "Version", "Term", "Index", "Oldest", "First", "Last", "Applied", "Commit"}
 
-// planFields plans a struct's fields under a prefix, with labels from the maps that it is in.
-func (p *planner) planFields(t reflect.Type, prefix string, labels []string, depth int) []step {
+// planFields plans a struct's fields under a prefix, with labels from the maps that it is in. outerTag is that of the field
+// that holds the struct.
+func (p *planner) planFields(t reflect.Type, prefix string, outerTag, labels []string, depth int) []step {
 	var plan []step
 	for f := range t.Fields() {
 		tag := strings.Split(f.Tag.Get("prom"), ",")
-		if !f.IsExported() || slices.Contains(tag, "-") || depth > maxDepth {
+		if !f.IsExported() || slices.Contains(tag, "-") || slices.Contains(outerTag, "omit="+f.Name) || depth > maxDepth {
 			continue
 		}
 		name := prefix + snakeCase(f.Name)
@@ -143,7 +144,7 @@ func (p *planner) planField(f reflect.StructField, name string, tag, labels []st
 		if name != "" {
 			name += "_"
 		}
-		s := step{kind: kindStruct, inner: p.planFields(t, name, labels, depth+1)}
+		s := step{kind: kindStruct, inner: p.planFields(t, name, tag, labels, depth+1)}
 		return s, len(s.inner) > 0
 	case reflect.Map:
 		key := "key"
@@ -161,7 +162,7 @@ func (p *planner) planField(f reflect.StructField, name string, tag, labels []st
 			return step{kind: kindMap, inner: []step{s}}, true
 		}
 		if elem.Kind() == reflect.Struct {
-			s := step{kind: kindMap, inner: p.planFields(elem, name+"_", labels, depth+1)}
+			s := step{kind: kindMap, inner: p.planFields(elem, name+"_", tag, labels, depth+1)}
 			return s, len(s.inner) > 0
 		}
 	}

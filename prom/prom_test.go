@@ -161,6 +161,24 @@ func TestCollector(t *testing.T) {
 	}
 }
 
+// A struct of another package cannot be tagged, so the field that holds it says what to leave out.
+func TestOmit(t *testing.T) {
+	type outer struct {
+		Self  *peer           `prom:"omit=Name,omit=Alive"`
+		Other peer            `prom:"omit=Packets"`
+		Peers map[string]peer `prom:"label=peer,omit=Packets"`
+	}
+	p := peer{Alive: true, Packets: 3, Name: "a"}
+	r := prometheus.NewPedanticRegistry()
+	r.MustRegister(prom.Collector("part", func() outer { return outer{&p, p, map[string]peer{"a": p}} }))
+	wanted := []string{
+		`part_info{other_name="a"} gauge 1`, "part_other_alive gauge 1", `part_peers_alive{peer="a"} gauge 1`, "part_self_packets_total counter 3",
+	}
+	if got := lines(t, r); !slices.Equal(got, wanted) {
+		t.Errorf("got %q, want %q", got, wanted)
+	}
+}
+
 // Pointers to Stats are accepted. A nil pointer produces only the info metric.
 func TestPointer(t *testing.T) {
 	s := sample()
