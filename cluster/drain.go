@@ -123,11 +123,15 @@ func (n *Node) Forget(ctx context.Context, name string) error {
 //
 // If the drain fails, Leave returns its error, and the node keeps running and draining. After that it always closes.
 func (n *Node) Leave(ctx context.Context) error {
-	var errs []error
-	if n.Store != nil && !n.parts.WatchOnly {
+	hasRow := n.Store != nil && !n.parts.WatchOnly
+	if hasRow {
 		if err := n.Drain(ctx, n.cfg.Name); err != nil {
 			return err
 		}
+	}
+	n.shuttingDown.Store(true)
+	var errs []error
+	if hasRow {
 		if err := n.heartbeat.announceAbsence(ctx); err != nil {
 			return errors.Join(fmt.Errorf("cluster: announcing the departure: %w", err), n.Close())
 		}

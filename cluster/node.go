@@ -64,6 +64,7 @@ type Node struct {
 	ctx           context.Context // ends when the node stops
 	cancel        context.CancelCauseFunc
 	loops         sync.WaitGroup
+	shuttingDown  atomic.Bool // Shutdown has begun, or Leave is past its drain
 	stoppingParts atomic.Bool // Shutdown or Leave stops them, so their end is no fault
 	closing       atomic.Bool
 	closeErr      error
@@ -290,6 +291,7 @@ func (n *Node) Shutdown(ctx context.Context) error {
 	if n.ctx.Err() != nil {
 		return n.Close()
 	}
+	n.shuttingDown.Store(true)
 	var errs []error
 	if n.Store != nil && !n.parts.WatchOnly {
 		if err := n.heartbeat.announceAbsence(ctx); err != nil {

@@ -11,13 +11,17 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// Stats is a snapshot of a node's state and of the counters of all its parts. A part that is left out is nil.
+// Stats is a snapshot of a node's state and of the counters of all its parts. A part that is left out is nil. Its tags are for
+// package prom; they keep free text out of the labels, where each new text would begin a new series.
 type Stats struct {
 	Name    string
 	Leader  string // as Node.Leader returns it
 	Leading bool
 	Ready   bool   // it has caught up and has its lease
 	Waiting string `prom:"-"` // why it is not ready
+
+	Draining     bool // this node is drained, or being drained
+	ShuttingDown bool // Shutdown has begun, or Leave is past its drain
 
 	Nodes     map[NodeState]int `prom:"label=state"` // in the cluster
 	Braked    int               // nodes that are down and keep their pods, because most nodes are down
@@ -28,7 +32,7 @@ type Stats struct {
 	Events    uint64
 	Warnings  uint64 // events that are warnings
 
-	Store     *raftstore.Stats
+	Store     *raftstore.Stats `prom:"omit=Waiting"`
 	Members   *membership.Stats
 	Scheduler *scheduler.Stats // only while the node leads
 	Endpoints *service.TrackerStats
@@ -37,13 +41,14 @@ type Stats struct {
 	Zone      *dns.ZoneStats
 	DNS       *dns.Stats
 	Policy    *netpolicy.TrackerStats
-	Enforcer  *netpolicy.Stats
+	Enforcer  *netpolicy.Stats `prom:"omit=HostWarnings"`
 }
 
 // Stats returns the node's state. It takes time in proportion to the nodes and to this node's pods.
 func (n *Node) Stats() Stats {
 	s := Stats{Name: n.cfg.Name, Leader: n.Leader(), Waiting: n.describeWait(), Nodes: map[NodeState]int{}}
 	s.Leading, s.Ready = s.Leader == s.Name, s.Waiting == ""
+	s.Draining, s.ShuttingDown = n.isDraining(), n.shuttingDown.Load()
 	n.events.mu.Lock()
 	s.Events, s.Warnings = n.events.total, n.events.warnings
 	n.events.mu.Unlock()
@@ -60,6 +65,16 @@ func (n *Node) Stats() Stats {
 	s.Zone, s.DNS = statsOf(n.Zone, (*dns.Zone).Stats), statsOf(n.DNS, (*dns.Server).Stats)
 	s.Policy, s.Enforcer = statsOf(n.Policy, (*netpolicy.Tracker).Stats), statsOf(n.Enforcer, (*netpolicy.Enforcer).Stats)
 	return s
+}
+
+// isDraining also asks gossip, which knows of the node's own wish before its row does, and without a store.
+func (n *Node) isDraining() bool {
+	if v := n.view.Load(); v != nil {
+		if row, _ := v.nodes.Get(n.cfg.Name); row.Value.isDraining() {
+			return true
+		}
+	}
+	return n.Members != nil && n.Members.Self().Attributes.Draining
 }
 
 func (s *Stats) countNodesAndPods(v *clusterView) {
