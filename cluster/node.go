@@ -54,6 +54,7 @@ type Node struct {
 	hub        *barrierHub
 	agent      *agent // nil without Run
 	leadership leadership
+	handler    atomic.Pointer[handler] // nil until Handler is called
 	logs       logRegistry
 	warned     sync.Map // what Processes has said once
 

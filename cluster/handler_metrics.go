@@ -1,0 +1,164 @@
+package cluster
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode"
+)
+
+// encodeMetrics writes a struct in Prometheus' text format, by the rules of package prom. That package links Prometheus' client,
+// so it cannot be imported here; a test in prom/integration compares the two.
+func encodeMetrics(prefix string, stats any) []byte {
+	e := metricsEncoder{prefix: prefix, families: map[string]*metricFamily{}}
+	e.addFields(reflect.TypeOf(stats), reflect.ValueOf(stats), metricField{})
+	e.addSample("info", "gauge", "What "+prefix+" says of itself.", e.infoLabels, 1)
+	var out bytes.Buffer
+	for _, name := range slices.Sorted(maps.Keys(e.families)) {
+		f := e.families[name]
+		slices.Sort(f.samples)
+		fmt.Fprintf(&out, "# HELP %s %s\n# TYPE %[1]s %[3]s\n%s", name, f.help, f.kind, strings.Join(f.samples, ""))
+	}
+	return out.Bytes()
+}
+
+type metricsEncoder struct {
+	prefix     string
+	families   map[string]*metricFamily
+	infoLabels []string
+}
+
+type metricFamily struct {
+	kind, help string
+	samples    []string // lines
+}
+
+// metricField says where a value stands.
+type metricField struct {
+	name   string   // of the metric, without the prefix and the unit
+	goName string   // of the field
+	tag    []string // its options
+	labels []string // from the maps that it is in
+}
+
+// addFields also walks a struct that is nil, as an invalid v: its strings are labels all the same.
+func (e *metricsEncoder) addFields(t reflect.Type, v reflect.Value, outer metricField) {
+	for f := range t.Fields() {
+		field := metricField{name: outer.name, goName: f.Name, tag: strings.Split(f.Tag.Get("prom"), ","), labels: outer.labels}
+		if !f.IsExported() || slices.Contains(field.tag, "-") || slices.Contains(outer.tag, "omit="+f.Name) {
+			continue
+		}
+		if !f.Anonymous {
+			field.name = strings.TrimPrefix(outer.name+"_"+toSnakeCase(f.Name), "_")
+		}
+		var value reflect.Value
+		if v.IsValid() {
+			value = v.FieldByIndex(f.Index)
+		}
+		e.addValue(f.Type, value, field)
+	}
+}
+
+func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField) {
+	for t.Kind() == reflect.Pointer {
+		if t = t.Elem(); v.IsValid() {
+			v = v.Elem()
+		}
+	}
+	zero := reflect.Zero(t)
+	isEnum := (zero.CanInt() || zero.CanUint()) && t.Implements(reflect.TypeFor[fmt.Stringer]()) && t != reflect.TypeFor[time.Duration]()
+	switch {
+	case t.Kind() == reflect.String || isEnum:
+		if len(f.labels) == 0 {
+			e.infoLabels = append(e.infoLabels, formatMetricLabel(f.name, v))
+		}
+	case t.Kind() == reflect.Struct && t != reflect.TypeFor[time.Time]():
+		e.addFields(t, v, f)
+	case !v.IsValid():
+	case t.Kind() == reflect.Map:
+		label, outer := "key", slices.Clip(f.labels)
+		for _, option := range f.tag {
+			if name, ok := strings.CutPrefix(option, "label="); ok {
+				label = name
+			}
+		}
+		for key, element := range v.Seq2() {
+			f.labels = append(outer, formatMetricLabel(label, key))
+			e.addValue(t.Elem(), element, f)
+		}
+	default:
+		e.addNumber(v, f)
+	}
+}
+
+// positionSuffixes end the names of unsigned fields that are no counters.
+var positionSuffixes = []string{"Revision", "Version", "Term", "Index", "Oldest", "First", "Last", "Applied", "Commit"}
+
+func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
+	number, isCounter := 0.0, false
+	switch moment, isTime := v.Interface().(time.Time); {
+	case isTime:
+		if f.name += "_timestamp_seconds"; !moment.IsZero() {
+			number = float64(moment.UnixNano()) / 1e9
+		}
+	case v.Type() == reflect.TypeFor[time.Duration]():
+		f.name, number = f.name+"_seconds", time.Duration(v.Int()).Seconds()
+	case v.CanUint():
+		number = float64(v.Uint())
+		isCounter = !slices.ContainsFunc(positionSuffixes, func(s string) bool { return strings.HasSuffix(f.goName, s) })
+	case v.CanInt():
+		number = float64(v.Int())
+	case v.CanFloat():
+		number = v.Float()
+	case v.Kind() != reflect.Bool:
+		return
+	case v.Bool():
+		number = 1
+	}
+	kind := "gauge"
+	if (isCounter || slices.Contains(f.tag, "counter")) && !slices.Contains(f.tag, "gauge") {
+		f.name, kind = f.name+"_total", "counter"
+	}
+	e.addSample(f.name, kind, "Field "+f.goName+" of the Stats of "+e.prefix+".", f.labels, number)
+}
+
+func (e *metricsEncoder) addSample(name, kind, help string, labels []string, number float64) {
+	name = e.prefix + "_" + name
+	if e.families[name] == nil {
+		e.families[name] = &metricFamily{kind: kind, help: help}
+	}
+	series, family := name, e.families[name]
+	if len(labels) > 0 {
+		series += "{" + strings.Join(labels, ",") + "}"
+	}
+	family.samples = append(family.samples, series+" "+strconv.FormatFloat(number, 'f', -1, 64)+"\n")
+}
+
+var metricLabelEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
+
+func formatMetricLabel(name string, v reflect.Value) string {
+	text := ""
+	if v.IsValid() {
+		text = strings.ToValidUTF8(fmt.Sprint(v.Interface()), "\uFFFD")
+	}
+	return name + `="` + metricLabelEscaper.Replace(text) + `"`
+}
+
+// toSnakeCase turns TCPConns into tcp_conns.
+func toSnakeCase(name string) string {
+	var out strings.Builder
+	letters := []rune(name)
+	for i, c := range letters {
+		if i > 0 && unicode.IsUpper(c) && letters[i-1] != '_' &&
+			(!unicode.IsUpper(letters[i-1]) || i+1 < len(letters) && unicode.IsLower(letters[i+1])) {
+			out.WriteByte('_')
+		}
+		out.WriteRune(unicode.ToLower(c))
+	}
+	return out.String()
+}
