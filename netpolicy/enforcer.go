@@ -110,7 +110,7 @@ type Stats struct {
 // Apply, or the first snapshot in Follow, which changes only what differs. All methods are safe for concurrent use.
 type Enforcer struct {
 	cfg         Config
-	target      Target
+	target      Target // PodPrefixes changes under both the table's lock and mu
 	sourceCheck rules.SourceCheck
 	owner       *nft.Owner
 	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
@@ -153,12 +153,7 @@ func Open(cfg Config) (*Enforcer, error) {
 			f.addFault(fmt.Sprintf("Pods[%d]", i), "%q is not namespace/name", k)
 		}
 	}
-	for i, p := range cfg.PodPrefixes {
-		checkCIDR(f, fmt.Sprintf("PodPrefixes[%d]", i), p)
-	}
-	if len(cfg.Pods)*len(cfg.PodPrefixes) > 0 {
-		f.addFault("PodPrefixes", "cannot be combined with Pods: inside a pod, unknown local addresses are always dropped")
-	}
+	checkPodPrefixes(f, cfg.PodPrefixes, cfg.Pods)
 	if cfg.OnClose > Remove {
 		f.addFault("OnClose", "%d is neither Keep nor Remove", cfg.OnClose)
 	}

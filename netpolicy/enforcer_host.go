@@ -76,9 +76,8 @@ func (e *Enforcer) recordCoverage() {
 // hostNeeds returns what the host must have for the pods that are guarded, and for those that PodPrefixes announces.
 func (e *Enforcer) hostNeeds() nft.HostNeeds {
 	e.mu.Lock()
-	applied, families := e.applied, e.families
+	applied, families, t := e.applied, e.families, rules.Target(e.target)
 	e.mu.Unlock()
-	t := rules.Target(e.target)
 	for _, p := range t.PodPrefixes {
 		families[nft.FamilyOf(p.Addr()).Index] = true
 	}

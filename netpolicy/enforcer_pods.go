@@ -107,3 +107,39 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 func (p *Policies) ownsAddresses(key string, addrs []netip.Addr) bool {
 	return !slices.ContainsFunc(addrs, func(a netip.Addr) bool { return p.podKeyAt(a) != key })
 }
+
+// SetPodPrefixes replaces Config.PodPrefixes, for a node that learns its prefixes after Open. It returns once they are in force;
+// before the first policies it only notes them. The error holds a *clusterparts.FieldError for each invalid prefix, or is as for
+// Apply.
+func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) error {
+	f := newValidator("netpolicy.Config")
+	if checkPodPrefixes(f, prefixes, e.cfg.Pods); f.Err() != nil {
+		return f.Err()
+	}
+	ctx, end, err := e.owner.BeginCall(ctx)
+	if err != nil {
+		return err
+	}
+	defer end()
+	if err := e.owner.Lock(ctx); err != nil {
+		return err
+	}
+	e.mu.Lock()
+	if !slices.Equal(prefixes, e.target.PodPrefixes) {
+		e.target.PodPrefixes, e.elements, e.inputsChanged = slices.Clone(prefixes), nil, true
+		e.desiredSeq++
+	}
+	seq := e.desiredSeq
+	e.mu.Unlock()
+	e.owner.Unlock()
+	return e.commitUpTo(ctx, seq)
+}
+
+func checkPodPrefixes(f *validator, prefixes []netip.Prefix, pods []string) {
+	for i, p := range prefixes {
+		checkCIDR(f, fmt.Sprintf("PodPrefixes[%d]", i), p)
+	}
+	if len(pods)*len(prefixes) > 0 {
+		f.addFault("PodPrefixes", "cannot be combined with Pods: inside a pod, unknown local addresses are always dropped")
+	}
+}

@@ -199,3 +199,26 @@ func TestSendsBeforeLinkIsUp(t *testing.T) {
 		})
 	}
 }
+
+func TestSetPodPrefixes(t *testing.T) {
+	t.Parallel()
+	s := newSite(t)
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), Node: "node1", OnClose: Remove})
+	if fault, ok := errors.AsType[*clusterparts.FieldError](e.SetPodPrefixes(t.Context(), []netip.Prefix{{}})); !ok || fault.Path != "PodPrefixes[0]" {
+		t.Errorf("an invalid prefix: %v", fault)
+	}
+	prefixes := []netip.Prefix{netip.MustParsePrefix("10.0.0.16/28"), netip.MustParsePrefix("fd00::10/124")}
+	s.must(e.SetPodPrefixes(t.Context(), prefixes))
+	p, err := New(World{Namespaces: []clusterparts.Namespace{{Name: "n1"}}, Pods: []clusterparts.Pod{sitePod(1, "a"), sitePod(2, "b")}}, Objects{})
+	s.must(err)
+	s.must(e.Apply(t.Context(), p))
+	s.expectConnect(false, 1, 0, 80)
+	s.must(e.SetPodPrefixes(t.Context(), nil))
+	s.expectConnect(true, 1, 0, 80)
+	s.must(e.SetPodPrefixes(t.Context(), prefixes))
+	s.expectConnect(false, 0, 1, 80)
+	s.expectConnect(true, 1, 2, 80)
+	if drift, err := e.Verify(t.Context()); len(drift) > 0 || err != nil || e.Stats().Repairs > 0 {
+		t.Errorf("drift %v, %v, %d repairs", drift, err, e.Stats().Repairs)
+	}
+}
