@@ -19,7 +19,7 @@ import (
 type NS struct {
 	id uint64 // inode
 
-	mu    sync.RWMutex // held while the descriptor is used, never during a function of a caller
+	mu    sync.RWMutex // held while the descriptor or the socket is used
 	fd    int          // -1: closed
 	route *netlink.Handle
 }
@@ -56,6 +56,25 @@ func Self() (*NS, error) {
 	ns, err := openThreadNamespace()
 	if err != nil {
 		return nil, fmt.Errorf("netns: opening the process's namespace: %w", err)
+	}
+	return ns, nil
+}
+
+// Open opens the namespace at a path, such as /run/netns/x or /proc/1/ns/net. It needs the right to enter it.
+func Open(path string) (ns *NS, err error) {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0) // a pipe would block
+	if err == nil {
+		defer unix.Close(fd)
+		err = onDisposableThread(func() (err error) {
+			if err := unix.Setns(fd, unix.CLONE_NEWNET); err != nil {
+				return os.NewSyscallError("setns", err)
+			}
+			ns, err = openThreadNamespace()
+			return err
+		})
+	}
+	if err != nil {
+		return nil, fmt.Errorf("netns: opening %s: %w", path, err)
 	}
 	return ns, nil
 }
@@ -196,7 +215,7 @@ func Veth(a *NS, aName string, b *NS, bName string) error {
 	if err == nil {
 		attrs := netlink.NewLinkAttrs()
 		attrs.Name = aName
-		err = a.withNetlink(func(h *netlink.Handle) error {
+		err = a.WithNetlink(func(h *netlink.Handle) error {
 			return h.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: bName, PeerNamespace: netlink.NsFd(peer)})
 		})
 		_ = unix.Close(peer)
@@ -212,7 +231,7 @@ func (ns *NS) Bridge(name string, ports ...string) error {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = name
 	off := false
-	err := ns.withNetlink(func(h *netlink.Handle) error {
+	err := ns.WithNetlink(func(h *netlink.Handle) error {
 		return h.LinkAdd(&netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: &off})
 	})
 	if err != nil {
@@ -272,7 +291,7 @@ func netlinkAddr(p netip.Prefix) *netlink.Addr {
 
 // AddRoute adds a route to dst through a gateway. A route to 0.0.0.0/0 or ::/0 is the default route.
 func (ns *NS) AddRoute(dst netip.Prefix, via netip.Addr) error {
-	err := ns.withNetlink(func(h *netlink.Handle) error {
+	err := ns.WithNetlink(func(h *netlink.Handle) error {
 		return h.RouteReplace(&netlink.Route{Dst: ipNet(dst), Gw: via.AsSlice()})
 	})
 	if err != nil {
@@ -292,7 +311,8 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-func (ns *NS) withNetlink(f func(h *netlink.Handle) error) error {
+// WithNetlink calls f with the namespace's route socket. Close waits for f, which must call no other method of ns.
+func (ns *NS) WithNetlink(f func(h *netlink.Handle) error) error {
 	ns.mu.RLock()
 	defer ns.mu.RUnlock()
 	if ns.fd < 0 {
@@ -313,7 +333,7 @@ func (ns *NS) dupDescriptor() (int, error) {
 }
 
 func (ns *NS) withLink(name, doing string, f func(*netlink.Handle, netlink.Link) error) error {
-	err := ns.withNetlink(func(h *netlink.Handle) error {
+	err := ns.WithNetlink(func(h *netlink.Handle) error {
 		l, err := h.LinkByName(name)
 		if err != nil {
 			return err
