@@ -37,8 +37,8 @@ type PodNetwork struct {
 	// Pods are the ranges that nodes take their pods' addresses from, at most one per family; the first is the primary one.
 	// Default: 127.64.0.0/12 for Loopback, 10.244.0.0/16 for Namespaces. SharedAddress has none.
 	Pods []netip.Prefix
-	// Services are the ranges of the services' virtual IPs, at most one per family. Default: 10.96.0.0/16 for Namespaces, and
-	// otherwise 127.96.0.0/16, where each machine serves them to its own programs.
+	// Services are the ranges of the services' virtual IPs, at most one per family. Default: for Namespaces 10.96.0.0/16 and
+	// fd00:10:96::/112, in the families of Pods; otherwise 127.96.0.0/16, where each machine serves them to its own programs.
 	Services []netip.Prefix
 	// NodeBits is the size of each node's share of Pods, in bits of the address: 3 to 16, and never changed. Default 8, which is a
 	// /24 or a /120, and 253 pods a node.
@@ -77,6 +77,17 @@ func (p *PodNetwork) defaultAndValidateNetwork(c *Config, errs *validation.Field
 	}
 	if p.Mode != Namespaces && (p.Masquerade || p.NetNS != "") {
 		errs.Addf("PodNetwork.Mode", "is %s; Masquerade and NetNS need Namespaces", p.Mode)
+	}
+	if p.Mode == Namespaces && len(p.Services) == 0 {
+		for _, r := range p.Pods {
+			own := netip.MustParsePrefix(services)
+			if r.Addr().Is6() {
+				own = netip.MustParsePrefix("fd00:10:96::/112")
+			}
+			if !slices.Contains(p.Services, own) {
+				p.Services = append(p.Services, own)
+			}
+		}
 	}
 	if len(p.Services) == 0 {
 		p.Services = []netip.Prefix{netip.MustParsePrefix(services)}
