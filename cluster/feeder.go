@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -149,8 +150,11 @@ func (f *feeder) feedNode(i NodeInfo) (err error) {
 	if f.namespaces != nil {
 		f.namespaces.setNodeRoutes(i.Name, i.Status.Prefixes, i.Status.Addrs)
 	}
+	if f.Enforcer != nil && i.Name == f.cfg.Name { // a pod whose row has gone must not run on unguarded
+		err = f.Enforcer.SetPodPrefixes(f.ctx, slices.Concat(f.parts.Enforcer.PodPrefixes, i.Status.Prefixes))
+	}
 	if f.Endpoints != nil {
-		err = f.Endpoints.SetNode(i.ForNetwork())
+		err = errors.Join(err, f.Endpoints.SetNode(i.ForNetwork()))
 	}
 	if f.Policy != nil {
 		err = errors.Join(err, f.Policy.SetNode(i.ForNetwork()))

@@ -48,13 +48,14 @@ type Parts struct {
 	Zone *dns.ZoneConfig
 	// DNS serves Zone, besides any Routes that it is given. It listens on a free port of 127.0.0.1; for Namespaces, where pods find it.
 	DNS *dns.Config
-	// Forward is where DNS sends the queries for other names. It is set only for Namespaces, to the machine's resolvers.
+	// Forward is where DNS sends the queries for other names. It is set only for Namespaces, to the machine's resolvers. If
+	// Open finds none, it logs that, and such queries are refused.
 	Forward *dns.ForwardConfig
 	// Proxy serves the virtual IPs and node ports. The node fills in NodeAddrs and, in user space, Admit, if they are nil.
 	Proxy *proxy.Config
 	// Policy tracks the network policies. Without it none is enforced on this node.
 	Policy *netpolicy.TrackerConfig
-	// Enforcer puts the policies into the kernel. It is set only for Namespaces.
+	// Enforcer puts the policies into the kernel. It is set only for Namespaces. The node adds its own to PodPrefixes.
 	Enforcer *netpolicy.Config
 	// WaitRevision is for a data plane of the application's own, which follows Node.Endpoints or Node.Policy. It returns when that
 	// has reached a revision. Pods start and stop only when all nodes have.
@@ -136,7 +137,7 @@ func (p *Parts) settleParts(c *Config) error {
 	if p.DNS == nil {
 		p.Forward = nil
 	}
-	if p.Policy == nil {
+	if p.Policy == nil || p.WatchOnly { // the Enforcer would wait for ever to find its node
 		p.Enforcer = nil
 	}
 	errs := validation.FieldErrors{Object: "cluster.Parts"}
@@ -284,10 +285,14 @@ func (n *Node) openDNS() (err error) {
 	}
 	if n.parts.Forward != nil {
 		forwarder, err := dns.NewForwarder(*n.parts.Forward)
-		if err != nil {
+		switch fault, _ := errors.AsType[*clusterparts.FieldError](err); {
+		case err == nil:
+			n.closers, routes["."] = append(n.closers, forwarder.Close), forwarder
+		case fault != nil && fault.Path == "ResolvConf" && len(n.parts.Forward.Upstreams) == 0:
+			n.log.Warn("the machine has no resolver, so pods resolve only the cluster's names until the node is opened again", "error", err)
+		default:
 			return err
 		}
-		n.closers, routes["."] = append(n.closers, forwarder.Close), forwarder
 	}
 	maps.Copy(routes, cfg.Routes)
 	if cfg.Routes = routes; cfg.Answered == nil && n.Enforcer != nil {
