@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -17,6 +18,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -28,7 +30,7 @@ import (
 
 // The test binary is also the program of pods and of nodes, chosen by its first argument.
 func init() {
-	roles := map[string]func(args []string) error{"as-web-pod": serveAsWebPod}
+	roles := map[string]func(args []string) error{"as-web-pod": serveAsWebPod, "as-node": serveAsNode}
 	if len(os.Args) > 1 && roles[os.Args[1]] != nil {
 		if err := roles[os.Args[1]](os.Args[2:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)
@@ -38,18 +40,46 @@ func init() {
 	}
 }
 
-// serveAsWebPod answers with its pid and its argument. It ends abruptly, so a request that reaches it late fails.
+// serveAsWebPod answers with its pid and its argument. After SIGTERM it serves only the connections that it has already.
 func serveAsWebPod(args []string) error {
+	terminated := make(chan os.Signal, 1)
+	signal.Notify(terminated, syscall.SIGTERM)
 	l, err := net.Listen("tcp", net.JoinHostPort(os.Getenv("POD_IP"), os.Getenv("PORT")))
 	if err != nil {
 		return err
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, os.Getpid(), " ", args[0]) })}
-	go server.Serve(l)
-	<-ctx.Done()
-	return server.Shutdown(context.Background())
+	go func() {
+		<-terminated
+		if c, err := net.Dial("tcp", l.Addr().String()); err == nil { // it comes after all that wait to be accepted
+			fmt.Fprint(c, "GET /last HTTP/1.0\r\n\r\n")
+			io.Copy(io.Discard, c)
+		}
+	}()
+	var handlers sync.WaitGroup
+	defer handlers.Wait()
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return nil
+		}
+		handlers.Go(func() {
+			defer c.Close()
+			if request, err := http.ReadRequest(bufio.NewReader(c)); err == nil && request.URL.Path == "/last" {
+				l.Close()
+			} else if err == nil {
+				page := fmt.Sprint(os.Getpid(), " ", args[0])
+				fmt.Fprintf(c, "HTTP/1.0 200 OK\r\nContent-Length: %d\r\n\r\n%s", len(page), page)
+			}
+		})
+	}
+}
+
+func testBinary(t testing.TB) string { return must(os.Executable())(t) }
+
+func webProcesses(t testing.TB, replicas int, version string) workload.Set {
+	set := webSet(replicas, "")
+	set.Pod.Command = []string{testBinary(t), "as-web-pod", version}
+	return set
 }
 
 // shellPod runs a script as it is written.
@@ -258,3 +288,20 @@ func (h *realTime) awaitDeath(pids ...int) {
 		h.eventually(fmt.Sprint("process ", pid, " ends"), func() bool { return !isProcessAlive(pid) })
 	}
 }
+
+// fetchPage makes a connection for each request, so that each goes through the choice of an endpoint.
+func fetchPage(dial func(context.Context, string, string) (net.Conn, error), address string) (string, error) {
+	client := http.Client{Timeout: patience, Transport: &http.Transport{
+		DisableKeepAlives: true,
+		DialContext:       func(ctx context.Context, network, _ string) (net.Conn, error) { return dial(ctx, network, address) },
+	}}
+	response, err := client.Get("http://web/")
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	page, err := io.ReadAll(response.Body)
+	return string(page), err
+}
+
+var dialDirectly = new(net.Dialer).DialContext

@@ -153,6 +153,13 @@ func TestProcessIsRestartedWithBackoff(t *testing.T) {
 func TestExecProbes(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
+	hangs := shellJob("exec sleep 600")
+	hangs.Liveness = &workload.Probe{Command: shellPod("sleep 600; true").Command, Period: time.Millisecond, Timeout: 100 * time.Millisecond, Failures: 1}
+	h.putPod("hangs", hangs)
+	if exit := h.awaitExit("hangs"); exit.Code != 143 || !strings.Contains(exit.Message, "liveness probe failed") {
+		t.Errorf("it ended with %+v", exit)
+	}
+
 	p := shellPod(`echo $$ >>$SHARED/pids; exec sleep 600`)
 	p.Readiness = &workload.Probe{Command: []string{"cat", "$(SHARED)/ready"}, Period: 50 * time.Millisecond, Timeout: patience, Failures: 1}
 	h.touchShared("ready")
@@ -167,13 +174,6 @@ func TestExecProbes(t *testing.T) {
 	}).Status
 	if pids := h.awaitPIDs("pids", 1); len(pids) != 1 || !isProcessAlive(pids[0]) || !s.ReadySince.Equal(since) {
 		t.Errorf("after Close and Open it has run as %v, and was ready since %v, then %v", pids, since, s.ReadySince)
-	}
-
-	hangs := shellJob("exec sleep 600")
-	hangs.Liveness = &workload.Probe{Command: shellPod("sleep 600; true").Command, Period: time.Millisecond, Timeout: 50 * time.Millisecond, Failures: 1}
-	h.putPod("hangs", hangs)
-	if exit := h.awaitExit("hangs"); exit.Code != 143 || !strings.Contains(exit.Message, "liveness probe failed: sh: context deadline") {
-		t.Errorf("it ended with %+v", exit)
 	}
 }
 

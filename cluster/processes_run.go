@@ -109,6 +109,7 @@ func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 	default: // the session's number may be another's by now, but the cgroup is still the pod's
 		s.clearCgroup(p)
 		p.reapShim()
+		_ = s.log.rotate() // the pod may not run again, and then a long log is all that a failure costs
 	}
 	status := readProcessStatus(s.dir)
 	reported := p.Restarts < s.pod.Status.Restarts || p.Restarts > s.pod.Status.Restarts && !s.pod.Resumed
