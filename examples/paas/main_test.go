@@ -1,0 +1,168 @@
+//go:build linux
+
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"os/signal"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// The test binary is also the node, and the app that is rolled out.
+func TestMain(m *testing.M) {
+	switch os.Getenv("AS") {
+	case "node":
+		main()
+	case "app":
+		go http.ListenAndServe(net.JoinHostPort(os.Getenv("POD_IP"), os.Getenv("PORT")), http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			fmt.Fprint(w, os.Args[1], " ", os.Getenv("NODE_NAME"), " ", os.Getpid())
+		}))
+		terminated := make(chan os.Signal, 1)
+		signal.Notify(terminated, syscall.SIGTERM)
+		select {
+		case <-terminated:
+		case <-time.After(10 * time.Minute): // the test has failed and left it
+		}
+	default:
+		os.Exit(m.Run())
+	}
+	syscall.Exit(0) // os.Exit would take a second with -race
+}
+
+func request(method, url, body string) (status int, answer string) {
+	r, _ := http.NewRequest(method, url, strings.NewReader(body))
+	r.Close = true
+	response, err := (&http.Client{Timeout: 2 * time.Minute, Transport: &http.Transport{}}).Do(r)
+	if err != nil {
+		return 0, err.Error()
+	}
+	defer response.Body.Close()
+	text, _ := io.ReadAll(response.Body)
+	return response.StatusCode, string(text)
+}
+
+func eventually(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for began := time.Now(); !holds(); time.Sleep(10 * time.Millisecond) {
+		if time.Since(began) > 2*time.Minute {
+			t.Fatal("it never happened: ", what)
+		}
+	}
+}
+
+// machine is a node with an address of its own.
+type machine struct {
+	name, addr, dir string
+	cmd             *exec.Cmd
+}
+
+func newMachine(t *testing.T, name string) *machine {
+	return &machine{name: name, addr: fmt.Sprintf("127.%d.%d.%d", 248+rand.N(7), rand.N(256), 1+rand.N(254)), dir: t.TempDir()}
+}
+
+func (m *machine) appURL(name string) string { return "http://" + m.addr + ":8000/apps/" + name }
+
+// start returns when the node has joined.
+func (m *machine) start(t *testing.T, args ...string) {
+	program, _ := os.Executable()
+	cmd := exec.Command(program, append(args, "-name", m.name, "-dir", m.dir, "-listen", m.addr+":7000", "-api", m.addr+":8000")...)
+	m.cmd, cmd.Env, cmd.Stderr = cmd, append(os.Environ(), "AS=node"), t.Output()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
+	eventually(t, m.name+" answers", func() bool { status, _ := request("GET", m.appURL("web"), ""); return status == http.StatusOK })
+}
+
+func TestRollOutAndRestart(t *testing.T) {
+	program, _ := os.Executable()
+	n1, n2 := newMachine(t, "n1"), newMachine(t, "n2")
+	n1.start(t)
+	n2.start(t, "-join", n1.addr+":7000")
+	deploy := func(through *machine, version string) (url string) {
+		t.Helper()
+		// One copy per node, so that the rollout waits for both.
+		app := `{"replicas": 2, "maxUnavailable": 1, "pod": {"command": [%q, %q], "env": {"AS": "app"}, "hostPorts": [{"port": 1}]}}`
+		if status, answer := request("PUT", through.appURL("web"), fmt.Sprintf(app, program, version)); json.Unmarshal([]byte(answer), &url) != nil {
+			t.Fatal(status, answer)
+		}
+		return url
+	}
+	askBothCopies := func(url, version string) map[string]bool {
+		t.Helper()
+		pages := map[string]bool{}
+		eventually(t, "two copies answer", func() bool {
+			status, page := request("GET", url, "")
+			if status != http.StatusOK || !strings.HasPrefix(page, version+" ") {
+				t.Fatalf("%s answers %d, %q; want %s", url, status, page, version)
+			}
+			pages[page] = true
+			return len(pages) == 2
+		})
+		return pages
+	}
+	url := deploy(n2, "v1")
+	askBothCopies(url, "v1")
+	if again := deploy(n1, "v2"); again != url {
+		t.Errorf("its address has changed from %s to %s", url, again)
+	}
+	before := askBothCopies(url, "v2")
+
+	n2.cmd.Process.Signal(syscall.SIGTERM)
+	if err := n2.cmd.Wait(); err != nil {
+		t.Errorf("the shutdown: %v", err)
+	}
+	n2.start(t, "-join", n1.addr+":7000")
+	if after := askBothCopies(deploy(n2, "v2"), "v2"); !maps.Equal(after, before) {
+		t.Errorf("after a node's restart %v answer; before, %v", after, before)
+	}
+
+	for body, want := range map[string]string{`{"replica": 1}`: "unknown field", `{"replicas": -1}`: "replicas", ``: "EOF"} {
+		if status, answer := request("PUT", n1.appURL("bad"), body); status < 400 || !strings.Contains(answer, want) {
+			t.Errorf("%q is answered with %d, %q", body, status, answer)
+		}
+	}
+	if status, answer := request("DELETE", n1.appURL("web"), ""); status != http.StatusOK {
+		t.Fatal(status, answer)
+	}
+	eventually(t, "its pods are gone", func() bool {
+		var pods []workload.Pod
+		_, answer := request("GET", n2.appURL("web"), "")
+		return json.Unmarshal([]byte(answer), &pods) == nil && len(pods) == 0
+	})
+}
+
+// The program is short enough to copy from.
+func TestLength(t *testing.T) {
+	files := token.NewFileSet()
+	file, err := parser.ParseFile(files, "main.go", nil, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	wiring := map[string]int{}
+	for _, decl := range file.Decls {
+		if f, ok := decl.(*ast.FuncDecl); ok {
+			wiring[f.Name.Name] = files.Position(f.End()).Line - files.Position(f.Pos()).Line + 1
+		}
+	}
+	whole, a, b := files.File(file.Pos()).LineCount(), wiring["serve"], wiring["deploy"]
+	if whole >= 100 || a == 0 || b == 0 || a+b > 40 {
+		t.Errorf("it has %d lines, of which serve has %d and deploy %d; want under 100, and 40 for those two", whole, a, b)
+	}
+}
