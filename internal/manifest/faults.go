@@ -9,6 +9,9 @@ import (
 // Fault is one error in an object. Path is the field, as in "spec.ports[0].port", or empty for the whole object.
 type Fault struct{ Path, Reason string }
 
+// UnknownField begins the Reason of a fault whose Path is a field that the decoder does not know.
+const UnknownField = "unknown field"
+
 func (f Fault) String() string {
 	if f.Path == "" {
 		return f.Reason

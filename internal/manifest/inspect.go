@@ -161,7 +161,7 @@ func (in *inspector) inspectStruct(path string, obj map[string]any, t reflect.Ty
 	for _, k := range slices.Sorted(maps.Keys(obj)) {
 		ft, ok := known[k]
 		if !ok {
-			reason := "unknown field"
+			reason := UnknownField
 			for name := range known {
 				if strings.EqualFold(name, k) {
 					reason += ", perhaps " + name

@@ -16,6 +16,7 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"sigs.k8s.io/yaml"
 )
 
 // Object is one object, as JSON.
@@ -146,43 +147,9 @@ func listManifestFiles(p string) ([]string, error) {
 // Parse yields the objects in text. name is used in Source and in errors.
 func Parse(name string, text []byte) iter.Seq2[Object, error] {
 	return func(yield func(Object, error) bool) {
-		text, err := manifest.DecodeText(text)
-		if err != nil {
-			yield(Object{}, fmt.Errorf("%s: %w", name, err))
-			return
-		}
-		for d := range splitDocuments(text) {
-			for v, err := range d.jsonValues() {
-				source := fmt.Sprintf("%s:%d", name, v.line)
-				if err != nil {
-					if !yield(Object{}, fmt.Errorf("%s: %w", source, err)) {
-						return
-					}
-					continue
-				}
-				objects, faults := v.listObjects()
-				for _, o := range objects {
-					at := source
-					if o.Path != "" {
-						at += ": " + o.Path
-					}
-					if why := checkKind(o.Kind, o.APIVersion); why != "" {
-						f := manifest.Fault{Path: "kind", Reason: why}
-						if o.Path != "" {
-							f = f.Under(o.Path)
-						}
-						faults = append(faults, f)
-						continue
-					}
-					if !yield(Object{Kind: o.Kind, APIVersion: o.APIVersion, Source: at, Data: o.Data}, nil) {
-						return
-					}
-				}
-				for _, f := range faults {
-					if !yield(Object{}, fmt.Errorf("%s: %s", source, f)) {
-						return
-					}
-				}
+		for o, err := range manifest.Parse(name, text, yaml.YAMLToJSONStrict, checkKind) {
+			if !yield(Object{Kind: o.Kind, APIVersion: o.APIVersion, Source: o.Source, Data: o.Data}, err) {
+				return
 			}
 		}
 	}
@@ -204,7 +171,8 @@ var knownKinds = map[string][]string{
 
 // checkKind returns why a kind is invalid, or "". Programs skip kinds that they do not use, so a typo would otherwise go
 // unnoticed.
-func checkKind(kind, version string) string {
+func checkKind(t manifest.TypeMeta) string {
+	kind, version := t.Kind, t.APIVersion
 	all, known := knownKinds[version]
 	switch {
 	case kind == "":

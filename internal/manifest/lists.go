@@ -1,31 +1,28 @@
-package manifests
+package manifest
 
 import (
 	"bytes"
 	"encoding/json"
 	"slices"
 	"strings"
-
-	"github.com/clusterparts/clusterparts/internal/manifest"
-	"sigs.k8s.io/yaml"
 )
 
 // A whole cluster comes from kubectl as one List, and parsing that at once takes many times its size in memory. So a List is
 // split into its items and an envelope, which is the List without them.
 
 func isList(envelope []byte) bool {
-	t, faults := manifest.Kind(envelope)
+	t, faults := Kind(envelope)
 	return faults == nil && strings.HasSuffix(t.Kind, "List")
 }
 
-// listObjects is manifest.Objects for a document whose items may have been cut out.
-func (d document) listObjects() ([]manifest.Object, []manifest.Fault) {
-	objects, faults := manifest.Objects(d.text)
+// listObjects is Objects for a document whose items may have been cut out.
+func (d document) listObjects() ([]Object, []Fault) {
+	objects, faults := Objects(d.text)
 	if len(d.items) == 0 {
 		return objects, faults
 	}
-	list, _ := manifest.Kind(d.text)
-	objects, itemFaults := manifest.ListItems(list, d.items)
+	list, _ := Kind(d.text)
+	objects, itemFaults := ListItems(list, d.items)
 	return objects, append(faults, itemFaults...)
 }
 
@@ -63,20 +60,20 @@ func seekItems(dec *json.Decoder) bool {
 
 // convertYAMLList converts a List in block style to JSON, item by item. ok is false if text must be parsed at once: it has
 // another form, a fault, or an alias that leads out of its item.
-func convertYAMLList(text []byte) (envelope []byte, items [][]byte, ok bool) {
+func convertYAMLList(text []byte, toJSON YAMLConverter) (envelope []byte, items [][]byte, ok bool) {
 	const key = "\nitems:\n"
 	head, rest, _ := bytes.Cut(text, []byte(key))
 	items, tail := cutBlockSequence(rest)
 	if len(items) == 0 {
 		return nil, nil, false
 	}
-	envelope, err := yaml.YAMLToJSONStrict(slices.Concat(head, []byte("\nitems: []\n"), tail))
+	envelope, err := toJSON(slices.Concat(head, []byte("\nitems: []\n"), tail))
 	// The head alone does not parse if the key is inside a quoted string.
-	if _, open := yaml.YAMLToJSONStrict(head); err != nil || open != nil || !isList(envelope) {
+	if _, open := toJSON(head); err != nil || open != nil || !isList(envelope) {
 		return nil, nil, false
 	}
 	for i, item := range items {
-		list, err := yaml.YAMLToJSONStrict(slices.Concat([]byte(key), item))
+		list, err := toJSON(slices.Concat([]byte(key), item))
 		items[i] = bytes.TrimSuffix(bytes.TrimPrefix(list, []byte(`{"items":[`)), []byte("]}"))
 		if err != nil || !json.Valid(items[i]) {
 			return nil, nil, false

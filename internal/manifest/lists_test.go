@@ -1,10 +1,9 @@
-package manifests
+package manifest
 
 import (
 	"fmt"
 	"testing"
 
-	"github.com/clusterparts/clusterparts/internal/manifest"
 	"sigs.k8s.io/yaml"
 )
 
@@ -25,8 +24,8 @@ func TestSplitLists(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for d, err := range newDocument([]byte(text), 1).jsonValues() {
-			if split, once := fmt.Sprint(d.listObjects()), fmt.Sprint(manifest.Objects(whole)); err != nil || split != once || len(d.items) != want {
+		for d, err := range newDocument([]byte(text), 1).jsonValues(yaml.YAMLToJSONStrict) {
+			if split, once := fmt.Sprint(d.listObjects()), fmt.Sprint(Objects(whole)); err != nil || split != once || len(d.items) != want {
 				t.Errorf("%q: %d items, %v:\n%s\nat once:\n%s", text, len(d.items), err, split, once)
 			}
 		}

@@ -1,15 +1,77 @@
-package manifests
+package manifest
 
 import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"iter"
 	"strings"
-
-	"sigs.k8s.io/yaml"
 )
+
+// YAMLConverter is YAMLToJSONStrict of sigs.k8s.io/yaml. Callers pass it in, so that those who read only JSON do not link it.
+type YAMLConverter func(yaml []byte) (json []byte, err error)
+
+// Located is an object of a file.
+type Located struct {
+	Object
+	Source string // "web.yaml:12", "all.json:1: items[3]"
+}
+
+// Parse yields the objects in YAML or JSON text, which may have several documents and Lists, in any encoding that [DecodeText]
+// takes. name is used in Source and in errors. checkKind returns why an object's kind is invalid, or "". Each error is a
+// *[SourceError], after which iteration continues.
+func Parse(name string, text []byte, toJSON YAMLConverter, checkKind func(TypeMeta) string) iter.Seq2[Located, error] {
+	return func(yield func(Located, error) bool) {
+		text, err := DecodeText(text)
+		if err != nil {
+			yield(Located{}, &SourceError{name, Fault{Reason: err.Error()}})
+			return
+		}
+		for d := range splitDocuments(text) {
+			for v, err := range d.jsonValues(toJSON) {
+				source := fmt.Sprintf("%s:%d", name, v.line)
+				if err != nil {
+					if !yield(Located{}, &SourceError{source, Fault{Reason: err.Error()}}) {
+						return
+					}
+				} else if !v.yieldObjects(source, checkKind, yield) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// SourceError is a fault of a document or of one of its objects, with the document's location.
+type SourceError struct {
+	Source string
+	Fault
+}
+
+func (e *SourceError) Error() string { return e.Source + ": " + e.String() }
+
+func (d document) yieldObjects(source string, checkKind func(TypeMeta) string, yield func(Located, error) bool) bool {
+	objects, faults := d.listObjects()
+	for _, o := range objects {
+		at, fault := source, Fault{Path: "kind", Reason: checkKind(o.TypeMeta)}
+		if o.Path != "" {
+			at, fault = source+": "+o.Path, fault.Under(o.Path)
+		}
+		if fault.Reason != "" {
+			faults = append(faults, fault)
+		} else if !yield(Located{o, at}, nil) {
+			return false
+		}
+	}
+	for _, f := range faults {
+		if !yield(Located{}, &SourceError{source, f}) {
+			return false
+		}
+	}
+	return true
+}
 
 // document is one YAML document or JSON value, with the number of its first line.
 type document struct {
@@ -56,10 +118,10 @@ func isDocumentMarker(line []byte, m string) bool {
 
 // jsonValues yields a YAML document as one JSON value, or each value of a JSON stream. Empty and null documents yield
 // nothing.
-func (d document) jsonValues() iter.Seq2[document, error] {
+func (d document) jsonValues(toJSON YAMLConverter) iter.Seq2[document, error] {
 	return func(yield func(document, error) bool) {
 		if t := bytes.TrimSpace(d.text); len(t) == 0 || t[0] != '{' || !d.yieldJSON(yield) {
-			d.yieldYAML(yield)
+			d.yieldYAML(toJSON, yield)
 		}
 	}
 }
@@ -99,16 +161,16 @@ func (d document) firstContentLine() int {
 	return d.line + bytes.Count(d.text[:skipped], []byte("\n"))
 }
 
-func (d document) yieldYAML(yield func(document, error) bool) {
+func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bool) {
 	first := d.firstContentLine()
-	if envelope, items, ok := convertYAMLList(d.text); ok {
+	if envelope, items, ok := convertYAMLList(d.text, toJSON); ok {
 		yield(document{envelope, first, items}, nil)
 		return
 	}
-	b, err := yaml.YAMLToJSONStrict(d.text)
+	b, err := toJSON(d.text)
 	if err != nil {
 		// Parse again with leading blank lines, so that the error has the file's line numbers.
-		if _, e := yaml.YAMLToJSONStrict(append(bytes.Repeat([]byte("\n"), d.line-1), d.text...)); e != nil {
+		if _, e := toJSON(append(bytes.Repeat([]byte("\n"), d.line-1), d.text...)); e != nil {
 			err = e
 		}
 		// Multiple errors come as indented lines below a heading.
