@@ -29,7 +29,7 @@ func (x *jobIndexes) tallyJobPod(p *indexedPod, added bool) {
 func (r *plan) planJob() {
 	s, before := r.status, r.in.Status
 	r.promoteTemplate()
-	s.Replicas = max(r.set.Completions, 1)
+	s.Replicas = countOrDefault(r.set.Completions, 1)
 	s.Succeeded += s.Memory.Succeeded
 	s.Failed += s.Memory.Failed
 	r.removeDiscardedPods()
@@ -87,7 +87,7 @@ func (r *plan) advanceJob() {
 		s.Memory.Failure = r.findJobFailure()
 	}
 	ending := s.Memory.Failure != "" || s.Succeeded >= s.Replicas && s.Active == 0
-	wanted := cmp.Or(r.set.Parallelism, 1)
+	wanted := countOrDefault(r.set.Parallelism, 1)
 	switch {
 	case ending && s.Active+s.Stopping == 0:
 		s.Finished = r.in.Now
@@ -96,7 +96,7 @@ func (r *plan) advanceJob() {
 		wanted = 0
 	case r.set.Paused:
 		s.State, wanted = Paused, 0
-	case r.set.Completions > 0:
+	case r.set.Completions != 0:
 		wanted = max(min(wanted, r.set.Completions-s.Succeeded), 0)
 	case s.Succeeded > 0:
 		wanted = s.Active

@@ -85,9 +85,10 @@ type Set struct {
 	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
 
 	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first success, and
-	// the Job is complete when the others have ended too. This and the next six fields also describe a CronJob's jobs.
+	// the Job is complete when the others have ended too. Negative: none, so it is complete at once. This and the next six
+	// fields also describe a CronJob's jobs.
 	Completions int `json:"completions,omitempty"`
-	// Parallelism is how many pods run at once. Default 1.
+	// Parallelism is how many pods run at once. Default 1; negative: none.
 	Parallelism int `json:"parallelism,omitempty"`
 	// Indexed gives each completion an index from 0, in Origin.Index and in the variable JOB_COMPLETION_INDEX.
 	Indexed bool `json:"indexed,omitempty"`

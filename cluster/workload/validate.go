@@ -209,7 +209,8 @@ func (v *validator) checkSet(s *Set) {
 	v.checkOwner("owner", s.Owner)
 	v.checkFieldsFitKind(s)
 	for path, n := range map[string]int{
-		"replicas": s.Replicas, "partition": s.Partition, "firstOrdinal": s.FirstOrdinal, "completions": s.Completions, "parallelism": s.Parallelism,
+		"replicas": s.Replicas, "partition": s.Partition, "firstOrdinal": s.FirstOrdinal,
+		"completions": max(s.Completions, 0), "parallelism": max(s.Parallelism, 0),
 	} {
 		checkRange(v, path, n, 0, maxPods)
 	}
