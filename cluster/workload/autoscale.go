@@ -88,7 +88,7 @@ func (r *plan) wantedReplicas() int {
 		return r.set.Replicas
 	}
 	current := r.in.Status.Replicas
-	if len(r.in.Status.Templates) == 0 {
+	if len(r.in.Status.Templates) == 0 || current == 0 && m.Evaluated.IsZero() {
 		current = r.set.Replicas
 	}
 	if m.Evaluated.IsZero() { // so that the set does not shrink before a whole window has agreed
@@ -120,7 +120,7 @@ func (r *plan) evaluateAutoscale(current int) int {
 			m.Unscaled = "autoscaling has no reading of " + t.Metric
 		}
 	}
-	if m.Unscaled != "" && proposal < current {
+	if proposal < 0 || m.Unscaled != "" && proposal < current {
 		return current
 	}
 

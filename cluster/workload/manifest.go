@@ -1,13 +1,266 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/json"
-	"errors"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// FromManifest converts a Kubernetes manifest.
-func FromManifest(json.RawMessage) (Set, error) { return Set{}, errors.ErrUnsupported }
+var workloadVersions = map[string][]string{
+	"Deployment": {"apps/v1"}, "ReplicaSet": {"apps/v1"}, "StatefulSet": {"apps/v1"}, "DaemonSet": {"apps/v1"},
+	"Job": {"batch/v1"}, "CronJob": {"batch/v1"},
+}
+
+// FromManifest converts the JSON manifest of a Deployment, ReplicaSet, StatefulSet, DaemonSet, Job or CronJob, with the defaults
+// of Kubernetes' API server. A ReplicaSet becomes a Deployment, so a new template replaces its pods.
+//
+// Set.Pod is the first container, with the placement and the requests of the whole pod. Its Command is command and args. A
+// variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE),
+// $(POD_IP) or $(NODE_NAME), which cluster.Processes expands. Set.Manifest is the whole template, with sorted keys and without
+// default values, so any change of its meaning replaces the pods and a change of its layout does not.
+//
+// Set.Unread has the paths of the fields that take no effect: further containers, volumes other than claims, securityContext,
+// podFailurePolicy, and any unknown field. Status and the metadata that an API server writes are not listed. The error joins
+// a *clusterparts.FieldError, with Kubernetes' path, for each invalid field.
+func FromManifest(data json.RawMessage) (Set, error) {
+	r, err := openManifest(data, workloadVersions)
+	if err != nil {
+		return Set{}, err
+	}
+	s, spec := Set{Kind: Kind(r.kind)}, r.root.takeObject("spec")
+	switch r.kind {
+	case "Deployment":
+		r.readDeployment(spec, &s)
+	case "ReplicaSet":
+		s.Kind, s.Replicas, s.ProgressDeadline = Deployment, spec.takeInt("replicas", 1, 0, maxPods), -1
+		r.readSelectedTemplate(spec, &s)
+	case "StatefulSet":
+		r.readStatefulSet(spec, &s)
+	case "DaemonSet":
+		r.readDaemonSet(spec, &s)
+	case "Job":
+		r.readJob(spec, &s)
+	case "CronJob":
+		r.readCronJob(spec, &s)
+	}
+	if s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) }); err != nil {
+		return Set{}, err
+	}
+	return s, nil
+}
+
+// readTemplate needs s.Claims.
+func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
+	spec.requireFields("template")
+	if !spec.hasField("template") {
+		return
+	}
+	template := spec.takeObject("template")
+	canonicalizeTemplate(template.fields, "")
+	s.Manifest = encodeTree(template.fields)
+	meta := template.takeObject("metadata")
+	meta.dropFields("name", "namespace", "generateName", "creationTimestamp") // Kubernetes ignores them too
+	s.Pod.Labels, s.Pod.Annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
+	podReader{r, &s.Pod, "pod."}.readPodSpec(template.path, template.takeObject("spec"), s.Claims)
+}
+
+// readSelectedTemplate reads what the kinds of apps/v1 have in common. Pods belong to their set by Pod.Owner, so the selector
+// is only checked.
+func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
+	s.MinReady = spec.takeSeconds("minReadySeconds", 0, 0)
+	r.readTemplate(spec, s)
+	spec.requireFields("selector")
+	selector := spec.takeSelector("selector")
+	if selector != nil && len(selector.Requirements()) == 0 {
+		r.Add(spec.pathOf("selector"), "must not be empty")
+	}
+	r.checkSelectsTemplate(spec, selector, s)
+}
+
+func (r *manifestReader) checkSelectsTemplate(spec jsonObject, selector *clusterparts.Selector, s *Set) {
+	if selector != nil && s.Manifest != nil && !selector.Matches(s.Pod.Labels) {
+		r.Addf(spec.pathOf("template.metadata.labels"), "must match the selector, %v", selector)
+	}
+}
+
+func readHistoryLimit(spec jsonObject) int {
+	limit := spec.takeCount("revisionHistoryLimit", 10, math.MaxInt32)
+	if limit > 1000 {
+		spec.markUnread("revisionHistoryLimit")
+	}
+	return min(limit, 1000)
+}
+
+// readStrategy returns the parameters of a rolling update, and whether there is one.
+func readStrategy(strategy jsonObject, other Strategy, s *Set) (rolling jsonObject, ok bool) {
+	s.Strategy, rolling = takeOneOf(strategy, "type", RollingUpdate, other), strategy.takeObject("rollingUpdate")
+	if s.Strategy == other && rolling.isPresent() {
+		if s.Kind == DaemonSet { // the API server allows it there, and leaves it behind when the type is changed
+			clear(rolling.fields)
+		} else {
+			strategy.r.Addf(rolling.path, "must be absent with the type %s", other)
+		}
+	}
+	return rolling, s.Strategy == RollingUpdate
+}
+
+func (a Amount) isNone() bool { return a == 0 || a == Percent(0) }
+
+func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
+	r.readSelectedTemplate(spec, s)
+	s.Replicas, s.Paused, s.History = spec.takeInt("replicas", 1, 0, maxPods), spec.takeBool("paused"), readHistoryLimit(spec)
+	switch s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600, 0); {
+	case s.ProgressDeadline <= s.MinReady:
+		r.Add(spec.pathOf("progressDeadlineSeconds"), "must be greater than minReadySeconds")
+	case s.ProgressDeadline == math.MaxInt32*time.Second:
+		s.ProgressDeadline = -1
+	}
+	if rolling, ok := readStrategy(spec.takeObject("strategy"), Recreate, s); ok {
+		s.MaxSurge, s.MaxUnavailable = rolling.takeAmount("maxSurge", Percent(25), 10_000), rolling.takeAmount("maxUnavailable", Percent(25), 100)
+		if s.MaxSurge.isNone() && s.MaxUnavailable.isNone() {
+			r.Add(rolling.pathOf("maxUnavailable"), "must not be 0 when maxSurge is 0")
+		}
+	}
+}
+
+func (r *manifestReader) readStatefulSet(spec jsonObject, s *Set) {
+	for _, template := range spec.takeObjects("volumeClaimTemplates") {
+		s.Claims = append(s.Claims, r.readClaimTemplate(template, s.Claims))
+	}
+	r.readSelectedTemplate(spec, s)
+	spec.convertsTo("serviceName", "pod.service")
+	s.Pod.Service, s.Replicas, s.History = spec.takeString("serviceName"), spec.takeInt("replicas", 1, 0, maxPods), readHistoryLimit(spec)
+	s.Unordered = takeOneOf(spec, "podManagementPolicy", "OrderedReady", "Parallel") == "Parallel"
+	s.FirstOrdinal = spec.takeObject("ordinals").takeInt("start", 0, 0, maxPods)
+	retention := spec.takeObject("persistentVolumeClaimRetentionPolicy")
+	s.DeleteClaimsWithSet = takeOneOf(retention, "whenDeleted", "Retain", "Delete") == "Delete"
+	s.DeleteClaimsOnScaleDown = takeOneOf(retention, "whenScaled", "Retain", "Delete") == "Delete"
+	if rolling, ok := readStrategy(spec.takeObject("updateStrategy"), OnDelete, s); ok {
+		s.Partition = min(rolling.takeInt("partition", 0, 0, math.MaxInt32), maxPods)
+		if s.MaxUnavailable = rolling.takeAmount("maxUnavailable", 1, 100); s.MaxUnavailable.isNone() {
+			r.Add(rolling.pathOf("maxUnavailable"), "must not be 0")
+		}
+	}
+}
+
+func (r *manifestReader) readDaemonSet(spec jsonObject, s *Set) {
+	r.readSelectedTemplate(spec, s)
+	s.History = readHistoryLimit(spec)
+	if rolling, ok := readStrategy(spec.takeObject("updateStrategy"), OnDelete, s); ok {
+		s.MaxSurge, s.MaxUnavailable = rolling.takeAmount("maxSurge", 0, 100), rolling.takeAmount("maxUnavailable", 1, 100)
+		if s.MaxSurge.isNone() == s.MaxUnavailable.isNone() {
+			r.Add(rolling.pathOf("maxUnavailable"), "must be 0 if maxSurge is not, and must not be 0 if maxSurge is")
+		}
+	}
+}
+
+// The labels that the API server adds to the template of a Job.
+var (
+	jobNameLabels = []string{"batch.kubernetes.io/job-name", "job-name"}
+	jobUIDLabels  = []string{"batch.kubernetes.io/controller-uid", "controller-uid"}
+)
+
+func (r *manifestReader) readJob(spec jsonObject, s *Set) {
+	manual := spec.takeBool("manualSelector")
+	if !manual {
+		labels, _ := pickFields(pickFields(spec.fields["template"], "metadata")["metadata"], "labels")["labels"].(map[string]any)
+		jsonObject{fields: labels}.dropFields(slices.Concat(jobNameLabels, jobUIDLabels)...)
+	}
+	r.readTemplate(spec, s)
+	if selector := spec.takeSelector("selector"); manual {
+		r.checkSelectsTemplate(spec, selector, s)
+	} else if s.Kind == Job && len(r.name) <= 63 { // a longer name is refused later
+		for _, label := range jobNameLabels {
+			s.Pod.Labels = withEntry(s.Pod.Labels, label, r.name)
+		}
+	}
+	if s.Manifest != nil && s.Pod.Restart == "" {
+		r.Add(spec.pathOf("template.spec.restartPolicy"), "must be Never or OnFailure")
+	}
+	spec.convertsTo("completions", "completions")
+	if spec.hasField("completions") || !spec.hasField("parallelism") { // otherwise the pods share a queue
+		s.Completions = spec.takeCount("completions", 1, maxPods)
+	}
+	s.Parallelism = spec.takeCount("parallelism", 1, maxPods)
+	s.Indexed = takeOneOf(spec, "completionMode", "NonIndexed", "Indexed") == "Indexed"
+	s.Deadline, s.TTL = spec.takeTimeLimit("activeDeadlineSeconds"), spec.takeTimeLimit("ttlSecondsAfterFinished")
+	s.Retries = 6
+	if spec.hasField("backoffLimitPerIndex") { // Kubernetes then has no overall limit, which alone would retry for ever
+		spec.dropIfEqual("backoffLimit", math.MaxInt32)
+		spec.markUnread("backoffLimitPerIndex")
+		perIndex := spec.takeInt("backoffLimitPerIndex", 0, 0, math.MaxInt32)
+		s.Retries = int(min(int64(perIndex)*int64(max(s.Completions, 1)), math.MaxInt32))
+	}
+	s.Retries = spec.takeInt("backoffLimit", s.Retries, 0, math.MaxInt32)
+	if s.Kind == Job {
+		s.Paused = spec.takeBool("suspend")
+	}
+	spec.dropIfEqual("suspend", false)
+	spec.dropIfEqual("managedBy", "kubernetes.io/job-controller")
+	if spec.dropIfEqual("podReplacementPolicy", "TerminatingOrFailed"); spec.hasField("podFailurePolicy") {
+		spec.dropIfEqual("podReplacementPolicy", "Failed") // the default there
+	}
+}
+
+func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
+	spec.requireFields("schedule", "jobTemplate")
+	spec.convertsTo("schedule", "schedule")
+	spec.convertsTo("timeZone", "timeZone")
+	s.Schedule, s.TimeZone, s.Paused = spec.takeString("schedule"), spec.takeString("timeZone"), spec.takeBool("suspend")
+	s.Concurrency = takeOneOf(spec, "concurrencyPolicy", Allow, Forbid, Replace)
+	s.StartingDeadline = spec.takeTimeLimit("startingDeadlineSeconds")
+	s.KeepSucceeded = spec.takeCount("successfulJobsHistoryLimit", 3, math.MaxInt32)
+	s.KeepFailed = spec.takeCount("failedJobsHistoryLimit", 1, math.MaxInt32)
+	if job := spec.takeObject("jobTemplate"); job.isPresent() {
+		job.takeObject("metadata").dropFields("name", "namespace", "creationTimestamp", "labels", "annotations") // a Set has none
+		r.readJob(job.takeObject("spec"), s)
+	}
+}
 
 func manifestOwner() Owner[json.RawMessage] {
-	return Owner[json.RawMessage]{Prefix: manifestPrefix, Set: FromManifest}
+	return Owner[json.RawMessage]{Prefix: manifestPrefix, Set: FromManifest, Rollback: restoreTemplate, checkKey: checkManifestKey}
+}
+
+// checkManifestKey refuses a row whose key is not the kind/namespace/name of its manifest.
+func checkManifestKey(key string, data json.RawMessage) error {
+	var m struct {
+		Kind     string
+		Metadata struct{ Namespace, Name string }
+	}
+	if json.Unmarshal(data, &m) != nil || m.Kind == "" || m.Metadata.Name == "" {
+		return nil // converting it gives the better error
+	}
+	if want := strings.Join([]string{m.Kind, cmp.Or(m.Metadata.Namespace, "default"), m.Metadata.Name}, "/"); key != want {
+		return fieldError("Manifest", key, "key", "must be the manifest's kind/namespace/name, "+want)
+	}
+	return nil
+}
+
+// restoreTemplate returns the current manifest with the pod template of an earlier one.
+func restoreTemplate(current, earlier json.RawMessage) (json.RawMessage, error) {
+	path := []string{"spec", "template"}
+	if t, _ := manifest.Kind(current); t.Kind == string(CronJob) {
+		path = []string{"spec", "jobTemplate", "spec", "template"}
+	}
+	return copyJSONField(current, earlier, path)
+}
+
+func copyJSONField(to, from json.RawMessage, path []string) (_ json.RawMessage, err error) {
+	if len(path) == 0 {
+		return from, nil
+	}
+	var target, source map[string]json.RawMessage
+	if json.Unmarshal(to, &target) != nil || json.Unmarshal(from, &source) != nil || target == nil {
+		return nil, fieldError("Manifest", "to roll back", path[0], "must be within an object")
+	}
+	if target[path[0]], err = copyJSONField(target[path[0]], source[path[0]], path[1:]); err != nil {
+		return nil, err
+	}
+	return json.Marshal(target)
 }

@@ -26,6 +26,8 @@ type Owner[T any] struct {
 	Set func(T) (Set, error)
 	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a whole.
 	Rollback func(current, earlier T) (T, error)
+
+	checkKey func(rowKey string, row T) error // only for manifests, which name themselves
 }
 
 // Run implements [Controller].
@@ -48,6 +50,11 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 	}()
 	if strings.Contains(rowKey, "|") { // it separates the parts of the keys of revisions
 		return Set{}, fieldError("Row", o.Prefix+rowKey, "key", "must not contain |")
+	}
+	if o.checkKey != nil {
+		if err := o.checkKey(rowKey, row); err != nil {
+			return Set{}, err
+		}
 	}
 	if s, err = o.Set(row); err != nil {
 		return Set{}, err
@@ -99,6 +106,9 @@ func (o Owner[T]) admitRow(_ *raftstore.Tx, key string, old, row *T) error {
 	if row == nil {
 		return nil
 	}
+	if isAutoscalerKey(o.Prefix + key) {
+		return admitAutoscaler(key, *row)
+	}
 	set, err := o.convertRow(key, *row)
 	if err != nil {
 		return err
@@ -107,17 +117,20 @@ func (o Owner[T]) admitRow(_ *raftstore.Tx, key string, old, row *T) error {
 	v.checkSize("", *row, maxRowBytes)
 	if old != nil {
 		if before, err := o.convertRow(key, *old); err == nil {
-			v.checkChange(&before, &set)
+			v.checkChange(&before, &set, o.Prefix == manifestPrefix)
 		}
 	}
 	return v.Err()
 }
 
-func (v *validator) checkChange(before, s *Set) {
+func (v *validator) checkChange(before, s *Set, isManifest bool) {
 	switch {
 	case before.effectiveKind() != s.effectiveKind():
 		v.Addf("kind", "cannot change from %s; delete the row first", before.effectiveKind())
-	case s.Kind == Job && (before.templateHash() != s.templateHash() || before.Indexed != s.Indexed):
+	case s.Kind != Job || before.templateHash() == s.templateHash() && before.Indexed == s.Indexed:
+	case isManifest:
+		v.Add("spec.template", "and spec.completionMode of a Job cannot change; delete the Job first")
+	default:
 		v.Add("pod", "and indexed of a Job cannot change; delete the row first")
 	}
 }
@@ -134,6 +147,9 @@ func (t *Table[T]) readRowAndStatus(ctx context.Context, key string) (raftstore.
 	if err != nil {
 		return kv, Status{}, err
 	}
+	if isAutoscalerKey(kv.Key) { // its target has the status
+		return kv, Status{Created: kv.Create, Observed: kv.Mod, State: Complete}, nil
+	}
 	row, err := t.statuses.Get(ctx, kv.Key, raftstore.Local())
 	if err != nil || row.Value.Created != kv.Create {
 		return kv, Status{State: Progressing}, ignoreNotFound(err)
@@ -148,7 +164,7 @@ func (t *Table[T]) readRowAndStatus(ctx context.Context, key string) (raftstore.
 // deleted meanwhile; ctx's error, with what the set waits for; those of the store. The status is the last one seen.
 func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 	kv, s, err := t.readRowAndStatus(ctx, key)
-	if err != nil {
+	if err != nil || isAutoscalerKey(kv.Key) {
 		return s, err
 	}
 	statusKey := statusPrefix + kv.Key

@@ -20,8 +20,9 @@ import (
 // ownerController runs the plans for the rows under one prefix.
 type ownerController struct {
 	*Env
-	prefix string
-	decode func(rowKey string, data []byte) (Set, error)
+	prefix      string
+	decode      func(rowKey string, data []byte) (Set, error)
+	autoscalers autoscalerCache // only for manifests
 
 	mu          sync.Mutex
 	sets        map[string]*managedSet // by the row's key
@@ -63,12 +64,19 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 		Env: env, prefix: prefix, decode: decode,
 		sets: map[string]*managedSet{}, daemonSets: map[string]*managedSet{}, nodes: map[string]*scheduler.Node{},
 	}
+	sources := []func(context.Context, func(string)) error{
+		c.watchPods, c.watchNodes,
+		table.Mapped(env.statuses.Watch, func(_ string, job Status) []string { return c.rowsOf(job.Owner) }),
+	}
+	if prefix == manifestPrefix {
+		if c.autoscalers, err = openAutoscalerCache(ctx, env); err != nil {
+			return err
+		}
+		defer c.autoscalers.Close()
+		sources = append(sources, c.autoscalers.watchTargets)
+	}
 	return table.Reconcile(ctx, rows, c.reconcileRow, table.ReconcileConfig{
-		Held: env.Held, Workers: 32, MaxBackoff: 2 * time.Second, Logger: env.Logger,
-		Also: []func(context.Context, func(string)) error{
-			c.watchPods, c.watchNodes,
-			table.Mapped(env.statuses.Watch, func(_ string, job Status) []string { return c.rowsOf(job.Owner) }),
-		},
+		Held: env.Held, Workers: 32, MaxBackoff: 2 * time.Second, Logger: env.Logger, Also: sources,
 	})
 }
 
@@ -145,6 +153,9 @@ func (c *ownerController) forgetSet(key string) {
 }
 
 func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Duration, error) {
+	if isAutoscalerKey(c.prefix + key) {
+		return 0, nil
+	}
 	kv, err := c.Store.Get(ctx, c.prefix+key, raftstore.Local())
 	if err != nil {
 		c.forgetSet(key) // the garbage collector deletes its pods
@@ -310,6 +321,11 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	if err := c.loadHistory(ctx, m); err != nil {
 		return in, nil, err
 	}
+	if c.prefix == manifestPrefix {
+		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, m.key, m.row.Mod, m.set); err != nil {
+			return in, nil, err
+		}
+	}
 	room := maxBytesPerWrite
 	if m.stored.Observed != m.row.Mod {
 		room -= len(m.validRow) + len(m.set.Manifest) + m.podBytes // the revision
@@ -318,8 +334,8 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	if m.set.Kind == CronJob {
 		in.Jobs, err = c.readJobs(ctx, m)
 	}
-	if m.set.Autoscale.isDue(m.status, in.Now) {
-		in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, m.set.Autoscale, in.Now)
+	if in.Set.Autoscale.isDue(m.status, in.Now) {
+		in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, in.Set.Autoscale, in.Now)
 	}
 	return in, expired, err
 }

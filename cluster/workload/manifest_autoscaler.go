@@ -1,0 +1,220 @@
+package workload
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const (
+	autoscalerKind   = "HorizontalPodAutoscaler"
+	autoscalerPrefix = manifestPrefix + autoscalerKind + "/"
+)
+
+func isAutoscalerKey(storeKey string) bool { return strings.HasPrefix(storeKey, autoscalerPrefix) }
+
+// autoscaler is a HorizontalPodAutoscaler. It has no pods of its own, but gives another manifest's set its Autoscale.
+type autoscaler struct {
+	key, target string // rows of Tables.Manifests
+	Autoscale
+	utilization []bool // for each of Targets: PerPod is a percentage of the pod's request
+	wholeSet    bool   // a metric is reported for the set, and so also without pods
+	unread      []string
+}
+
+func decodeAutoscaler(data []byte) (autoscaler, error) {
+	r, err := openManifest(data, map[string][]string{autoscalerKind: {"autoscaling/v2", "autoscaling/v1"}})
+	if err != nil {
+		return autoscaler{}, err
+	}
+	a, spec := autoscaler{key: autoscalerKind + "/" + r.namespacedName()}, r.root.takeObject("spec")
+	spec.requireFields("maxReplicas")
+	target := spec.takeObject("scaleTargetRef")
+	target.requireFields("kind", "name")
+	target.dropFields("apiVersion")
+	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "StatefulSet") + "/" + r.namespace + "/" + target.takeString("name")
+	a.Max = spec.takeInt("maxReplicas", maxPods, 1, maxPods)
+	a.Min = spec.takeInt("minReplicas", 1, 0, a.Max)
+	cpu := 80
+	if r.version == "autoscaling/v1" {
+		cpu = spec.takeInt("targetCPUUtilizationPercentage", cpu, 1, math.MaxInt32)
+		for _, name := range []string{"autoscaling.alpha.kubernetes.io/metrics", "autoscaling.alpha.kubernetes.io/behavior"} {
+			if r.annotations[name] != "" { // what v1 has no field for
+				r.unread = append(r.unread, "metadata.annotations."+name)
+			}
+		}
+	} else {
+		for _, metric := range spec.takeObjects("metrics") {
+			a.readMetric(metric)
+		}
+		behavior := spec.takeObject("behavior")
+		a.Up, a.Down = readScalingRules(behavior.takeObject("scaleUp")), readScalingRules(behavior.takeObject("scaleDown"))
+	}
+	if len(a.Targets) == 0 {
+		a.Targets, a.utilization = []Target{{Metric: "cpu", PerPod: float64(cpu)}}, []bool{true}
+	}
+	if a.Min == 0 && !a.wholeSet {
+		r.Add("spec.metrics", "must have an Object or External metric when minReplicas is 0")
+	}
+	a.unread, err = r.finishReading(func() error {
+		v := newValidator(autoscalerKind, "")
+		v.checkAutoscale(&a.Autoscale)
+		return v.Err()
+	})
+	return a, err
+}
+
+var notInMetricNames = regexp.MustCompile(`[^-_.A-Za-z0-9]`)
+
+func (a *autoscaler) readMetric(metric jsonObject) {
+	metric.requireFields("type")
+	kind := takeOneOf(metric, "type", "Resource", "ContainerResource", "Pods", "Object", "External")
+	field := strings.ToLower(kind[:1]) + kind[1:]
+	source := metric.takeObject(field)
+	metric.convertsTo(field, fmt.Sprintf("autoscale.targets[%d]", len(a.Targets)))
+	named, types := source, []string{"AverageValue", "Utilization"}
+	switch kind {
+	case "Pods":
+		named, types = source.takeObject("metric"), []string{"AverageValue"}
+	case "Object", "External":
+		named, types = source.takeObject("metric"), []string{"AverageValue", "Value"}
+		a.wholeSet = true
+	}
+	named.requireFields("name")
+	t, target := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}, source.takeObject("target")
+	takeValue := func(name string) float64 {
+		target.requireFields(name)
+		milli := float64(target.takeQuantity(name, "cpu"))
+		if t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
+			return milli
+		}
+		return milli / 1000
+	}
+	target.requireFields("type")
+	targetType := takeOneOf(target, "type", types...)
+	switch targetType {
+	case "Utilization":
+		target.requireFields("averageUtilization")
+		t.PerPod = float64(target.takeInt("averageUtilization", 0, 1, math.MaxInt32))
+	case "Value":
+		t.Value = takeValue("value")
+	default:
+		t.PerPod = takeValue("averageValue")
+		target.dropIfEqual("value", "0") // an API server adds it to an Object metric
+	}
+	a.Targets, a.utilization = append(a.Targets, t), append(a.utilization, targetType == "Utilization")
+}
+
+func readScalingRules(o jsonObject) (rules ScalingRules) {
+	if o.hasField("stabilizationWindowSeconds") {
+		rules.Window = cmp.Or(time.Duration(o.takeInt("stabilizationWindowSeconds", 0, 0, 3600))*time.Second, -1)
+	}
+	if o.hasField("tolerance") {
+		rules.Tolerance = cmp.Or(min(float64(o.takeQuantity("tolerance", "cpu"))/1000, 1000), -1)
+	}
+	selected := takeOneOf(o, "selectPolicy", "Max", "Min", "Disabled")
+	rules.Strictest, rules.Disabled = selected == "Min", selected == "Disabled"
+	for _, policy := range o.takeObjects("policies") {
+		policy.requireFields("type", "value", "periodSeconds")
+		n := min(policy.takeInt("value", 1, 1, math.MaxInt32), maxPods)
+		rate := ScalingRate{Pods: Amount(n), Per: time.Duration(policy.takeInt("periodSeconds", 1, 1, 1800)) * time.Second}
+		if takeOneOf(policy, "type", "Pods", "Percent") == "Percent" {
+			rate.Pods = Percent(n)
+		}
+		rules.Rates = append(rules.Rates, rate)
+	}
+	return rules
+}
+
+// applyToSet returns the target's set with its Autoscale. What takes no effect is added to its Unread.
+func (a autoscaler) applyToSet(s Set) Set {
+	if s.Replicas == 0 && a.Min > 0 { // as in Kubernetes, this switches the autoscaler off
+		return s
+	}
+	scale := a.Autoscale
+	s.Autoscale, s.Unread, scale.Targets = &scale, slices.Clone(s.Unread), nil
+	for _, path := range a.unread {
+		s.Unread = append(s.Unread, a.key+": "+path)
+	}
+	for i, t := range a.Targets {
+		if a.utilization[i] {
+			t.PerPod = t.PerPod * float64(s.Pod.Requests[t.Metric]) / 100
+		}
+		if t.PerPod > 0 || t.Value > 0 {
+			scale.Targets = append(scale.Targets, t)
+		} else { // like a metric without a reading, it may need every pod
+			s.Unread = append(s.Unread, fmt.Sprintf("%s: the utilization of %s, which the pods do not request", a.key, t.Metric))
+			scale.Down.Disabled = true
+		}
+	}
+	return s
+}
+
+// autoscalerCache has the autoscalers of Tables.Manifests, indexed by their targets.
+type autoscalerCache struct{ *table.Cache[autoscaler] }
+
+func openAutoscalerCache(ctx context.Context, env *Env) (autoscalerCache, error) {
+	t := table.New(env.Store, autoscalerPrefix,
+		table.Index[autoscaler]{Name: "target", Keys: func(a autoscaler) []string { return []string{a.target} }})
+	t.Logger = env.Logger
+	t.Codec.Decode = func(data []byte, a *autoscaler) (err error) {
+		*a, err = decodeAutoscaler(data)
+		return err
+	}
+	cache, err := table.OpenCache(ctx, t)
+	return autoscalerCache{cache}, err
+}
+
+func (c autoscalerCache) watchTargets(ctx context.Context, due func(string)) error {
+	return table.Mapped(c.Watch, func(_ string, a autoscaler) []string { return []string{a.target} })(ctx, due)
+}
+
+// applyAutoscaler returns the set of a row with the autoscaler that names it. Of several, the first by name counts.
+func (c autoscalerCache) applyAutoscaler(ctx context.Context, key string, written raftstore.Revision, s Set) (Set, error) {
+	if err := c.WaitRevision(ctx, written); err != nil { // they may have come in one transaction
+		return s, err
+	}
+	for i, row := range c.By("target", key) {
+		if i == 0 {
+			s = row.Value.applyToSet(s)
+		} else {
+			s.Unread = append(slices.Clip(s.Unread), row.Value.key+": another autoscaler has the same target")
+		}
+	}
+	return s, nil
+}
+
+// admitAutoscaler is the Admit of a row under autoscalerPrefix.
+func admitAutoscaler(key string, row any) error {
+	v := newValidator(autoscalerKind, key)
+	if v.checkSize("", row, maxRowBytes); len(v.Faults) > 0 {
+		return v.Err()
+	}
+	data, _ := json.Marshal(row) // checkSize has encoded it
+	if err := checkManifestKey(key, data); err != nil {
+		return err
+	}
+	_, err := decodeAutoscaler(data)
+	return err
+}
+
+// UnreadFields returns the paths of the fields that take no effect in a manifest for [Tables.Manifests], which takes the kinds of
+// [FromManifest] and HorizontalPodAutoscalers. The error is that of FromManifest.
+func UnreadFields(data json.RawMessage) ([]string, error) {
+	if t, _ := manifest.Kind(data); t.Kind == autoscalerKind {
+		a, err := decodeAutoscaler(data)
+		return a.unread, err
+	}
+	s, err := FromManifest(data)
+	return s.Unread, err
+}

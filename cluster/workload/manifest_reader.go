@@ -1,0 +1,361 @@
+package workload
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// manifestReader takes a manifest apart. Reading a field removes it, so whatever is left at the end is unread: no field can
+// be dropped in silence, not even one of a later Kubernetes.
+type manifestReader struct {
+	*validator
+	root                  jsonObject
+	version, kind         string
+	namespace, name       string
+	labels, annotations   map[string]string
+	exported              bool // it has a UID, so an API server has added to it
+	opened                []jsonObject
+	unread                []string
+	pathsOfConvertedField map[string]string // by the path that validation gives to the converted field
+}
+
+// jsonObject is an object within a manifest. One that is absent has nil fields, and reads as empty.
+type jsonObject struct {
+	r      *manifestReader
+	path   string
+	fields map[string]any
+}
+
+// openManifest reads what all kinds have. versions has the API versions of each kind that the caller takes.
+func openManifest(data []byte, versions map[string][]string) (*manifestReader, error) {
+	r := &manifestReader{validator: newValidator("Manifest", ""), pathsOfConvertedField: map[string]string{}}
+	var doc map[string]any
+	if r.Faults = manifest.Decode(data, &doc); len(r.Faults) > 0 {
+		return nil, r.Err()
+	}
+	r.root = r.openObject("", doc)
+	r.version, r.kind = r.root.takeString("apiVersion"), r.root.takeString("kind")
+	if allowed, known := versions[r.kind]; !known {
+		r.Addf("kind", "is %q; must be one of %q", r.kind, slices.Sorted(maps.Keys(versions)))
+	} else if !slices.Contains(allowed, r.version) {
+		r.Addf("apiVersion", "is %q; a %s must have %s", r.version, r.kind, strings.Join(allowed, " or "))
+	}
+	meta := r.root.takeObject("metadata")
+	r.namespace, r.name = cmp.Or(meta.takeString("namespace"), "default"), meta.takeString("name")
+	r.Object = cmp.Or(r.kind, "Manifest") + " " + r.namespacedName()
+	if r.name == "" {
+		r.Add("metadata.name", "is required")
+	} else {
+		r.Check("metadata.name", manifest.DNSSubdomain(r.name))
+	}
+	r.Check("metadata.namespace", manifest.DNSLabel(r.namespace))
+	if len(r.Faults) > 0 {
+		return nil, r.Err()
+	}
+	r.labels, r.annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
+	if r.exported = meta.takeString("uid") != ""; r.exported {
+		meta.dropFields("finalizers")
+	}
+	meta.dropFields("generateName", "selfLink", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp",
+		"deletionGracePeriodSeconds", "managedFields")
+	r.root.dropFields("status")
+	r.pathsOfConvertedField["name"] = "metadata.name"
+	return r, nil
+}
+
+func (r *manifestReader) namespacedName() string { return r.namespace + "/" + r.name }
+
+func (r *manifestReader) openObject(path string, value any) jsonObject {
+	o := jsonObject{r, path, expectJSON[map[string]any](r, path, value, "an object")}
+	r.opened = append(r.opened, o)
+	return o
+}
+
+// finishReading returns the paths of the unread fields, sorted. If reading found no fault, it validates the result and reports
+// its faults under the manifest's paths.
+func (r *manifestReader) finishReading(validate func() error) ([]string, error) {
+	if len(r.Faults) == 0 {
+		r.AddErrors("", validate())
+		for i, f := range r.Faults {
+			r.Faults[i].Path = r.findSourcePath(f.Path)
+		}
+	}
+	slices.SortStableFunc(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+	r.Faults = slices.CompactFunc(r.Faults, func(a, b manifest.Fault) bool { return a.Path == b.Path }) // the first is the cause
+	for _, o := range r.opened {
+		for name, value := range o.fields {
+			if !isNullOrEmptyList(value) {
+				r.unread = append(r.unread, o.pathOf(name))
+			}
+		}
+	}
+	slices.Sort(r.unread)
+	return slices.Compact(r.unread), r.Err()
+}
+
+// findSourcePath returns the field that a converted field, or the nearest one around it, was made from.
+func (r *manifestReader) findSourcePath(converted string) string {
+	for ; converted != ""; converted = converted[:max(strings.LastIndexAny(converted, ".["), 0)] {
+		if path, ok := r.pathsOfConvertedField[converted]; ok {
+			return path
+		}
+	}
+	return ""
+}
+
+func isNullOrEmptyList(value any) bool {
+	list, isList := value.([]any)
+	return value == nil || isList && len(list) == 0
+}
+
+// expectJSON returns a value as a T. Null gives the zero value, and another type also a fault.
+func expectJSON[T any](r *manifestReader, path string, value any, what string) T {
+	v, ok := value.(T)
+	if !ok && value != nil {
+		r.Addf(path, "is %.40s; must be %s", encodeTree(value), what)
+	}
+	return v
+}
+
+// encodeTree encodes decoded JSON again, with sorted keys.
+func encodeTree(value any) []byte {
+	data, _ := json.Marshal(value) // it was decoded
+	return data
+}
+
+func joinPath(path, name string) string {
+	if path == "" {
+		return name
+	}
+	return path + "." + name
+}
+
+func (o jsonObject) pathOf(name string) string { return joinPath(o.path, name) }
+
+func (o jsonObject) isPresent() bool { return o.fields != nil }
+
+func (o jsonObject) hasField(name string) bool { return o.fields[name] != nil }
+
+func (o jsonObject) takeValue(name string) any {
+	defer delete(o.fields, name)
+	return o.fields[name]
+}
+
+// dropFields removes fields that ask for nothing.
+func (o jsonObject) dropFields(names ...string) {
+	for _, name := range names {
+		delete(o.fields, name)
+	}
+}
+
+// dropIfEqual removes a field that asks for what happens anyway. With another value it stays unread.
+func (o jsonObject) dropIfEqual(name string, value any) {
+	if string(encodeTree(o.fields[name])) == string(encodeTree(value)) {
+		delete(o.fields, name)
+	}
+}
+
+func (o jsonObject) markUnread(name string) { o.r.unread = append(o.r.unread, o.pathOf(name)) }
+
+// convertsTo records which field of the result the named field becomes, for the paths of faults.
+func (o jsonObject) convertsTo(name, converted string) {
+	o.r.pathsOfConvertedField[converted] = o.pathOf(name)
+}
+
+func (o jsonObject) requireFields(names ...string) {
+	for _, name := range names {
+		if value := o.fields[name]; isNullOrEmptyList(value) || value == "" {
+			o.r.Add(o.pathOf(name), "is required")
+		}
+	}
+}
+
+func (o jsonObject) takeObject(name string) jsonObject {
+	return o.r.openObject(o.pathOf(name), o.takeValue(name))
+}
+
+// takeList returns the elements of a list with their paths.
+func (o jsonObject) takeList(name string) (paths []string, values []any) {
+	values = expectJSON[[]any](o.r, o.pathOf(name), o.takeValue(name), "a list")
+	for i := range values {
+		paths = append(paths, fmt.Sprintf("%s[%d]", o.pathOf(name), i))
+	}
+	return paths, values
+}
+
+func (o jsonObject) takeObjects(name string) (all []jsonObject) {
+	paths, values := o.takeList(name)
+	for i, value := range values {
+		all = append(all, o.r.openObject(paths[i], value))
+	}
+	return all
+}
+
+func (o jsonObject) takeStrings(name string) (all []string) {
+	paths, values := o.takeList(name)
+	for i, value := range values {
+		all = append(all, expectJSON[string](o.r, paths[i], value, "a string"))
+	}
+	return all
+}
+
+func (o jsonObject) takeString(name string) string {
+	return expectJSON[string](o.r, o.pathOf(name), o.takeValue(name), "a string")
+}
+
+func (o jsonObject) takeBool(name string) bool {
+	return expectJSON[bool](o.r, o.pathOf(name), o.takeValue(name), "true or false")
+}
+
+// takeOneOf reads a string with few values, of which the first is the default.
+func takeOneOf[S ~string](o jsonObject, name string, allowed ...S) S {
+	s := S(o.takeString(name))
+	checkOneOf(o.r.validator, o.pathOf(name), s, allowed...)
+	return cmp.Or(s, allowed[0])
+}
+
+func (o jsonObject) takeInt(name string, byDefault, low, high int) int {
+	if !o.hasField(name) {
+		return byDefault
+	}
+	n := expectJSON[int64](o.r, o.pathOf(name), o.takeValue(name), "a whole number")
+	if n < int64(low) || n > int64(high) {
+		o.r.Addf(o.pathOf(name), "is %d; must be %d to %d", n, low, high)
+		return byDefault
+	}
+	return int(n)
+}
+
+// takeCount is takeInt for a field of Set in which none is negative, since 0 stands for the default.
+func (o jsonObject) takeCount(name string, byDefault, high int) int {
+	return cmp.Or(o.takeInt(name, byDefault, 0, high), -1)
+}
+
+func (o jsonObject) takeSeconds(name string, byDefault, low int) time.Duration {
+	return time.Duration(o.takeInt(name, byDefault, low, math.MaxInt32)) * time.Second
+}
+
+// takeTimeLimit is for a duration in which 0 stands for an absent field. A limit of no time becomes the shortest there is.
+func (o jsonObject) takeTimeLimit(name string) time.Duration {
+	if !o.hasField(name) {
+		return 0
+	}
+	seconds := expectJSON[int64](o.r, o.pathOf(name), o.takeValue(name), "a whole number")
+	if seconds < 0 {
+		o.r.Addf(o.pathOf(name), "is %d; must not be negative", seconds)
+	}
+	return max(time.Duration(min(seconds, int64(maxDuration/time.Second)))*time.Second, 1)
+}
+
+func (o jsonObject) takeAmount(name string, byDefault Amount, maxPercent int) Amount {
+	a := byDefault
+	if err := a.UnmarshalJSON(encodeTree(o.takeValue(name))); err != nil {
+		o.r.Add(o.pathOf(name), err.Error())
+	}
+	o.r.checkAmount(o.pathOf(name), a, maxPercent)
+	return a
+}
+
+func (o jsonObject) takeStringMap(name string) map[string]string {
+	var all map[string]string
+	for key, value := range expectJSON[map[string]any](o.r, o.pathOf(name), o.takeValue(name), "an object") {
+		if all == nil {
+			all = map[string]string{}
+		}
+		all[key] = expectJSON[string](o.r, joinPath(o.pathOf(name), key), value, "a string")
+	}
+	return all
+}
+
+func (o jsonObject) takeLabels(name string) clusterparts.Labels {
+	labels := clusterparts.Labels(o.takeStringMap(name))
+	if err := labels.Validate(); err != nil {
+		o.r.Add(o.pathOf(name), err.Error())
+	}
+	return labels
+}
+
+// takeSelector returns nil if the field is absent or invalid.
+func (o jsonObject) takeSelector(name string) (s *clusterparts.Selector) {
+	if value := o.takeValue(name); value != nil {
+		if !o.r.decodeKnownFields(o.pathOf(name), value, func(data []byte) error { return json.Unmarshal(data, &s) }) {
+			return nil
+		}
+	}
+	return s
+}
+
+// takeQuantity returns a quantity in the units of a resource, or 0 if it is absent.
+func (o jsonObject) takeQuantity(name, resource string) int64 {
+	if !o.hasField(name) {
+		return 0
+	}
+	n, err := scheduler.ParseQuantity(resource, quantityText(o.takeValue(name)))
+	if err != nil {
+		o.r.Add(o.pathOf(name), err.Error())
+	} else if n < 0 {
+		o.r.Add(o.pathOf(name), "must not be negative")
+	}
+	return n
+}
+
+// quantityText returns a quantity, which may be written as a string or as a number.
+func quantityText(value any) string {
+	if text, ok := value.(string); ok {
+		return text
+	}
+	return string(encodeTree(value))
+}
+
+// decodeKnownFields gives a value to one of the parts' strict decoders. The fields that it does not know become unread.
+func (r *manifestReader) decodeKnownFields(path string, value any, decode func([]byte) error) bool {
+	for {
+		var found validator
+		found.AddErrors("", decode(encodeTree(value)))
+		unknown := map[string]bool{}
+		for _, f := range found.Faults {
+			unknown[f.Path] = strings.HasPrefix(f.Reason, manifest.UnknownField)
+		}
+		removed := removePaths(value, "", unknown)
+		for _, field := range removed {
+			r.unread = append(r.unread, joinPath(path, field))
+		}
+		if len(removed) > 0 {
+			continue
+		}
+		for _, f := range found.Faults {
+			r.Add(strings.TrimSuffix(joinPath(path, f.Path), "."), f.Reason)
+		}
+		return len(found.Faults) == 0
+	}
+}
+
+func removePaths(value any, path string, unwanted map[string]bool) (removed []string) {
+	switch value := value.(type) {
+	case []any:
+		for i, element := range value {
+			removed = append(removed, removePaths(element, path+"["+strconv.Itoa(i)+"]", unwanted)...)
+		}
+	case map[string]any:
+		for name, field := range value {
+			if at := joinPath(path, name); unwanted[at] {
+				delete(value, name)
+				removed = append(removed, at)
+			} else {
+				removed = append(removed, removePaths(field, at, unwanted)...)
+			}
+		}
+	}
+	return removed
+}
