@@ -97,7 +97,7 @@ func newManifestTable[T any](t writableTable[T], keyOf func(kind, namespace, nam
 	}}
 }
 
-func decodeStrictly[T any](data json.RawMessage) (value T, unread []string, err error) {
+func decodeStrictly[T any](data json.RawMessage) (value T, unread []string, err error) { //nolint:unparam // the form of a conversion
 	err = json.Unmarshal(data, &value)
 	return value, nil, err
 }

@@ -73,7 +73,7 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 // readSelectedTemplate reads what the kinds of apps/v1 have in common. Pods belong to their set by Pod.Owner, so the selector
 // is only checked.
 func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
-	s.MinReady = spec.takeSeconds("minReadySeconds", 0, 0)
+	s.MinReady = spec.takeSeconds("minReadySeconds", 0)
 	r.readTemplate(spec, s)
 	spec.requireFields("selector")
 	selector := spec.takeSelector("selector")
@@ -115,7 +115,7 @@ func (a Amount) isNone() bool { return a == 0 || a == Percent(0) }
 func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
 	r.readSelectedTemplate(spec, s)
 	s.Replicas, s.Paused, s.History = spec.takeInt("replicas", 1, 0, maxPods), spec.takeBool("paused"), readHistoryLimit(spec)
-	switch s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600, 0); {
+	switch s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600); {
 	case s.ProgressDeadline <= s.MinReady:
 		r.Add(spec.pathOf("progressDeadlineSeconds"), "must be greater than minReadySeconds")
 	case s.ProgressDeadline == math.MaxInt32*time.Second:

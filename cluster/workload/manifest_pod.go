@@ -200,7 +200,7 @@ func (r podReader) readContainer(c jsonObject) {
 		}) // a hostPort keeps pods apart, but it is not forwarded to the pod, so it stays unread
 	}
 	p.Readiness, p.Liveness, p.Startup = r.readProbe(c, "readiness"), r.readProbe(c, "liveness"), r.readProbe(c, "startup")
-	p.StopDelay = c.takeObject("lifecycle").takeObject("preStop").takeObject("sleep").takeSeconds("seconds", 0, 0)
+	p.StopDelay = c.takeObject("lifecycle").takeObject("preStop").takeObject("sleep").takeSeconds("seconds", 0)
 	r.readLimits(c.takeObject("resources"))
 }
 
@@ -299,8 +299,8 @@ func (r podReader) readProbe(c jsonObject, purpose string) *Probe {
 	}
 	o.convertsTo("successThreshold", r.prefix+purpose+".successes")
 	p := &Probe{
-		Delay: o.takeSeconds("initialDelaySeconds", 0, 0), Period: o.takeSeconds("periodSeconds", 0, 0),
-		Timeout: o.takeSeconds("timeoutSeconds", 0, 0), Failures: o.takeInt("failureThreshold", 0, 0, math.MaxInt32),
+		Delay: o.takeSeconds("initialDelaySeconds", 0), Period: o.takeSeconds("periodSeconds", 0),
+		Timeout: o.takeSeconds("timeoutSeconds", 0), Failures: o.takeInt("failureThreshold", 0, 0, math.MaxInt32),
 		Successes: o.takeInt("successThreshold", 0, 0, math.MaxInt32),
 	}
 	checks := slices.DeleteFunc([]string{"exec", "httpGet", "tcpSocket", "grpc"}, func(name string) bool { return !o.hasField(name) })

@@ -242,8 +242,8 @@ func (o jsonObject) takeCount(name string, byDefault, high int) int {
 	return cmp.Or(o.takeInt(name, byDefault, 0, high), -1)
 }
 
-func (o jsonObject) takeSeconds(name string, byDefault, low int) time.Duration {
-	return time.Duration(o.takeInt(name, byDefault, low, math.MaxInt32)) * time.Second
+func (o jsonObject) takeSeconds(name string, byDefault int) time.Duration {
+	return time.Duration(o.takeInt(name, byDefault, 0, math.MaxInt32)) * time.Second
 }
 
 // takeTimeLimit is for a duration in which 0 stands for an absent field. A limit of no time becomes the shortest there is.
