@@ -44,7 +44,7 @@ func (s *simulation) dumpRows(n *cluster.Node, prefix string) map[string]string 
 	return rows
 }
 
-func runShopPod(ctx context.Context, r cluster.Running) error {
+func finishJobsAndServe(ctx context.Context, r cluster.Running) error {
 	if r.Origin.Kind == workload.Job {
 		return nil
 	}
@@ -53,7 +53,7 @@ func runShopPod(ctx context.Context, r cluster.Running) error {
 
 func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 	shop := string(must(os.ReadFile("testdata/shop.yaml"))(t))
-	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: runShopPod}}, func(s *simulation) {
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: finishJobsAndServe}}, func(s *simulation) {
 		n := s.Nodes()[1]
 		var got []string
 		replicas := map[string]int{}
