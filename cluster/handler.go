@@ -30,14 +30,15 @@ const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 
 //
 //	mux.Handle("/cluster/", http.StripPrefix("/cluster", node.Handler()))
 //
-// The handler has no authentication: whoever reaches it sees names, addresses, policies and messages, among them the text of the
-// errors that Config.Run and the probes return. It never shows a pod's Command, Env, Data, annotations or log. It changes nothing,
-// and allows only GET and HEAD.
+// The handler has no authentication: whoever reaches it sees names, addresses, policies and messages. It never shows a pod's
+// arguments, Env, Data, annotations or log. But messages quote the errors of Config.Run and of probes, and those may have the
+// name of a program, the path of an HTTP probe, or what the Command of a failed probe has printed. The handler changes nothing, and
+// allows only GET and HEAD.
 //
 // It reads only this node's memory, so it also answers before the node is ready, without a majority, and after Close. It does no
 // work between requests. All viewers share one state, which is computed at most twice a second, and less often where that would take
-// more than a tenth of the time. Each state serves 32 different filters; further ones get status 429 until the next. Long lists are
-// cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may add members to the JSON.
+// more than about a tenth of the time. Each state serves 32 different filters; further ones get status 429 until the next. Long lists
+// are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may add members to the JSON.
 func (n *Node) Handler() http.Handler {
 	n.handler.CompareAndSwap(nil, &handler{node: n, states: stateCache{turn: make(chan struct{}, 1)}})
 	return n.handler.Load()

@@ -83,7 +83,7 @@ func TestPageInChromium(t *testing.T) {
 	check(t, n.Members.Set(func(a *membership.Attributes) { a.Conditions = nil }))
 
 	t.Log("a rollout appears, while the filter keeps its focus and the page its place")
-	b.evaluateScript(`$("#filter").focus(); $("#events ol").scrollTop = 40; window.place = $("#events ol")`)
+	b.evaluateScript(`$("#filter").focus(); window.place = $("#events ol"); place.style.height = "60px"; place.scrollTop = 40`)
 	b.callMethod("Input.insertText", nil, "text", "shop/web")
 	b.awaitScript(`text("#pod-count").startsWith("3 of") && !text("#pod-list").includes("db-0")`)
 	web := shopSet("web", 3, 8080)
@@ -165,7 +165,7 @@ func TestPageScreenshots(t *testing.T) {
 	for _, shot := range []struct {
 		name, scheme  string
 		width, height int
-	}{{"light", "light", 1440, 1066}, {"dark", "dark", 1440, 1800}, {"phone", "light", 390, 4200}} {
+	}{{"light", "light", 1440, 1038}, {"dark", "dark", 1440, 1900}, {"phone", "light", 390, 4200}} {
 		b.emulateScreen(shot.width, shot.height, shot.scheme)
 		var image struct{ Data []byte }
 		b.callMethod("Page.captureScreenshot", &image)

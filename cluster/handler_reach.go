@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/service/proxy"
@@ -20,9 +21,10 @@ type pageReach struct {
 	Warnings    string `json:"warnings,omitempty"`    // what the host lacks for the rules to work
 	Unavailable string `json:"unavailable,omitempty"` // why there is no table
 
-	Groups  []pageGroup  `json:"groups,omitempty"`
-	Omitted int          `json:"omitted"`         // groups
-	Cells   [][]pageCell `json:"cells,omitempty"` // by source and destination, as indexes of Groups
+	Outdated time.Time    `json:"outdated,omitzero"` // when the table was computed, if policies or pods have changed since
+	Groups   []pageGroup  `json:"groups,omitempty"`
+	Omitted  int          `json:"omitted"`         // groups
+	Cells    [][]pageCell `json:"cells,omitempty"` // by source and destination, as indexes of Groups
 }
 
 // pageGroup is the pods and other addresses that the policies treat alike.
@@ -39,13 +41,19 @@ type pageCell struct {
 // maxMatrixEnds bounds the cost of a matrix, which is quadratic in the ends that the policies can tell apart.
 const maxMatrixEnds = 1000
 
-// reachCache keeps the table for as long as the policies and their pods stay the same.
+// reachCache keeps the table for as long as the policies and their pods stay the same. With many pods it costs more than the
+// rest of a state, so it is renewed less often.
 type reachCache struct {
 	policies *netpolicy.Policies
+	computed time.Time
+	expires  time.Time
 	table    pageReach
 }
 
 func (c *reachCache) describeReach(n *Node, v *clusterView) (r pageReach) {
+	if v == nil {
+		return pageReach{Unavailable: n.explainMissingView()}
+	}
 	switch _, synced := v.trackersFed.Get(); {
 	case n.cfg.PodNetwork.Mode == SharedAddress:
 		r.Unavailable = "Every pod may reach every pod."
@@ -54,16 +62,27 @@ func (c *reachCache) describeReach(n *Node, v *clusterView) (r pageReach) {
 	case !synced:
 		r.Unavailable = "This node has not loaded the policies."
 	default:
-		if p := n.Policy.Policies(); p != c.policies {
-			c.policies, c.table = p, n.tabulatePolicies(v, p)
-		}
-		r = c.table
+		r = c.refreshTable(n, v)
 	}
 	r.Policies = v.policies.Len() + v.clusterPolicies.Len()
 	if r.Enforced, r.Enforcement = n.describeEnforcement(); n.Enforcer != nil {
 		r.Warnings = clipText(n.Enforcer.Stats().HostWarnings)
 	}
 	return r
+}
+
+func (c *reachCache) refreshTable(n *Node, v *clusterView) pageReach {
+	switch p, began := n.Policy.Policies(), time.Now(); {
+	case p == c.policies:
+	case began.Before(c.expires):
+		old := c.table
+		old.Outdated = c.computed.UTC()
+		return old
+	default:
+		c.policies, c.computed, c.table = p, began, n.tabulatePolicies(v, p)
+		c.expires = time.Now().Add(2 * pausePerWork * time.Since(began))
+	}
+	return c.table
 }
 
 func (n *Node) describeEnforcement() (how, text string) {

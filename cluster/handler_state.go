@@ -31,11 +31,13 @@ const (
 	maxFilterWords  = 8
 	maxFilters      = 32 // per state
 	minStateRefresh = 500 * time.Millisecond
+	pausePerWork    = 9 // so that computing takes a tenth of the time at most
 )
 
 // pageState is state.json. Its types name each field that is shown, so that no new field of a row gets there unnoticed.
 type pageState struct {
 	Time     time.Time   `json:"time"`
+	Refresh  float64     `json:"refresh"` // seconds until the next state
 	Cluster  string      `json:"cluster"`
 	Node     string      `json:"node"`
 	Network  NetworkMode `json:"network"`
@@ -109,9 +111,14 @@ func (c *stateCache) encodeState(ctx context.Context, n *Node, filter string) ([
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	if began := time.Now(); !began.Before(c.expires) {
-		c.collectState(n)
-		c.encoded, c.expires = map[string][]byte{"": nil}, time.Now().Add(max(minStateRefresh, 9*time.Since(began)))
+	if !time.Now().Before(c.expires) {
+		v := n.view.Load()
+		reach := c.reach.describeReach(n, v) // it has a pace of its own
+		began := time.Now()
+		c.collectState(n, v)
+		pause := max(minStateRefresh, pausePerWork*time.Since(began))
+		c.state.Reach, c.state.Refresh = reach, pause.Seconds()
+		c.encoded, c.expires = map[string][]byte{"": nil}, time.Now().Add(pause)
 	}
 	body, known := c.encoded[filter]
 	switch {
@@ -132,7 +139,8 @@ func (c *stateCache) encodeState(ctx context.Context, n *Node, filter string) ([
 	return c.encoded[filter], nil
 }
 
-func (c *stateCache) collectState(n *Node) {
+// collectState leaves out the filter and who may reach whom. v may be nil.
+func (c *stateCache) collectState(n *Node, v *clusterView) {
 	s := pageState{
 		Time: time.Now().UTC(), Cluster: n.cfg.Cluster, Node: n.cfg.Name, Network: n.cfg.PodNetwork.Mode, Leader: n.Leader(),
 		Waiting: clipText(n.describeUnreadiness()), CaughtUp: n.describeWait() == "", Events: n.describeEvents(),
@@ -142,20 +150,22 @@ func (c *stateCache) collectState(n *Node) {
 	if n.Store != nil {
 		s.Store, peers = describeStore(n.Store)
 	}
-	v := n.view.Load()
 	if v == nil {
-		why := "This node has not loaded the cluster's state."
-		if n.Store == nil {
-			why = "This node has no store."
-		}
+		why := n.explainMissingView()
 		s.Sets, s.Pods, s.Services = unavailableList[pageSet](why), unavailableList[pagePod](why), unavailableList[pageService](why)
-		s.Reach = pageReach{Unavailable: why}
 	} else {
 		c.pods = listPods(v)
-		s.Sets, s.Services, s.Reach = n.describeSets(), n.describeServices(v), c.reach.describeReach(n, v)
+		s.Sets, s.Services = n.describeSets(), n.describeServices(v)
 	}
 	s.Nodes = n.describeNodes(v, peers, c.pods)
 	c.state = s
+}
+
+func (n *Node) explainMissingView() string {
+	if n.Store == nil {
+		return "This node has no store."
+	}
+	return "This node has not loaded the cluster's state."
 }
 
 func (n *Node) describeEvents() pageList[Event] {

@@ -388,6 +388,38 @@ func TestHandlerAdmitsThatSharedAddressHasNoPolicy(t *testing.T) {
 	})
 }
 
+func TestReachNamesGroups(t *testing.T) {
+	cfg := shopConfig()
+	cfg.Nodes, cfg.Node.PodNetwork.Pods = 1, []netip.Prefix{netip.MustParsePrefix("127.64.0.0/12"), netip.MustParsePrefix("fd00::/112")}
+	simulate(t, cfg, func(s *simulation) {
+		t, n := s.t, s.Node("n1")
+		s.rollOut(n, "shop/db", workload.Set{Kind: workload.StatefulSet, Replicas: 3})
+		must(n.Policies.Put(s.ctx, "shop/primary", netpolicy.NetworkPolicy{
+			PodSelector: must(clusterparts.ParseSelector(workload.LabelPodIndex + "=0"))(t),
+			Ingress: []netpolicy.Rule{{
+				Peers: []netpolicy.Peer{{Block: &netpolicy.Block{CIDR: netip.MustParsePrefix("127.0.0.0/8")}}},
+				Ports: []netpolicy.Port{{Protocol: clusterparts.UDP, Port: 50, EndPort: 60}},
+			}},
+		}))(t)
+		reach, toPrimary := readState(t, n, "").Reach, []string{}
+		for i, group := range reach.Groups {
+			toPrimary = append(toPrimary, fmt.Sprint(group.Names, reach.Cells[i][0]))
+		}
+		expectServed(t, "to the primary", strings.Join(toPrimary, "\n"), "[shop/db-0] { []}\n"+
+			"[shop/db (2 of 3)] {some [50-60/UDP (IPv4)]}\n[other IPv4 addresses other IPv6 addresses] {none []}\n"+
+			"[127.0.0.0/8] {some [50-60/UDP (IPv4)]}")
+
+		var many netpolicy.Rule
+		for addr := netip.MustParseAddr("10.0.0.0"); len(many.Peers) <= 1000; addr = addr.Next() {
+			many.Peers = append(many.Peers, netpolicy.Peer{Block: &netpolicy.Block{CIDR: netip.PrefixFrom(addr, 32)}})
+		}
+		must(n.Policies.Put(s.ctx, "shop/many", netpolicy.NetworkPolicy{PodSelector: &clusterparts.Selector{}, Ingress: []netpolicy.Rule{many}}))(t)
+		if reach := readState(t, n, "").Reach; !strings.Contains(reach.Unavailable, "too many") || reach.Policies != 2 {
+			t.Errorf("with 1,001 networks: %+v", reach)
+		}
+	})
+}
+
 func TestViewersShareState(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
 		t, n := s.t, s.Node("n1")

@@ -46,7 +46,8 @@ function patchChildren(parent, children) {
   while (parent.childNodes.length > wanted.length) parent.lastChild.remove();
 }
 
-// The attribute "share" is a width from 0 to 1. The Content-Security-Policy allows styles only through the object model.
+// The attribute "share" is a width from 0 to 1, drawn as at least 1 % unless it is 0. The Content-Security-Policy allows styles only
+// through the object model.
 function patchAttributes(node, { share, ...attributes }) {
   for (const name of node.getAttributeNames()) {
     if (name !== "style" && attributes[name] === undefined) node.removeAttribute(name);
@@ -54,7 +55,7 @@ function patchAttributes(node, { share, ...attributes }) {
   for (const [name, value] of Object.entries(attributes)) {
     if (value !== undefined && node.getAttribute(name) !== String(value)) node.setAttribute(name, value);
   }
-  const width = share === undefined ? "" : `${+(100 * Math.min(Math.max(share || 0, 0), 1)).toFixed(2)}%`;
+  const width = share === undefined ? "" : `${+(share > 0 ? Math.min(Math.max(100 * share, 1), 100) : 0).toFixed(2)}%`;
   if (node.style.width !== width) node.style.width = width;
 }
 
@@ -112,6 +113,9 @@ function keyWithNamespace(key) {
   const cut = key.lastIndexOf("/") + 1;
   return [muted(key.slice(0, cut)), key.slice(cut)];
 }
+
+// troubleFirst reorders only a list that is too long to take in at a glance; in a short one, rows keep their places.
+const troubleFirst = (items, inTrouble) => items.length > 12 ? [...items.filter(inTrouble), ...items.filter((x) => !inTrouble(x))] : items;
 
 function table(columns, rows) {
   return element("div.scroll", { tabindex: 0 }, element("table",
@@ -177,14 +181,16 @@ function nodeCard(state, node) {
         return element(`button.${tileClass(pod.state)}`, { title: label, "aria-label": label, "data-filter": pod.key, tabindex: -1 });
       }),
       pods.omitted > 0 && muted({ title: formatStates(pods.states, podStates) }, `+${formatCount(pods.omitted)}`),
-      !pods.total && state.store && muted(node.runsPods ? "No pods" : "Takes no pods")),
+      !pods.total && node.state && muted(node.runsPods ? "No pods" : "Takes no pods")),
     node.message && element("p.message", node.message));
 }
 
 function drawNodes(state) {
   const legend = podStates.map((s) => filterButton(`state=${s}`, element(`span.${tileClass(s)}`), spellState(s)));
+  const inTrouble = (node) => (node.state ?? "Up") !== "Up" || (node.gossip ?? "alive") !== "alive" || node.cordoned || node.draining;
   draw("nodes", heading("Nodes", muted(`${formatCount(state.nodes.total)} · network mode ${state.network}`), element("div.legend", legend)),
-    listBody(state.nodes, "node", (nodes) => element("div.grid", nodes.map((node) => nodeCard(state, node)))));
+    listBody(state.nodes, "node", (nodes) =>
+      element(nodes.length > 12 ? "div.grid.scroll" : "div.grid", troubleFirst(nodes, inTrouble).map((node) => nodeCard(state, node)))));
 }
 
 // setProgress returns a bar and its words.
@@ -209,7 +215,7 @@ function setProgress(state, set) {
 
 function drawSets(state) {
   draw("sets", heading("Sets", muted(formatCount(state.sets.total))), listBody(state.sets, "set", (sets) =>
-    table([["Set"], ["Rollout"], ["State"]], sets.map((set) => {
+    table([["Set"], ["Rollout"], ["State"]], troubleFirst(sets, (set) => set.state !== "Complete").map((set) => {
       const [bar, words] = setProgress(state, set);
       return element("tr",
         element("td.name", filterButton(/\s/.test(set.name) ? set.name : `set=${set.name}`, keyWithNamespace(set.name)),
@@ -239,7 +245,7 @@ function drawServices({ services }) {
     [badge(e.ready ? "Ready" : "NotReady", `${formatCount(e.ready)}/${formatCount(e.total)} ready`),
       element("p.address", { title: e.addrs?.join("\n") }, e.addrs?.join(", "))];
   draw("services", heading("Services", muted(formatCount(services.total))), listBody(services, "service", (items) =>
-    table([["Service"], ["Address"], ["Endpoints"]], items.map((s) => element("tr",
+    table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.endpoints?.ready === 0).map((s) => element("tr",
       element("td.name", keyWithNamespace(s.key), element("p.detail", s.headless ? "Headless" : s.type)),
       element("td", (s.addrs ?? [s.externalName]).map((addr) => element("p.code", addr)), element("p.detail", s.ports?.join(", "))),
       element("td.endpoints", endpoints(s)))))));
@@ -259,8 +265,8 @@ function reachTable({ groups, cells }) {
     element("thead", element("tr", element("th", "From ↓ to →"),
       groups.map((g, i) => element("th", { scope: "col", title: g.names.join(", ") }, letter(i), element("p", shortName(g)))))),
     element("tbody", groups.map((from, i) => element("tr",
-      element("th", { scope: "row" }, element("div", letter(i),
-        element("span", from.names.join(", "), " ", from.pods > 0 && element("span.detail", countOf(from.pods, "pod"))))),
+      element("th", { scope: "row", title: from.names.join("\n") }, element("div", letter(i),
+        element("span.names", from.names.join(", "), " ", from.pods > 0 && element("span.detail", countOf(from.pods, "pod"))))),
       cells[i].map((cell, k) => reachCell(cell, from, groups[k])))))));
 }
 
@@ -271,7 +277,7 @@ function drawReach({ reach }) {
     reach.unavailable ? element("p.empty", reach.unavailable) : reachTable(reach),
     reach.warnings && element("p.note.message", reach.warnings),
     reach.enforcement && element("p.note", reach.omitted > 0 && `${countOf(reach.omitted, "more group")} not shown. `,
-      reach.groups && "Ports are TCP unless named. ", reach.enforcement));
+      reach.outdated && `As of ${formatClock(reach.outdated)}. `, reach.groups && "Ports are TCP unless named. ", reach.enforcement));
 }
 
 function drawEvents({ events }) {
@@ -302,7 +308,7 @@ let timer, request;
 
 function drawConnection(failure) {
   document.body.classList.toggle("lost", Boolean(failure));
-  draw("connection", failure ? badge("Lost", "Disconnected") : badge("Ready", "Live"));
+  draw("connection", failure ? badge("Lost", "Disconnected") : badge("Ready", shown.refresh < 2 ? "Live" : `Live, every ${Math.round(shown.refresh)} s`));
   if (failure) {
     const since = shown ? ` This is the state of ${formatClock(shown.time)}.` : "";
     draw("notice", element("p.bad", `No answer from ${shown?.node ?? "the node"} (${failure}). Trying again.${since}`));
