@@ -28,6 +28,8 @@ type browser struct {
 func startBrowser(t *testing.T) *browser {
 	program, err := exec.LookPath("chromium")
 	switch {
+	case testing.Short():
+		t.Skip("a browser needs real time")
 	case runtime.GOOS == "windows":
 		t.Skip("os/exec cannot pass further descriptors on Windows")
 	case err != nil && os.Getenv("CI") != "":

@@ -173,7 +173,8 @@ function nodeCard(state, node) {
       node.braked && tag("braked", "bad"),
       node.conditions?.map((text) => tag(text, "warn")), node.taints?.map((text) => tag(text))),
     node.runsPods && element("div.resources", resources.items.map((r) => [
-      muted(r.name), meter([r.requested > 0.9 * r.offered ? "warn" : "busy", r.requested / r.offered]), element("span.number", formatResource(r))])),
+      muted(r.name), meter([r.requested > 0.9 * r.offered ? "warn" : "busy", r.requested / r.offered]),
+      element("span.number", formatResource(r))])),
     resources.omitted > 0 && element("p.muted", `${countOf(resources.omitted, "more resource")} not shown`),
     element("div.tiles",
       pods.items.map((pod) => {
@@ -271,7 +272,9 @@ function reachTable({ groups, cells }) {
 }
 
 function drawReach({ reach }) {
-  const enforcement = { kernel: ["Ready", "Enforced in the kernel"], userspace: ["Starting", "Checked in user space"], no: ["NotReady", "Not enforced"] };
+  const enforcement = {
+    kernel: ["Ready", "Enforced in the kernel"], userspace: ["Starting", "Checked in user space"], no: ["NotReady", "Not enforced"],
+  };
   draw("reach",
     heading("Who may reach whom", reach.enforced && [muted(countOf(reach.policies, "policy", "policies")), badge(...enforcement[reach.enforced])]),
     reach.unavailable ? element("p.empty", reach.unavailable) : reachTable(reach),
@@ -292,8 +295,8 @@ function drawStore({ store }) {
   if (!store) return draw("store", heading("Store"), element("p.empty", "This node has no store."));
   const fact = (name, value) => element("div", element("dt", name), element("dd", value));
   draw("store", heading("Store", muted(countOf(store.voters, "voter")), store.diskFull && badge("Failed", "Disk full")),
-    element("dl", fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)), fact("Revision", formatCount(store.revision)),
-      fact("Keys", formatCount(store.keys)), fact("Leases", formatCount(store.leases)),
+    element("dl", fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)),
+      fact("Revision", formatCount(store.revision)), fact("Keys", formatCount(store.keys)), fact("Leases", formatCount(store.leases)),
       fact("Size", [formatBytes(store.size), store.quota > 0 && muted(` of ${formatBytes(store.quota)}`)])),
     listBody(store.peers, "peer", (peers) => table([["Peer"], ["Address"], ["Role"]], peers.map((p) => element("tr",
       element("td.name", p.name), element("td.address", p.addr), element("td", tag(p.role, p.role === "leader" ? "busy" : "quiet"))))),
@@ -305,6 +308,8 @@ function drawStore({ store }) {
 const filterInput = document.getElementById("filter");
 let shown; // the last state
 let timer, request;
+
+const sections = [drawHeader, drawSummary, drawNodes, drawSets, drawReach, drawPods, drawEvents, drawServices, drawStore];
 
 function drawConnection(failure) {
   document.body.classList.toggle("lost", Boolean(failure));
@@ -340,7 +345,7 @@ async function poll() {
   if (!document.hidden) schedulePoll(pollInterval);
   if (state) {
     shown = state;
-    for (const section of [drawHeader, drawSummary, drawNodes, drawSets, drawReach, drawPods, drawEvents, drawServices, drawStore]) section(state);
+    for (const section of sections) section(state);
   }
   if (state || failure) drawConnection(failure);
 }
