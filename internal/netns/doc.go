@@ -4,5 +4,5 @@
 //
 // Go moves goroutines between threads, and a namespace belongs to a thread. So whatever happens in another namespace
 // happens on a thread of its own, which is thrown away afterwards. Sockets stay in the namespace they were made in and
-// can then be used from anywhere.
+// can then be used from anywhere. Dialing is too frequent for that: it borrows a thread just to make the socket.
 package netns

@@ -183,19 +183,6 @@ func (ns *NS) ListenPacket(ctx context.Context, network, address string) (c net.
 	return c, err
 }
 
-// DialContext dials from the namespace. The host in the address is an IP address: names would be looked up elsewhere,
-// in the process's own namespace.
-func (ns *NS) DialContext(ctx context.Context, network, address string) (c net.Conn, err error) {
-	if _, err := netip.ParseAddrPort(address); err != nil {
-		return nil, fmt.Errorf("netns: dialling: %w", err)
-	}
-	err = ns.Do(func() (err error) {
-		c, err = (&net.Dialer{FallbackDelay: -1}).DialContext(ctx, network, address)
-		return err
-	})
-	return c, err
-}
-
 // Sysctl sets a kernel parameter of the namespace: "net.ipv4.ip_forward", or with slashes where an interface's name
 // has a dot.
 func (ns *NS) Sysctl(name, value string) error {

@@ -11,7 +11,9 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -413,4 +415,33 @@ func exitCode(t *testing.T, err error) int {
 	}
 	t.Fatal(err)
 	return -1
+}
+
+// Dialing borrows threads, and gives each back in the namespace that it came from.
+func TestDialLeavesThreadsAtHome(t *testing.T) {
+	ns, err := netns.New()
+	if err != nil {
+		t.Skip(err)
+	}
+	defer ns.Close()
+	for _, address := range []string{"127.0.0.1:9", "[::1]:9"} {
+		c, err := ns.DialContext(t.Context(), "udp", address)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+	}
+	if open, err := ns.Sockets(); len(open) != 2 {
+		t.Errorf("the namespace has the sockets %q, %v", open, err)
+	}
+	for limit := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) { // those that were thrown away take a moment to end
+		threads, _ := filepath.Glob("/proc/self/task/*/ns/net")
+		isInside := func(path string) bool { to, _ := os.Readlink(path); return to == fmt.Sprintf("net:[%d]", ns.ID()) }
+		if !slices.ContainsFunc(threads, isInside) {
+			return
+		}
+		if time.Now().After(limit) {
+			t.Fatal("a thread has stayed in the namespace")
+		}
+	}
 }
