@@ -82,7 +82,7 @@ func TestRestartUnderPods(t *testing.T) {
 // describeKernel lists a machine's links, their addresses, the routes of its main table, and its tables of rules.
 func (s *site) describeKernel(name string) (lines []string) {
 	s.Helper()
-	host := s.net.Host(name)
+	host := s.host(name)
 	s.eventually("the kernel is read", func() error {
 		return host.WithNetlink(func(h *netlink.Handle) error {
 			links, linkErr := h.LinkList()
@@ -130,7 +130,7 @@ func (s *site) awaitKernel(name string, want []string) {
 // What another program removes is put back, and its own routes are left alone.
 func TestRepair(t *testing.T) {
 	s := newSite(t, dualStack)
-	host := s.net.Host("n2")
+	host := s.host("n2")
 	host.Route("10.244.255.0/24", s.machineAddrs(worldHost)[0].String())
 	host.SetSysctl("net.ipv6.conf."+uplink+".keep_addr_on_down", "1")
 	s.startNodes("n1", "n2")
@@ -197,7 +197,8 @@ func TestLeave(t *testing.T) {
 // A node to whose pods there is no route is named once, however often the routes are checked.
 func TestUnroutableNodes(t *testing.T) {
 	s := newSite(t, dualStack)
-	n1, n2, n3, router := s.net.Host("n1"), s.net.Host("n2"), s.net.Host("n3"), s.net.Router("world")
+	n1, n2, n3, router := s.host("n1"), s.host("n2"), s.host("n3"), s.host("world")
+	router.SetSysctl("net.ipv4.ip_forward", "1")
 	s.must(errors.Join(n2.RemoveAddr(uplink, netip.PrefixFrom(s.machineAddrs(2)[1], 120)), n3.RemoveLink(uplink)))
 	s.net.Link(router, n3, "192.168.1.100/24", "192.168.1.3/24")
 	n3.Route("default", "192.168.1.100")
@@ -235,7 +236,7 @@ func TestWatchOnly(t *testing.T) {
 	s.startPod("web", "n1", "web")
 	vip := s.putService("web").VIPs[0]
 	s.startNodes("n2")
-	s.awaitAnswer(s.net.Host("n2"), netip.AddrPortFrom(vip, 8000))
+	s.awaitAnswer(s.host("n2"), netip.AddrPortFrom(vip, 8000))
 }
 
 func TestOpenFails(t *testing.T) {
@@ -249,7 +250,7 @@ func TestOpenFails(t *testing.T) {
 			t.Errorf("NetNS %s: %v", path, err)
 		}
 	}
-	taken, err := s.net.Host("n1").ListenPacket(s.ctx, "udp", ":53")
+	taken, err := s.host("n1").ListenPacket(s.ctx, "udp", ":53")
 	s.must(err)
 	if _, err := cluster.Open(s.nodeConfig("n1")); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("with port 53 taken: %v", err)
@@ -270,7 +271,7 @@ func TestOpenFails(t *testing.T) {
 	child := exec.CommandContext(s.ctx, "/proc/self/exe", unprivilegedArg, t.TempDir())
 	child.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER}
 	var out []byte
-	if err := s.net.Host("n2").Do(func() (err error) { out, err = child.CombinedOutput(); return err }); err != nil {
+	if err := s.host("n2").Do(func() (err error) { out, err = child.CombinedOutput(); return err }); err != nil {
 		t.Errorf("without privileges: %v: %s", err, out)
 	}
 }

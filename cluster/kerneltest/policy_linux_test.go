@@ -152,7 +152,7 @@ func TestOnlyKnownAddressesPass(t *testing.T) {
 	s.must(err)
 	s.settle()
 	for i := range dualStack {
-		s.expectAnswer(s.net.Host("n1"), server.echoAddr(i), "server", netip.Addr{}) // it still runs
+		s.expectAnswer(s.host("n1"), server.echoAddr(i), "server", netip.Addr{}) // it still runs
 		s.expectSilence(stranger.sockets, server.echoAddr(i))
 	}
 }

@@ -53,6 +53,7 @@ type site struct {
 	*testing.T
 	ctx       context.Context
 	net       *nstest.Net
+	hosts     map[string]*nstest.Host
 	families  []netip.Prefix // of the pods, and so of the machines
 	dir       string
 	configure func(*cluster.Config)
@@ -74,28 +75,38 @@ func newSite(t *testing.T, families []netip.Prefix) *site {
 	ctx, cancel := context.WithTimeout(context.Background(), siteLimit)
 	t.Cleanup(cancel)
 	s := &site{T: t, ctx: ctx, net: nstest.New(t), families: families, dir: t.TempDir(), nodes: map[string]*cluster.Node{}, pods: map[string]*pod{}}
-	sw := s.net.Switch(uplink)
-	for name, number := range map[string]int{"n1": 1, "n2": 2, "n3": 3, "world": worldHost} {
-		var addrs []string
-		for _, addr := range s.machineAddrs(number) {
-			addrs = append(addrs, netip.PrefixFrom(addr, addr.BitLen()-8).String())
-		}
-		s.net.Link(sw, s.net.Host(name), addrs...)
-	}
+	s.hosts = map[string]*nstest.Host{uplink: s.net.Switch(uplink)}
 	t.Cleanup(func() {
-		for _, n := range s.nodes {
-			if err := n.Close(); err != nil {
-				t.Error(err)
-			}
-		}
-		for _, p := range s.pods {
-			p.stop()
-		}
 		if t.Failed() {
 			t.Log(s.log.String())
 		}
 	})
 	return s
+}
+
+// host returns a machine, and plugs it in on first use.
+func (s *site) host(name string) *nstest.Host {
+	if s.hosts[name] == nil {
+		var addrs []string
+		for _, addr := range s.machineAddrs(map[string]int{"n1": 1, "n2": 2, "n3": 3, "world": worldHost}[name]) {
+			addrs = append(addrs, netip.PrefixFrom(addr, addr.BitLen()-8).String())
+		}
+		s.hosts[name] = s.net.Host(name)
+		s.net.Link(s.hosts[uplink], s.hosts[name], addrs...)
+		s.Cleanup(s.stopAll) // before the machine goes
+	}
+	return s.hosts[name]
+}
+
+func (s *site) stopAll() {
+	for _, n := range s.nodes {
+		if err := n.Close(); err != nil {
+			s.Error(err)
+		}
+	}
+	for _, p := range s.pods {
+		p.stop()
+	}
 }
 
 func (s *site) machineAddrs(number int) (addrs []netip.Addr) {
@@ -117,7 +128,7 @@ func (s *site) must(err error) {
 }
 
 func (s *site) nodeConfig(name string) cluster.Config {
-	host := s.net.Host(name)
+	host := s.host(name)
 	listen := func(number int) string { return netip.AddrPortFrom(s.machineAddrs(number)[0], 7000).String() }
 	cfg := cluster.Config{
 		Name: name, Dir: filepath.Join(s.dir, name), Listen: listen(int(name[1] - '0')), Network: host, Run: s.runPod, Failover: 2 * time.Minute,

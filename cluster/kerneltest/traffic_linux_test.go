@@ -18,6 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/vishvananda/netlink"
 )
 
@@ -26,11 +27,14 @@ func TestTraffic(t *testing.T) {
 	t.Parallel()
 	for name, families := range map[string][]netip.Prefix{"IPv4": ipv4, "IPv6": ipv6, "both": dualStack, "IPv6 first": {pods6, pods4}} {
 		t.Run(name, func(t *testing.T) {
+			if name == "IPv6 first" && scale.Factor() < 1 {
+				t.Skip("it runs at scale 1")
+			}
 			s := newSite(t, families)
 			switch name {
 			case "both":
 				s.configure = s.useTLS()
-			case "IPv6 first":
+			case "IPv6":
 				s.configure = func(c *cluster.Config) { // a seed tells the first node which address to advertise
 					if c.Listen = "[::]:7000"; c.Name == "n1" {
 						c.Join, c.BootstrapExpect = []string{netip.AddrPortFrom(s.machineAddrs(2)[0], 7000).String()}, 1
@@ -43,7 +47,7 @@ func TestTraffic(t *testing.T) {
 			if len(service.VIPs) != len(families) {
 				t.Fatalf("virtual IPs %v", service.VIPs)
 			}
-			n1, n2, world := s.net.Host("n1"), s.net.Host("n2"), s.net.Host("world")
+			n1, n2, world := s.host("n1"), s.host("n2"), s.host("world")
 			for i := range families {
 				vip := netip.AddrPortFrom(service.VIPs[i], 8000)
 				nodePort := func(node int) netip.AddrPort {
@@ -134,7 +138,7 @@ func (s *site) checkClusterNames(from *pod, family int, vips []netip.Addr) {
 // else may use.
 func TestLeavingTheCluster(t *testing.T) {
 	s := newSite(t, dualStack)
-	world, outside := s.net.Host("world"), s.machineAddrs(worldHost)
+	world, outside := s.host("world"), s.machineAddrs(worldHost)
 	zone, err := dns.NewZone(dns.ZoneConfig{Origin: "example.test."})
 	s.must(err)
 	s.must(errors.Join(zone.Set("www", dns.Record{Type: "A", Data: outside[0].String()}), zone.Sync(0)))
@@ -143,7 +147,7 @@ func TestLeavingTheCluster(t *testing.T) {
 	defer upstream.Close()
 	s.must(os.WriteFile(filepath.Join(s.dir, "resolv.conf"), fmt.Appendln(nil, "nameserver", outside[0]), 0o644))
 	for _, name := range []string{"world", "n2"} {
-		l, err := s.net.Host(name).Listen(s.ctx, "tcp", ":80")
+		l, err := s.host(name).Listen(s.ctx, "tcp", ":80")
 		s.must(err)
 		defer l.Close()
 		go serveNameAndClient(l, name)
@@ -166,7 +170,7 @@ func TestLeavingTheCluster(t *testing.T) {
 	if got, err := s.lookUp(s.resolverFor("n1", world, 0), "www.example.test.", outside[0]); err == nil {
 		t.Errorf("a host outside the cluster has used the node's resolver: %v", got)
 	}
-	if rules := s.net.Host("n1").Ruleset(); !strings.Contains(rules, `iifname "cpod*"`) {
+	if rules := s.host("n1").Ruleset(); !strings.Contains(rules, `iifname "cpod*"`) {
 		t.Errorf("nft lists:\n%s", rules)
 	}
 }
@@ -174,19 +178,19 @@ func TestLeavingTheCluster(t *testing.T) {
 // A machine with nothing but lo runs pods of both families.
 func TestMachineWithoutUplink(t *testing.T) {
 	s := newSite(t, dualStack)
-	s.must(s.net.Host("n1").RemoveLink(uplink))
+	s.must(s.host("n1").RemoveLink(uplink))
 	s.configure = func(c *cluster.Config) { c.Listen = "" }
 	s.startNodes("n1")
 	s.startPod("web", "n1", "web")
 	for _, vip := range s.putService("web").VIPs {
-		s.expectAnswer(s.net.Host("n1"), netip.AddrPortFrom(vip, 8000), "web", netip.Addr{})
+		s.expectAnswer(s.host("n1"), netip.AddrPortFrom(vip, 8000), "web", netip.Addr{})
 	}
 }
 
 // Pods have the MTU of the uplink, and the machine still hears router advertisements once it forwards.
 func TestSettingsOfTheUplink(t *testing.T) {
 	s := newSite(t, dualStack)
-	host := s.net.Host("n1")
+	host := s.host("n1")
 	s.must(host.WithNetlink(func(h *netlink.Handle) error {
 		return h.LinkSetMTU(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: uplink}}, 1400)
 	}))
@@ -218,6 +222,6 @@ func TestSharedAddress(t *testing.T) {
 	}
 	service, n2 := s.putService("web"), s.machineAddrs(2)[0]
 	s.expectAnswer(client.Network, "web.default:echo", "web", n2)
-	s.expectAnswer(s.net.Host("n2"), netip.AddrPortFrom(service.VIPs[0], 8000), "web", n2)
-	s.expectAnswer(s.net.Host("world"), netip.AddrPortFrom(n2, service.Ports[0].NodePort), "web", n2)
+	s.expectAnswer(s.host("n2"), netip.AddrPortFrom(service.VIPs[0], 8000), "web", n2)
+	s.expectAnswer(s.host("world"), netip.AddrPortFrom(n2, service.Ports[0].NodePort), "web", n2)
 }
