@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster"
 )
 
 // describeKeptRules describes the rules that survived a restart.
@@ -15,8 +17,11 @@ func describeKeptRules(rules string) string {
 }
 
 // reportCounters prints the counters of a node's data plane.
-func (s *story) reportCounters(ctx context.Context, n *node) error {
-	all, err := n.proxy.Counters(ctx)
+func (s *story) reportCounters(ctx context.Context, n *cluster.Node) error {
+	if n.Proxy == nil {
+		return nil
+	}
+	all, err := n.Proxy.Counters(ctx)
 	if err != nil {
 		return err
 	}
@@ -26,18 +31,18 @@ func (s *story) reportCounters(ctx context.Context, n *node) error {
 			through += c.Connections
 		}
 	}
-	if n.enforcer == nil {
+	if n.Enforcer == nil {
 		if through == 0 {
 			return errors.New("the proxy has carried nothing")
 		}
-		s.printf("the proxy on %s has carried %s", n.name, plural(int(through), "connection"))
+		s.printf("the proxy on %s has carried %s", n.Name(), plural(int(through), "connection"))
 		return nil
 	}
-	c, err := n.enforcer.Counters(ctx)
+	c, err := n.Enforcer.Counters(ctx)
 	if err != nil {
 		return err
 	}
-	s.printf("the kernel of %s: %s to %v, policy let in %d and dropped %d packets", n.name, plural(int(through), "connection"), s.vip,
+	s.printf("the kernel of %s: %s to %v, policy let in %d and dropped %d packets", n.Name(), plural(int(through), "connection"), s.vip,
 		c.Ingress.Allowed.Packets, c.Ingress.Denied.Packets)
 	s.dropped += c.Ingress.Denied.Packets
 	return nil

@@ -1,10 +1,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 func (s *story) stopLeader(ctx context.Context) error {
@@ -13,17 +16,17 @@ func (s *story) stopLeader(ctx context.Context) error {
 		return err
 	}
 	_, _, _ = s.load.resetCounts()
-	s.stopped = s.anyNode().store.Stats().Leader
+	s.stopped = s.anyNode().Store.Stats().Leader
 	from := time.Now()
-	s.stoppedID = s.nodes[s.stopped].store.Stats().ID
+	s.stoppedID = s.nodes[s.stopped].Store.Stats().ID
 	if err := s.stopNode(ctx, s.stopped); err != nil {
 		return err
 	}
 	n := s.anyNode()
-	if _, err := n.store.Put(ctx, "/story/leader", []byte(s.stopped)); err != nil {
+	if _, err := n.Store.Put(ctx, "/story/leader", []byte(s.stopped)); err != nil {
 		return err
 	}
-	s.printf("%s is stopped; %s leads, and a write through %s is done after %.0f ms", s.stopped, n.store.Stats().Leader, n.name, ms(time.Since(from)))
+	s.printf("%s is stopped; %s leads, and a write through %s is done after %.0f ms", s.stopped, n.Store.Stats().Leader, n.Name(), ms(time.Since(from)))
 	return s.checkNoConnectFailed(ctx)
 }
 
@@ -31,11 +34,11 @@ func (s *story) stopLeader(ctx context.Context) error {
 func (s *story) stopNode(ctx context.Context, name string) error {
 	n := s.nodes[name]
 	delete(s.nodes, name)
-	return n.shutdown(ctx)
+	return n.Shutdown(ctx)
 }
 
 func (s *story) rejoinLeader(ctx context.Context) error {
-	rev, err := s.anyNode().store.Put(ctx, "/story/missed", []byte("while it was away"))
+	rev, err := s.anyNode().Store.Put(ctx, "/story/missed", []byte("while it was away"))
 	if err != nil {
 		return err
 	}
@@ -44,10 +47,10 @@ func (s *story) rejoinLeader(ctx context.Context) error {
 		return err
 	}
 	n := s.nodes[s.stopped]
-	if id := n.store.Stats().ID; id != s.stoppedID {
+	if id := n.Store.Stats().ID; id != s.stoppedID {
 		return fmt.Errorf("%s came back as %s, not as %s: it has lost its directory", s.stopped, id, s.stoppedID)
 	}
-	if err := n.zone.WaitRevision(ctx, rev); err != nil {
+	if err := cmp.Or(n.WaitReady(ctx), n.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
 	s.printf("%s is back and has reached revision %d after %.0f ms", s.stopped, rev, ms(time.Since(from)))
@@ -57,11 +60,11 @@ func (s *story) rejoinLeader(ctx context.Context) error {
 // restartWorker restarts the client's own worker, whose rules the kernel keeps meanwhile. In user space the proxy is
 // part of the program, so there it is the other worker's turn.
 func (s *story) restartWorker(ctx context.Context) error {
-	name := "n5"
+	name := clientNode
 	if !s.kernel {
 		name = "n4"
 	}
-	machine := s.configs[name].machine
+	machine := s.testbed.machines[name]
 	before, err := s.listRuleHandles(machine)
 	if err != nil {
 		return err
@@ -76,11 +79,11 @@ func (s *story) restartWorker(ctx context.Context) error {
 		return err
 	}
 	n := s.nodes[name]
-	rev, err := n.store.Put(ctx, "/story/restarted", []byte(name))
+	rev, err := n.Store.Put(ctx, "/story/restarted", []byte(name))
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(n.zone.WaitRevision(ctx, rev), s.eachDataPlane(func(n *node) error { return n.proxy.WaitRevision(ctx, rev) })); err != nil {
+	if err := cmp.Or(n.WaitReady(ctx), n.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
 	after, err := s.listRuleHandles(machine)
@@ -98,13 +101,13 @@ func (s *story) killWorker(ctx context.Context) error {
 	victim := s.nodes["n4"]
 	delete(s.nodes, "n4")
 	from := time.Now()
-	if err := errors.Join(victim.machine.kill(), victim.close()); err != nil {
+	if err := errors.Join(victim.Close(), s.testbed.machines["n4"].pullPlug()); err != nil {
 		return err
 	}
 	s.printf("n4 is gone, with its pods")
-	err := s.awaitPods(ctx, func(pods map[string]Pod) error {
+	err := s.awaitPods(ctx, func(pods map[string]workload.Pod) error {
 		for name, p := range pods {
-			if p.Node == "n4" {
+			if p.Status.Node == "n4" {
 				return fmt.Errorf("%s is still on n4", name)
 			}
 		}

@@ -20,7 +20,7 @@ func (s *story) listRuleHandles(m *machine) (string, error) {
 	if m.ns == nil {
 		return "", nil
 	}
-	f, err := os.Open(m.namespacePath())
+	f, err := os.Open(m.ns.Path())
 	if err != nil {
 		return "", err
 	}

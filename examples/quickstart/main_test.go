@@ -147,3 +147,11 @@ func TestUsage(t *testing.T) {
 		t.Errorf("-h: %v\n%s", err, out)
 	}
 }
+
+// What a reader copies stays short, and uses nothing that is internal to this module.
+func TestApplicationIsShort(t *testing.T) {
+	text, err := os.ReadFile("node.go")
+	if lines := bytes.Count(text, []byte("\n")); err != nil || lines >= 200 || bytes.Contains(text, []byte("/internal/")) {
+		t.Errorf("node.go has %d lines, or imports an internal package: %v", lines, err)
+	}
+}

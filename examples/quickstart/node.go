@@ -1,276 +1,138 @@
 package main
 
+// This file is the application, and the one to copy: its nodes, what it puts into the cluster, and what its pods do. The other
+// files simulate machines for it, and check it from outside.
+
 import (
 	"context"
-	"errors"
-	"maps"
-	"net/netip"
-	"path/filepath"
-	"sync"
+	"fmt"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/dns"
-	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/netpolicy"
-	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
-	"github.com/clusterparts/clusterparts/scheduler/loop"
-	"github.com/clusterparts/clusterparts/service"
-	"github.com/clusterparts/clusterparts/service/proxy"
-	"golang.org/x/sync/errgroup"
 )
 
-const (
-	origin = "cluster.local."
-	port   = 8080 // of the service and of its pods
-)
-
-// node is one of the programs that make the cluster: all six parts, wired together.
-type node struct {
-	name    string
-	machine *machine
-
-	store          *raftstore.Store
-	members        *membership.Members
-	serviceTracker *service.Tracker
-	policyTracker  *netpolicy.Tracker
-	zone           *dns.Zone
-	dnsServer      *dns.Server
-	proxy          *proxy.Proxy        // nil on nodes without a data plane
-	enforcer       *netpolicy.Enforcer // nil in user space, where the proxy checks the policy
-	podAddrs       *service.Pool       // of the machine's pods
-	pods           *table.Table[Pod]
-	services       *table.Table[clusterparts.Service]
-	policies       *table.Table[netpolicy.NetworkPolicy]
-
-	stop      context.CancelFunc
-	wiring    sync.WaitGroup
-	wiringErr error // why the wiring ended; read after wiring.Wait
-	closers   []func() error
+// role is what a node is for.
+type role struct {
+	cpu    int64 // for pods, in thousandths of a core; a node without any is a voter
+	labels clusterparts.Labels
 }
 
-// nodeConfig says what a node is.
-type nodeConfig struct {
-	name    string
-	cluster string
-	dir     string
-	seeds   []string
-	voter   bool
-	cpu     int64 // for pods, in thousandths of a core; 0: it runs none
-	labels  clusterparts.Labels
-	machine *machine
-	proxied bool // it has a data plane: every worker in the kernel, one of them in user space
+var roles = map[string]role{
+	"n1": {}, "n2": {}, "n3": {},
+	"n4": {cpu: 4000},
+	"n5": {cpu: 8000, labels: clusterparts.Labels{"clients": "here"}},
 }
 
-// openNode opens all parts of a node and wires them. On an error nothing is left open.
-func openNode(cfg nodeConfig) (_ *node, err error) {
-	n := &node{name: cfg.name, machine: cfg.machine}
-	defer func() {
+// openNode starts a node with all its parts. It finds the others through any of those in join. onMachine adds what depends on the
+// machine: here a simulated one, on a real one Dir, Listen and PodNetwork.Mode.
+func openNode(name string, join []string, onMachine func(*cluster.Config)) (*cluster.Node, error) {
+	cfg := cluster.Config{Name: name, Cluster: "quickstart", Join: join, Failover: 5 * time.Second}
+	if r := roles[name]; r.cpu == 0 {
+		cfg.BootstrapExpect = 3
+	} else {
+		cfg.Learner, cfg.Labels, cfg.Resources, cfg.Run = true, r.labels, scheduler.Resources{"cpu": r.cpu}, runPod
+	}
+	onMachine(&cfg)
+	return cluster.Open(cfg)
+}
+
+// runPod is what a pod does until ctx ends: one with a port says its name to each client, and hangs up.
+func runPod(ctx context.Context, r cluster.Running) error {
+	if len(r.Ports) == 0 {
+		<-ctx.Done()
+		return nil
+	}
+	l, err := r.Network.Listen(ctx, "tcp", r.Addr("http").String())
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	defer context.AfterFunc(ctx, func() { l.Close() })()
+	for {
+		c, err := l.Accept()
 		if err != nil {
-			err = errors.Join(err, n.close())
+			if ctx.Err() != nil {
+				return nil
+			}
+			return err
 		}
-	}()
-	role := "worker"
-	if cfg.voter {
-		role = "voter"
+		fmt.Fprintln(c, r.Key())
+		c.Close()
 	}
-	labels := clusterparts.Labels{"role": role}
-	maps.Copy(labels, cfg.labels)
-	attrs := membership.Attributes{Labels: labels}
-	if cfg.cpu > 0 {
-		attrs.Resources = map[string]int64{"cpu": cfg.cpu, "pods": 16}
-	}
-
-	sc := raftstore.Config{Name: cfg.name, Dir: filepath.Join(cfg.dir, "store"), Cluster: cfg.cluster, Learner: true}
-	if cfg.voter {
-		sc.Learner, sc.BootstrapExpect = false, 3
-	}
-	if n.store, err = raftstore.Open(sc); err != nil {
-		return nil, err
-	}
-	n.closers = append(n.closers, n.store.Close)
-	attrs.Offers = map[string]netip.AddrPort{"store": n.store.Advertised()}
-	gossip := membership.Config{Name: cfg.name, Cluster: cfg.cluster, Seeds: cfg.seeds, Attributes: attrs,
-		ProbeInterval: 100 * time.Millisecond, ProbeTimeout: 50 * time.Millisecond, GossipInterval: 20 * time.Millisecond}
-	if n.members, err = membership.Open(gossip); err != nil {
-		return nil, err
-	}
-	n.closers = append(n.closers, n.members.Close)
-	if n.serviceTracker, err = service.NewTracker(service.TrackerConfig{}); err != nil {
-		return nil, err
-	}
-	if n.policyTracker, err = netpolicy.NewTracker(netpolicy.TrackerConfig{}); err != nil {
-		return nil, err
-	}
-	if n.podAddrs, err = service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{cfg.machine.testbed.podNetwork(cfg.machine.index)}}); err != nil {
-		return nil, err
-	}
-	if n.zone, err = dns.NewZone(dns.ZoneConfig{Origin: origin}); err != nil {
-		return nil, err
-	}
-	if n.dnsServer, err = dns.Open(dns.Config{Routes: map[string]dns.Source{origin: n.zone}}); err != nil {
-		return nil, err
-	}
-	n.closers = append(n.closers, n.dnsServer.Close)
-	if err := n.openDataPlane(cfg); err != nil {
-		return nil, err
-	}
-	n.pods = table.New[Pod](n.store, "/pods/")
-	n.services = table.New[clusterparts.Service](n.store, "/services/")
-	n.policies = table.New[netpolicy.NetworkPolicy](n.store, "/policies/")
-	n.wireParts()
-	return n, nil
 }
 
-// openDataPlane opens the proxy and the policy enforcer. In user space one proxy serves all machines and checks the policy
-// before each connection.
-func (n *node) openDataPlane(cfg nodeConfig) (err error) {
-	if !cfg.proxied {
-		return nil
-	}
-	pc := proxy.Config{Node: n.name, NetNS: n.machine.namespacePath(), Mode: proxy.NFTables, OnClose: proxy.Keep}
-	if !n.machine.testbed.kernel {
-		pc.Mode, pc.OnClose, pc.ClientAddress = proxy.Userspace, proxy.Remove, true
-		pc.Admit = netpolicy.AdmitFunc[proxy.Flow](n.policyTracker)
-	}
-	if n.proxy, err = proxy.Open(pc); err != nil {
-		return err
-	}
-	n.closers = append(n.closers, n.proxy.Close)
-	if !n.machine.testbed.kernel {
-		return nil
-	}
-	n.enforcer, err = netpolicy.Open(netpolicy.Config{Node: n.name, NetNS: n.machine.namespacePath(), OnClose: netpolicy.Keep})
-	if err != nil {
-		return err
-	}
-	n.closers = append(n.closers, n.enforcer.Close)
-	return nil
-}
+const port = 8080 // of the service and of its pods
 
-// wireParts wires the parts: these lines are what makes them a cluster.
-func (n *node) wireParts() {
-	running, stop := context.WithCancel(context.Background())
-	n.stop = stop
-	g, ctx := errgroup.WithContext(running)
-	g.Go(func() error { return n.store.Discover(ctx, clusterparts.Map(n.members.Watch, storePeer)) })
-	g.Go(func() error {
-		return clusterparts.Follow(ctx, n.serviceTracker.Sync,
-			clusterparts.In(n.services.Watch, n.serviceTracker.SetService, n.serviceTracker.DeleteService),
-			clusterparts.In(clusterparts.Map(n.pods.Watch, netPod), n.serviceTracker.SetPod, n.serviceTracker.DeletePod),
-			clusterparts.In(clusterparts.Map(n.members.Watch, netNode), n.serviceTracker.SetNode, n.serviceTracker.DeleteNode))
-	})
-	g.Go(func() error {
-		return clusterparts.Follow(ctx, n.policyTracker.Sync,
-			clusterparts.In(n.policies.Watch, n.policyTracker.SetPolicy, n.policyTracker.DeletePolicy),
-			clusterparts.In(clusterparts.Map(n.pods.Watch, netPod), n.policyTracker.SetPod, n.policyTracker.DeletePod))
-	})
-	g.Go(func() error { return n.zone.Follow(ctx, n.serviceTracker.Watch) })
-	if n.proxy != nil {
-		g.Go(func() error { return n.proxy.Follow(ctx, n.serviceTracker.Watch) })
+var (
+	// webSet keeps three copies running, on different nodes if it can.
+	webSet = workload.Set{Replicas: 3, Pod: workload.Pod{
+		Labels:   clusterparts.Labels{"app": "web"},
+		Ports:    []clusterparts.PodPort{{Name: "http", Port: port}},
+		Requests: map[string]int64{"cpu": 2000},
+	}}
+	// webService gives them one name and one virtual IP.
+	webService = clusterparts.Service{
+		Selector: clusterparts.Labels{"app": "web"},
+		Ports:    []clusterparts.ServicePort{{Name: "http", Port: port}},
 	}
-	if n.enforcer != nil {
-		g.Go(func() error { return n.enforcer.Follow(ctx, n.policyTracker) })
-	}
-	g.Go(func() error { return n.store.Lead(ctx, "/scheduler", []byte(n.name), n.schedule) })
-	g.Go(func() error { return n.runPods(ctx) })
-	n.wiring.Go(func() {
-		if err := g.Wait(); running.Err() == nil {
-			n.wiringErr = err // the part that failed ended the others
-		}
-	})
-}
+	// webClients are the pods that the policy lets in.
+	webClients = clusterparts.Labels{"app": "client"}
+)
 
-// schedule places pods for as long as this node leads.
-func (n *node) schedule(ctx context.Context, held *raftstore.Held) error {
-	move := func(ctx context.Context, key, to string) error {
-		_, err := n.pods.Update(ctx, key, func(p *Pod) error {
-			p.Node, p.Addr, p.Ready = to, netip.Addr{}, false
-			return nil
-		}, raftstore.If(held.Fence()))
-		if errors.Is(err, raftstore.ErrNotFound) {
-			return nil // deleted meanwhile: the watch will say so
-		}
-		return err
-	}
-	return loop.Run(ctx, loop.Config{
-		Nodes: clusterparts.Map(n.members.Watch, schedNode),
-		Pods:  clusterparts.Map(n.pods.Watch, schedPod),
-
-		LostAfter: time.Second, // membership is sure when it says that a node is gone
-
-		Bind: func(ctx context.Context, p scheduler.Placement) error { return move(ctx, p.Pod.String(), p.Node) },
-		Evict: func(ctx context.Context, pod scheduler.PodRef, _ string) error {
-			return move(ctx, pod.String(), "")
-		},
-	})
-}
-
-// runPods runs the pods that were placed on this node: what a kubelet does.
-func (n *node) runPods(ctx context.Context) error {
-	mine := clusterparts.Map(n.pods.Watch, func(p Pod) (Pod, bool) { return p, p.Node == n.name })
-	return clusterparts.Follow(ctx, nil, clusterparts.In(mine,
-		func(p Pod) error { return n.runPod(ctx, p) },
-		func(key string) error {
-			n.podAddrs.Free(key)
-			return n.machine.stopPod(key)
-		}))
-}
-
-func (n *node) runPod(ctx context.Context, p Pod) error {
-	if p.Ready {
-		// It runs already, perhaps since before this node was restarted.
-		if err := n.podAddrs.TakeAddr(p.Key(), p.Addr); err != nil {
+// putPods asks for the web servers and for two single pods. Like all writes it works through any node.
+func putPods(ctx context.Context, n *cluster.Node) error {
+	for _, name := range []string{"client", "stranger"} {
+		_, err := n.Pods.Put(ctx, "default/"+name, workload.Pod{
+			Labels:       clusterparts.Labels{"app": name},
+			Requests:     map[string]int64{"cpu": 500},
+			NodeSelector: clusterparts.Labels{"clients": "here"},
+		})
+		if err != nil {
 			return err
 		}
 	}
-	addr, err := n.podAddrs.Take(p.Key())
+	if _, err := n.Sets.Put(ctx, "default/web", webSet); err != nil {
+		return err
+	}
+	_, err := n.Sets.Wait(ctx, "default/web")
+	return err
+}
+
+// putServices returns when all nodes serve "web", and "web-pods", whose name stands for the pods' own addresses.
+func putServices(ctx context.Context, n *cluster.Node) error {
+	if _, err := n.Services.Put(ctx, "default/web", webService); err != nil {
+		return err
+	}
+	headless := webService
+	headless.Headless = true
+	rev, err := n.Services.Put(ctx, "default/web-pods", headless)
 	if err != nil {
 		return err
 	}
-	if n.enforcer != nil { // enforce the policy before the pod's link is up
-		isolated, _ := netPod(Pod{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Node: n.name, Addr: addr})
-		if err := n.enforcer.Add(ctx, isolated); err != nil {
-			return err
-		}
-	}
-	if err := n.machine.startPod(ctx, p.Key(), addr, port); err != nil {
+	return n.WaitRevision(ctx, rev)
+}
+
+// putPolicy returns when all nodes let only webClients reach the web servers.
+func putPolicy(ctx context.Context, n *cluster.Node) error {
+	servers, err := clusterparts.NewSelector(webSet.Pod.Labels)
+	if err != nil {
 		return err
 	}
-	if p.Ready && p.Addr == addr {
-		return nil
+	clients, err := clusterparts.NewSelector(webClients)
+	if err != nil {
+		return err
 	}
-	_, err = n.pods.Update(ctx, p.Key(), func(p *Pod) error {
-		if p.Node == n.name {
-			p.Addr, p.Ready = addr, true
-		}
-		return nil
+	rev, err := n.Policies.Put(ctx, "default/web", netpolicy.NetworkPolicy{
+		PodSelector: servers,
+		Types:       []netpolicy.Direction{netpolicy.Ingress},
+		Ingress:     []netpolicy.Rule{{Peers: []netpolicy.Peer{{Pods: clients}}, Ports: []netpolicy.Port{{Port: port}}}},
 	})
-	if errors.Is(err, raftstore.ErrNotFound) {
-		return nil
+	if err != nil {
+		return err
 	}
-	return err
-}
-
-// shutdown stops the node gracefully: the others expect it back, and its pods keep running.
-func (n *node) shutdown(ctx context.Context) error {
-	n.stop()
-	n.wiring.Wait()
-	return errors.Join(n.members.Shutdown(ctx), n.store.Shutdown(ctx), n.close())
-}
-
-// close stops the node at once; to the others it has crashed. Its error is also the fault that ended the wiring.
-func (n *node) close() (err error) {
-	if n.stop != nil {
-		n.stop()
-	}
-	for i := len(n.closers) - 1; i >= 0; i-- {
-		err = errors.Join(err, n.closers[i]())
-	}
-	n.closers = nil
-	n.wiring.Wait()
-	err, n.wiringErr = errors.Join(n.wiringErr, err), nil
-	return err
+	return n.WaitRevision(ctx, rev)
 }

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
 )
 
 // This file tests the story's checks: -break damages the cluster from outside just before a step, which must then fail.
@@ -19,27 +21,33 @@ const sabotagedLimit = 6 * time.Second
 // sabotaged returns a function that does the damage that st must notice, and then runs st.
 func sabotaged(st step) func(*story, context.Context) error {
 	return func(s *story, ctx context.Context) (err error) {
+		limit := sabotagedLimit
 		switch st.name {
 		case "gossip":
-			s.configs["n5"].cluster = "another"
+			s.configure = func(cfg *cluster.Config) {
+				if cfg.Name == "n5" {
+					cfg.Cluster = "another"
+				}
+			}
 		case "vote":
-			err = s.nodes["n3"].store.Close()
+			err = s.nodes["n3"].Store.Close()
 		case "place":
-			s.webCPU = 100_000
+			webSet.Pod.Requests["cpu"] = 100_000
 		case "service":
-			s.serviceSelector = clusterparts.Labels{"app": "nothing"}
+			webService.Selector = clusterparts.Labels{"app": "nothing"}
 		case "name":
-			err = s.nodes["n3"].dnsServer.Close()
+			err = s.nodes["n3"].DNS.Close()
 		case "reach", "restart":
-			err = s.stopWebServers()
+			s.stopWebServers()
 		case "deny":
-			s.allowedClients = nil // selects all pods
+			webClients = nil // selects all pods
 		case "failover":
 			err = s.stopFollower(ctx) // no majority is left when the leader stops too
 		case "rejoin":
-			err = os.RemoveAll(s.configs[s.stopped].dir)
+			err = os.RemoveAll(filepath.Join(s.dir, s.stopped))
 		case "worker":
-			err = s.makeWebPodsUnschedulable(ctx)
+			err = s.anyNode().Cordon(ctx, "n5") // no node will take the pods of n4
+			limit += s.leastFailover()
 		case "close":
 			var leaked *os.File
 			if leaked, err = os.Open(os.DevNull); err == nil {
@@ -49,41 +57,27 @@ func sabotaged(st step) func(*story, context.Context) error {
 		if err != nil {
 			return fmt.Errorf("sabotage: %w", err)
 		}
-		ctx, cancel := withLimit(ctx, sabotagedLimit)
+		ctx, cancel := withLimit(ctx, limit)
 		defer cancel()
 		return st.run(s, ctx)
 	}
 }
 
-// stopWebServers closes the listeners of the web pods, which still count as running.
-func (s *story) stopWebServers() (err error) {
+// stopWebServers ends the functions of the web pods, which still count as running.
+func (s *story) stopWebServers() {
 	for _, m := range s.testbed.machines {
-		for i := range 3 {
-			if p := m.pod(fmt.Sprint("default/web-", i)); p != nil {
-				err = errors.Join(err, p.ln.Close())
+		for _, p := range m.listProcesses() {
+			if strings.HasPrefix(p.key, "default/web-") {
+				p.cancel()
+				<-p.ended
 			}
 		}
 	}
-	return err
 }
 
 func (s *story) stopFollower(ctx context.Context) error {
-	if s.anyNode().store.Stats().Leader == "n3" {
+	if s.anyNode().Store.Stats().Leader == "n3" {
 		return s.stopNode(ctx, "n2")
 	}
 	return s.stopNode(ctx, "n3")
-}
-
-// makeWebPodsUnschedulable leaves the pods where they run, but no node will take them after an eviction.
-func (s *story) makeWebPodsUnschedulable(ctx context.Context) error {
-	for i := range 3 {
-		_, err := s.anyNode().pods.Update(ctx, fmt.Sprint("default/web-", i), func(p *Pod) error {
-			p.NodeSelector = clusterparts.Labels{"role": "none"}
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

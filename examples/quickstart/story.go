@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,8 +14,9 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/netpolicy"
-	"github.com/clusterparts/clusterparts/service"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -25,14 +27,10 @@ type story struct {
 	limit     time.Duration // for each step
 	kernel    bool
 
-	webCPU          int64 // requested by each web pod, in thousandths of a core
-	serviceSelector clusterparts.Labels
-	allowedClients  clusterparts.Labels // of the pods that the policy lets in
-
 	dir       string
 	testbed   *testbed
-	configs   map[string]*nodeConfig
-	nodes     map[string]*node // those that run
+	configure func(*cluster.Config)    // for sabotage
+	nodes     map[string]*cluster.Node // those that run
 	vip       netip.AddrPort
 	load      *loadClient
 	stopped   string // the node that failover stopped
@@ -62,8 +60,10 @@ var steps = []step{
 }
 
 const (
-	webName  = "web.default.svc." + origin
-	podsName = "web-pods.default.svc." + origin
+	webName  = "web.default.svc.cluster.local."
+	podsName = "web-pods.default.svc.cluster.local."
+
+	clientNode = "n5" // where the client and the stranger run
 )
 
 // runSteps runs the steps in order and stops at the first one that fails.
@@ -72,7 +72,8 @@ func (s *story) runSteps(ctx context.Context) (err error) {
 	if s.dir, err = os.MkdirTemp("", "quickstart"); err != nil {
 		return err
 	}
-	if err := s.setUp(ctx); err != nil {
+	s.nodes = map[string]*cluster.Node{}
+	if s.testbed, err = newTestbed(ctx, s.kernel, sortedKeys(roles)); err != nil {
 		return errors.Join(err, s.cleanUp())
 	}
 	for _, st := range steps {
@@ -99,7 +100,7 @@ func (s *story) cleanUp() (err error) {
 	}
 	for name, n := range s.nodes {
 		delete(s.nodes, name)
-		err = errors.Join(err, n.close())
+		err = errors.Join(err, n.Close())
 	}
 	if s.testbed != nil {
 		err = errors.Join(err, s.testbed.close())
@@ -109,53 +110,41 @@ func (s *story) cleanUp() (err error) {
 }
 
 func (s *story) startNode(name string) error {
-	cfg := *s.configs[name]
+	var join []string
 	if len(s.nodes) > 0 {
-		cfg.seeds = []string{s.anyNode().members.Addr().String()}
+		join = []string{s.anyNode().Addr().String()}
 	}
-	n, err := openNode(cfg)
+	m := s.testbed.machines[name]
+	n, err := openNode(name, join, func(cfg *cluster.Config) {
+		cfg.Dir, cfg.Failover = filepath.Join(s.dir, name), max(cfg.Failover, s.leastFailover())
+		if m.hostNode(cfg); s.configure != nil {
+			s.configure(cfg)
+		}
+	})
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, err)
 	}
-	s.nodes[name] = n
+	s.nodes[name], m.listen = n, n.Addr()
 	return nil
 }
 
-func (s *story) eachNode(f func(*node) error) (err error) {
+// leastFailover grows with -limit: on a machine that needs a long one, nodes stall for longer without being dead.
+func (s *story) leastFailover() time.Duration { return min(s.limit/8, time.Minute) }
+
+func (s *story) eachNode(f func(*cluster.Node) error) (err error) {
 	for _, name := range sortedKeys(s.nodes) {
 		err = errors.Join(err, f(s.nodes[name]))
 	}
 	return err
 }
 
-// setUp creates the machines, and configures the nodes and the application.
-func (s *story) setUp(ctx context.Context) (err error) {
-	if s.testbed, err = newTestbed(ctx, s.kernel, 5); err != nil {
-		return err
-	}
-	s.webCPU, s.serviceSelector, s.allowedClients = 2000, clusterparts.Labels{"app": "web"}, clusterparts.Labels{"app": "client"}
-	s.nodes, s.configs = map[string]*node{}, map[string]*nodeConfig{}
-	for i, m := range s.testbed.machines {
-		name := fmt.Sprint("n", i+1)
-		cfg := &nodeConfig{name: name, cluster: "quickstart", dir: filepath.Join(s.dir, name), machine: m, voter: i < 3}
-		switch name {
-		case "n4":
-			cfg.cpu, cfg.proxied = 4000, s.kernel
-		case "n5":
-			cfg.cpu, cfg.proxied, cfg.labels = 8000, true, clusterparts.Labels{"clients": "here"}
-		}
-		s.configs[name] = cfg
-	}
-	return nil
-}
-
 func (s *story) joinByGossip(ctx context.Context) error {
-	for _, name := range sortedKeys(s.configs) {
+	for _, name := range sortedKeys(roles) {
 		if err := s.startNode(name); err != nil {
 			return err
 		}
 	}
-	if err := s.eachNode(func(n *node) error { return n.members.WaitReady(ctx, 5) }); err != nil {
+	if err := s.eachNode(func(n *cluster.Node) error { return n.Members.WaitReady(ctx, 5) }); err != nil {
 		return err
 	}
 	s.printf("each of %s sees all five", strings.Join(sortedKeys(s.nodes), ", "))
@@ -163,12 +152,12 @@ func (s *story) joinByGossip(ctx context.Context) error {
 }
 
 func (s *story) awaitRaftCluster(ctx context.Context) error {
-	if err := s.eachNode(func(n *node) error { return n.store.WaitReady(ctx) }); err != nil {
+	if err := s.eachNode(func(n *cluster.Node) error { return cmp.Or(n.WaitReady(ctx), n.Store.WaitReady(ctx)) }); err != nil {
 		return err
 	}
 	return eventually(ctx, func() error {
 		voters, learners := []string{}, []string{}
-		for _, p := range s.nodes["n1"].store.Peers() {
+		for _, p := range s.nodes["n1"].Store.Peers() {
 			if p.Learner {
 				learners = append(learners, p.Name)
 			} else {
@@ -180,7 +169,7 @@ func (s *story) awaitRaftCluster(ctx context.Context) error {
 		if !slices.Equal(voters, []string{"n1", "n2", "n3"}) || !slices.Equal(learners, []string{"n4", "n5"}) {
 			return fmt.Errorf("voters %v, learners %v", voters, learners)
 		}
-		leader := s.nodes["n1"].store.Stats().Leader
+		leader := s.nodes["n1"].Store.Stats().Leader
 		if leader == "" {
 			return errors.New("no leader")
 		}
@@ -190,44 +179,34 @@ func (s *story) awaitRaftCluster(ctx context.Context) error {
 }
 
 func (s *story) placePods(ctx context.Context) error {
-	pods := []Pod{
-		{Name: "client", Labels: clusterparts.Labels{"app": "client"}, CPU: 500, NodeSelector: clusterparts.Labels{"clients": "here"}},
-		{Name: "stranger", Labels: clusterparts.Labels{"app": "stranger"}, CPU: 500, NodeSelector: clusterparts.Labels{"clients": "here"}},
+	if err := putPods(ctx, s.nodes["n2"]); err != nil {
+		return err
 	}
-	for i := range 3 {
-		pods = append(pods, Pod{Name: fmt.Sprint("web-", i), Labels: clusterparts.Labels{"app": "web"}, CPU: s.webCPU})
-	}
-	for _, p := range pods {
-		p.Namespace = "default"
-		if _, err := s.nodes["n2"].pods.Put(ctx, p.Key(), p); err != nil {
-			return err
-		}
-	}
-	return s.awaitPods(ctx, func(pods map[string]Pod) error {
+	return s.awaitPods(ctx, func(pods map[string]workload.Pod) error {
 		on := map[string]int{}
 		for _, p := range pods {
-			on[p.Node]++
+			on[p.Status.Node]++
 		}
 		if on["n4"] == 0 || on["n5"] == 0 {
 			return fmt.Errorf("not on both workers: %v", on)
 		}
 		for _, name := range sortedKeys(pods) {
-			s.printf("%s runs on %s at %v", name, pods[name].Node, pods[name].Addr)
+			s.printf("%s runs on %s at %v", name, pods[name].Status.Node, pods[name].Status.Addrs[0])
 		}
 		return nil
 	})
 }
 
 // awaitPods waits until all pods are ready and holds accepts them.
-func (s *story) awaitPods(ctx context.Context, holds func(map[string]Pod) error) error {
+func (s *story) awaitPods(ctx context.Context, holds func(map[string]workload.Pod) error) error {
 	return eventually(ctx, func() error {
-		pods := map[string]Pod{}
-		for row, err := range s.anyNode().pods.All(ctx) {
+		pods := map[string]workload.Pod{}
+		for row, err := range s.anyNode().Pods.All(ctx) {
 			if err != nil {
 				return err
 			}
-			if !row.Value.Ready {
-				return fmt.Errorf("%s is not running (node %q)", row.Key, row.Value.Node)
+			if !row.Value.Status.Ready {
+				return fmt.Errorf("%s is not running (node %q)", row.Key, row.Value.Status.Node)
 			}
 			pods[row.Key] = row.Value
 		}
@@ -239,56 +218,32 @@ func (s *story) awaitPods(ctx context.Context, holds func(map[string]Pod) error)
 }
 
 // anyNode is a node that runs.
-func (s *story) anyNode() *node { return s.nodes[sortedKeys(s.nodes)[0]] }
+func (s *story) anyNode() *cluster.Node { return s.nodes[sortedKeys(s.nodes)[0]] }
 
 func (s *story) createService(ctx context.Context) error {
-	pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{s.testbed.vips()}})
+	if err := putServices(ctx, s.nodes["n1"]); err != nil {
+		return err
+	}
+	row, err := s.nodes["n1"].Services.Get(ctx, "default/web")
 	if err != nil {
 		return err
 	}
-	vip, err := pool.Take("default/web")
-	if err != nil {
-		return err
-	}
-	s.vip = netip.AddrPortFrom(vip, port)
-	ports := []clusterparts.ServicePort{{Name: "http", Port: port}}
-	web := clusterparts.Service{Namespace: "default", Name: "web", Selector: s.serviceSelector, VIPs: []netip.Addr{vip}, Ports: ports}
-	each := clusterparts.Service{Namespace: "default", Name: "web-pods", Selector: s.serviceSelector, Headless: true, Ports: ports}
-	var rev uint64
-	for _, svc := range []clusterparts.Service{web, each} {
-		rev, err = s.nodes["n1"].services.Put(ctx, svc.Key(), svc)
-		if err != nil {
-			return err
-		}
-	}
-	if err := s.eachDataPlane(func(n *node) error { return n.proxy.WaitRevision(ctx, rev) }); err != nil {
-		return err
-	}
-	return s.eachNode(func(n *node) error {
+	s.vip = netip.AddrPortFrom(row.Value.VIPs[0], port)
+	return s.eachNode(func(n *cluster.Node) error {
 		return eventually(ctx, func() error {
-			services, err := clusterparts.Collect(ctx, n.serviceTracker.Watch)
+			services, err := clusterparts.Collect(ctx, n.Endpoints.Watch)
 			if err != nil {
 				return err
 			}
-			use, _ := services["default/web"].For("http", false, n.name, "", clusterparts.ToVIP)
+			use, _ := services["default/web"].For("http", false, n.Name(), "", clusterparts.ToVIP)
 			if len(use) != 3 {
-				return fmt.Errorf("%s: %d endpoints", n.name, len(use))
+				return fmt.Errorf("%s: %d endpoints", n.Name(), len(use))
 			}
-			if n.name == "n1" {
+			if n.Name() == "n1" {
 				s.printf("%v has %d endpoints: %s", s.vip, len(use), formatTargets(use))
 			}
 			return nil
 		})
-	})
-}
-
-// eachDataPlane calls f for each node with a data plane.
-func (s *story) eachDataPlane(f func(*node) error) error {
-	return s.eachNode(func(n *node) error {
-		if n.proxy == nil {
-			return nil
-		}
-		return f(n)
 	})
 }
 
@@ -301,22 +256,26 @@ func formatTargets(use []clusterparts.Target) string {
 	return strings.Join(all, ", ")
 }
 
-// resolver asks one node's DNS server.
-func resolver(n *node) *net.Resolver {
+// resolverFrom asks a node's DNS server, from its machine or from one of its pods.
+func resolverFrom(dial func(context.Context, string, string) (net.Conn, error), n *cluster.Node) *net.Resolver {
 	return &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, network, n.dnsServer.Addr().String())
+		return dial(ctx, network, n.DNS.Addr().String())
 	}}
 }
 
+func (s *story) resolver(n *cluster.Node) *net.Resolver {
+	return resolverFrom(s.testbed.machines[n.Name()].network.DialContext, n)
+}
+
 func (s *story) resolveNames(ctx context.Context) error {
-	err := s.eachNode(func(n *node) error {
+	err := s.eachNode(func(n *cluster.Node) error {
 		return eventually(ctx, func() error {
-			got, err := resolver(n).LookupHost(ctx, webName)
+			got, err := s.resolver(n).LookupHost(ctx, webName)
 			if err != nil {
 				return err
 			}
 			if !slices.Equal(got, []string{s.vip.Addr().String()}) {
-				return fmt.Errorf("%s: %s is %v", n.name, webName, got)
+				return fmt.Errorf("%s: %s is %v", n.Name(), webName, got)
 			}
 			return nil
 		})
@@ -325,7 +284,7 @@ func (s *story) resolveNames(ctx context.Context) error {
 		return err
 	}
 	s.printf("%s is %v on all %d nodes", webName, s.vip.Addr(), len(s.nodes))
-	_, srv, err := resolver(s.anyNode()).LookupSRV(ctx, "http", "tcp", webName)
+	_, srv, err := s.resolver(s.anyNode()).LookupSRV(ctx, "http", "tcp", webName)
 	if err != nil || len(srv) != 1 || srv[0].Port != port {
 		return fmt.Errorf("SRV of %s: %v %w", webName, srv, err)
 	}
@@ -335,19 +294,19 @@ func (s *story) resolveNames(ctx context.Context) error {
 
 // awaitEndpointNames waits until the headless service's name stands for the pods that run, on every node.
 func (s *story) awaitEndpointNames(ctx context.Context) error {
-	return s.awaitPods(ctx, func(pods map[string]Pod) error {
+	return s.awaitPods(ctx, func(pods map[string]workload.Pod) error {
 		var want []string
 		for _, p := range pods {
 			if p.Labels["app"] == "web" {
-				want = append(want, p.Addr.String())
+				want = append(want, p.Status.Addrs[0].String())
 			}
 		}
 		slices.Sort(want)
-		err := s.eachNode(func(n *node) error {
-			got, err := resolver(n).LookupHost(ctx, podsName)
+		err := s.eachNode(func(n *cluster.Node) error {
+			got, err := s.resolver(n).LookupHost(ctx, podsName)
 			slices.Sort(got)
 			if err != nil || !slices.Equal(got, want) {
-				return fmt.Errorf("%s: %s is %v, want %v: %w", n.name, podsName, got, want, orNone(err))
+				return fmt.Errorf("%s: %s is %v, want %v: %w", n.Name(), podsName, got, want, orNone(err))
 			}
 			return nil
 		})
@@ -358,16 +317,27 @@ func (s *story) awaitEndpointNames(ctx context.Context) error {
 	})
 }
 
-// process is a pod as it runs now; clients and strangers are on n5.
-func (s *story) process(pod string) *process { return s.configs["n5"].machine.pod("default/" + pod) }
+// process is the client or the stranger.
+func (s *story) process(pod string) *process {
+	return s.testbed.machines[clientNode].findProcess("default/" + pod)
+}
+
+// resolveService looks the service up from a pod.
+func (s *story) resolveService(ctx context.Context, from *process) (netip.AddrPort, error) {
+	got, err := resolverFrom(from.DialContext, s.nodes[clientNode]).LookupNetIP(ctx, "ip4", webName)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	return netip.AddrPortFrom(got[0].Unmap(), port), nil
+}
 
 // connectByName resolves the service's name and connects to it from a pod.
 func (s *story) connectByName(ctx context.Context, pod string) (string, error) {
-	got, err := resolver(s.nodes["n5"]).LookupNetIP(ctx, "ip4", webName)
+	to, err := s.resolveService(ctx, s.process(pod))
 	if err != nil {
 		return "", err
 	}
-	return s.process(pod).fetchName(ctx, netip.AddrPortFrom(got[0].Unmap(), port))
+	return s.process(pod).fetchName(ctx, to)
 }
 
 func (s *story) reachService(ctx context.Context) error {
@@ -392,32 +362,7 @@ func (s *story) reachService(ctx context.Context) error {
 }
 
 func (s *story) applyPolicy(ctx context.Context) error {
-	web, err := clusterparts.NewSelector(clusterparts.Labels{"app": "web"})
-	if err != nil {
-		return err
-	}
-	clients, err := clusterparts.NewSelector(s.allowedClients)
-	if err != nil {
-		return err
-	}
-	policy := netpolicy.NetworkPolicy{Namespace: "default", Name: "web", PodSelector: web, Types: []netpolicy.Direction{netpolicy.Ingress},
-		Ingress: []netpolicy.Rule{{Peers: []netpolicy.Peer{{Pods: clients}}, Ports: []netpolicy.Port{{Port: port}}}}}
-	rev, err := s.nodes["n3"].policies.Put(ctx, policy.Key(), policy)
-	if err != nil {
-		return err
-	}
-	err = s.eachDataPlane(func(n *node) error {
-		if n.enforcer != nil {
-			return n.enforcer.WaitRevision(ctx, rev)
-		}
-		return eventually(ctx, func() error { // in user space the proxy asks the rules themselves
-			if at := n.policyTracker.Policies().Revision(); at < rev {
-				return fmt.Errorf("rules at revision %d of %d", at, rev)
-			}
-			return nil
-		})
-	})
-	if err != nil {
+	if err := putPolicy(ctx, s.nodes["n3"]); err != nil {
 		return err
 	}
 	for range 10 {
@@ -430,10 +375,10 @@ func (s *story) applyPolicy(ctx context.Context) error {
 	}
 	target := s.anyWebPod()
 	for _, pod := range []string{"client", "stranger"} {
-		d := s.nodes["n5"].policyTracker.Policies().Allowed(netpolicy.Flow{Src: netip.AddrPortFrom(s.process(pod).addr, 0), Dst: target})
+		d := s.nodes[clientNode].Policy.Policies().Allowed(netpolicy.Flow{Src: netip.AddrPortFrom(s.process(pod).addr, 0), Dst: target})
 		s.printf("the %s: allowed %v, %v", pod, d.Allow, d.Ingress)
 	}
-	err = s.eachDataPlane(func(n *node) error { return s.reportCounters(ctx, n) })
+	err := errors.Join(s.reportCounters(ctx, s.nodes["n4"]), s.reportCounters(ctx, s.nodes["n5"]))
 	if err == nil && s.kernel && s.dropped == 0 {
 		return errors.New("no kernel has counted a packet that policy dropped")
 	}
@@ -443,7 +388,7 @@ func (s *story) applyPolicy(ctx context.Context) error {
 // checkStrangerDenied tries several times at once: in the kernel a denied packet is dropped, and each connect waits for
 // an answer that does not come. The name resolves all the same: it is the connect that must fail.
 func (s *story) checkStrangerDenied(ctx context.Context) error {
-	got, err := resolver(s.nodes["n5"]).LookupNetIP(ctx, "ip4", webName)
+	to, err := s.resolveService(ctx, s.process("stranger"))
 	if err != nil {
 		return err
 	}
@@ -452,7 +397,7 @@ func (s *story) checkStrangerDenied(ctx context.Context) error {
 	var g errgroup.Group
 	for range 5 {
 		g.Go(func() error {
-			who, err := s.process("stranger").fetchName(ctx, netip.AddrPortFrom(got[0].Unmap(), port))
+			who, err := s.process("stranger").fetchName(ctx, to)
 			if err == nil {
 				return fmt.Errorf("the stranger was answered by %s", who)
 			}
@@ -464,9 +409,9 @@ func (s *story) checkStrangerDenied(ctx context.Context) error {
 
 // anyWebPod is the address of one of the service's pods.
 func (s *story) anyWebPod() netip.AddrPort {
-	for row, err := range s.anyNode().pods.All(context.Background()) {
-		if err == nil && row.Value.Labels["app"] == "web" {
-			return netip.AddrPortFrom(row.Value.Addr, port)
+	for row, err := range s.anyNode().Pods.All(context.Background()) {
+		if err == nil && row.Value.Labels["app"] == "web" && row.Value.Status.Ready {
+			return netip.AddrPortFrom(row.Value.Status.Addrs[0], port)
 		}
 	}
 	return netip.AddrPort{}
