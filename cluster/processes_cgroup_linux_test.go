@@ -78,6 +78,24 @@ func TestCgroupEnforcesLimits(t *testing.T) {
 	}
 }
 
+func TestCgroupIsMadeForLimitsByDefault(t *testing.T) {
+	t.Parallel()
+	const parent = "/sys/fs/cgroup/clusterparts"
+	if _, err := os.Stat(parent); filepath.Dir(makeTestCgroup(t, "pids")) != filepath.Dir(parent) || err == nil {
+		t.Skip("the default cgroup cannot be made, or is another's")
+	}
+	t.Cleanup(func() { check(t, os.Remove(parent)) })
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	for name, limits := range map[string]map[string]int64{"limited": {"pids": 10}, "free": nil} {
+		job := shellJob("cat /proc/self/cgroup")
+		job.Limits = limits
+		h.putPod(name, job)
+		if h.awaitExit(name); strings.Contains(h.readLog(name), "/clusterparts/default_") != (limits != nil) {
+			t.Errorf("%s ran in %q", name, h.readLog(name))
+		}
+	}
+}
+
 func TestUnenforcedLimitsAreNamedOnce(t *testing.T) {
 	t.Parallel()
 	var processes cluster.Processes
