@@ -36,3 +36,21 @@ func TestSeedsAreRepeatable(t *testing.T) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
+
+func TestRaceSample(t *testing.T) {
+	t.Setenv(SeedEnv, "42")
+	want := []int{0, 1, 2, 3, 4, 5, 6, 7}
+	if raceDetector && Factor() < 1 {
+		want = []int{2, 6}
+	}
+	var got []int
+	isSampled := RaceSample(t, 4)
+	for i := range 8 {
+		if isSampled(i) {
+			got = append(got, i)
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -15,13 +15,7 @@ const SeedEnv = "CLUSTERPARTS_SEED"
 // test's log names the first one, and [SeedEnv] set to it repeats them.
 func Seeds(t testing.TB, n int) iter.Seq[uint64] {
 	t.Helper()
-	first := uint64(rand.Uint32())
-	if s := os.Getenv(SeedEnv); s != "" {
-		var err error
-		if first, err = strconv.ParseUint(s, 10, 64); err != nil {
-			t.Fatalf("%s: %v", SeedEnv, err)
-		}
-	}
+	first := drawFirstSeed(t)
 	count := uint64(N(n))
 	t.Logf("%d seeds; %s=%d repeats them", count, SeedEnv, first)
 	return func(yield func(uint64) bool) {
@@ -31,4 +25,16 @@ func Seeds(t testing.TB, n int) iter.Seq[uint64] {
 			}
 		}
 	}
+}
+
+func drawFirstSeed(t testing.TB) uint64 {
+	t.Helper()
+	first := uint64(rand.Uint32())
+	if s := os.Getenv(SeedEnv); s != "" {
+		var err error
+		if first, err = strconv.ParseUint(s, 10, 64); err != nil {
+			t.Fatalf("%s: %v", SeedEnv, err)
+		}
+	}
+	return first
 }
