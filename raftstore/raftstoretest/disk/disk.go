@@ -109,14 +109,14 @@ type dirChange struct {
 }
 
 type inode struct {
-	data    []byte // visible contents
-	durable []byte // as of the last sync
+	data    contents // visible contents
+	durable contents // as of the last sync
 	pending []pendingWrite
 }
 
 type pendingWrite struct {
 	off  int64
-	data []byte // nil: a truncation to off
+	data []byte // read only; nil: a truncation to off
 }
 
 // New returns an empty disk.
@@ -168,7 +168,12 @@ func (d *Disk) ReadFile(name string) ([]byte, error) {
 	if n == nil {
 		return nil, notExistError("read", name)
 	}
-	return slices.Clone(n.data), nil
+	if n.data.head == nil && n.data.size == 0 {
+		return nil, nil
+	}
+	data := make([]byte, n.data.size)
+	copy(data, n.data.head)
+	return data, nil
 }
 
 // WriteFile durably creates or replaces a file, for tests that corrupt one. nil data removes the file.
@@ -176,14 +181,15 @@ func (d *Disk) WriteFile(name string, data []byte) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if old := d.names[name]; old != nil {
-		d.used -= int64(len(old.data))
+		d.used -= old.data.size
 	}
 	if data == nil {
 		delete(d.names, name)
 		delete(d.durable, name)
 		return
 	}
-	n := &inode{data: slices.Clone(data), durable: slices.Clone(data)}
+	given := contents{data, int64(len(data))}
+	n := &inode{data: given.cloneContents(), durable: given.cloneContents()}
 	d.used += int64(len(data))
 	d.dirs[filepath.Dir(name)] = true
 	d.names[name], d.durable[name] = n, n
@@ -205,7 +211,7 @@ func (d *Disk) Kill() *Disk {
 	maps.Copy(out.dirs, d.dirs)
 	for name, n := range d.names {
 		out.names[name] = copyOf(n)
-		out.used += int64(len(n.data))
+		out.used += n.data.size
 	}
 	for name, n := range d.durable {
 		out.durable[name] = copyOf(n)
@@ -232,9 +238,9 @@ func (d *Disk) Crash(rng *rand.Rand) *Disk {
 	maps.Copy(out.dirs, d.dirs)
 	for name, n := range d.durable {
 		n.dropUnsyncedWrites(rng)
-		m := &inode{data: n.durable, durable: slices.Clone(n.durable)}
+		m := &inode{data: n.durable, durable: n.durable.cloneContents()}
 		out.names[name], out.durable[name] = m, m
-		out.used += int64(len(m.data))
+		out.used += m.data.size
 	}
 	return out
 }
@@ -249,7 +255,7 @@ func (c *dirChange) applyToEntries(names map[string]*inode) {
 }
 
 func (n *inode) cloneInode() *inode {
-	return &inode{data: slices.Clone(n.data), durable: slices.Clone(n.durable), pending: slices.Clone(n.pending)}
+	return &inode{data: n.data.cloneContents(), durable: n.durable.cloneContents(), pending: slices.Clone(n.pending)}
 }
 
 // sector is the unit of atomic writes.
@@ -264,16 +270,16 @@ func (n *inode) dropUnsyncedWrites(rng *rand.Rand) {
 		switch k := rng.Intn(4); {
 		case k == 0: // lost
 		case w.data == nil || k == 1: // complete
-			n.durable = w.applyToContents(n.durable)
+			w.applyToContents(&n.durable)
 		case k == 2: // a prefix
 			w.data = w.data[:rng.Intn(len(w.data)+1)]
-			n.durable = w.applyToContents(n.durable)
+			w.applyToContents(&n.durable)
 		default: // some sectors
 			for from := int64(0); from < int64(len(w.data)); {
 				to := min((w.off+from)/sector*sector+sector-w.off, int64(len(w.data)))
 				if rng.Intn(2) == 0 {
 					part := pendingWrite{w.off + from, w.data[from:to]}
-					n.durable = part.applyToContents(n.durable)
+					part.applyToContents(&n.durable)
 				}
 				from = to
 			}
@@ -281,23 +287,12 @@ func (n *inode) dropUnsyncedWrites(rng *rand.Rand) {
 	}
 }
 
-func (w *pendingWrite) applyToContents(b []byte) []byte {
+func (w *pendingWrite) applyToContents(c *contents) {
 	if w.data == nil {
-		return resizeContents(b, w.off)
+		c.truncateTo(w.off)
+	} else if len(w.data) > 0 {
+		c.writeRange(w.data, w.off)
 	}
-	if len(w.data) == 0 {
-		return b
-	}
-	b = resizeContents(b, max(int64(len(b)), w.off+int64(len(w.data))))
-	copy(b[w.off:], w.data)
-	return b
-}
-
-func resizeContents(b []byte, size int64) []byte {
-	if size <= int64(len(b)) {
-		return b[:size:size] // clip, so that the file grows back with zeros
-	}
-	return append(b, make([]byte, size-int64(len(b)))...)
 }
 
 // runDiskCall consults the interceptor and, unless that injects a fault, calls f with mu held.
@@ -376,9 +371,9 @@ func (d *Disk) Create(name string) (f wal.File, err error) {
 			n = &inode{}
 			d.recordDirChange(dirChange{to: name, node: n})
 		}
-		if len(n.data) > 0 {
-			d.used -= int64(len(n.data))
-			n.data = nil
+		if n.data.size > 0 {
+			d.used -= n.data.size
+			n.data = contents{}
 			n.pending = append(n.pending, pendingWrite{})
 		}
 		f = d.newFileHandle(name, n)
@@ -408,7 +403,7 @@ func (d *Disk) Rename(from, to string) error {
 			return notExistError("rename", from)
 		}
 		if old := d.names[to]; old != nil && old != n {
-			d.used -= int64(len(old.data))
+			d.used -= old.data.size
 		}
 		d.recordDirChange(dirChange{from: from, to: to, node: n})
 		return nil
@@ -422,7 +417,7 @@ func (d *Disk) Remove(name string) error {
 		if n == nil {
 			return notExistError("remove", name)
 		}
-		d.used -= int64(len(n.data))
+		d.used -= n.data.size
 		d.recordDirChange(dirChange{from: name})
 		return nil
 	})

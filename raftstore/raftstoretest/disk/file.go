@@ -41,10 +41,7 @@ func (f *file) runFileCall(op Op, do func() error, onFault func(Fault)) error {
 
 func (f *file) ReadAt(p []byte, off int64) (n int, err error) {
 	err = f.runFileCall(Op{Kind: Read, Off: off, Len: len(p)}, func() error {
-		if off < int64(len(f.n.data)) {
-			n = copy(p, f.n.data[off:])
-		}
-		if n < len(p) {
+		if n = f.n.data.readRange(p, off); n < len(p) {
 			return io.EOF
 		}
 		return nil
@@ -54,7 +51,7 @@ func (f *file) ReadAt(p []byte, off int64) (n int, err error) {
 
 // checkCapacity returns ErrFull if a write would exceed the capacity.
 func (f *file) checkCapacity(p []byte, off int64) error {
-	grow := max(0, off+int64(len(p))-int64(len(f.n.data)))
+	grow := max(0, off+int64(len(p))-f.n.data.size)
 	if f.d.capacity > 0 && f.d.used+grow > f.d.capacity {
 		return &fs.PathError{Op: "write", Path: f.name, Err: ErrFull}
 	}
@@ -63,10 +60,10 @@ func (f *file) checkCapacity(p []byte, off int64) error {
 
 // writeVisible makes a write visible but not durable.
 func (f *file) writeVisible(p []byte, off int64) pendingWrite {
-	w := pendingWrite{off, slices.Clone(p)}
-	f.d.used -= int64(len(f.n.data))
-	f.n.data = w.applyToContents(f.n.data)
-	f.d.used += int64(len(f.n.data))
+	w := pendingWrite{off, readOnlyCopy(p)}
+	f.d.used -= f.n.data.size
+	w.applyToContents(&f.n.data)
+	f.d.used += f.n.data.size
 	return w
 }
 
@@ -120,13 +117,13 @@ func (f *file) makeDurable(w pendingWrite) {
 			left = append(left, q)
 			continue
 		}
-		f.n.durable = q.applyToContents(f.n.durable)
+		q.applyToContents(&f.n.durable)
 		for i := range left {
 			left[i].data = left[i].data[:min(int64(len(left[i].data)), max(0, q.off-left[i].off))]
 		}
 	}
 	f.n.pending = left
-	f.n.durable = w.applyToContents(f.n.durable)
+	w.applyToContents(&f.n.durable)
 	for i := range f.n.pending {
 		q := &f.n.pending[i]
 		from, to := max(q.off, w.off), min(q.off+int64(len(q.data)), w.off+int64(len(w.data)))
@@ -140,7 +137,7 @@ func (f *file) makeDurable(w pendingWrite) {
 func (f *file) Sync() error {
 	return f.runFileCall(Op{Kind: Sync}, func() error {
 		for i := range f.n.pending {
-			f.n.durable = f.n.pending[i].applyToContents(f.n.durable)
+			f.n.pending[i].applyToContents(&f.n.durable)
 		}
 		f.n.pending = nil
 		return nil
@@ -153,8 +150,8 @@ func (f *file) Sync() error {
 
 func (f *file) Truncate(size int64) error {
 	return f.runFileCall(Op{Kind: Truncate, Off: size}, func() error {
-		f.d.used += size - int64(len(f.n.data))
-		f.n.data = resizeContents(f.n.data, size)
+		f.d.used += size - f.n.data.size
+		f.n.data.truncateTo(size)
 		f.n.pending = append(f.n.pending, pendingWrite{off: size})
 		return nil
 	}, nil)
@@ -162,7 +159,7 @@ func (f *file) Truncate(size int64) error {
 
 func (f *file) Size() (size int64, err error) {
 	err = f.runFileCall(Op{Kind: Size}, func() error {
-		size = int64(len(f.n.data))
+		size = f.n.data.size
 		return nil
 	}, nil)
 	return size, err
