@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -53,12 +54,13 @@ type listed struct {
 	Standard   bool
 	Module     *struct{ Path string }
 	Imports    []string
+	Deps       []string // direct and indirect
 }
 
 // golist runs go list for Linux, regardless of the host system.
 func golist(t *testing.T, args ...string) []listed {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", append([]string{"list", "-json=ImportPath,Standard,Module,Imports"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), "go", append([]string{"list", "-json=ImportPath,Standard,Module,Imports,Deps"}, args...)...)
 	cmd.Env = append(os.Environ(), "GOOS=linux", "GOARCH=amd64", "CGO_ENABLED=0")
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
@@ -77,32 +79,41 @@ func golist(t *testing.T, args ...string) []listed {
 	return all
 }
 
-// modulesOf returns the modules that pkgs link, excluding this one.
-func modulesOf(t *testing.T, pkgs ...string) []string {
+// modulesOf returns the modules that pkgs link, excluding this one. graph holds all packages by import path.
+func modulesOf(t *testing.T, graph map[string]listed, pkgs ...string) []string {
 	t.Helper()
 	set := map[string]bool{}
-	for _, p := range golist(t, append([]string{"-deps"}, pkgs...)...) {
-		if p.Module != nil && p.Module.Path != module {
-			set[p.Module.Path] = true
+	for _, pkg := range pkgs {
+		if _, ok := graph[pkg]; !ok {
+			t.Fatalf("there is no package %s", pkg)
+		}
+		for _, dep := range graph[pkg].Deps {
+			if m := graph[dep].Module; m != nil && m.Path != module {
+				set[m.Path] = true
+			}
 		}
 	}
 	return slices.Sorted(maps.Keys(set))
 }
 
 func TestLinkedModules(t *testing.T) {
+	graph := map[string]listed{}
+	for _, p := range golist(t, "-deps", "./...") {
+		graph[p.ImportPath] = p
+	}
 	var all []string
 	for p, limit := range linked {
 		pkg := strings.TrimSuffix(module+"/"+p, "/")
 		all = append(all, pkg)
-		if got := modulesOf(t, pkg); len(got) > limit {
+		if got := modulesOf(t, graph, pkg); len(got) > limit {
 			t.Errorf("%s links %d modules, at most %d: %v", pkg, len(got), limit, got)
 		}
 	}
-	if got := modulesOf(t, all...); len(got) > linkedTogether {
+	if got := modulesOf(t, graph, all...); len(got) > linkedTogether {
 		t.Errorf("all packages link %d modules, at most %d: %v", len(got), linkedTogether, got)
 	}
 	for p, limit := range linkedAbove {
-		if got := modulesOf(t, module+"/"+p); len(got) > limit {
+		if got := modulesOf(t, graph, module+"/"+p); len(got) > limit {
 			t.Errorf("%s links %d modules, at most %d: %v", p, len(got), limit, got)
 		}
 	}
@@ -150,19 +161,30 @@ func forTests(rel string) bool {
 	return strings.HasSuffix(rel, "test") || rel == "internal/leak" || rel == "internal/scale" || rel == "internal/memnet"
 }
 
-// source is one file of the module. Examples and nested modules are excluded.
+// source is one file of the module. Tests and nested modules are excluded.
 type source struct {
 	rel  string // slash-separated, from the root of the module
 	dir  string
-	test bool
 	file *ast.File
 }
 
 func sources(t *testing.T) (*token.FileSet, []source) {
 	t.Helper()
-	fset := token.NewFileSet()
-	var all []source
-	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
+	all, err := parseSources()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(all) == 0 {
+		t.Fatal("no source found")
+	}
+	return sourcePositions, all
+}
+
+var sourcePositions = token.NewFileSet()
+
+// parseSources parses the module once for all tests.
+var parseSources = sync.OnceValues(func() (all []source, err error) {
+	err = filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
@@ -178,31 +200,22 @@ func sources(t *testing.T) (*token.FileSet, []source) {
 			}
 			return nil
 		}
-		if !strings.HasSuffix(name, ".go") {
+		if !strings.HasSuffix(name, ".go") || strings.HasSuffix(name, "_test.go") {
 			return nil
 		}
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return err
 		}
-		f, err := parser.ParseFile(fset, path, text, parser.ParseComments|parser.SkipObjectResolution)
+		f, err := parser.ParseFile(sourcePositions, path, text, parser.ParseComments|parser.SkipObjectResolution)
 		if err != nil {
 			return err
 		}
-		all = append(all, source{
-			rel: filepath.ToSlash(path), dir: filepath.ToSlash(filepath.Dir(path)),
-			test: strings.HasSuffix(name, "_test.go"), file: f,
-		})
+		all = append(all, source{rel: filepath.ToSlash(path), dir: filepath.ToSlash(filepath.Dir(path)), file: f})
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if len(all) == 0 {
-		t.Fatal("no source found")
-	}
-	return fset, all
-}
+	return all, err
+})
 
 // forbidden lists the calls that a library must leave to the application.
 var forbidden = map[string][]string{
@@ -216,7 +229,7 @@ func TestLibraryLeavesItsHostAlone(t *testing.T) {
 	for _, s := range all {
 		// netns re-executes the program, and scale and leak control tests. Their package comments document this.
 		exempt := s.dir == "internal/netns" || forTests(s.dir)
-		if s.test || exempt || strings.HasPrefix(s.rel, "examples/") {
+		if exempt || strings.HasPrefix(s.rel, "examples/") {
 			continue
 		}
 		names := imports(s.file)
@@ -265,7 +278,7 @@ func imports(f *ast.File) map[string]string {
 func TestNoDependencyInTheAPI(t *testing.T) {
 	fset, all := sources(t)
 	for _, s := range all {
-		if s.test || strings.Contains("/"+s.dir+"/", "/internal/") || strings.HasPrefix(s.rel, "examples/") || strings.HasSuffix(s.dir, "adapter") {
+		if strings.Contains("/"+s.dir+"/", "/internal/") || strings.HasPrefix(s.rel, "examples/") || strings.HasSuffix(s.dir, "adapter") {
 			continue
 		}
 		names := imports(s.file)
@@ -348,9 +361,6 @@ func TestEveryPackageExplainsItself(t *testing.T) {
 	_, all := sources(t)
 	docs, dirs := map[string]bool{}, map[string]bool{}
 	for _, s := range all {
-		if s.test {
-			continue
-		}
 		dirs[s.dir] = true
 		docs[s.dir] = docs[s.dir] || s.file.Doc != nil
 	}
