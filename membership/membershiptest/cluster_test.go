@@ -2,6 +2,7 @@ package membershiptest_test
 
 import (
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +16,9 @@ func TestMain(m *testing.M) { leak.Main(m) }
 
 // Each kind of fault and its repair take effect, in both real and virtual time.
 func TestCluster(t *testing.T) {
+	leak.Check(t) // for the subtests in real time, which mostly wait and so run all at once
+	var inRealTime sync.WaitGroup
+	defer inRealTime.Wait()
 	for what, f := range map[string]func(t *testing.T, c *membershiptest.Cluster){
 		"partition": func(t *testing.T, c *membershiptest.Cluster) {
 			c.Partition([]string{"n0", "n1"}, []string{"n2"})
@@ -83,7 +87,6 @@ func TestCluster(t *testing.T) {
 		},
 	} {
 		test := func(t *testing.T) {
-			leak.Check(t)
 			c := membershiptest.New(t, 3, membershiptest.Seed(7), membershiptest.Link(time.Millisecond, time.Millisecond, 0.01),
 				membershiptest.Configure(func(cfg *membership.Config) { cfg.ProbeInterval = 100 * time.Millisecond }))
 			f(t, c)
@@ -92,9 +95,14 @@ func TestCluster(t *testing.T) {
 				c.Until("three members are alive", func() bool { return m.Stats().Alive == 3 })
 			}
 		}
-		t.Run(what+", virtual", func(t *testing.T) { synctest.Test(t, test) })
+		t.Run(what+", virtual", func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				leak.Check(t)
+				test(t)
+			})
+		})
 		if !testing.Short() {
-			t.Run(what+", real", test)
+			inRealTime.Go(func() { t.Run(what+", real", test) })
 		}
 	}
 }
