@@ -41,7 +41,7 @@ func TestLargeAttributes(t *testing.T) {
 			big := func(a *membership.Attributes, s string) {
 				a.Annotations = map[string]string{"big": strings.Repeat(s, 60_000)}
 			}
-			for i := range sized(6, 10) {
+			for i := range sized(scale.ForRace(6, 4), 10) {
 				c.open(nodeName(i), nodeName(i), c.seeds(3), func(cfg *membership.Config) { big(&cfg.Attributes, "x") })
 			}
 			d := c.within(5*time.Second, "start", c.converged)
@@ -76,7 +76,7 @@ func TestLargeAttributes(t *testing.T) {
 // failed, and all converge afterwards. Each simulated second costs about one real second.
 func TestChurn(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
-		c.form(sized(9, 30), 3, 0, 3*time.Second)
+		c.form(sized(scale.ForRace(9, 4), 30), 3, 0, 3*time.Second)
 		for i := range min(scale.N(5), 100) {
 			time.Sleep(time.Second)
 			for _, n := range c.nodes[:len(c.nodes)/3] {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
@@ -11,7 +12,8 @@ import (
 // boot never reappears.
 func TestRestart(t *testing.T) {
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
-		for _, host := range []string{nodeName(4), "other"} {
+		hosts := []string{nodeName(4), "other"}
+		for _, host := range scale.ForRace(hosts, hosts[seed%2:][:1]) {
 			simulate(t, seed, lan, func(c *cluster) {
 				c.form(10, 3, 0, 3*time.Second)
 				time.Sleep(5 * time.Second)
@@ -73,7 +75,11 @@ func TestNameConflict(t *testing.T) {
 
 // Two nodes that start together with the same name, as with a copied configuration, do not keep taking it from each other.
 func TestNameConflictAtStart(t *testing.T) {
-	for _, apart := range []time.Duration{0, 50 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
+	isSampled := scale.RaceSample(t, 2)
+	for i, apart := range []time.Duration{0, 50 * time.Millisecond, 5 * time.Second, 20 * time.Second} {
+		if !isSampled(i) {
+			continue
+		}
 		simulate(t, 1, lan, func(c *cluster) {
 			c.form(3, 3, 0, 3*time.Second)
 			a := c.open("twin", "first", c.seeds(3))

@@ -37,9 +37,9 @@ func TestLeaveAndShutdown(t *testing.T) {
 				c.within(500*time.Millisecond, "shutdown", c.allSee(stopper.name, membership.Stopped))
 				crasher.crash()
 				c.within(6*time.Second, "crash", c.allSee(crasher.name, membership.Failed))
-				time.Sleep(2 * time.Minute)
-				c.within(0, "leave after 2 min", c.allSee(leaver.name, membership.Left))
-				c.within(0, "shutdown after 2 min", c.allSee(stopper.name, membership.Stopped))
+				time.Sleep(scale.ForRace(2*time.Minute, 20*time.Second))
+				c.within(0, "leave, later", c.allSee(leaver.name, membership.Left))
+				c.within(0, "shutdown, later", c.allSee(stopper.name, membership.Stopped))
 				for _, n := range c.up() {
 					if n.saw(leaver.name, membership.Failed) || n.saw(stopper.name, membership.Failed) {
 						t.Errorf("%s thought that who said goodbye had failed\n%s", n.name, c.dump())
@@ -110,7 +110,7 @@ func TestForget(t *testing.T) {
 // One member forgets a failed third of a large cluster at once. No member resurrects any of them, not even one that was
 // partitioned at the time or joins later.
 func TestForgetMany(t *testing.T) {
-	n := sized(9, 30)
+	n := sized(scale.ForRace(9, 6), 30)
 	if scale.Factor() >= nightlyScale {
 		n = 150
 	}

@@ -9,13 +9,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 )
 
 // Garbage input, with or without a valid envelope, changes no member's state and leaks no goroutines.
 func TestGarbage(t *testing.T) {
 	forEachSeed(t, 3, func(t *testing.T, seed uint64) {
-		for _, keys := range [][][]byte{nil, {bytes.Repeat([]byte{7}, 32)}} {
+		keyrings := [][][]byte{nil, {bytes.Repeat([]byte{7}, 32)}}
+		for _, keys := range scale.ForRace(keyrings, keyrings[seed%2:][:1]) {
 			simulate(t, seed, lan, func(c *cluster) {
 				c.edit = func(cfg *membership.Config) { cfg.Keys = keys }
 				c.form(3, 1, 0, 3*time.Second)

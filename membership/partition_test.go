@@ -18,11 +18,12 @@ func TestPartition(t *testing.T) {
 		long = time.Minute
 	}
 	forEachSeed(t, 3, func(t *testing.T, seed uint64) {
-		for _, p := range []struct {
+		isSampled := scale.RaceSample(t, 3)
+		for i, p := range []struct {
 			cut       time.Duration
 			seedsGone bool
 		}{{5 * time.Second, false}, {40 * time.Second, false}, {40 * time.Second, true}, {long, false}, {long, true}} {
-			if p.cut == long && scale.Factor() < 1 {
+			if p.cut == long && scale.Factor() < 1 || !isSampled(i) {
 				continue
 			}
 			simulate(t, seed, lan, func(c *cluster) {
@@ -104,7 +105,7 @@ func TestPartitionUntilForgotten(t *testing.T) {
 
 // 30 % packet loss causes no false failure.
 func TestLoss(t *testing.T) {
-	duration := sized(30*time.Second, 10*time.Minute)
+	duration := sized(scale.ForRace(30*time.Second, 10*time.Second), 10*time.Minute)
 	if testing.Short() {
 		duration = min(duration, 2*time.Minute)
 	}

@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 // kubePolicies is a line of what "kube policies" of bench/peers prints.
@@ -41,8 +42,9 @@ type kubePolicies struct {
 // The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names. The matcher's selectors have two faults, which the
 // generator goes around: NotIn does not match where the key is absent, and a label that must be empty may be absent.
 func TestAsKube(t *testing.T) {
+	oneIn := scale.ForRace(1, 10)
 	sets, flows, refused, wrong := 0, 0, 0, 0
-	for k := range kubeLines(t) {
+	for k := range kubeLines(t, scale.RaceSample(t, oneIn)) {
 		sets++
 		fail := func(format string, args ...any) {
 			if wrong++; wrong <= 20 {
@@ -67,7 +69,7 @@ func TestAsKube(t *testing.T) {
 		}
 	}
 	t.Logf("%d sets of policies, %d flows, %d manifests at fault, %d differ", sets, flows, refused, wrong)
-	if sets < 2000 || flows < 100*sets || refused < sets/3 {
+	if sets < 2000/oneIn || flows < 100*sets || refused < sets/3 {
 		t.Error("there are too few")
 	}
 }
@@ -167,7 +169,7 @@ func isConsequenceOf(path string, f *clusterparts.FieldError) bool {
 	return false
 }
 
-func kubeLines(t *testing.T) func(func(kubePolicies) bool) {
+func kubeLines(t *testing.T, isSampled func(index int) bool) func(func(kubePolicies) bool) {
 	return func(yield func(kubePolicies) bool) {
 		name := os.Getenv("CLUSTERPARTS_KUBE")
 		f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
@@ -175,18 +177,24 @@ func kubeLines(t *testing.T) func(func(kubePolicies) bool) {
 			t.Fatal(err)
 		}
 		defer f.Close() //nolint:errcheck // it was read only
-		var in io.Reader = bufio.NewReader(f)
+		var in io.Reader = f
 		if name == "" {
 			if in, err = gzip.NewReader(f); err != nil {
 				t.Fatal(err)
 			}
 		}
-		lines := json.NewDecoder(in)
-		for {
-			var k kubePolicies
-			err := lines.Decode(&k)
-			if errors.Is(err, io.EOF) {
+		lines := bufio.NewReader(in)
+		for index := 0; ; index++ {
+			line, err := lines.ReadBytes('\n')
+			if errors.Is(err, io.EOF) && len(line) == 0 {
 				return
+			}
+			if err == nil && !isSampled(index) {
+				continue
+			}
+			var k kubePolicies
+			if err == nil {
+				err = json.Unmarshal(line, &k)
 			}
 			if err != nil {
 				t.Fatal(err)

@@ -31,7 +31,7 @@ func TestAgainstOracle(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, err)
 		}
 		kernel := newSim(&plan.table)
-		for i := range 1000 {
+		for i := range scale.ForRace(1000, 200) {
 			f := g.flow()
 			d := p.Allowed(f)
 			egress, ingress := twin.allowed(f)

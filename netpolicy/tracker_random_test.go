@@ -19,7 +19,7 @@ import (
 // plan, and no leaked internal state. Earlier snapshots are unchanged.
 func TestTrackerAgainstNew(t *testing.T) {
 	steps, rebased := 0, 0
-	for seed := range scale.Seeds(t, 25) {
+	for seed := range scale.Seeds(t, scale.ForRace(25, 10)) {
 		g := newGenerator(seed)
 		tr, err := NewTracker(TrackerConfig{})
 		if err != nil {

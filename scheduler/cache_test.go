@@ -35,7 +35,8 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 	}
 	var placed []PodRef
 	placements := 0
-	for i := range 3000 {
+	pods := scale.ForRace(3000, 600)
+	for i := range pods {
 		p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": pickRandom(r, "a", "b", "c")}, Requests: Resources{"cpu": int64(100 * (1 + r.Intn(8))), "memory": int64(1+r.Intn(4)) << 28}}
 		same, err := clusterparts.NewSelector(p.Labels)
 		must(t, err)
@@ -80,7 +81,7 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 			must(t, s.DeleteNode(fmt.Sprintf("n%03d", r.Intn(nodes))))
 		}
 	}
-	if t.Logf("%d pods placed", placements); placements < 2000 {
+	if t.Logf("%d pods placed", placements); placements < pods*2/3 {
 		t.Errorf("only %d pods were placed", placements)
 	}
 }

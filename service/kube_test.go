@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service"
 )
 
@@ -42,7 +43,8 @@ type kubeWorld struct {
 func TestAsKube(t *testing.T) {
 	worlds, services, uses, wrong := 0, 0, 0, 0
 	var ours, theirs float64
-	for k := range kubeWorlds(t) {
+	oneIn := scale.ForRace(1, 10)
+	for k := range kubeWorlds(t, scale.RaceSample(t, oneIn)) {
 		worlds++
 		fail := func(step int, format string, args ...any) {
 			if wrong++; wrong <= 20 {
@@ -98,18 +100,18 @@ func TestAsKube(t *testing.T) {
 	}
 	t.Logf("%d worlds, %d services, %d choices, %d differ", worlds, services, uses, wrong)
 	t.Logf("%.0f slices written, in Kubernetes %.1f", ours, theirs)
-	if worlds < 500 || uses < 5000 {
+	if worlds < 500/oneIn || uses < 5000/oneIn {
 		t.Error("there are too few")
 	}
 	if os.Getenv("CLUSTERPARTS_KUBE") != "" {
 		theirs *= 1.01 // endpoints are packed arbitrarily, so write counts vary slightly
 	}
-	if ours > theirs {
+	if ours > theirs && oneIn == 1 { // it holds for the sum, not for each sample
 		t.Error("more slices are written than in Kubernetes")
 	}
 }
 
-func kubeWorlds(t *testing.T) func(func(kubeWorld) bool) {
+func kubeWorlds(t *testing.T, isSampled func(index int) bool) func(func(kubeWorld) bool) {
 	return func(yield func(kubeWorld) bool) {
 		name := os.Getenv("CLUSTERPARTS_KUBE")
 		f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
@@ -117,18 +119,24 @@ func kubeWorlds(t *testing.T) func(func(kubeWorld) bool) {
 			t.Fatal(err)
 		}
 		defer f.Close() //nolint:errcheck // it was read only
-		var in io.Reader = bufio.NewReader(f)
+		var in io.Reader = f
 		if name == "" {
 			if in, err = gzip.NewReader(f); err != nil {
 				t.Fatal(err)
 			}
 		}
-		lines := json.NewDecoder(in)
-		for {
-			var k kubeWorld
-			err := lines.Decode(&k)
-			if errors.Is(err, io.EOF) {
+		lines := bufio.NewReader(in)
+		for index := 0; ; index++ {
+			line, err := lines.ReadBytes('\n')
+			if errors.Is(err, io.EOF) && len(line) == 0 {
 				return
+			}
+			if err == nil && !isSampled(index) {
+				continue
+			}
+			var k kubeWorld
+			if err == nil {
+				err = json.Unmarshal(line, &k)
 			}
 			if err != nil {
 				t.Fatal(err)

@@ -141,7 +141,11 @@ var requiredCrashPoints = []string{
 func TestPowerLostAtEveryCall(t *testing.T) {
 	seeds := scale.N(4) // a unit costs about a second
 	met := map[string]int{}
+	isSampled := scale.RaceSample(t, 4)
 	for n := int64(1); ; n++ {
+		if !isSampled(int(n)) {
+			continue
+		}
 		for seed := range seeds {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			d, hit := diskFailingAtCall(n, disk.Fault{Err: disk.ErrPowerLost})
@@ -155,7 +159,7 @@ func TestPowerLostAtEveryCall(t *testing.T) {
 					t.Errorf("the script makes only %d calls", n-1)
 				}
 				for _, k := range requiredCrashPoints {
-					if met[k] == 0 && seeds > 1 { // a single seed may or may not find the spare segment ready
+					if met[k] == 0 && scale.ForRace(seeds, 1) > 1 { // a single seed may or may not find the spare segment ready
 						t.Errorf("the power was never lost in: %s; only in %v", k, met)
 					}
 				}
@@ -196,7 +200,11 @@ func TestErrorAtEveryCall(t *testing.T) {
 		{Err: syscall.ENOSPC, Bytes: 100},
 	}
 	spare := 0
+	isSampled := scale.RaceSample(t, 4)
 	for n := int64(1); ; n++ {
+		if !isSampled(int(n)) {
+			continue
+		}
 		hits := 0
 		for i, mode := range modes[:min(len(modes), scale.N(len(modes)))] {
 			rng := rand.New(rand.NewSource(n))
@@ -253,7 +261,7 @@ var torn = []struct {
 
 // TestTornAtEveryByte tears the last write of each kind at every byte (every fifth at a commit's scale). It must be atomic.
 func TestTornAtEveryByte(t *testing.T) {
-	each := int(max(1, 0.5/scale.Factor())) // all of them cost three seconds
+	each := int(max(1, 0.5/scale.Factor())) * scale.ForRace(1, 4) // all of them cost three seconds
 	for _, recycled := range []bool{false, true} {
 		for _, kind := range torn {
 			t.Run(fmt.Sprintf("%s, recycled=%v", kind.name, recycled), func(t *testing.T) {

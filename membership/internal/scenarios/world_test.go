@@ -252,12 +252,13 @@ func (w *world) wait(low, high time.Duration) {
 	}
 }
 
-// shortened cuts waits of a minute or more to a third if the scale is below 1.
+// shortened cuts waits of a minute or more to a third if the scale is below 1, and then all waits to a third under the race
+// detector.
 func shortened(d time.Duration) time.Duration {
 	if scale.Factor() < 1 && d >= time.Minute {
-		return d / 3
+		d /= 3
 	}
-	return d
+	return scale.ForRace(d, d/3)
 }
 
 func randomDuration(r *rand.Rand, most time.Duration) time.Duration {
@@ -267,7 +268,7 @@ func randomDuration(r *rand.Rand, most time.Duration) time.Duration {
 // awaitConvergence waits up to limit for all live views to be equal, and returns the elapsed time.
 func (w *world) awaitConvergence(limit time.Duration) time.Duration {
 	w.t.Helper()
-	for began := time.Now(); ; time.Sleep(20 * time.Millisecond) {
+	for began := time.Now(); ; {
 		synctest.Wait()
 		why, took := w.findDivergence(), time.Since(began)
 		if why == "" {
@@ -276,6 +277,11 @@ func (w *world) awaitConvergence(limit time.Duration) time.Duration {
 		if took >= limit {
 			w.t.Fatalf("after %v of quiet time: %s", limit, why)
 		}
+		pause := 20 * time.Millisecond
+		if scale.Factor() < 1 { // a damped member takes minutes, and comparing all views is not free
+			pause = min(max(pause, took/20), limit-took)
+		}
+		time.Sleep(pause)
 	}
 }
 

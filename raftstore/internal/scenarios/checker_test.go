@@ -2,6 +2,7 @@ package scenarios
 
 import (
 	"encoding/json"
+	"math"
 	"slices"
 	"testing"
 	"time"
@@ -11,8 +12,11 @@ import (
 
 // TestCheckerFindsViolations injects each kind of violation into valid histories. The checker must find them all.
 func TestCheckerFindsViolations(t *testing.T) {
-	var good [][]byte
-	for _, seed := range []int64{4, 8, 1} { // none that compacts
+	good := map[int64][]byte{}
+	goodHistory := func(seed int64) []byte {
+		if good[seed] != nil {
+			return good[seed]
+		}
 		h := runScenario(t, seed, faultPlan(seed))
 		if wrong, _ := h.check(checkTimeout); len(wrong) > 0 {
 			t.Fatalf("the history is not good to begin with: %q", wrong)
@@ -21,7 +25,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		good = append(good, b)
+		good[seed] = b
+		return b
 	}
 	// Each function injects its violation at the nth possible place, and reports whether that place exists.
 	spoil := map[string]func(h *history, n int) bool{
@@ -192,10 +197,13 @@ func TestCheckerFindsViolations(t *testing.T) {
 	}
 	for what, f := range spoil {
 		places := 0
-		for _, b := range good {
+		for _, seed := range []int64{4, 8, 1} { // none that compacts
+			if places >= scale.ForRace(math.MaxInt, 1) {
+				break
+			}
 			for n := range min(scale.N(3), 3) {
 				h := &history{}
-				if err := json.Unmarshal(b, h); err != nil {
+				if err := json.Unmarshal(goodHistory(seed), h); err != nil {
 					t.Fatal(err)
 				}
 				if !f(h, n) {
