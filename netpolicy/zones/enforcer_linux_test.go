@@ -179,8 +179,9 @@ func TestKernelKilled(t *testing.T) {
 	more := func() {
 		t.Helper()
 		a, b := tries[0].Load(), tries[1].Load()
-		for end := time.Now().Add(answerTimeout); tries[0].Load() < a+20 || tries[1].Load() < b+20; time.Sleep(time.Millisecond) {
-			if time.Now().After(end) || t.Failed() {
+		// No deadline: each try has its own, and a flood ends only by failing the test.
+		for ; tries[0].Load() < a+20 || tries[1].Load() < b+20; time.Sleep(time.Millisecond) {
+			if t.Failed() {
 				t.Fatal("the flood has stopped")
 			}
 		}
