@@ -377,7 +377,19 @@ func TestReconcileHeld(t *testing.T) {
 					stop()
 				}
 			}
-			time.Sleep(2 * time.Minute)
+			isReconciled := func() bool {
+				for row, err := range writer.All(ctx) {
+					if err != nil || row.Value.Done != row.Value.Wanted {
+						return false
+					}
+				}
+				return true
+			}
+			for range 24 { // two minutes; an idle cluster is not free, so below scale 1 only as long as there is work
+				if time.Sleep(5 * time.Second); scale.Factor() < 1 && isReconciled() {
+					break
+				}
+			}
 			for row, err := range writer.All(ctx) {
 				if err != nil || row.Value.Done != row.Value.Wanted {
 					t.Errorf("seed %d: %+v, %v", seed, row, err)

@@ -204,7 +204,7 @@ func TestCancel(t *testing.T) {
 func TestCrash(t *testing.T) {
 	data := random(1, 9<<20) // more than one sync
 	seeds := scale.N(4)      // a unit costs a fifth of a second
-	step := int(max(1, 0.3/scale.Factor()))
+	step := int(max(1, 0.3/scale.Factor())) * scale.ForRace(1, 3)
 	for n := 1; ; n += step {
 		hit := false
 		for seed := range seeds {
