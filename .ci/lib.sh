@@ -19,6 +19,29 @@ step() {
 	printf '== %s: %ss\n' "$name" $((SECONDS - from))
 }
 
+# step_in_background NAME COMMAND...: a step that runs beside the following ones, until await_background shows its output.
+# It gets a process group of its own, so that it ends with the script.
+step_in_background() {
+	background_log=$(mktemp)
+	set -m
+	step "$@" >"$background_log" 2>&1 </dev/null &
+	background_pid=$!
+	set +m
+	trap 'kill -- "-$background_pid" 2>/dev/null || true; rm -f "$background_log"' EXIT
+}
+
+await_background() {
+	local status=0
+	wait "$background_pid" || status=$?
+	trap - EXIT
+	cat "$background_log"
+	rm -f "$background_log"
+	[ $status = 0 ] || exit 1
+}
+
+# Many tests wait in real time, so more packages run at once than there are cores.
+packages_at_once=$(($(nproc) + 1))
+
 # The main module and the nested ones, one folder a line; bench/peers build the peers, in bench alone.
 modules() { git ls-files '*go.mod' | grep -v -e '^bench/peers/' -e 'testdata/' | xargs -n1 dirname; }
 
@@ -79,22 +102,31 @@ check_api() {
 # race: every module's tests under the race detector. Packages with bubbles of testing/synctest run on one P: in
 # Go 1.26 the detector's runtime crashes now and then where timers of one bubble fire on several
 # ("ThreadSanitizer: CHECK failed", or SIGSEGV; eight goroutines with time.NewTimer(0) are enough).
-race() {
+race() { race_with_bubbles && race_without_bubbles; }
+
+race_with_bubbles() {
+	local bubbles
+	bubbles=$(packages_with_bubbles) && race_of -cpu=1 $bubbles && nested race_of -cpu=1 ./...
+}
+
+race_without_bubbles() {
 	local bubbles rest
-	bubbles=$(go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e testdata/ | xargs -n1 dirname | sort -u | sed 's,^,./,'))
-	rest=$(go list ./... | grep -vxF "$bubbles")
-	race_of -cpu=1 $bubbles && race_of $rest && nested race_of -cpu=1 ./...
+	bubbles=$(packages_with_bubbles) && rest=$(go list ./... | grep -vxF "$bubbles") && race_of $rest
+}
+
+packages_with_bubbles() {
+	go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e testdata/ | xargs -n1 dirname | sort -u | sed 's,^,./,')
 }
 
 # race_of -FLAG=VALUE… PACKAGE…: go test -race. Two faults outside this project fail it now and then: the detector's own crash
 # (above), and raft 1.8's unlocked read of a peer whose address changes (see race.suppressions). If the output shows nothing
-# else, the failed packages run again, at most twice, and must pass then. One package more than there are cores fills the waits.
+# else, the failed packages run again, at most twice, and must pass then.
 race_of() {
 	local out try flags=()
 	while [[ $1 = -* ]]; do flags+=("$1") && shift; done
 	out=$(mktemp)
 	for try in 1 2 3; do
-		GORACE="suppressions=$root/.ci/race.suppressions atexit_sleep_ms=0" go test -race -vet=off -p $(($(nproc) + 1)) "${flags[@]}" "$@" 2>&1 | tee "$out" && { rm -f "$out"; return 0; }
+		GORACE="suppressions=$root/.ci/race.suppressions atexit_sleep_ms=0" go test -race -vet=off -p "$packages_at_once" "${flags[@]}" "$@" 2>&1 | tee "$out" && { rm -f "$out"; return 0; }
 		not_ours "$out" || break
 		set -- $(grep -aoE '^FAIL[[:space:]]+github.com/[^[:space:]]+' "$out" | awk '{print $2}' | sort -u)
 		[ $# -gt 0 ] || break
@@ -163,18 +195,21 @@ as_kube() {
 
 # fuzz TIME: each target for so long, two at a time, its saved corpus first.
 fuzz() {
-	local dir pkg bin status=0
+	local dir status=0
 	dir=$(mktemp -d)
-	for pkg in $(git grep -l '^func Fuzz' -- '*_test.go' | xargs -n1 dirname | sort -u); do
-		bin=$dir/${pkg//[.\/]/-}.test
-		(cd "$pkg" && go test -c -vet=off -ldflags=-w -fuzz . -o "$bin" .) || return 1
-		grep -hoE '^func Fuzz[A-Za-z0-9_]*' "$pkg"/*_test.go | sed "s,^func ,$bin $pkg ,"
-	done >"$dir/targets"
-	[ -s "$dir/targets" ] || return 1
-	export -f fuzz_one
-	xargs -P2 -n3 bash -c 'fuzz_one "$@" || exit 255' "$1" <"$dir/targets" || status=1
+	export -f build_fuzz_targets fuzz_one
+	git grep -l '^func Fuzz' -- '*_test.go' | xargs -n1 dirname | sort -u |
+		xargs -P2 -n1 bash -c 'build_fuzz_targets "$0" "$1" || exit 255' "$dir" >>"$dir/targets" && [ -s "$dir/targets" ] &&
+		xargs -P2 -n3 bash -c 'fuzz_one "$@" || exit 255' "$1" <"$dir/targets" || status=1
 	rm -rf "$dir"
 	return $status
+}
+
+# build_fuzz_targets DIR PACKAGE: builds the package's binary in DIR, and prints the arguments of fuzz_one for each target.
+build_fuzz_targets() {
+	local bin=$1/${2//[.\/]/-}.test
+	(cd "$2" && go test -c -vet=off -ldflags=-w -fuzz . -o "$bin" . >&2) || return 1
+	grep -hoE '^func Fuzz[A-Za-z0-9_]*' "$2"/*_test.go | sed "s,^func ,$bin $2 ,"
 }
 
 # fuzz_one BINARY PACKAGE TARGET, for the time in $0: where nothing failed but the clock of the fuzzing engine, it tries again.
@@ -223,7 +258,7 @@ ordinary_user() { # PACKAGE...
 	chmod 755 "$dir"
 	git archive HEAD | tar -x -C "$dir"
 	for pkg in "$@"; do
-		go test -c -o "$dir/$pkg/as-user.test" "./$pkg" || return 1
+		go test -c -ldflags=-w -o "$dir/$pkg/as-user.test" "./$pkg" || return 1
 		(cd "$dir/$pkg" && setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/tmp TMPDIR=/tmp ./as-user.test -test.short) ||
 			{ echo "$pkg failed as an ordinary user"; return 1; }
 	done
