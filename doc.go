@@ -14,7 +14,8 @@
 //   - dns serves the names of services, and forwards other queries
 //   - netpolicy evaluates and enforces network policies, and names the rule behind each decision
 //
-// An application links the parts that it needs and passes changes from one to the next.
+// An application links the parts that it needs and passes changes from one to the next. Package cluster does that for all six,
+// and adds the controllers of cluster/workload: start there to run pods.
 //
 // # Changes
 //
