@@ -5,7 +5,8 @@
 //	go run . -sizes | -packing dir | -headlines
 //
 // Areas: embed, raftstore (with the parts raftstore-watch and raftstore-state, which can be named alone), membership (with
-// membership-serf and membership-paused), scheduler, service (with service-kube and service-tracker), dns, netpolicy; none named: all.
+// membership-serf and membership-paused), scheduler, service (with service-kube and service-tracker), dns, netpolicy,
+// cluster; none named: all.
 // The exit status is 1 where a row misses its bar, else 2 where a peer is missing and a row could not be judged.
 package main
 
@@ -26,12 +27,16 @@ import (
 )
 
 // rows are all comparisons, by area.
-var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, schedulerKubeRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows())
+var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, schedulerKubeRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows())
 
 // quickRounds is the number of rounds with -quick.
 const quickRounds = 3
 
 func main() {
+	if len(os.Args) == 3 && os.Args[1] == podArgument {
+		fmt.Fprintln(os.Stderr, "bench:", listenAsPod(os.Args[2]))
+		os.Exit(1)
+	}
 	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 10 minutes an area")
 	asJSON := flag.Bool("json", false, "print one JSON object a row")
 	write := flag.Bool("write", false, "write the tables to ../docs/benchmarks/ and regenerate the headlines")

@@ -1,0 +1,252 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"golang.org/x/sync/errgroup"
+)
+
+// clusterRows have no peer: no other system is a library of this kind. Stores are on the real disk, with fsync.
+func clusterRows() []row {
+	alone := func(work, unit string, limit float64, measure measureFunc) row {
+		return row{area: "cluster", work: work, unit: unit, peer: "none", bar: figureAtMost(limit), both: func(ctx context.Context) (float64, float64, error) {
+			figure, err := measure(ctx)
+			return figure, 0, err
+		}}
+	}
+	idle := &sharedRounds[idleClusterTimes]{measure: measureIdleCluster}
+	rows := []row{
+		alone("three nodes: a process, from the Put of its set until it is ready, p50", "ms", 50, idle.side(func(t idleClusterTimes) float64 { return t.ready })),
+		alone("three nodes: Close of all", "ms", 100, idle.side(func(t idleClusterTimes) float64 { return t.closed })),
+		alone("100,000 pods: a node restarts, until it is ready", "ms", 3000, measureRestartWithManyPods),
+	}
+	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
+		work := fmt.Sprintf("Failover %v: the node that leads is cut off, until its pods run elsewhere, worst of 30", limit)
+		rows = append(rows, alone(work, "ms", float64(limit.Milliseconds()), func(ctx context.Context) (float64, error) { return measureWorstFailover(ctx, limit) }))
+	}
+	return rows
+}
+
+func millisSince(t time.Time) float64 { return float64(time.Since(t).Microseconds()) / 1000 }
+
+// podArgument makes this program a pod that listens at once.
+const podArgument = "listen-as-pod"
+
+func listenAsPod(addr string) error {
+	l, err := net.Listen("tcp", addr)
+	for err == nil {
+		var c net.Conn
+		if c, err = l.Accept(); err == nil {
+			c.Close()
+		}
+	}
+	return err
+}
+
+// realCluster is three nodes on the loopback interface.
+type realCluster struct {
+	dir     string
+	configs []cluster.Config
+	nodes   []*cluster.Node
+}
+
+func openRealCluster(ctx context.Context, run func(context.Context, cluster.Running) error) (c *realCluster, err error) {
+	c = &realCluster{}
+	if c.dir, err = os.MkdirTemp("", "bench-cluster"); err != nil {
+		return nil, err
+	}
+	var join []string
+	for _, name := range []string{"n1", "n2", "n3"} {
+		cfg := cluster.Config{Name: name, Dir: filepath.Join(c.dir, name), Join: join, BootstrapExpect: 3, Run: run}
+		n, err := cluster.Open(cfg)
+		if err != nil {
+			return nil, errors.Join(err, c.closeAndRemove())
+		}
+		cfg.Listen, join = n.Addr().String(), []string{n.Addr().String()}
+		c.configs, c.nodes = append(c.configs, cfg), append(c.nodes, n)
+	}
+	for _, n := range c.nodes {
+		if err := n.WaitReady(ctx); err != nil {
+			return nil, errors.Join(err, c.closeAndRemove())
+		}
+	}
+	return c, nil
+}
+
+func (c *realCluster) closeNodes() (err error) {
+	for _, n := range c.nodes {
+		err = errors.Join(err, n.Close())
+	}
+	return err
+}
+
+func (c *realCluster) closeAndRemove() error { return errors.Join(c.closeNodes(), os.RemoveAll(c.dir)) }
+
+type idleClusterTimes struct{ ready, closed float64 }
+
+func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
+	self, err := os.Executable()
+	if err != nil {
+		return t, err
+	}
+	c, err := openRealCluster(ctx, cluster.Processes{EndWithNode: true}.Run)
+	if err != nil {
+		return t, err
+	}
+	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
+	set := workload.Set{Replicas: 1, Pod: workload.Pod{
+		Command: []string{self, podArgument, "$(POD_IP):8080"}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}},
+	}}
+	var took []time.Duration
+	for i := range 21 {
+		time.Sleep(200 * time.Millisecond) // until the cluster is idle again
+		n, key, began := c.nodes[i%3], fmt.Sprint("default/web", i), time.Now()
+		if _, err := n.Sets.Put(ctx, key, set); err != nil {
+			return t, err
+		}
+		if _, err := n.Sets.Wait(ctx, key); err != nil {
+			return t, err
+		}
+		took = append(took, time.Since(began))
+	}
+	began := time.Now()
+	err = c.closeNodes()
+	return idleClusterTimes{medianMicros(took) / 1000, millisSince(began)}, err
+}
+
+// measureRestartWithManyPods stores 1,000 services of 100 pods each, which run on 1,000 nodes that only have rows. Ready means that
+// the restarted node serves all their names and endpoints.
+func measureRestartWithManyPods(ctx context.Context) (ms float64, err error) {
+	c, err := openRealCluster(ctx, nil)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
+	var rev raftstore.Revision
+	for i := range 1000 {
+		if rev, err = storeRunningSet(ctx, c.nodes[0], i); err != nil {
+			return 0, err
+		}
+	}
+	i := slices.IndexFunc(c.nodes, func(n *cluster.Node) bool { return n.Name() != n.Leader() && !n.Store.Stats().Leading })
+	if err := errors.Join(c.nodes[0].WaitRevision(ctx, rev), c.nodes[i].Close()); err != nil {
+		return 0, err
+	}
+	began := time.Now()
+	n, err := cluster.Open(c.configs[i])
+	if err != nil {
+		return 0, err
+	}
+	c.nodes[i] = n
+	if err := n.WaitReady(ctx); err != nil {
+		return 0, err
+	}
+	ms = millisSince(began)
+	if s := n.Stats(); s.Endpoints.Endpoints != 100_000 || s.Policy.Pods != 100_000 || s.Zone.Services != 1000 {
+		return 0, fmt.Errorf("it has %+v and %+v", s.Endpoints, s.Policy)
+	}
+	return ms, nil
+}
+
+// storeRunningSet writes the rows that a service, its set's pods and one node would have.
+func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Revision, error) {
+	name, labels := fmt.Sprint("app", i), clusterparts.Labels{"app": fmt.Sprint("app", i)}
+	plan, err := workload.Plan(workload.Input{Key: "default/" + name, Owner: "/apps/" + name, Now: time.Now().UTC(), Set: workload.Set{Replicas: 100, Pod: workload.Pod{
+		Labels: labels, Command: []string{"/bin/web", "-port", "$(PORT)"}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}},
+		Requests: map[string]int64{"cpu": 250, "memory": 1 << 28},
+	}}})
+	if err != nil {
+		return 0, err
+	}
+	if _, err := n.Services.Put(ctx, "default/"+name, clusterparts.Service{Headless: true, Selector: labels, Ports: []clusterparts.ServicePort{{Port: 8080}}}); err != nil {
+		return 0, err
+	}
+	return n.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		put := func(key string, value any) {
+			data, _ := json.Marshal(value)
+			tx.Put(key, data)
+		}
+		node := fmt.Sprint("worker", i)
+		put("/apps/"+name, nil)
+		put(workload.Prefix+"leases/"+node, nil)
+		put(n.Nodes.Prefix()+node, cluster.NodeInfo{Name: node, Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true}})
+		for j, p := range plan.Create {
+			s := &p.Status
+			s.Node, s.Placement, s.Phase, s.Ready, s.ReadySince = node, tx.Revision(), workload.Running, true, s.Created
+			s.Addrs = []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), byte(j + 2)})}
+			put(n.Pods.Prefix()+p.Key(), p)
+			tx.Put(p.PlacementFence().Key, p.PlacementFence().Bytes)
+		}
+		return nil
+	})
+}
+
+// measureWorstFailover runs ten clusters at a time, since they mostly wait.
+func measureWorstFailover(ctx context.Context, limit time.Duration) (float64, error) {
+	took := make([]float64, 30)
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(10)
+	for i := range took {
+		g.Go(func() (err error) {
+			took[i], err = measureFailover(ctx, limit)
+			return err
+		})
+	}
+	err := g.Wait()
+	return slices.Max(took), err
+}
+
+func measureFailover(ctx context.Context, limit time.Duration) (ms float64, err error) {
+	var mu sync.Mutex
+	running := map[string]int{} // by node
+	count := func(node string, change int) int {
+		mu.Lock()
+		defer mu.Unlock()
+		running[node] += change
+		return running["n1"] + running["n2"] + running["n3"] - running[node]
+	}
+	c, err := cluster.Local(ctx, cluster.LocalConfig{Node: cluster.Config{Failover: limit, Run: func(ctx context.Context, r cluster.Running) error {
+		count(r.Status.Node, 1)
+		<-ctx.Done()
+		count(r.Status.Node, -1)
+		return nil
+	}}})
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	n := c.Node("n1")
+	if _, err := n.Sets.Put(ctx, "default/web", workload.Set{Replicas: 6}); err != nil {
+		return 0, err
+	}
+	if _, err := n.Sets.Wait(ctx, "default/web"); err != nil {
+		return 0, err
+	}
+	time.Sleep(rand.N(limit / 2))
+	leader := n.Leader()
+	for ; !c.Node(leader).Store.Stats().Leading && ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+		if old := c.Node(n.Store.Stats().Leader); old != nil {
+			_ = old.Store.TransferLeadership(ctx, leader) // the loop sees whether it has worked
+		}
+	}
+	began := time.Now()
+	for c.Partition(leader); count(leader, 0) < 6 && ctx.Err() == nil; {
+		time.Sleep(5 * time.Millisecond)
+	}
+	return millisSince(began), ctx.Err()
+}
