@@ -99,6 +99,7 @@ func (h *barrierHub) replacePeer(name string, ended, fresh *barrierPeer) {
 	if len(h.peers) == 0 && h.timer != nil { // another node leads now, or this one closes
 		h.timer.Stop()
 		clear(h.pending)
+		clear(h.lagging)
 		h.state.Ask, h.wanted = h.state.Settled, 0
 	}
 }
