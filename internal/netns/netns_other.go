@@ -14,6 +14,7 @@ type NS struct{}
 
 func New() (*NS, error)                                        { return nil, errors.ErrUnsupported }
 func Self() (*NS, error)                                       { return nil, errors.ErrUnsupported }
+func Open(path string) (*NS, error)                            { return nil, errors.ErrUnsupported }
 func Permitted() error                                         { return errors.ErrUnsupported }
 func Reexec(env ...string) (int, error)                        { return 0, errors.ErrUnsupported }
 func Loopback() error                                          { return errors.ErrUnsupported }
