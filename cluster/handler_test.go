@@ -280,6 +280,7 @@ func TestHandlerFollowsNodeLife(t *testing.T) {
 		expectHealth(t, n, "/healthz", 200, "ok")
 		expectHealth(t, n, "/readyz", 503, "leader")
 		began := time.Now()
+		defer time.AfterFunc(time.Minute, s.Heal).Stop() // so that a request that waits for a majority comes back
 		if state := readState(t, n, ""); state.Ready || state.CaughtUp || state.Waiting == "" || state.Sets.Total != 2 || state.Pods.Total != 5 ||
 			time.Since(began) != 500*time.Millisecond {
 			t.Errorf("without a majority, after %v: %+v", time.Since(began), state)
