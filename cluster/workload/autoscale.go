@@ -29,12 +29,16 @@ type Autoscale struct {
 
 // Target is the value that a metric should have. Set one of PerPod and Value, above 0.
 type Target struct {
-	// Metric is the name under which the number is reported: a label key, such as "queue" or "cpu".
+	// Metric is the name under which the number is reported: a label key, such as "queue" or "cpu". The "cpu" of a
+	// pod that is not ready does not count while it is starting.
 	Metric string `json:"metric"`
 	// PerPod is the target for the average of the pods' numbers, or for the set's number divided by its pods.
 	PerPod float64 `json:"perPod,omitempty"`
 	// Value is the target for the set's number itself, such as a latency.
 	Value float64 `json:"value,omitempty"`
+
+	// A utilization is PerPod as a percentage of the pods' request. Only an autoscaler's manifest sets these.
+	percent, request float64
 }
 
 // ScalingRules limit autoscaling in one direction.
@@ -175,7 +179,7 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float64) bool) (int, bool) {
 	readings := r.in.Readings[t.Metric]
 	if readings.Set == nil {
-		return r.proposeFromPods(t.PerPod, readings.Pods, current, tolerated)
+		return r.proposeFromPods(t, readings.Pods, current, tolerated)
 	}
 	switch total := *readings.Set; {
 	case t.PerPod > 0 && tolerated(total/(t.PerPod*float64(r.status.Active))):
@@ -192,7 +196,7 @@ func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float
 }
 
 // proposeFromPods assumes of pods without a reading whatever argues against the change, so that it errs on the side of none.
-func (r *plan) proposeFromPods(target float64, readings map[string]float64, current int, tolerated func(float64) bool) (int, bool) {
+func (r *plan) proposeFromPods(t Target, readings map[string]float64, current int, tolerated func(float64) bool) (int, bool) {
 	var sum, counted, missing, starting float64
 	r.pods.active.Scan(func(number int) bool {
 		p := r.pods.byNumber[number]
@@ -201,26 +205,40 @@ func (r *plan) proposeFromPods(target float64, readings map[string]float64, curr
 			starting++
 		case !ok:
 			missing++
+		case t.Metric == "cpu" && !p.Status.Ready && (!p.hasBeenReady() || r.in.Now.Sub(p.Status.Created) < cpuStartup):
+			starting++
 		default:
 			sum, counted = sum+value, counted+1
 		}
 		return true
 	})
-	if counted == 0 || target == 0 {
+	if counted == 0 || t.PerPod == 0 {
 		return -1, false
 	}
-	measured := sum / counted / target
+	measured := t.usageRatio(sum, counted)
 	if measured < 1 {
-		sum, counted = sum+missing*target, counted+missing
+		sum, counted = sum+missing*max(t.PerPod, t.request), counted+missing
 	} else if measured > 1 {
 		counted += missing + starting
 	}
-	ratio, wanted := sum/counted/target, ceilPods(sum/target)
+	ratio := t.usageRatio(sum, counted)
+	wanted := ceilPods(ratio*counted - 1e-9) // a rounding error must not add a pod
 	guessed := missing > 0 || starting > 0 && measured > 1
 	if tolerated(ratio) || guessed && ((measured < 1) != (ratio < 1) || (ratio < 1) != (wanted < current)) {
 		return current, true
 	}
 	return wanted, true
+}
+
+// cpuStartup is how long a pod that is not ready may be busy with its own start, so that its "cpu" says nothing about the load.
+const cpuStartup = 5 * time.Minute
+
+// usageRatio compares the average of some pods with the target. As in Kubernetes, a utilization is a whole percentage.
+func (t Target) usageRatio(sum, pods float64) float64 {
+	if t.percent > 0 {
+		return math.Floor(sum*100/(pods*t.request)) / t.percent
+	}
+	return sum / pods / t.PerPod
 }
 
 func ceilPods(x float64) int { return int(math.Ceil(min(max(x, 0), maxPods))) }

@@ -233,6 +233,9 @@ func (l *budgetLedger) surplusOf(b *budgetTally) int {
 		}
 		expected += pods
 	}
+	if percent, relative := b.MinAvailable.asPercent(); expected == 0 && (relative && percent > 0 || b.MinAvailable == 0) {
+		return 0 // as in Kubernetes, for sets that are scaled to zero
+	}
 	if b.MinAvailable != 0 {
 		return b.healthy - b.MinAvailable.resolveAmount(expected, true)
 	}

@@ -16,8 +16,8 @@ type daemonIndex struct {
 
 	nodes     map[string]*daemonNode
 	wanted    int               // nodes that are to have a pod
-	outdated  btree.Set[string] // wanted nodes that have just one pod, available but of an earlier template
-	unsettled btree.Set[string] // nodes that are neither outdated nor as they should be
+	outdated  btree.Set[string] // wanted nodes that have just one active pod, available but of an earlier template
+	unsettled btree.Set[string] // nodes that are not as they should be, other than by being outdated
 }
 
 type daemonNode struct {
@@ -81,9 +81,22 @@ func (x *daemonIndex) changeDaemonNode(name string, change func(*daemonNode)) {
 		}
 	case !d.wanted || len(d.pods) != 1 || !d.pods[0].available:
 		x.unsettled.Insert(name)
-	case d.pods[0].Origin.Template != x.hash:
+	}
+	if p := d.onlyActivePod(); d.wanted && p != nil && p.available && p.Origin.Template != x.hash {
 		x.outdated.Insert(name)
 	}
+}
+
+// onlyActivePod returns nil unless the node has exactly one.
+func (d *daemonNode) onlyActivePod() (only *indexedPod) {
+	for _, p := range d.pods {
+		if p.isActive() && only != nil {
+			return nil
+		} else if p.isActive() {
+			only = p
+		}
+	}
+	return only
 }
 
 func (r *plan) planDaemonSet() {
@@ -95,8 +108,8 @@ func (r *plan) planDaemonSet() {
 	allowed := cmp.Or(surge, r.set.MaxUnavailable.resolveAmount(x.wanted, true), 1)
 	settled := true
 	x.unsettled.Scan(func(name string) bool {
-		d := x.nodes[name]
-		if r.settleDaemonNode(name, d, surge > 0) {
+		d, deleted := x.nodes[name], len(r.out.Delete)
+		if r.settleDaemonNode(name, d, surge > 0) || surge > 0 && d.wanted && len(r.out.Delete) > deleted { // until the next plan
 			allowed--
 		}
 		settled = settled && !d.wanted && d.tolerated
@@ -108,7 +121,7 @@ func (r *plan) planDaemonSet() {
 			if allowed--; surge > 0 {
 				return allowed >= 0 && r.createDaemonPod(name)
 			}
-			return allowed >= 0 && r.replacePod(x.nodes[name].pods[0])
+			return allowed >= 0 && r.replacePod(x.nodes[name].onlyActivePod())
 		})
 	}
 	if settled && !r.changesPods() {
@@ -129,7 +142,7 @@ func (r *plan) settleDaemonNode(name string, d *daemonNode, surging bool) (count
 		return !current.available
 	case !d.wanted: // a node that is down must not hold up the update of the others
 		return false
-	case len(d.pods) == 0:
+	case len(d.pods) == 0, surging && current == nil && old == nil: // a surge need not wait for a pod to stop
 		r.createDaemonPod(name)
 	case old != nil && !old.available && updating && surging:
 		r.createDaemonPod(name)

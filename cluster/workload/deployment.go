@@ -16,7 +16,7 @@ func (r *plan) planDeployment() {
 	s, before := r.status, r.in.Status
 	s.Replicas = r.wantedReplicas()
 	r.adoptUnlistedTemplates()
-	if !r.set.Paused {
+	if !r.set.Paused || slices.ContainsFunc(s.Templates, func(t TemplateStatus) bool { return t.Hash == r.hash }) {
 		r.promoteTemplate()
 	}
 	surge, unavailable := r.rolloutLimits()
@@ -69,32 +69,41 @@ func (r *plan) rolloutLimits() (surge, unavailable int) {
 // scaleTemplates follows a change of the replicas. During a rollout all templates grow or shrink in proportion, so that
 // scaling does not hasten a rollout that may be bad.
 func (r *plan) scaleTemplates(surge int) {
-	var used []*TemplateStatus
-	all, replicas := r.status.Templates, r.status.Replicas
-	for i := range all {
-		if all[i].Replicas > 0 {
-			used = append(used, &all[i])
-		}
-	}
+	all, replicas := listByAge(r.status.Templates), r.status.Replicas
 	if len(all) == 0 {
 		return
 	}
-	newest := &all[len(all)-1]
-	_, available := r.pods.countTemplate(newest.Hash)
+	current := all[len(all)-1] // in a pause, the set's own template may not be among them
+	if hasNewestTemplate(*r.status, r.hash) {
+		current = &r.status.Templates[len(all)-1]
+	}
+	used := slices.DeleteFunc(all, func(t *TemplateStatus) bool { return t.Replicas == 0 })
+	_, available := r.pods.countTemplate(current.Hash)
 	switch {
 	case len(used) == 0:
-		newest.Replicas = replicas
+		current.Replicas = replicas
 	case len(used) == 1:
 		used[0].Replicas = replicas
-	case newest.Hash == r.hash && newest.Replicas == replicas && available == replicas && r.in.Status.Replicas == replicas:
+	case current.Hash == r.hash && current.Replicas == replicas && available == replicas && r.in.Status.Replicas == replicas:
 		for _, t := range used {
-			if t != newest {
+			if t != current {
 				t.Replicas = 0
 			}
 		}
-	case len(used) > 1 && r.set.Strategy != Recreate:
+	case r.set.Strategy != Recreate:
 		r.scaleInProportion(used, surge)
 	}
+}
+
+func (t *TemplateStatus) firstNumber() int { return cmp.Or(t.First, t.Number) }
+
+// listByAge orders templates by when they first appeared. A rollback does not make a template young again.
+func listByAge(templates []TemplateStatus) (all []*TemplateStatus) {
+	for i := range templates {
+		all = append(all, &templates[i])
+	}
+	slices.SortStableFunc(all, func(a, b *TemplateStatus) int { return a.firstNumber() - b.firstNumber() })
+	return all
 }
 
 func (r *plan) scaleInProportion(used []*TemplateStatus, surge int) {
@@ -145,7 +154,7 @@ func (r *plan) recreateTemplates() {
 // rollTemplates shrinks the old templates as far as availability allows, and grows the new one into the room.
 func (r *plan) rollTemplates(surge, unavailable int) {
 	all, replicas := r.status.Templates, r.status.Replicas
-	old, newest := all[:len(all)-1], &all[len(all)-1]
+	old, newest := listByAge(all[:len(all)-1]), &all[len(all)-1]
 	grow := func() {
 		newest.Replicas = min(newest.Replicas+max(replicas+surge-r.sumTemplateReplicas(), 0), replicas)
 	}
@@ -156,12 +165,12 @@ func (r *plan) rollTemplates(surge, unavailable int) {
 	// New pods that are not available yet may never be, so they give no room to remove old ones, not even unavailable ones.
 	if room := r.sumTemplateReplicas() - floor - (newest.Replicas - r.countAvailable(*newest)); room > 0 {
 		spare := r.countAvailable(*newest) - floor
-		for i := range old {
-			spare += r.countAvailable(old[i])
-			room -= r.shrinkTemplate(&old[i], min(room, old[i].Replicas-r.countAvailable(old[i])))
+		for _, t := range old {
+			spare += r.countAvailable(*t)
+			room -= r.shrinkTemplate(t, min(room, t.Replicas-r.countAvailable(*t)))
 		}
-		for i := range old {
-			spare -= r.shrinkTemplate(&old[i], min(spare, old[i].Replicas))
+		for _, t := range old {
+			spare -= r.shrinkTemplate(t, min(spare, t.Replicas))
 		}
 	}
 	grow()
@@ -253,7 +262,7 @@ func (r *plan) createMissingPods() {
 	}
 	for _, t := range slices.Backward(r.status.Templates) {
 		active, _ := r.pods.countTemplate(t.Hash)
-		if r.set.Strategy == Recreate && (active < r.status.Active || active == 0 && r.status.Stopping > 0) {
+		if r.set.Strategy == Recreate && (active < r.status.Active || r.pods.stopping[t.Hash] < r.status.Stopping) {
 			continue
 		}
 		for ; active < t.Replicas && allowed > 0 && r.createPod(t.Hash) != nil; active++ {

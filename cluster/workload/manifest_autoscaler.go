@@ -27,9 +27,8 @@ func isAutoscalerKey(storeKey string) bool { return strings.HasPrefix(storeKey, 
 type autoscaler struct {
 	key, target string // rows of Tables.Manifests
 	Autoscale
-	utilization []bool // for each of Targets: PerPod is a percentage of the pod's request
-	wholeSet    bool   // a metric is reported for the set, and so also without pods
-	unread      []string
+	wholeSet bool // a metric is reported for the set, and so also without pods
+	unread   []string
 }
 
 func decodeAutoscaler(data []byte) (autoscaler, error) {
@@ -61,7 +60,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 		a.Up, a.Down = readScalingRules(behavior.takeObject("scaleUp")), readScalingRules(behavior.takeObject("scaleDown"))
 	}
 	if len(a.Targets) == 0 {
-		a.Targets, a.utilization = []Target{{Metric: "cpu", PerPod: float64(cpu)}}, []bool{true}
+		a.Targets = []Target{utilizationTarget("cpu", cpu)}
 	}
 	if a.Min == 0 && !a.wholeSet {
 		r.Add("spec.metrics", "must have an Object or External metric when minReplicas is 0")
@@ -101,18 +100,22 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 		return milli / 1000
 	}
 	target.requireFields("type")
-	targetType := takeOneOf(target, "type", types...)
-	switch targetType {
+	switch takeOneOf(target, "type", types...) {
 	case "Utilization":
 		target.requireFields("averageUtilization")
-		t.PerPod = float64(target.takeInt("averageUtilization", 0, 1, math.MaxInt32))
+		t = utilizationTarget(t.Metric, target.takeInt("averageUtilization", 0, 1, math.MaxInt32))
 	case "Value":
 		t.Value = takeValue("value")
 	default:
 		t.PerPod = takeValue("averageValue")
 		target.dropIfEqual("value", "0") // an API server adds it to an Object metric
 	}
-	a.Targets, a.utilization = append(a.Targets, t), append(a.utilization, targetType == "Utilization")
+	a.Targets = append(a.Targets, t)
+}
+
+// utilizationTarget has a PerPod that stands in until the pods' request is known.
+func utilizationTarget(resource string, percent int) Target {
+	return Target{Metric: resource, PerPod: 1, percent: float64(percent)}
 }
 
 func readScalingRules(o jsonObject) (rules ScalingRules) {
@@ -146,9 +149,10 @@ func (a autoscaler) applyToSet(s Set) Set {
 	for _, path := range a.unread {
 		s.Unread = append(s.Unread, a.key+": "+path)
 	}
-	for i, t := range a.Targets {
-		if a.utilization[i] {
-			t.PerPod = t.PerPod * float64(s.Pod.Requests[t.Metric]) / 100
+	for _, t := range a.Targets {
+		if t.percent > 0 {
+			t.request = float64(s.Pod.Requests[t.Metric])
+			t.PerPod = t.percent * t.request / 100
 		}
 		if t.PerPod > 0 || t.Value > 0 {
 			scale.Targets = append(scale.Targets, t)

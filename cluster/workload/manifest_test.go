@@ -326,9 +326,10 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 	}
 	s := a.applyToSet(Set{Pod: Pod{Requests: map[string]int64{"cpu": 500}}})
 	expectSameJSON(t, "autoscale", s.Autoscale, Autoscale{
-		Max: 9, Targets: []Target{{"cpu", 300, 0}, {"cpu", 300, 0}, {"http_rate", 1.5, 0}, {"lag", 0, 2000}},
-		Up:   ScalingRules{Tolerance: -1, Strictest: true, Rates: []ScalingRate{{Percent(50), time.Minute}}},
-		Down: ScalingRules{Window: -1, Disabled: true},
+		Max:     9,
+		Targets: []Target{{Metric: "cpu", PerPod: 300}, {Metric: "cpu", PerPod: 300}, {Metric: "http_rate", PerPod: 1.5}, {Metric: "lag", Value: 2000}},
+		Up:      ScalingRules{Tolerance: -1, Strictest: true, Rates: []ScalingRate{{Percent(50), time.Minute}}},
+		Down:    ScalingRules{Window: -1, Disabled: true},
 	})
 	expectSameJSON(t, "unread", s.Unread, []string{
 		"HorizontalPodAutoscaler/default/web: spec.metrics[4].external.metric.selector",

@@ -194,7 +194,7 @@ func (r *plan) promoteTemplate() {
 	}
 	current.Number++
 	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
-		current.Replicas = all[i].Replicas
+		current.Replicas, current.First = all[i].Replicas, all[i].firstNumber()
 		all = slices.Delete(all, i, i+1)
 	}
 	r.status.Templates = append(all, current)
@@ -209,11 +209,8 @@ func (r *plan) trimTemplates() {
 	newest := all[len(all)-1].Hash
 	surplus := len(all) - 1 - countOrDefault(r.set.History, 10)
 	r.status.Templates = slices.DeleteFunc(all, func(t TemplateStatus) bool {
-		if surplus <= 0 || t.Hash == newest || t.Replicas > 0 || r.pods.templates[t.Hash] != nil || t.Hash == r.status.Memory.Settled {
-			return false
-		}
-		surplus--
-		return true
+		surplus-- // also for one that is in use, or a newer one would go in its place
+		return surplus >= 0 && t.Hash != newest && t.Replicas == 0 && r.pods.templates[t.Hash] == nil && t.Hash != r.status.Memory.Settled
 	})
 }
 

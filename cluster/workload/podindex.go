@@ -16,6 +16,7 @@ type podIndex struct {
 	byName    map[string]*indexedPod
 	byNumber  map[int]*indexedPod
 	templates map[string]*templatePods // by hash; only those with active pods
+	stopping  map[string]int           // by hash
 	counts    PodCounts                // without Updated
 	restarts  int                      // of the active pods
 
@@ -43,6 +44,7 @@ type templatePods struct {
 func newPodIndex(minReady time.Duration) *podIndex {
 	return &podIndex{
 		minReady: minReady, byName: map[string]*indexedPod{}, byNumber: map[int]*indexedPod{}, templates: map[string]*templatePods{},
+		stopping: map[string]int{},
 		maturing: newPodTree(func(a, b *indexedPod) int { return a.Status.ReadySince.Compare(b.Status.ReadySince) }),
 		finished: newPodTree(func(a, b *indexedPod) int { return a.exitTime().Compare(b.exitTime()) }),
 	}
@@ -139,6 +141,9 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 		x.tallyActivePod(p, add)
 	default:
 		x.counts.Stopping += sign
+		if x.stopping[p.Origin.Template] += sign; x.stopping[p.Origin.Template] == 0 {
+			delete(x.stopping, p.Origin.Template)
+		}
 	}
 	if x.onAddOrCut != nil {
 		x.onAddOrCut(p, add)

@@ -2,6 +2,7 @@ package workload
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -19,11 +20,15 @@ func (r *plan) planStatefulSet() {
 	if r.startOrdinals(first, end) && r.removeOrdinalsOutside(first, end) && r.set.Strategy != OnDelete {
 		r.updateOrdinals(first, end)
 	}
-	if s.Active != s.Replicas || s.Stopping > 0 || r.changesPods() || r.pods.available.countRange(first, end) != s.Replicas {
+	r.deleteClaimsOutside(first, end)
+	if s.Active != s.Replicas || s.Stopping > 0 || r.changesPods() {
 		return
 	}
-	if s.Updated == s.Replicas {
+	if s.Updated == s.Replicas && s.Ready == s.Replicas {
 		s.Memory.Settled = r.hash
+	}
+	if r.pods.available.countRange(first, end) != s.Replicas {
+		return
 	}
 	if r.set.Strategy == OnDelete || r.lastOutdatedBelow(end) < first+r.set.Partition {
 		s.State = Complete
@@ -36,10 +41,7 @@ func (r *plan) startOrdinals(first, end int) bool {
 		for n := r.pods.numbers.firstMissing(first); n < end && r.createOrdinal(n); {
 			n = r.pods.numbers.firstMissing(n + 1)
 		}
-		for n := r.pods.available.firstMissing(first + r.set.Partition); n < end && r.status.Updated < r.status.Active; {
-			r.replaceIfNeverReady(r.pods.byNumber[n])
-			n = r.pods.available.firstMissing(n + 1)
-		}
+		r.replaceUnavailableOutdated(first+r.set.Partition, end)
 		return true
 	}
 	n := r.pods.available.firstMissing(first)
@@ -52,6 +54,24 @@ func (r *plan) startOrdinals(first, end int) bool {
 		r.replaceIfNeverReady(p)
 	}
 	return false
+}
+
+// replaceUnavailableOutdated deletes the outdated pods that are not available anyway. It needs no order and no room.
+func (r *plan) replaceUnavailableOutdated(from, end int) {
+	if r.set.Strategy == OnDelete {
+		return
+	}
+	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
+		if hash == r.hash {
+			continue
+		}
+		r.pods.templates[hash].byValue.Scan(func(p *indexedPod) bool { // the available ones come last
+			if n := p.Origin.Number; !p.available && from <= n && n < end {
+				r.replacePod(p)
+			}
+			return !p.available && r.room > 0
+		})
+	}
 }
 
 // replaceIfNeverReady deletes an outdated pod that has never been ready. Otherwise a bad template would block the update
@@ -101,16 +121,47 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
-		if r.deletePod(p); r.set.DeleteClaimsOnScaleDown {
-			for _, c := range r.set.Claims {
-				r.out.DeleteClaims = append(r.out.DeleteClaims, c.Name+"-"+p.Name)
-			}
-		}
-		if !r.set.Unordered {
+		if r.deletePod(p); !r.set.Unordered {
 			return false
 		}
 	}
 	return true
+}
+
+// deleteClaimsOutside deletes the claims of the ordinals that are no longer wanted, from the outside in, once their pods are gone.
+// So a set that grows again before that keeps its data, and no claim is missed because its pod was missing at the time.
+func (r *plan) deleteClaimsOutside(first, end int) {
+	claimed := &r.status.Memory.Claimed
+	if !r.set.DeleteClaimsOnScaleDown || len(r.set.Claims) == 0 {
+		*claimed = [2]int{}
+		return
+	}
+	if pods := &r.pods.numbers; pods.Len() > 0 {
+		if claimed[0] == claimed[1] {
+			claimed[0], claimed[1] = pods.memberAt(0), pods.memberAt(0)
+		}
+		*claimed = [2]int{min(claimed[0], pods.memberAt(0)), max(claimed[1], pods.lastBelow(math.MaxInt)+1)}
+	}
+	deleteClaimsOf := func(n int) bool {
+		if first <= n && n < end || r.pods.numbers.Contains(n) {
+			return false
+		}
+		if r.room == 0 {
+			r.planAgainAt(r.in.Now)
+			return false
+		}
+		r.room--
+		for _, c := range r.set.Claims {
+			r.out.DeleteClaims = append(r.out.DeleteClaims, c.Name+"-"+r.ref.Name+"-"+strconv.Itoa(n))
+		}
+		return true
+	}
+	for claimed[0] < claimed[1] && deleteClaimsOf(claimed[1]-1) {
+		claimed[1]--
+	}
+	for claimed[0] < claimed[1] && deleteClaimsOf(claimed[0]) {
+		claimed[0]++
+	}
 }
 
 func (r *plan) firstUnavailableOrdinal() int {
@@ -125,10 +176,13 @@ func (r *plan) firstUnavailableOrdinal() int {
 func (r *plan) updateOrdinals(first, end int) {
 	allowed := max(r.set.MaxUnavailable.resolveAmount(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
 	for n := r.lastOutdatedBelow(end); allowed > 0 && n >= first+r.set.Partition; n = r.lastOutdatedBelow(n) {
-		if !r.replacePod(r.pods.byNumber[n]) {
+		p := r.pods.byNumber[n]
+		if !r.replacePod(p) {
 			return
 		}
-		allowed--
+		if p.available { // the others are counted already
+			allowed--
+		}
 	}
 }
 

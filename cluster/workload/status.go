@@ -59,6 +59,7 @@ type PodCounts struct {
 type TemplateStatus struct {
 	Hash     string `json:"hash"`
 	Number   int    `json:"number"`             // counts the changes of the template, from 1
+	First    int    `json:"first,omitempty"`    // the Number that it had at first, if it has been current again since
 	Replicas int    `json:"replicas,omitempty"` // how many pods a Deployment wants of it now
 }
 
@@ -66,6 +67,7 @@ type TemplateStatus struct {
 type Memory struct {
 	Ceiling int    `json:"ceiling,omitempty"` // Deployment: the replicas and the surge that Templates were sized for
 	Settled string `json:"settled,omitempty"` // StatefulSet: the template that was last rolled out completely
+	Claimed [2]int `json:"claimed,omitzero"`  // with DeleteClaimsOnScaleDown: the ordinals from the first to before the second may have claims
 
 	// A Job's finished pods whose rows have been deleted, and why it is failing.
 	Succeeded int      `json:"succeeded,omitempty"`
