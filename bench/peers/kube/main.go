@@ -8,9 +8,10 @@
 //	kube worlds COUNT SEED                       print COUNT random worlds of services, and Kubernetes' results for them
 //	kube policies COUNT SEED                     print COUNT random sets of policies, the flows that Cyclonus allows under each, and
 //	                                             Kubernetes' validation errors for a mutated policy
+//	kube workloads COUNT SEED                    print COUNT random lives of a workload, and the state at rest after each step
 //
-// What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, and what policies prints in
-// netpolicy/testdata; their tests give the commands.
+// What judge prints is frozen in examples/place/testdata, what worlds prints in service/testdata, what policies prints in
+// netpolicy/testdata, and what workloads prints in cluster/workload/testdata; their tests give the commands.
 package main
 
 import (
@@ -35,6 +36,9 @@ import (
 
 func main() {
 	klog.SetLogger(klog.Logger{}) // silent
+	if len(os.Args) == 4 && os.Args[1] == "workloads" {
+		printWorkloads(os.Args[2], os.Args[3])
+	}
 	if ask := map[string]func(io.Writer, uint64) error{"judge": judge, "worlds": worlds, "policies": policies}; len(os.Args) == 4 && ask[os.Args[1]] != nil {
 		if err := each(os.Args[2], os.Args[3], ask[os.Args[1]]); err != nil {
 			fmt.Fprintln(os.Stderr, err)

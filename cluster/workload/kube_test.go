@@ -1,0 +1,396 @@
+package workload
+
+import (
+	"cmp"
+	"compress/gzip"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+	_ "time/tzdata" // the scenarios name a zone
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// kubeStep is a step in a line of what "kube workloads" of bench/peers prints.
+type kubeStep struct {
+	At    int64
+	Apply []json.RawMessage
+	Lost  string
+	Load  map[string]float64
+	Event string
+	To    []string
+
+	Pods, Status []string // 5 s later
+}
+
+// TestAsKube takes 240 random workloads from their manifests through up to 30 steps each, and compares the state at rest after each step
+// with what the deployment, replica set, stateful set, daemon set, job, cron job, horizontal autoscaler and disruption controllers
+// of Kubernetes 1.37.0 made of it:
+//
+//	bench/peers/build kube && bench/.peers/kube workloads 240 1 | gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
+//
+// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
+//
+// The intended differences are kept out. No pod of a Job is moved or deleted, which is no failure here. A StatefulSet's pods count
+// as having been ready, or they would be replaced sooner. Plan gets no budgets, which updates obey here. A scenario ends when a
+// DaemonSet rolls around a node that is not to have a pod, such as one that is down. No pod has AtMostOne, every autoscaler has a
+// behavior, and pods are compared without their names. The generator's comments name the corners that it avoids besides.
+func TestAsKube(t *testing.T) {
+	name := os.Getenv("CLUSTERPARTS_KUBE")
+	f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	var in io.Reader = f
+	if name == "" {
+		if in, err = gzip.NewReader(f); err != nil {
+			t.Fatal(err)
+		}
+	}
+	steps, wrong := map[Kind]int{}, 0
+	for lines := json.NewDecoder(in); lines.More(); {
+		var scenario struct {
+			Seed  uint64
+			Steps []kubeStep
+		}
+		if err := lines.Decode(&scenario); err != nil {
+			t.Fatal(err)
+		}
+		k := &kubeReplay{t: t, sets: map[string]*replayedSet{}, nodes: map[string]scheduler.Node{}, claims: map[string]bool{}}
+		for i, step := range scenario.Steps {
+			k.playStep(step)
+			steps[k.mainSet().Set.Kind]++
+			if pods, status := k.describePods(), k.describeStatus(); !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
+				if wrong++; wrong <= 20 {
+					t.Errorf("seed %d step %d, %s:\n%q\n%q\nin Kubernetes:\n%q\n%q", scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
+				}
+				break
+			}
+		}
+	}
+	if t.Logf("steps: %v; %d scenarios differ", steps, wrong); len(steps) == 0 {
+		t.Error("no scenario")
+	}
+}
+
+// kubeReplay stands in for the store and the nodes.
+type kubeReplay struct {
+	t          *testing.T
+	now        time.Time
+	sets       map[string]*replayedSet // by name: "w", and the jobs of a CronJob
+	nodes      map[string]scheduler.Node
+	claims     map[string]bool
+	load       map[string]float64
+	autoscaler *autoscaler
+	budget     *Budget
+	expected   []string // the pods after this step
+}
+
+type replayedSet struct {
+	Input
+	due     time.Time
+	deleted bool // only its pods are left
+}
+
+func (k *kubeReplay) mainSet() *replayedSet { return k.sets["w"] }
+
+func (k *kubeReplay) playStep(step kubeStep) {
+	k.expected = step.Pods
+	k.passTimeUntil(time.Unix(step.At, 0))
+	for _, data := range step.Apply {
+		k.applyManifest(data)
+	}
+	if step.Lost != "" {
+		delete(k.nodes, step.Lost)
+		k.mainSet().Pods = slices.DeleteFunc(k.mainSet().Pods, func(p Pod) bool { return p.Status.Node == step.Lost })
+	}
+	if step.Load != nil {
+		k.load = step.Load
+	}
+	for _, pod := range step.To {
+		k.makeHappen(step.Event, pod)
+		if kind := k.mainSet().Set.Kind; kind == Deployment || kind == StatefulSet { // their controllers got them one by one
+			k.planToRest()
+		}
+	}
+	k.planToRest()
+	k.passTimeUntil(k.now.Add(5 * time.Second))
+}
+
+func (k *kubeReplay) applyManifest(data json.RawMessage) {
+	var err error
+	var unread []string
+	switch t, _ := manifest.Kind(data); t.Kind {
+	case "Node":
+		var n scheduler.Node
+		err = json.Unmarshal(data, &n)
+		k.nodes[n.Name] = n
+	case "PodDisruptionBudget":
+		k.budget = new(Budget)
+		*k.budget, unread, err = BudgetFromManifest(data)
+	case autoscalerKind:
+		k.autoscaler = new(autoscaler)
+		*k.autoscaler, err = decodeAutoscaler(data)
+		unread = k.autoscaler.unread
+	default:
+		var s Set
+		s, err = FromManifest(data)
+		k.putSet("w", s)
+		unread = s.Unread
+	}
+	if err != nil || unread != nil {
+		k.t.Fatalf("%v, unread %q in %s", err, unread, data)
+	}
+}
+
+func (k *kubeReplay) putSet(name string, s Set) {
+	if k.sets[name] == nil {
+		k.sets[name] = &replayedSet{Input: Input{Key: "default/" + name, Owner: name, History: map[string]Pod{}}}
+	}
+	k.sets[name].Set, k.sets[name].History[s.templateHash()] = s, s.Pod
+}
+
+// passTimeUntil plans only when a plan has asked for it.
+func (k *kubeReplay) passTimeUntil(end time.Time) {
+	for {
+		next := end
+		for _, s := range k.sets {
+			if !s.due.IsZero() && s.due.Before(next) {
+				next = s.due
+			}
+		}
+		if k.now = next; next.Equal(end) {
+			return
+		}
+		k.planToRest()
+	}
+}
+
+func (k *kubeReplay) planToRest() {
+	for round, changed := 0, true; changed; round++ {
+		if changed = false; round > 100 {
+			k.t.Fatalf("the plans do not come to rest: %q", k.describePods())
+		}
+		for _, name := range slices.Sorted(maps.Keys(k.sets)) {
+			if s := k.sets[name]; !s.deleted && k.planSet(s) {
+				changed = true
+			}
+		}
+	}
+}
+
+func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
+	in := s.Input
+	if in.Now, in.Jobs = k.now, k.listJobs(); in.Set.Kind == DaemonSet {
+		k.rankNodes(&in)
+	}
+	if k.autoscaler != nil {
+		in.Set, in.Readings = k.autoscaler.applyToSet(in.Set), k.readLoad()
+	}
+	c, err := Plan(in)
+	if err != nil {
+		k.t.Fatal(err)
+	}
+	changed = !reflect.DeepEqual(s.Status, c.Status) || len(c.Create)+len(c.Delete)+len(c.CreateJobs)+len(c.DeleteJobs) > 0
+	if s.Status, s.due = c.Status, (time.Time{}); c.Again > 0 {
+		s.due = k.now.Add(c.Again)
+	}
+	for _, p := range c.Delete {
+		s.deletePod(p.Name)
+	}
+	for _, p := range c.Create {
+		if p.Origin.Kind == StatefulSet {
+			p.Status.ReadySince = k.now
+		}
+		p.Origin.Node = strings.TrimLeft(p.Origin.Node, "ab")
+		s.Pods = append(s.Pods, p)
+	}
+	for _, claim := range c.CreateClaims {
+		k.claims[claim.Name] = true
+	}
+	for _, name := range c.DeleteClaims {
+		delete(k.claims, name)
+	}
+	for name, job := range c.CreateJobs {
+		k.putSet(name, job)
+	}
+	for _, name := range c.DeleteJobs {
+		job := k.sets[name]
+		job.deleted, job.due = true, time.Time{}
+		for _, p := range slices.Clone(job.Pods) {
+			job.deletePod(p.Name)
+		}
+	}
+	return changed
+}
+
+func (s *replayedSet) deletePod(name string) {
+	i := slices.IndexFunc(s.Pods, func(p Pod) bool { return p.Name == name })
+	if s.Pods[i].Status.Stop = Delete; s.Pods[i].Status.Phase != Running {
+		s.Pods = slices.Delete(s.Pods, i, i+1)
+	}
+}
+
+func (k *kubeReplay) listJobs() map[string]Status {
+	jobs := map[string]Status{}
+	for name, s := range k.sets {
+		if s.Set.Kind == Job && !s.deleted {
+			jobs[name] = s.Status
+		}
+	}
+	return jobs
+}
+
+// readLoad takes "queue" as a number for the set, and "cpu ready" as one for each ready pod.
+func (k *kubeReplay) readLoad() map[string]Readings {
+	all := map[string]Readings{"cpu": {Pods: map[string]float64{}}, "rate": {Pods: map[string]float64{}}}
+	for key, value := range k.load {
+		metric, state, ofPods := strings.Cut(key, " ")
+		if !ofPods {
+			all[metric] = Readings{Set: &value}
+		}
+		for _, p := range k.mainSet().Pods {
+			if ofPods && p.Status.Phase == Running && p.Status.Ready == (state == "ready") {
+				all[metric].Pods[p.Name] = value
+			}
+		}
+	}
+	return all
+}
+
+func (k *kubeReplay) makeHappen(event, to string) {
+	for _, s := range k.sets {
+		for _, p := range s.Pods {
+			if k.describePod(s, p) != to || p.Finished() {
+				continue
+			}
+			status := &s.Pods[slices.IndexFunc(s.Pods, func(q Pod) bool { return q.Name == p.Name })].Status
+			status.Node, status.Phase = cmp.Or(p.Origin.Node, "n0"), Running
+			switch event {
+			case "ready":
+				status.Ready, status.ReadySince = true, k.now
+			case "unready":
+				status.Ready = false
+			case "restart":
+				status.Ready, status.Restarts = false, status.Restarts+1
+			case "succeed":
+				status.Ready, status.Phase, status.Exit = false, Succeeded, &Exit{Time: k.now}
+			case "fail":
+				status.Ready, status.Phase, status.Exit = false, Failed, &Exit{Code: 1, Time: k.now}
+			case "stop":
+				status.Phase = Pending
+				s.deletePod(p.Name)
+			case "delete":
+				s.deletePod(p.Name)
+			}
+			return
+		}
+	}
+}
+
+// rankNodes begins the name of each node with a letter, so that Plan comes first to those that Kubernetes has chosen at random.
+func (k *kubeReplay) rankNodes(in *Input) {
+	onNode := func(pods []string, node string) []string {
+		return slices.DeleteFunc(slices.Clone(pods), func(p string) bool { return !strings.HasPrefix(p, node) })
+	}
+	ours := k.describePods()
+	rank := func(node string) string {
+		if slices.Equal(onNode(ours, node), onNode(k.expected, node)) {
+			return "b" + node
+		}
+		return "a" + node
+	}
+	for name, n := range k.nodes {
+		n.Name = rank(name)
+		in.Nodes = append(in.Nodes, n)
+	}
+	in.Pods = slices.Clone(in.Pods)
+	for i, p := range in.Pods {
+		in.Pods[i].Origin.Node = rank(p.Origin.Node)
+	}
+}
+
+func (k *kubeReplay) describePod(s *replayedSet, p Pod) string {
+	place, state := cmp.Or(p.Labels[LabelPodIndex], p.Origin.Node, "-"), "running"
+	if s != k.mainSet() {
+		place = s.Owner
+	}
+	switch {
+	case p.Status.Stop != "":
+		return place + " " + p.Image + " stopping"
+	case p.Status.Phase == Pending:
+		state = "pending"
+	case p.Status.Ready && !k.now.Before(p.Status.ReadySince.Add(s.Set.MinReady)):
+		state = "available"
+	case p.Status.Ready:
+		state = "ready"
+	}
+	return place + " " + p.Image + " " + state + strings.Repeat("+", p.Status.Restarts)
+}
+
+func (k *kubeReplay) describePods() (all []string) {
+	for _, s := range k.sets {
+		for _, p := range s.Pods {
+			if !p.Finished() {
+				all = append(all, k.describePod(s, p))
+			}
+		}
+	}
+	slices.Sort(all)
+	return all
+}
+
+func (k *kubeReplay) describeStatus() (all []string) {
+	note := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
+	set := k.mainSet()
+	switch s := set.Status; s.Kind {
+	case Deployment:
+		note("replicas %d, active %d, updated %d, ready %d, available %d", s.Replicas, s.Active, s.Updated, s.Ready, s.Available)
+		note("%s", s.State)
+		for _, t := range s.Templates {
+			if set.Set.Strategy == RollingUpdate && (t.Replicas > 0 || s.State == Complete && s.Stopping == 0) {
+				note("revision %d: %d of %s", t.Number, t.Replicas, set.History[t.Hash].Image)
+			}
+		}
+	case StatefulSet:
+		note("replicas %d, ready %d, available %d", s.Replicas, s.Ready, s.Available)
+		for name := range k.claims {
+			if !set.Set.DeleteClaimsOnScaleDown || slices.ContainsFunc(set.Pods, func(p Pod) bool { return slices.Contains(p.Claims, name) }) {
+				note("claim %s", name)
+			}
+		}
+	case DaemonSet:
+		note("replicas %d", s.Replicas)
+	}
+	for name, s := range k.listJobs() {
+		switch {
+		case s.State == JobFailed:
+			note("job %s: JobFailed", name)
+		case s.Memory.Failure != "":
+			note("job %s: failing", name)
+		default:
+			note("job %s: %s, succeeded %d, failed %d", name, s.State, s.Succeeded, s.Failed)
+		}
+	}
+	if k.budget != nil {
+		ledger := newBudgetLedger()
+		ledger.observeBudget(k.budget.Key(), k.budget)
+		ledger.observeStatus(set.Owner, &set.Status)
+		for _, p := range set.Pods {
+			ledger.observePod(p.Key(), &p)
+		}
+		allowance, _ := ledger.allowances.Get(k.budget.Key())
+		note("disruptions %d", allowance.Allowed)
+	}
+	slices.Sort(all)
+	return all
+}
