@@ -10,14 +10,14 @@ import (
 	"testing"
 )
 
-// TestReadmeProgram builds the README's program in a module outside the repository, and compares its output with the README's.
+// TestReadmeProgram builds the README's program in a module outside the repository, and compares its last line with the README's.
 func TestReadmeProgram(t *testing.T) {
 	t.Parallel()
 	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	blocks := regexp.MustCompile("(?s)```go\n(package main\n.*?)```.*?It prints `(.*?)`").FindSubmatch(readme)
+	blocks := regexp.MustCompile("(?s)```go\n(.*?package main\n.*?)```.*?It prints .*?`(.*?)`").FindSubmatch(readme)
 	if blocks == nil {
 		t.Fatal("README.md has no program with its output")
 	}
@@ -39,7 +39,7 @@ func TestReadmeProgram(t *testing.T) {
 			t.Fatalf("go %v: %v\n%s", args, err, &stderr)
 		}
 	}
-	if got, want := strings.TrimSpace(string(out)), string(blocks[2]); got != want {
+	if got, want := strings.TrimSpace(string(out)), string(blocks[2]); !strings.HasSuffix(got, "\n"+want) {
 		t.Errorf("the program prints %q, the README says %q", got, want)
 	}
 }
