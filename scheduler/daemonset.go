@@ -35,7 +35,9 @@ func (s *State) DaemonSetPods(pod Pod) []Pod {
 }
 
 // DaemonSetPod returns the copy that [State.DaemonSetPods] makes for a node, whether or not the template selects that node.
-func DaemonSetPod(template Pod, node string) Pod { return pinDaemonPod(asDaemonTemplate(template), node) }
+func DaemonSetPod(template Pod, node string) Pod {
+	return pinDaemonPod(asDaemonTemplate(template), node)
+}
 
 func asDaemonTemplate(template Pod) Pod {
 	p := template.clonePod()
