@@ -162,7 +162,7 @@ func (n *Node) keepRunning(name string, loop func(context.Context) error) {
 
 func (n *Node) repeatLoop(ctx context.Context, name string, loop func(context.Context) error) {
 	retry.Forever(ctx, n.timings.lease, loop, func(err error) {
-		if n.Store.Err() == nil && !errors.Is(err, errQuietRetry) {
+		if n.Store.Err() == nil && !errors.Is(err, errQuietRetry) && !errors.Is(err, clusterparts.ErrClosed) {
 			n.log.Warn("loop failed and is started again", "loop", name, "error", err)
 		}
 	})
