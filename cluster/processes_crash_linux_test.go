@@ -222,7 +222,7 @@ func TestKillOfTheNodeAtEachStep(t *testing.T) {
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})
 	defer h.removeAllPods()
 	for _, atMostOne := range []bool{false, true} {
-		for _, step := range []string{"prepared", "forked", "recorded", "armed", "released", "ended", "returned"} {
+		for _, step := range []string{"prepared", "forked", "identified", "recorded", "armed", "released", "ended", "returned"} {
 			name := fmt.Sprint(step, "-", atMostOne)
 			job := shellJob(`until [ -e $SHARED/go-$POD_NAME ]; do sleep 0.02; done; echo $$ >>$SHARED/$POD_NAME; exit 5`)
 			if job.Image, job.AtMostOne = step, atMostOne; step != "released" { // so that a process which slips the gate is counted

@@ -41,6 +41,7 @@ func (s *processRun) startProcess() (_ *process, err error) {
 	if err := p.learnMainPID(); err != nil {
 		return p, err
 	}
+	s.reachStep("identified")
 	if err := writeProcessRecord(s.dir, &p.processRecord); err != nil {
 		return p, err
 	}
