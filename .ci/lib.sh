@@ -182,7 +182,8 @@ bench() {
 }
 
 # as_kube WORK COUNT PACKAGE: what Kubernetes' own code makes of so many fresh random clusters (judge: kube-scheduler; worlds: the
-# endpoint slice controller and kube-proxy; policies: the API server's validation, and Cyclonus), against what the package does.
+# endpoint slice controller and kube-proxy; policies: the API server's validation, and Cyclonus; workloads: the controllers
+# of Deployments and the other kinds), against what the package does.
 as_kube() {
 	local cases
 	cases=$(mktemp)

@@ -81,6 +81,10 @@ func TestCgroupEnforcesLimits(t *testing.T) {
 func TestCgroupIsMadeForLimitsByDefault(t *testing.T) {
 	t.Parallel()
 	const parent = "/sys/fs/cgroup/clusterparts"
+	if root, err := os.Open(filepath.Dir(parent)); err == nil { // the plain and the raced run of this test may overlap
+		t.Cleanup(func() { root.Close() })
+		check(t, unix.Flock(int(root.Fd()), unix.LOCK_EX))
+	}
 	if _, err := os.Stat(parent); filepath.Dir(makeTestCgroup(t, "pids")) != filepath.Dir(parent) || err == nil {
 		t.Skip("the default cgroup cannot be made, or is another's")
 	}

@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,15 +16,15 @@ import (
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
-// One unit is one cut.
+// One unit is one cut, which takes seconds.
 func TestAtMostOneProcessAcrossCuts(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{Nodes: 3, Node: cluster.Config{Failover: 3 * time.Second}})
 	h.putPod("only", lockingPod())
 	node, _ := h.awaitHolder(func(string) bool { return true })
-	for seed := range scale.Seeds(t, 30) {
+	for range min(scale.N(30), 150) {
 		cut := node
-		time.Sleep(time.Duration(seed % uint64(300*time.Millisecond))) // anywhere between two renewals
+		time.Sleep(rand.N(300 * time.Millisecond)) // anywhere between two renewals
 		h.Partition(cut)
 		h.awaitHolder(func(node string) bool { return node != cut })
 		h.Heal()
@@ -73,7 +74,7 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) { // not in parall
 	})
 	stopLoad := sync.OnceFunc(func() { close(stop); requests.Wait() })
 	defer stopLoad()
-	updates := scale.N(20)
+	updates := min(scale.N(20), 200)
 	for i := range updates {
 		version := fmt.Sprint("v", i+1)
 		h.rollOut("default/web", webProcesses(t, 3, version))
