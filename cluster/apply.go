@@ -140,6 +140,9 @@ type objectID struct{ kind, namespace, name string }
 
 // parseManifests returns the objects that it can identify, and the errors of the others.
 func (n *Node) parseManifests(text []byte) (objects []*manifestObject, err error) {
+	if n.Store == nil {
+		return nil, ErrNoStore
+	}
 	tables := n.tablesByKind()
 	checkKind := func(t manifest.TypeMeta) string {
 		if _, ok := tables[t.Kind]; !ok {

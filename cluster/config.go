@@ -66,7 +66,7 @@ type Config struct {
 	PodNetwork PodNetwork
 
 	// Failover is the time within which the pods of a node that has died or is cut off are started elsewhere. Heartbeats and
-	// leases follow from it. A short one mistakes a stalled machine for a dead one. 1 s to 1 h, the same on all nodes. Default 30 s.
+	// leases follow from it. A short one mistakes a stalled machine for a dead one. 2 s to 1 h, the same on all nodes. Default 30 s.
 	Failover time.Duration
 	// Controllers run on the node that leads, besides the built-in ones. Give all nodes that are not learners the same.
 	Controllers []workload.Controller
@@ -82,11 +82,12 @@ type timings struct {
 	heartbeat time.Duration // of the store
 	lease     time.Duration // of a node, and of the leadership
 	lost      time.Duration // from the end of a node's lease to the eviction of its pods; AtMostOne pods stop within it
+	restart   time.Duration // that a node keeps its pods after Shutdown, and again while it catches up
 }
 
 func timingsFor(failover time.Duration) timings {
-	heartbeat := min(max(failover/20, 50*time.Millisecond), 500*time.Millisecond)
-	return timings{heartbeat: heartbeat, lease: max(6*heartbeat, failover*3/10), lost: failover / 4}
+	heartbeat := min(failover/20, 500*time.Millisecond)
+	return timings{heartbeat: heartbeat, lease: failover * 3 / 10, lost: failover / 4, restart: max(failover, time.Minute)}
 }
 
 // defaultAndValidateConfig checks what no part checks by itself, before anything is opened.
@@ -107,7 +108,9 @@ func (c *Config) defaultAndValidateConfig() error {
 	}
 
 	errs := validation.FieldErrors{Object: "cluster.Config"}
-	if errs.Check("Name", manifest.DNSSubdomain(c.Name)); len(c.Name) > 63 {
+	if c.Name == "" {
+		errs.Add("Name", "is required")
+	} else if errs.Check("Name", manifest.DNSSubdomain(c.Name)); len(c.Name) > 63 {
 		errs.Addf("Name", "has %d characters; must have at most 63", len(c.Name))
 	}
 	if c.Dir == "" {
@@ -124,8 +127,8 @@ func (c *Config) defaultAndValidateConfig() error {
 	if c.BootstrapExpect < 0 || c.BootstrapExpect > 9 || c.BootstrapExpect > 0 && c.Learner {
 		errs.Addf("BootstrapExpect", "is %d; must be 0 to 9, and 0 for a learner", c.BootstrapExpect)
 	}
-	if c.Failover < time.Second || c.Failover > time.Hour {
-		errs.Addf("Failover", "is %v; must be 1s to 1h", c.Failover)
+	if c.Failover < 2*time.Second || c.Failover > time.Hour {
+		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
 	c.PodNetwork.defaultAndValidateNetwork(c, &errs)

@@ -252,6 +252,9 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 		if err := gossiper.Drain(s.ctx, "n1"); !errors.Is(err, cluster.ErrNoStore) || gossiper.Stats().Members.Alive != 5 {
 			t.Errorf("%v, %+v", err, gossiper.Stats().Members)
 		}
+		if _, _, err := gossiper.Apply(s.ctx, []byte("{apiVersion: v1, kind: Namespace, metadata: {name: a}}")); !errors.Is(err, cluster.ErrNoStore) {
+			t.Error(err)
+		}
 		check(t, errors.Join(s.Node("n6").Shutdown(s.ctx), watcher.Leave(s.ctx), gossiper.Shutdown(s.ctx), own.Err()))
 	})
 }

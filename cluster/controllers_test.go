@@ -257,3 +257,74 @@ func TestFailingControllerEndsNothing(t *testing.T) {
 		}
 	})
 }
+
+func TestAtMostOneSetWaitsForItsPredecessor(t *testing.T) {
+	onOneNode(t, cluster.Config{Run: stopAfter(time.Second)}, func(s *simulation, n *cluster.Node) {
+		set := workload.Set{Replicas: 1, Pod: workload.Pod{AtMostOne: true}}
+		s.rollOut(n, "default/a", set)
+		must(n.Sets.Delete(s.ctx, "default/a"))(t)
+		if s.rollOut(n, "default/a", set); len(s.runs()) != 1 {
+			t.Errorf("%d run at once", len(s.runs()))
+		}
+	})
+}
+
+func TestChangeOfClaimRetentionAppliesToExistingClaims(t *testing.T) {
+	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
+		for name, deletes := range map[string]bool{"db": true, "db-1": false} {
+			set := workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}, DeleteClaimsWithSet: !deletes}
+			s.rollOut(n, "default/"+name, set)
+			set.DeleteClaimsWithSet = deletes
+			s.rollOut(n, "default/"+name, set)
+		}
+		must(n.Sets.Delete(s.ctx, "default/db"))(t)
+		must(n.Sets.Delete(s.ctx, "default/db-1"))(t)
+		if time.Sleep(5 * time.Second); !slices.Equal(s.keysLeft(n), []string{"/cluster/claims/default/data-db-1-0"}) {
+			t.Error(s.keysLeft(n))
+		}
+	})
+}
+
+func TestGatesOfASetsPodCanBeOpened(t *testing.T) {
+	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
+		must(n.Sets.Put(s.ctx, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{Gates: []string{"example.com/queue"}}}))(t)
+		if time.Sleep(time.Second); len(s.runs()) > 0 {
+			t.Error("it runs behind its gate")
+		}
+		p := must(n.Sets.Pods(s.ctx, "default/a"))(t)[0]
+		must(n.Pods.Update(s.ctx, p.Key(), func(p *workload.Pod) error { p.Gates = nil; return nil }))(t)
+		s.within(time.Second, "it runs", func() bool { return len(s.runs()) == 1 })
+	})
+}
+
+func TestSetsSayWhatIsWrong(t *testing.T) {
+	onOneNode(t, cluster.Config{Run: cluster.Goroutines{}.Run}, func(s *simulation, n *cluster.Node) {
+		expect := func(got any, want string) {
+			t.Helper()
+			if !strings.Contains(fmt.Sprint(got), want) {
+				t.Errorf("%v; want %q", got, want)
+			}
+		}
+		for _, key := range []string{"web", "a/default/web"} {
+			_, err := n.Sets.Put(s.ctx, key, workload.Set{})
+			expect(err, `such as "default/web"`)
+		}
+		if err := n.Sets.Report(s.ctx, "default/web", "queue", 1); !errors.Is(err, raftstore.ErrNotFound) {
+			t.Error(err)
+		}
+		for want, pod := range map[string]workload.Pod{
+			`no function "missing"`: {Command: []string{"missing"}, Ports: httpPort},
+			"example.com/gpu":       {Requests: map[string]int64{"example.com/gpu": 1}},
+		} {
+			key := fmt.Sprint("default/web", len(want))
+			must(n.Sets.Put(s.ctx, key, workload.Set{Replicas: 1, Pod: pod}))(t)
+			ctx, cancel := context.WithTimeout(s.ctx, time.Second)
+			_, err := n.Sets.Wait(ctx, key)
+			cancel()
+			expect(err, want)
+		}
+		must(n.Sets.Put(s.ctx, "default/cron", workload.Set{Kind: workload.CronJob, Schedule: "@every 5s"}))(t)
+		time.Sleep(7 * time.Second)
+		expect(must(n.Sets.Status(s.ctx, "default/cron"))(t).Message, "has failed")
+	})
+}

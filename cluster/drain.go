@@ -85,26 +85,7 @@ func (n *Node) awaitNode(ctx context.Context, name string, rev raftstore.Revisio
 //
 // Errors: ErrNodeInUse if the node is not Down or Lost; those of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error {
-	var state NodeState
-	rev, err := n.updateNode(ctx, name, func(i *NodeInfo) {
-		state = i.Status.State
-		i.Draining = i.Draining || state == Down
-	})
-	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-		return err
-	}
-	if state == Down {
-		err := n.awaitNode(ctx, name, rev, func(_ *clusterView, i NodeInfo) (string, error) {
-			if i.Status.State == Down {
-				return "its pods may still be stopping", nil
-			}
-			return "", nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	if _, err := n.Nodes.Delete(ctx, name); err != nil {
+	if err := n.deleteNodeRow(ctx, name); err != nil {
 		return err
 	}
 	if n.Members != nil { // gossip may be slower than the lease to notice, and forgets a failed member by itself
@@ -116,6 +97,32 @@ func (n *Node) Forget(ctx context.Context, name string) error {
 		return nil
 	}
 	return n.Store.Forget(ctx, name)
+}
+
+// deleteNodeRow drains a node that is Down, which overrides the brake, and deletes its row once it is Lost.
+func (n *Node) deleteNodeRow(ctx context.Context, name string) error {
+	var before NodeInfo
+	rev, err := n.updateNode(ctx, name, func(i *NodeInfo) { before, i.Draining = *i, i.Draining || i.Status.State == Down })
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+	if err == nil && before.Status.State == Down {
+		err = n.awaitNode(ctx, name, rev, func(_ *clusterView, i NodeInfo) (string, error) {
+			if i.Status.State == Down {
+				return "its pods may still be stopping", nil
+			}
+			return "", nil
+		})
+	}
+	if err == nil {
+		_, err = n.Nodes.Delete(ctx, name)
+	}
+	if err != nil && before.Status.State == Down && !before.Draining { // it has come back, or may yet
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.timings.lease)
+		defer cancel()
+		_, _ = n.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = false }) // err is the one to report
+	}
+	return err
 }
 
 // Leave takes this node out of the cluster for good, and closes it: it drains the node, stops the pods of DaemonSets, removes the

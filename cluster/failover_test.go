@@ -94,7 +94,7 @@ func exclusiveSet(version int) workload.Set {
 func TestAtMostOneNeverRunsTwice(t *testing.T) {
 	for seed := range scale.Seeds(t, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		limit := []time.Duration{time.Second, 2 * time.Second, 5 * time.Second}[rng.IntN(3)]
+		limit := []time.Duration{2 * time.Second, 3 * time.Second, 5 * time.Second}[rng.IntN(3)]
 		simulate(t, cluster.LocalConfig{Node: cluster.Config{Failover: limit, Run: counter(t)}}, func(s *simulation) {
 			for _, n := range s.Nodes() {
 				s.SetLatency(n.Name(), time.Duration(1+rng.IntN(5))*time.Millisecond)

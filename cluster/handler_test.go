@@ -438,8 +438,11 @@ func TestViewersShareState(t *testing.T) {
 	})
 }
 
-// putPlacedPods writes ready pods of 30 apps past the scheduler and the node. The last one has failed.
+// putPlacedPods writes ready pods of 30 apps on n2, a node that is only a row and a lease. The last one has failed.
 func putPlacedPods(ctx context.Context, t *testing.T, n *cluster.Node, count int) {
+	node := cluster.NodeInfo{Name: "n2", Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true}}
+	must(n.Store.Put(ctx, workload.Prefix+"leases/n2", nil))(t)
+	must(n.Store.Put(ctx, n.Nodes.Prefix()+"n2", must(json.Marshal(node))(t)))(t)
 	addr := netip.MustParseAddr("127.65.0.0")
 	for from := 0; from < count; from += 500 {
 		rows := map[string][]byte{}
@@ -447,10 +450,10 @@ func putPlacedPods(ctx context.Context, t *testing.T, n *cluster.Node, count int
 			addr = addr.Next()
 			p := workload.Pod{
 				Namespace: "big", Name: fmt.Sprintf("pod-%06d", i), Labels: clusterparts.Labels{"app": fmt.Sprint("a", i%30)},
-				Status: workload.PodStatus{Node: "n1", Phase: workload.Running, Ready: true, Addrs: []netip.Addr{addr}},
+				Status: workload.PodStatus{Node: "n2", Phase: workload.Running, Ready: true, Addrs: []netip.Addr{addr}},
 			}
 			if i == count-1 {
-				p.Status = workload.PodStatus{Node: "n1", Phase: workload.Failed, Exit: &workload.Exit{Message: strings.Repeat("é", 5000)}}
+				p.Status = workload.PodStatus{Node: "n2", Phase: workload.Failed, Exit: &workload.Exit{Message: strings.Repeat("é", 5000)}}
 			}
 			rows[n.Pods.Prefix()+p.Key()] = must(json.Marshal(p))(t)
 		}
@@ -491,14 +494,14 @@ func TestStateOfLargeClusterIsBounded(t *testing.T) {
 		if size := askHandler(n.Handler(), "GET", "/state.json").Body.Len(); size > 200<<10 {
 			t.Errorf("the state has %d bytes", size)
 		}
-		self := state.Nodes.Items[len(state.Nodes.Items)-1]
+		host := state.Nodes.Items[len(state.Nodes.Items)-1]
 		expectServed(t, "omitted pods, tiles, nodes, sets, services and groups",
-			[]int{state.Pods.Omitted, self.Pods.Omitted, state.Nodes.Omitted, state.Sets.Omitted, state.Services.Omitted, state.Reach.Omitted},
-			fmt.Sprint([]int{count + 1 - 200, count - 20, 11, 30, 30, 7}))
+			[]int{state.Pods.Omitted, host.Pods.Omitted, state.Nodes.Omitted, state.Sets.Omitted, state.Services.Omitted, state.Reach.Omitted},
+			fmt.Sprint([]int{count + 1 - 200, count - 20, 12, 30, 30, 7}))
 		expectServed(t, "states", state.Pods.States, fmt.Sprintf("map[Failed:1 Pending:1 Ready:%d]", count-1))
 		for what, kept := range map[string]bool{
 			"the failed pod":                state.Pods.Items[0].State == "Failed" && len(state.Pods.Items[0].Message) < 500,
-			"its tile":                      self.Pods.Items[19].State == "Failed",
+			"its tile":                      host.Pods.Items[19].State == "Failed",
 			"the cordoned node":             strings.Contains(fmt.Sprint(state.Nodes.Items), "a129"),
 			"the set that is not complete":  strings.Contains(fmt.Sprint(state.Sets.Items), "a129"),
 			"the service without endpoints": strings.Contains(fmt.Sprint(state.Services.Items), "a129"),

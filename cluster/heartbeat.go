@@ -26,6 +26,8 @@ type heartbeat struct {
 	rows    *table.Table[NodeInfo] // without Admit
 	stop    context.CancelFunc
 	stopped chan struct{}
+	away    chan raftstore.LeaseInfo // the lease that takes over from the sessions
+	behind  bool                     // the last session has failed to catch up
 
 	mu         sync.Mutex
 	session    uint64
@@ -37,7 +39,7 @@ type heartbeat struct {
 }
 
 func newHeartbeat(n *Node) *heartbeat {
-	return &heartbeat{node: n, rows: table.New[NodeInfo](n.Store, nodePrefix), stopped: make(chan struct{})}
+	return &heartbeat{node: n, rows: table.New[NodeInfo](n.Store, nodePrefix), stopped: make(chan struct{}), away: make(chan raftstore.LeaseInfo, 1)}
 }
 
 func (h *heartbeat) startHeartbeat() {
@@ -47,6 +49,11 @@ func (h *heartbeat) startHeartbeat() {
 	n.loops.Go(func() {
 		n.repeatLoop(ctx, "heartbeat", h.runSession)
 		close(h.stopped)
+		select {
+		case lease := <-h.away: // a pod may have a longer grace period than that lease
+			_ = h.renewLease(n.ctx, lease) // if that fails, it runs out
+		case <-n.ctx.Done():
+		}
 		<-n.ctx.Done()
 		h.extendLease(time.Time{})
 	})
@@ -108,6 +115,11 @@ func (h *heartbeat) runSession(parent context.Context) (err error) {
 	if err := n.Store.WaitReady(ctx); err != nil {
 		return err
 	}
+	if h.behind { // with a lease the node would keep pods that it cannot run
+		if err := n.waitLocally(ctx, n.Store.Revision()); err != nil {
+			return err
+		}
+	}
 	began := time.Now()
 	lease, err := n.Store.GrantLease(ctx, 0, n.timings.lease)
 	if err != nil {
@@ -150,7 +162,7 @@ func (h *heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, en
 		status, err = h.registerTx(tx, lease)
 		return err
 	})
-	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) {
+	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, errRowRemoved) {
 		n.stopForFault(err)
 	}
 	if err != nil {
@@ -159,8 +171,11 @@ func (h *heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, en
 	h.mu.Lock()
 	h.session, h.endSession = status.Session, end
 	h.mu.Unlock()
-	if err := n.waitLocally(ctx, rev); err != nil {
-		return err
+	catchUp, cancel := context.WithTimeout(ctx, n.timings.restart)
+	defer cancel()
+	err = n.waitLocally(catchUp, rev)
+	if h.behind = err != nil && ctx.Err() == nil; err != nil {
+		return fmt.Errorf("cluster: catching up: %w", err)
 	}
 	if n.agent != nil {
 		n.agent.startAgent(status.Prefixes)
@@ -214,6 +229,9 @@ func (h *heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (NodeS
 		}
 	}
 	old, id := row.Value.Status, n.Store.Stats().ID
+	if h.currentSession() != 0 && old.ID != id {
+		return old, errRowRemoved
+	}
 	if old.State != "" && old.State != Lost && old.ID != id { // both would run the same pods
 		return old, fmt.Errorf("cluster: the name %s belongs to the node at %v, which is %s", name, old.Addr, old.State)
 	}
@@ -230,7 +248,17 @@ func (h *heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (NodeS
 	return s, h.rows.UpdateTx(tx, name, func(i *NodeInfo) error { i.Status = s; return nil })
 }
 
-var errSessionOver = errors.New("cluster: the leader has found the node down")
+var (
+	errSessionOver = errors.New("cluster: the leader has found the node down")
+	// The node cannot go on, since the prefixes of its pods may be another node's by now.
+	errRowRemoved = fmt.Errorf("cluster: the node's row was deleted while it was cut off: %w", raftstore.ErrRemoved)
+)
+
+func (h *heartbeat) currentSession() uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.session
+}
 
 // changeStatus changes the node's row, provided that the session still lasts.
 func (h *heartbeat) changeStatus(ctx context.Context, change func(*NodeStatus)) (raftstore.Revision, error) {
@@ -238,9 +266,7 @@ func (h *heartbeat) changeStatus(ctx context.Context, change func(*NodeStatus)) 
 }
 
 func (h *heartbeat) changeStatusTx(tx *raftstore.Tx, change func(*NodeStatus)) error {
-	h.mu.Lock()
-	session := h.session
-	h.mu.Unlock()
+	session := h.currentSession()
 	return h.rows.UpdateTx(tx, h.node.cfg.Name, func(i *NodeInfo) error {
 		if i.Status.Session != session || !i.Status.State.hasLease() {
 			return errSessionOver
@@ -319,32 +345,33 @@ func (n *Node) machineAddrs() []netip.Addr {
 	return addrs
 }
 
-// stopRenewing ends the heartbeat, and leaves the lease to run out.
-func (h *heartbeat) stopRenewing() {
-	h.stop()
-	<-h.stopped
-}
-
-// announceAbsence moves the node to a long lease that nobody renews.
+// announceAbsence ends the sessions, and moves the node to a long lease, of which timings.restart is left when the node closes.
 func (h *heartbeat) announceAbsence(ctx context.Context) error {
 	n := h.node
 	ctx, cancel := context.WithTimeout(ctx, 2*n.timings.lease) // the last nodes of a cluster to stop have no majority
 	defer cancel()
-	h.stopRenewing()
+	h.stop()
+	<-h.stopped
 	began := time.Now()
-	lease, err := n.Store.GrantLease(ctx, 0, max(n.cfg.Failover, time.Minute))
+	lease, err := n.Store.GrantLease(ctx, 0, n.timings.restart*6/5)
 	if err != nil {
 		return err
 	}
+	first := false // of several calls at once
 	_, err = n.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		if _, err := tx.Get(leasePrefix + n.cfg.Name); err != nil {
 			return errSessionOver
 		}
-		tx.Put(leasePrefix+n.cfg.Name, nil, raftstore.OnLease(lease.ID))
-		return h.changeStatusTx(tx, func(s *NodeStatus) { s.State, s.Since = Away, time.Now().UTC() })
+		return h.changeStatusTx(tx, func(s *NodeStatus) {
+			if first = s.State != Away; first {
+				s.State, s.Since = Away, time.Now().UTC()
+				tx.Put(leasePrefix+n.cfg.Name, nil, raftstore.OnLease(lease.ID))
+			}
+		})
 	})
-	if err == nil {
+	if err == nil && first {
 		h.extendLease(began.Add(lease.TTL))
+		h.away <- lease
 	}
 	return err
 }

@@ -103,6 +103,7 @@ type schedulerController struct {
 
 func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err error) {
 	n, v, cfg := c.node, c.view, *c.node.parts.Scheduler
+	cfg.Scheduler.Filter = refuseClosedNodes(cfg.Scheduler.Filter)
 	if cfg.State, err = scheduler.New(cfg.Scheduler); err != nil { // each term begins with an empty one
 		return err
 	}
@@ -116,7 +117,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	// the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = 24*time.Hour, cmp.Or(cfg.ConfirmWithin, min(n.timings.lease, 10*time.Second))
 	fillWatch(&cfg.Nodes, clusterparts.Map(v.nodes.Watch, func(i NodeInfo) (scheduler.Node, bool) {
-		return i.ForScheduler(), i.Status.RunsPods && i.Status.State.hasLease()
+		return markIfClosed(i), i.Status.RunsPods && i.Status.State.hasLease()
 	}))
 	fillWatch(&cfg.Pods, clusterparts.Map(v.pods.Watch, func(p *workload.Pod) (scheduler.Pod, bool) { return p.ForScheduler(), !p.Finished() }))
 	fillWatch(&cfg.Claims, clusterparts.Map(v.claims.Watch, claimForScheduler))
@@ -146,6 +147,32 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		}
 	}
 	return loop.Run(ctx, cfg)
+}
+
+// labelClosed is on the scheduler's copy of a node that takes no pods. Its taints do not keep away a pod that tolerates all, which
+// would wait on a node that is not Up, or be placed and evicted without end on one that is drained.
+const labelClosed = "clusterparts.github.io/closed"
+
+func markIfClosed(i NodeInfo) scheduler.Node {
+	n := i.ForScheduler()
+	if i.Status.State != Up {
+		n.Labels[labelClosed] = "not-up"
+	} else if i.isDraining() {
+		n.Labels[labelClosed] = "draining"
+	}
+	return n
+}
+
+func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*scheduler.Pod, *scheduler.Node) string {
+	return func(p *scheduler.Pod, n *scheduler.Node) string {
+		switch why := n.Labels[labelClosed]; {
+		case why != "" && (why != "draining" || p.DaemonSet == ""):
+			return "node(s) were " + why
+		case next != nil:
+			return next(p, n)
+		}
+		return ""
+	}
 }
 
 // validateScheduler finds at Open what the loop would refuse when the node comes to lead, by running it on nothing for no time.

@@ -55,10 +55,15 @@ const localPort = 7000
 // Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready; ctx limits only that wait.
 // Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
 func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
+	errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
 	if cfg.Nodes = cmp.Or(cfg.Nodes, 3); cfg.Nodes < 1 || cfg.Nodes > 1000 {
-		errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
 		errs.Addf("Nodes", "is %d; must be 1 to 1000", cfg.Nodes)
-		return nil, errs.Err()
+	}
+	if cfg.Node.PodNetwork.Mode == SharedAddress && !cfg.InMemory {
+		errs.Add("Node.PodNetwork.Mode", "can be SharedAddress only with InMemory, since the nodes have no real addresses")
+	}
+	if err := errs.Err(); err != nil {
+		return nil, err
 	}
 	c := &LocalCluster{cfg: cfg, temporary: cfg.Dir == "", nodes: map[string]*Node{}, disks: map[string]*disk.Disk{}}
 	if c.temporary {
@@ -156,7 +161,8 @@ func (c *LocalCluster) Node(name string) *Node {
 }
 
 // Partition cuts the named nodes off from all others, until the next Partition or Heal. They still reach each other. Unless the
-// cluster is InMemory, their pods stay reachable.
+// cluster is InMemory, their pods stay reachable, and a virtual IP may stay with a node that is cut off and has old endpoints.
+// Unknown names are ignored.
 func (c *LocalCluster) Partition(names ...string) { c.network.Partition(names) }
 
 // Heal ends the partition.

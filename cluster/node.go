@@ -128,6 +128,8 @@ func (n *Node) openParts() (err error) {
 	n.heartbeat, n.barrier, n.hub = newHeartbeat(n), newBarrierClient(n), newBarrierHub(n)
 	if n.cfg.Run != nil {
 		n.agent, err = newAgent(n)
+	} else if left, _ := filepath.Glob(filepath.Join(n.cfg.Dir, "pods", "*", recordFile)); len(left) > 0 {
+		n.log.Warn("Config.Run is not set, so pods that an earlier program has left running are not stopped", "pods", len(left))
 	}
 	return err
 }
@@ -250,8 +252,8 @@ func isClosed(c <-chan struct{}) bool {
 // Done is closed when the node has stopped and closed its parts: after Close, or because of a fault.
 func (n *Node) Done() <-chan struct{} { return n.done }
 
-// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault: that of the store, or a
-// *clusterparts.FieldError for a Config that contradicts the cluster's.
+// Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault: that of the store,
+// raftstore.ErrRemoved if the node was forgotten, or a *clusterparts.FieldError for a Config that contradicts the cluster's.
 func (n *Node) Err() error {
 	if !isClosed(n.done) {
 		return nil
@@ -283,7 +285,7 @@ func (n *Node) Close() error {
 }
 
 // Shutdown stops the node in good order for a restart, and closes it. The node gets no new pods, and hands over what it leads.
-// Pods that can outlive its program stay its own for a minute, or for Failover if that is longer. The others are taken out of
+// Pods that can outlive its program stay its own for at least a minute, or for Failover if that is longer. The others are taken out of
 // their services, stopped within their grace period, and placed anew; disruption budgets are not asked, so call [Node.Drain]
 // first if they matter.
 //

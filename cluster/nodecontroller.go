@@ -72,7 +72,7 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 		r.mu.Lock()
 		delete(r.down, name)
 		r.mu.Unlock()
-		if err = r.releasePods(ctx, name, unchanged); err == nil && row.Revision == 0 {
+		if err = r.releasePods(ctx, name, "is lost", unchanged); err == nil && row.Revision == 0 {
 			err = r.releaseClaims(ctx, name, unchanged)
 		}
 	}
@@ -92,6 +92,9 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[NodeIn
 	if _, err := r.env.Store.Get(ctx, lease, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
 		return 0, r.updateStatus(ctx, name, func(s *NodeStatus) { s.State, s.Since, s.Message = Down, time.Now().UTC(), "" },
 			unchanged, raftstore.If(raftstore.Absent(lease)))
+	}
+	if !row.Value.Status.RunsPods { // an earlier program on that node did
+		return 0, r.releasePods(ctx, name, "no longer runs pods", unchanged)
 	}
 	after, message := time.Duration(0), ""
 	if row.Value.isDraining() {
@@ -171,11 +174,11 @@ func (r *nodeReconciler) checkBrake() string {
 	return fmt.Sprintf("%d of the %d nodes that run pods are down at once; Drain or Forget those that are really gone", down, all)
 }
 
-// releasePods ends the placements on a node that is lost or unknown. Those of DaemonSets stay, for they have nowhere else to go.
-func (r *nodeReconciler) releasePods(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
+// releasePods ends the placements on a node that cannot end them itself. Those of DaemonSets stay, for they have nowhere else to go.
+func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unchanged raftstore.WriteOption) error {
 	return r.eachPodOn(node, func(p *workload.Pod) (err error) {
 		if leavesOnDrain(p) || p.Status.Stop != "" {
-			_, err = r.env.Pods.Release(ctx, p, "node "+node+" is lost", unchanged)
+			_, err = r.env.Pods.Release(ctx, p, "node "+node+" "+why, unchanged)
 		}
 		return err
 	})

@@ -139,7 +139,7 @@ func TestShutdownKeepsPodsThatLiveOn(t *testing.T) {
 		if _, created := runtime.counts(); created != 6 || s.nodeStatus(n, leader).State != cluster.Away {
 			t.Errorf("%d pods were started", created)
 		}
-		s.within(time.Minute+failover, "it is given up", func() bool { return len(s.runs()) == 6 })
+		s.within(72*time.Second+failover, "it is given up", func() bool { return len(s.runs()) == 6 })
 	})
 }
 
@@ -291,5 +291,84 @@ func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
 			t.Errorf("it took over after %v", took)
 		}
 		s.within(time.Second, "the rooms run", func() bool { return len(s.runs()) == 2 })
+	})
+}
+
+func TestDrainMovesAPodThatToleratesAllOnce(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(time.Second)}}, func(s *simulation) {
+		n := s.Node("n1")
+		s.rollOut(n, "default/a", workload.Set{Replicas: 3, Pod: workload.Pod{Tolerations: []scheduler.Toleration{{Operator: scheduler.OpExists}}}})
+		ctx, cancel := context.WithTimeout(s.ctx, failover)
+		defer cancel()
+		check(t, n.Drain(ctx, "n2"))
+		if time.Sleep(failover); len(s.runs()) != 3 || s.runsByNode()["n2"] > 0 || slices.Max(slices.Collect(maps.Values(s.startsByPod()))) > 2 {
+			t.Error(s.runsByNode(), s.startsByPod())
+		}
+		if s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet}); s.runsByNode()["n2"] != 1 {
+			t.Error(s.runsByNode())
+		}
+	})
+}
+
+func TestPodsLeaveANodeThatComesBackUnableToRunThem(t *testing.T) {
+	withDataPlane := func(wait func(context.Context, uint64) error) func(*cluster.Config) {
+		return func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.WaitRevision = wait } }
+	}
+	for name, disable := range map[string]func(*cluster.Config){
+		"without Run":      func(c *cluster.Config) { c.Run = nil },
+		"data plane fails": withDataPlane(func(context.Context, uint64) error { return errors.New("broken") }),
+		"data plane hangs": withDataPlane(func(ctx context.Context, _ uint64) error { <-ctx.Done(); return ctx.Err() }),
+	} {
+		t.Run(name, func(t *testing.T) {
+			configure := func(*cluster.Config) {}
+			simulate(t, cluster.LocalConfig{Configure: func(c *cluster.Config) { configure(c) }}, func(s *simulation) {
+				s.rollOut(s.Node("n1"), "default/a", workload.Set{Replicas: 3})
+				configure = disable
+				check(t, s.Node("n2").Close())
+				must(s.Start("n2"))(t)
+				s.within(time.Minute+2*failover, "all run elsewhere", func() bool { return len(s.runs()) == 3 })
+			})
+		})
+	}
+}
+
+func TestNodeWhoseRowWasDeletedStops(t *testing.T) {
+	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
+		n, removed := s.Node("n1"), s.Node("n3")
+		s.Partition("n3")
+		s.within(2*failover, "it is lost", func() bool { return s.nodeStatus(n, "n3").State == cluster.Lost })
+		must(n.Nodes.Delete(s.ctx, "n3"))(t)
+		s.Heal()
+		s.within(time.Minute, "it stops", func() bool { return errors.Is(removed.Err(), raftstore.ErrRemoved) })
+		s.restart("n3")
+		s.rollOut(n, "default/a", workload.Set{Kind: workload.DaemonSet})
+		for _, r := range s.runs() {
+			if prefixes := s.nodeStatus(n, r.Status.Node).Prefixes; !prefixes[0].Contains(r.Status.Addrs[0]) {
+				t.Errorf("%s has %v, its node %v", r.Name, r.Status.Addrs, prefixes)
+			}
+		}
+	})
+}
+
+func TestShutdownGivesAGracePeriodLongerThanItsLease(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Run: stopAfter(90 * time.Second), Failover: 20 * time.Second}}, func(s *simulation) {
+		s.rollOut(s.Node("n1"), "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{AtMostOne: true, Grace: 5 * time.Minute}})
+		began := time.Now()
+		if err := s.Node(s.runs()[0].Status.Node).Shutdown(s.ctx); err != nil || time.Since(began) < 90*time.Second {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
+}
+
+func TestForgetOfANodeThatComesBackChangesNothing(t *testing.T) {
+	simulate(t, cluster.LocalConfig{}, func(s *simulation) {
+		n := s.Node("n1")
+		check(t, s.Node("n3").Close())
+		s.within(failover, "it is down", func() bool { return s.nodeStatus(n, "n3").State == cluster.Down })
+		time.AfterFunc(50*time.Millisecond, func() { s.Start("n3") })
+		err := n.Forget(s.ctx, "n3")
+		if row := must(n.Nodes.Get(s.ctx, "n3"))(t); !errors.Is(err, cluster.ErrNodeInUse) || row.Value.Draining {
+			t.Errorf("%v, %+v", err, row.Value)
+		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -93,6 +94,10 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 			if got := fmt.Sprint(status.Phase, " ", status.Restarts, " ", status.Exit.Code, " ", status.Exit.Message); !strings.HasPrefix(got, c.want) || status.Ready {
 				t.Errorf("%s: %s", c.command, got)
 			}
+		}
+		log := must(n.Logs(s.ctx, "default/panic", cluster.LogOptions{}))(t)
+		if text := must(io.ReadAll(log))(t); log.Close() != nil || !strings.Contains(string(text), "podlife_test.go") {
+			t.Errorf("the log has no stack: %q", text)
 		}
 		if got := crashes.String(); got != "@0s @100ms @300ms @700ms @1.5s" {
 			t.Errorf("restarts: %s", got)
@@ -351,6 +356,25 @@ func TestPreemptionAndQuota(t *testing.T) {
 		low := must(n.Sets.Pods(s.ctx, "default/low"))(t)[0]
 		if runs := s.runs(); len(runs) != 2 || runs[0].Priority != 1 || !strings.Contains(low.Status.Message, "too little cpu") {
 			t.Errorf("%d run; %+v", len(runs), low.Status)
+		}
+	})
+}
+
+func TestPodThatIsStartedAnewAfterARestartGetsItsTimeToStart(t *testing.T) {
+	slowStart := func(ctx context.Context, r cluster.Running) error {
+		retry.Sleep(ctx, 10*time.Second)
+		return servePodName(ctx, r)
+	}
+	onOneNode(t, cluster.Config{Run: slowStart}, func(s *simulation, n *cluster.Node) {
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{
+			Ports: httpPort, Startup: &workload.Probe{Period: time.Second, Failures: 60}, Liveness: &workload.Probe{Period: time.Second},
+		}))(t)
+		s.within(time.Minute, "it is ready", func() bool { return s.pod(n, "default/p").Status.Ready })
+		check(t, n.Close())
+		n = s.restart("n1")
+		s.within(time.Second, "it is not ready", func() bool { return !s.pod(n, "default/p").Status.Ready })
+		if time.Sleep(15 * time.Second); !s.pod(n, "default/p").Status.Ready || s.startsByPod()["default/p"] != 2 {
+			t.Errorf("%+v", s.pod(n, "default/p").Status)
 		}
 	})
 }

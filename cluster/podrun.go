@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
 	"time"
@@ -49,7 +51,7 @@ func (w *podWorker) runPod(p *workload.Pod) *workload.Exit {
 	}
 	helpers.Go(func() {
 		w.probePod(helping, &helpers, r, unhealthy) // from here, so that Run has a head start
-		ended <- retry.CatchPanic(func() error { return w.node.cfg.Run(ctx, r) })
+		ended <- w.node.callRun(ctx, r)
 	})
 	err := s.superviseRun(ended, unhealthy, withdrawn, withdraw)
 
@@ -68,6 +70,17 @@ func (w *podWorker) runPod(p *workload.Pod) *workload.Exit {
 		return nil
 	}
 	return describeExit(err, s.failure)
+}
+
+// callRun turns a panic into an error. The stack goes to the pod's log.
+func (n *Node) callRun(ctx context.Context, r Running) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
+			fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
+		}
+	}()
+	return n.cfg.Run(ctx, r)
 }
 
 func (w *podWorker) setRun(run *podRun) {

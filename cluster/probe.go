@@ -153,18 +153,29 @@ type prober struct {
 	worker  *podWorker
 	r       Running
 	began   time.Time
-	serving bool // the pod was ready before the node's program was restarted, so it needs no time to start
+	serving bool // the pod has run through a restart of the node's program, so it needs no time to start
 }
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
 func (w *podWorker) probePod(ctx context.Context, wg *sync.WaitGroup, r Running, unhealthy chan<- error) {
-	p := &prober{worker: w, r: r, began: time.Now(), serving: r.Resumed && r.Status.Ready}
+	p, readiness := &prober{worker: w, r: r, began: time.Now()}, cmp.Or(r.Readiness, &workload.Probe{})
 	wg.Go(func() { // a pod that is ready at once saves this write
 		if r.Status.Phase != workload.Running && retry.Sleep(ctx, time.Second) {
 			w.changeStatus(func(s *workload.PodStatus) { s.Phase = workload.Running })
 		}
 	})
 	wg.Go(func() {
+		if r.Resumed && r.Status.Ready { // Run may have found it again, or started it anew
+			err := r.checkOnce(ctx, readiness)
+			if err == nil && r.Liveness != nil {
+				err = r.checkOnce(ctx, r.Liveness)
+			}
+			if ctx.Err() != nil {
+				return
+			}
+			p.serving = err == nil
+			p.reportReadiness(p.serving, err, 0)
+		}
 		if r.Startup != nil && !p.serving {
 			if err := p.awaitStartup(ctx); err != nil {
 				if ctx.Err() == nil {
@@ -180,7 +191,7 @@ func (w *podWorker) probePod(ctx context.Context, wg *sync.WaitGroup, r Running,
 				}
 			})
 		}
-		p.followReadiness(ctx, cmp.Or(r.Readiness, &workload.Probe{}))
+		p.followReadiness(ctx, readiness)
 	})
 }
 
@@ -240,17 +251,15 @@ func (p *prober) followReadiness(ctx context.Context, probe *workload.Probe) {
 	if !p.awaitDelay(ctx, probe) {
 		return
 	}
-	from, ready, passed := time.Now(), p.serving, false
+	from, ready, passed := time.Now(), p.serving, p.serving
 	for streak := 0; ; { // of results that contradict ready
 		err := p.r.checkOnce(ctx, probe)
 		if ctx.Err() != nil {
 			return
 		}
 		needed := cmp.Or(probe.Successes, 1)
-		if ready && passed {
+		if ready {
 			needed = probeFailures(probe)
-		} else if ready { // nothing has confirmed yet that it is still there
-			needed = 1
 		}
 		if streak++; ready == (err == nil) {
 			streak = 0

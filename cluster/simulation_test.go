@@ -228,3 +228,15 @@ func fetchName(ctx context.Context, from interface {
 	}
 	return string(name), err
 }
+
+// stopAfter returns a Run that needs so long to stop, unless it is killed.
+func stopAfter(d time.Duration) func(context.Context, cluster.Running) error {
+	return func(ctx context.Context, r cluster.Running) error {
+		<-ctx.Done()
+		select {
+		case <-r.Kill:
+		case <-time.After(d):
+		}
+		return nil
+	}
+}

@@ -69,6 +69,9 @@ func (r *plan) sortOutJobs() (running []string) {
 		if jobs[name].Memory.Failure != "" {
 			count, keep = &s.Failed, countOrDefault(r.set.KeepFailed, 1)
 		}
+		if jobs[name].Memory.Failure != "" && name == names[len(running)] {
+			s.Message = "its last job, " + name + ", has failed: " + jobs[name].Memory.Failure
+		}
 		switch {
 		case jobs[name].Finished.IsZero():
 			running = append(running, name)

@@ -27,7 +27,8 @@ var workloadVersions = map[string][]string{
 //
 // Set.Unread has the paths of the fields that take no effect: further containers, volumes other than claims, securityContext,
 // podFailurePolicy, and any unknown field. Status and the metadata that an API server writes are not listed. The error joins
-// a *clusterparts.FieldError, with Kubernetes' path, for each invalid field.
+// a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter away from
+// a field that would take effect.
 func FromManifest(data json.RawMessage) (Set, error) {
 	r, err := openManifest(data, workloadVersions)
 	if err != nil {

@@ -35,6 +35,7 @@ type jsonObject struct {
 	r      *manifestReader
 	path   string
 	fields map[string]any
+	missed *[]string // the fields that were looked for in vain
 }
 
 // openManifest reads what all kinds have. versions has the API versions of each kind that the caller takes.
@@ -77,7 +78,7 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 func (r *manifestReader) namespacedName() string { return r.namespace + "/" + r.name }
 
 func (r *manifestReader) openObject(path string, value any) jsonObject {
-	o := jsonObject{r, path, expectJSON[map[string]any](r, path, value, "an object")}
+	o := jsonObject{r, path, expectJSON[map[string]any](r, path, value, "an object"), new([]string)}
 	r.opened = append(r.opened, o)
 	return o
 }
@@ -85,6 +86,9 @@ func (r *manifestReader) openObject(path string, value any) jsonObject {
 // finishReading returns the paths of the unread fields, sorted. If reading found no fault, it validates the result and reports
 // its faults under the manifest's paths.
 func (r *manifestReader) finishReading(validate func() error) ([]string, error) {
+	for _, o := range r.opened {
+		o.refuseMisspellings()
+	}
 	if len(r.Faults) == 0 {
 		r.AddErrors("", validate())
 		for i, f := range r.Faults {
@@ -102,6 +106,28 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 	}
 	slices.Sort(r.unread)
 	return slices.Compact(r.unread), r.Err()
+}
+
+// refuseMisspellings reports the unread fields that are one slip away from a missing one. To take "replica: 3" as an unknown
+// field would scale the set down to the default.
+func (o jsonObject) refuseMisspellings() {
+	for name := range o.fields {
+		if i := slices.IndexFunc(*o.missed, func(wanted string) bool { return isMisspelling(name, wanted) }); i >= 0 {
+			o.r.Addf(o.pathOf(name), "%s; did you mean %s?", manifest.UnknownField, (*o.missed)[i])
+		}
+	}
+}
+
+// isMisspelling reports whether two names differ by case, and at most by one letter or one swap of neighbours.
+func isMisspelling(name, wanted string) bool {
+	a, b := strings.ToLower(name), strings.ToLower(wanted)
+	for a != "" && b != "" && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+	return name != wanted && (len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0])
 }
 
 // findSourcePath returns the field that a converted field, or the nearest one around it, was made from.
@@ -145,11 +171,19 @@ func (o jsonObject) pathOf(name string) string { return joinPath(o.path, name) }
 
 func (o jsonObject) isPresent() bool { return o.fields != nil }
 
-func (o jsonObject) hasField(name string) bool { return o.fields[name] != nil }
+func (o jsonObject) peekValue(name string) any {
+	value := o.fields[name]
+	if value == nil && len(o.fields) > 0 {
+		*o.missed = append(*o.missed, name)
+	}
+	return value
+}
+
+func (o jsonObject) hasField(name string) bool { return o.peekValue(name) != nil }
 
 func (o jsonObject) takeValue(name string) any {
 	defer delete(o.fields, name)
-	return o.fields[name]
+	return o.peekValue(name)
 }
 
 // dropFields removes fields that ask for nothing.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -27,7 +28,7 @@ type Owner[T any] struct {
 	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a whole.
 	Rollback func(current, earlier T) (T, error)
 
-	checkKey func(rowKey string, row T) error // only for manifests, which name themselves
+	checkKey func(rowKey string, row T) error // for the built-in tables
 }
 
 // Run implements [Controller].
@@ -171,7 +172,7 @@ func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: statusKey, To: statusKey + "\x00"}, raftstore.Local()) {
 		switch {
 		case err != nil:
-			return s, fmt.Errorf("workload: waiting for %s (%s): %w", kv.Key, s.describeProgress(), err)
+			return s, fmt.Errorf("workload: waiting for %s (%s%s): %w", kv.Key, s.describeProgress(), t.describeTroubledPod(ctx, key), err)
 		case ev.Op == clusterparts.Put:
 			var next Status
 			if json.Unmarshal(ev.Value.Value, &next) != nil || next.Observed < kv.Mod {
@@ -180,7 +181,10 @@ func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 			switch s = next; s.State {
 			case Complete:
 				return s, nil
-			case Stalled, JobFailed, Invalid:
+			case Stalled:
+				s.Message += t.describeTroubledPod(ctx, key)
+				return s, &StateError{key, s}
+			case JobFailed, Invalid:
 				return s, &StateError{key, s}
 			}
 		default: // the row may go before it has a status
@@ -203,9 +207,27 @@ func (s Status) describeProgress() string {
 	return text
 }
 
-// Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the row's.
-func (t *Table[T]) Pods(ctx context.Context, key string) (pods []Pod, err error) {
-	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + splitSetKey(key) + "-"}) {
+// describeTroubledPod returns the message of one pod that is not ready, as a further clause. It works after ctx has ended.
+func (t *Table[T]) describeTroubledPod(ctx context.Context, key string) string {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 250*time.Millisecond)
+	defer cancel()
+	pods, _ := t.readPods(ctx, key, raftstore.Local()) // the caller has an error already
+	for _, p := range pods {
+		if s := p.Status; !s.Ready && s.Message != "" {
+			return "; pod " + p.Name + ": " + s.Message
+		} else if s.Phase == Failed && s.Exit != nil {
+			return "; pod " + p.Name + " has failed: " + s.Exit.Message
+		}
+	}
+	return ""
+}
+
+// Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the row's. A
+// CronJob has none: its jobs are rows of Tables.Sets, with its name and the scheduled time.
+func (t *Table[T]) Pods(ctx context.Context, key string) ([]Pod, error) { return t.readPods(ctx, key) }
+
+func (t *Table[T]) readPods(ctx context.Context, key string, opts ...raftstore.ReadOption) (pods []Pod, err error) {
+	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + splitSetKey(key) + "-"}, opts...) {
 		if err != nil {
 			return nil, err
 		}

@@ -73,8 +73,15 @@ func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, chan
 
 // dropBlockedPods takes the pods out of a plan whose name or claims are still somebody else's, and says so in the status.
 func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, changes *Changes) {
+	predecessor := ""
+	if len(changes.Create) > 0 && m.set.Pod.AtMostOne {
+		predecessor = c.findPredecessor(m)
+	}
 	changes.Create = slices.DeleteFunc(changes.Create, func(p Pod) bool {
 		reason := ""
+		if predecessor != "" {
+			reason = "waits for " + predecessor + ", of an earlier set with this name"
+		}
 		if row, taken := c.PodCache.Get(p.Key()); taken && !m.ownsPod(row.Value) {
 			reason = "the name " + p.Key() + " is taken by another pod"
 		}
@@ -88,6 +95,20 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 		}
 		return reason != ""
 	})
+}
+
+// findPredecessor returns the key of a pod that may still run for an earlier row with the set's key, or "".
+func (c *ownerController) findPredecessor(m *managedSet) string {
+	if m.alone {
+		return ""
+	}
+	for _, row := range c.PodCache.By(ByOwner, m.owner) {
+		if p := row.Value; p.Origin.Kind != "" && !m.ownsPod(p) && !p.Finished() {
+			return row.Key
+		}
+	}
+	m.alone = true
+	return ""
 }
 
 // withoutCounts leaves out what a later plan can do without, and what changes all the time.

@@ -41,6 +41,8 @@ type managedSet struct {
 	planner    *planner // nil until there is a valid version
 	podBytes   int      // the size of the largest template seen
 	history    map[string]Pod
+	alone      bool  // no pod of an earlier row with the same key is left
+	ownsClaims *bool // what the owners of the stored claims say; nil: unknown
 
 	status    Status // of the last plan
 	stored    Status // as in the store
@@ -168,6 +170,9 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if m.planner == nil {
 		after, err := c.commitChanges(ctx, m, Changes{Status: m.status}, nil)
 		return retryIfOutdated(after, err)
+	}
+	if err := c.applyClaimRetention(ctx, m); err != nil {
+		return 0, err
 	}
 	if !c.updatePlanner(m) {
 		return 0, nil

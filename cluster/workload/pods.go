@@ -20,9 +20,9 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 
 // Pods is the table of pods, by namespace/name.
 //
-// Put and Update change the labels, annotations and owner of a running pod in place. Any other change stops the pod and
-// places it anew, or runs a finished one again; in a set's pod it is refused. A pod that is being deleted refuses them with
-// raftstore.ErrConflict.
+// Put and Update change the labels, annotations and owner of a pod in place, and the gates of one that has no node. Any other
+// change stops the pod and places it anew, or runs a finished one again; in a set's pod it is refused. A pod that is being deleted
+// refuses them with raftstore.ErrConflict.
 //
 // Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option raftstore.If.
 type Pods struct {
@@ -52,7 +52,11 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if err := p.Validate(); err != nil || old == nil {
 		return err
 	}
-	changed := !bytes.Equal(encodeImmutablePart(*old), encodeImmutablePart(*p))
+	before := *old
+	if old.Status.Node == "" {
+		before.Gates = p.Gates
+	}
+	changed := !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p))
 	switch {
 	case old.Status.Stop == Delete:
 		return fmt.Errorf("workload: pod %s is being deleted: %w", key, raftstore.ErrConflict)

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"math"
 	"strings"
 	"time"
@@ -20,7 +22,7 @@ type reading struct {
 
 // Report stores the current value of a metric of a row's set as a whole, such as the length of its queue: see [Autoscale].
 // Repeat it within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative or not finite, or an
-// invalid name; raftstore.ErrConflict if the row does not exist; those of the store.
+// invalid name; raftstore.ErrNotFound if the row does not exist; those of the store.
 func (t *Table[T]) Report(ctx context.Context, key, metric string, value float64) error {
 	return putReading(ctx, t.store, t.Prefix()+key, metric, "", value)
 }
@@ -42,6 +44,9 @@ func putReading(ctx context.Context, store *raftstore.Store, owner, metric, pod 
 	}
 	data, _ := json.Marshal(reading{value, time.Now().UTC()}) // the value is finite
 	_, err := store.Put(ctx, readingPrefix+owner+"|"+metric+"|"+pod, data, raftstore.If(raftstore.Exists(owner)))
+	if errors.Is(err, raftstore.ErrConflict) {
+		return fmt.Errorf("workload: reporting for %s: %w", owner, raftstore.ErrNotFound)
+	}
 	return err
 }
 

@@ -80,7 +80,8 @@ type Set struct {
 	FirstOrdinal int `json:"firstOrdinal,omitempty"`
 	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0".
 	Claims []Claim `json:"claims,omitempty"`
-	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay.
+	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay. A change
+	// applies to existing claims too, by the time that Wait returns.
 	DeleteClaimsWithSet     bool `json:"deleteClaimsWithSet,omitempty"`
 	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
 

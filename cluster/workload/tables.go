@@ -3,7 +3,9 @@ package workload
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -52,6 +54,12 @@ func NewTables(store *raftstore.Store, log *slog.Logger) Tables {
 func setOwner() Owner[Set] {
 	return Owner[Set]{
 		Prefix: setPrefix, Set: func(s Set) (Set, error) { return s, nil },
+		checkKey: func(key string, _ Set) error {
+			if strings.Count(key, "/") != 1 {
+				return fieldError("Set", key, "key", fmt.Sprintf("is %q; must be namespace/name, such as %q", key, splitSetKey(key)))
+			}
+			return nil
+		},
 		Rollback: func(current, earlier Set) (Set, error) {
 			current.Pod, current.Manifest = earlier.Pod, earlier.Manifest
 			return current, nil

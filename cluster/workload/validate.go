@@ -299,6 +299,9 @@ func (v *validator) checkJob(s *Set) {
 		return
 	}
 	checkOneOf(v, "concurrency", s.Concurrency, Allow, Forbid, Replace)
+	if s.Concurrency == Replace && s.Pod.AtMostOne {
+		v.Add("concurrency", "cannot be Replace for pods with atMostOne: the new job starts while the old one stops")
+	}
 	if _, err := time.LoadLocation(s.TimeZone); err != nil || strings.EqualFold(s.TimeZone, "Local") {
 		v.Addf("timeZone", "is %q; must be a zone that this program knows, such as Europe/Berlin", s.TimeZone)
 	}

@@ -35,6 +35,7 @@ func TestInvalidSetsNameTheField(t *testing.T) {
 		{"maxUnavailable", Set{MaxUnavailable: Percent(-1)}},
 		{"minReady", Set{MinReady: -1}},
 		{"completions", Set{Kind: Job, Indexed: true}},
+		{"concurrency", Set{Kind: CronJob, Schedule: "@daily", Concurrency: Replace, Pod: Pod{AtMostOne: true}}},
 		{"schedule", Set{Kind: CronJob}},
 		{"schedule", Set{Kind: CronJob, Schedule: "TZ=UTC"}},
 		{"schedule", Set{Kind: CronJob, Schedule: "61 * * * *"}},

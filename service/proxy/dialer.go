@@ -236,7 +236,7 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 	if r == nil && err == nil {
 		conn, err := d.dialer.net.DialContext(ctx, network, net.JoinHostPort(host, port))
 		if err != nil {
-			return nil, fmt.Errorf("proxy: dialing %s: %w", address, err)
+			return nil, fmt.Errorf("proxy: dialing %s, which is no service: %w", address, err)
 		}
 		return conn, nil
 	}
