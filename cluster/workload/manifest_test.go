@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -353,6 +354,31 @@ func TestBudgetManifests(t *testing.T) {
 	}
 }
 
+// replaceOneField gives the nth field of a manifest an odd value, which changes of single bytes seldom do. n counts from 1.
+func replaceOneField(data []byte, n, choice int) []byte {
+	var doc map[string]any
+	if n == 0 || manifest.Decode(data, &doc) != nil {
+		return data
+	}
+	odd := []any{nil, "", "x", -1, 0, 1.5, int64(1) << 62, true, []any{nil}, []any{1}, []any{map[string]any{}}, map[string]any{}, map[string]any{"a": 1}}
+	var visit func(any)
+	visit = func(value any) {
+		list, _ := value.([]any)
+		for _, element := range list {
+			visit(element)
+		}
+		fields, _ := value.(map[string]any)
+		for _, name := range slices.Sorted(maps.Keys(fields)) {
+			if n--; n == 0 {
+				fields[name] = odd[choice%len(odd)]
+			}
+			visit(fields[name])
+		}
+	}
+	visit(doc)
+	return encodeTree(doc)
+}
+
 // FuzzManifests requires that each decoder gives a valid value or FieldErrors, the same each time, and that a canonical template
 // is its own canonical form.
 func FuzzManifests(f *testing.F) {
@@ -362,9 +388,11 @@ func FuzzManifests(f *testing.F) {
 		"{apiVersion: policy/v1, kind: PodDisruptionBudget, metadata: {name: b}, spec: {minAvailable: 5%, selector: {matchLabels: {a: b}}}}",
 		"{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: c}, spec: {accessModes: [ReadWriteMany], resources: {requests: {storage: 1}}}}",
 	} {
-		f.Add([]byte(yamlToJSON(f, text)))
+		f.Add([]byte(yamlToJSON(f, text)), uint8(0), uint8(0))
+		f.Add([]byte(yamlToJSON(f, text)), uint8(9), uint8(1))
 	}
-	f.Fuzz(func(t *testing.T, data []byte) {
+	f.Fuzz(func(t *testing.T, data []byte, field, value uint8) {
+		data = replaceOneField(data, int(field), int(value))
 		expectValid := func(err error, validate func() error) {
 			if _, typed := errors.AsType[*clusterparts.FieldError](err); err != nil && !typed || err == nil && validate() != nil {
 				t.Fatal(err, validate())

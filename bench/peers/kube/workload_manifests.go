@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 
 	v1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -155,6 +156,8 @@ func (s *scenario) changeWorkload() {
 		s.spec["updateStrategy"] = s.drawPartition()
 	case (s.kind == "Deployment" || s.kind == "StatefulSet") && n >= 60:
 		s.spec["replicas"] = s.oneOf(0, 1, 2, 3, 4, 6, 9)
+	case s.kind == "DaemonSet" && s.surgesBesideUnavailableNode():
+		return
 	case s.kind == "DaemonSet":
 		version := 1 + s.IntN(4)
 		s.setImage(version)
@@ -165,6 +168,22 @@ func (s *scenario) changeWorkload() {
 		s.setImage(1 + s.IntN(4))
 	}
 	s.applyWorkload()
+}
+
+// surgesBesideUnavailableNode reports whether one node has two pods while another's only pod is not available. After a new
+// template, which of them gets the surge is a race in Kubernetes.
+func (s *scenario) surgesBesideUnavailableNode() bool {
+	byNode := map[string][]string{}
+	for _, p := range s.listPods() {
+		if p.DeletionTimestamp == nil {
+			byNode[nodeOf(&p)] = append(byNode[nodeOf(&p)], s.describePod(&p))
+		}
+	}
+	var surges, unavailable bool
+	for _, pods := range byNode {
+		surges, unavailable = surges || len(pods) > 1, unavailable || len(pods) == 1 && !strings.HasSuffix(pods[0], "available")
+	}
+	return surges && unavailable
 }
 
 // mayPause is false while Recreate waits for pods to stop. Kubernetes would then start the old template again.
