@@ -37,8 +37,9 @@ type Target struct {
 	// Value is the target for the set's number itself, such as a latency.
 	Value float64 `json:"value,omitempty"`
 
-	// A utilization is PerPod as a percentage of the pods' request. Only an autoscaler's manifest sets these.
-	percent, request float64
+	// Only an autoscaler's manifest sets these.
+	percent, request float64 // of a utilization, which gives PerPod
+	stepsPerUnit     float64 // an average is rounded down to such steps
 }
 
 // ScalingRules limit autoscaling in one direction.
@@ -233,10 +234,13 @@ func (r *plan) proposeFromPods(t Target, readings map[string]float64, current in
 // cpuStartup is how long a pod that is not ready may be busy with its own start, so that its "cpu" says nothing about the load.
 const cpuStartup = 5 * time.Minute
 
-// usageRatio compares the average of some pods with the target. As in Kubernetes, a utilization is a whole percentage.
+// usageRatio compares the average of some pods with the target. For a manifest it rounds as Kubernetes does.
 func (t Target) usageRatio(sum, pods float64) float64 {
 	if t.percent > 0 {
 		return math.Floor(sum*100/(pods*t.request)) / t.percent
+	}
+	if t.stepsPerUnit > 0 {
+		return math.Floor(sum*t.stepsPerUnit/pods) / t.stepsPerUnit / t.PerPod
 	}
 	return sum / pods / t.PerPod
 }

@@ -277,7 +277,9 @@ func (r *plan) judgeRollout(before Status) {
 	rolledOut := s.Updated == s.Replicas && s.Active == s.Replicas && !r.changesPods()
 	switch {
 	case r.set.Paused:
-		s.State, s.Progressed = Paused, time.Time{}
+		if s.State = Paused; before.State != Stalled && before.State != Paused { // a pause does not undo a stall
+			s.Progressed = time.Time{}
+		}
 		return
 	case rolledOut && s.Available == s.Replicas:
 		s.State, s.Progressed = Complete, time.Time{}

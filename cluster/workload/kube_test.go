@@ -16,6 +16,7 @@ import (
 	_ "time/tzdata" // the scenarios name a zone
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -37,7 +38,7 @@ type kubeStep struct {
 //
 //	bench/peers/build kube && bench/.peers/kube workloads 240 1 | gzip -9n >cluster/workload/testdata/kube-1.37.0.jsonl.gz
 //
-// The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
+// The default scale takes the first 80. The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
 //
 // The intended differences are kept out. No pod of a Job is moved or deleted, which is no failure here. A StatefulSet's pods count
 // as having been ready, or they would be replaced sooner. Plan gets no budgets, which updates obey here. A scenario ends when a
@@ -57,7 +58,7 @@ func TestAsKube(t *testing.T) {
 		}
 	}
 	steps, wrong := map[Kind]int{}, 0
-	for lines := json.NewDecoder(in); lines.More(); {
+	for lines, n := json.NewDecoder(in), 0; lines.More() && (name != "" || n < scale.N(800)); n++ {
 		var scenario struct {
 			Seed  uint64
 			Steps []kubeStep

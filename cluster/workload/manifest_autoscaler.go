@@ -91,13 +91,12 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	}
 	named.requireFields("name")
 	t, target := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}, source.takeObject("target")
+	if t.stepsPerUnit = 1000; t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
+		t.stepsPerUnit = 1
+	}
 	takeValue := func(name string) float64 {
 		target.requireFields(name)
-		milli := float64(target.takeQuantity(name, "cpu"))
-		if t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
-			return milli
-		}
-		return milli / 1000
+		return float64(target.takeQuantity(name, "cpu")) / t.stepsPerUnit
 	}
 	target.requireFields("type")
 	switch takeOneOf(target, "type", types...) {

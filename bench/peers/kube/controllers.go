@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	appsv1 "k8s.io/api/apps/v1"
 	autoscaling "k8s.io/api/autoscaling/v1"
 	autoscalingv2 "k8s.io/api/autoscaling/v2"
 	v1 "k8s.io/api/core/v1"
@@ -14,6 +15,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/client-go/informers"
+	"k8s.io/client-go/kubernetes"
+	appsclient "k8s.io/client-go/kubernetes/typed/apps/v1"
 	scalefake "k8s.io/client-go/scale/fake"
 	clienttesting "k8s.io/client-go/testing"
 	"k8s.io/client-go/util/flowcontrol"
@@ -48,7 +51,7 @@ func (s *scenario) startControllers(ctx context.Context) {
 	switch s.kind {
 	case "Deployment":
 		all = append(all, budgets(),
-			mustGet(deployment.NewDeploymentController(ctx, apps.Deployments(), apps.ReplicaSets(), core.Pods(), client)),
+			mustGet(deployment.NewDeploymentController(ctx, apps.Deployments(), apps.ReplicaSets(), core.Pods(), patientClient{client})),
 			replicaset.NewReplicaSetController(ctx, apps.ReplicaSets(), core.Pods(), client, replicaset.BurstReplicas),
 			podautoscaler.NewHorizontalController(ctx, client.CoreV1(), s.scaleClient(ctx), client.AutoscalingV2(), mapper, s,
 				known.Autoscaling().V2().HorizontalPodAutoscalers(), core.Pods(), 15*time.Second, 5*time.Minute, 0.1, 5*time.Minute, 30*time.Second))
@@ -66,6 +69,25 @@ func (s *scenario) startControllers(ctx context.Context) {
 	for _, c := range all {
 		go c.Run(ctx, 1)
 	}
+}
+
+// patientClient waits after each update of a ReplicaSet until its status has caught up. From a stale one, a Deployment
+// sometimes takes too many pods.
+type (
+	patientClient      struct{ kubernetes.Interface }
+	patientApps        struct{ appsclient.AppsV1Interface }
+	patientReplicaSets struct{ appsclient.ReplicaSetInterface }
+)
+
+func (c patientClient) AppsV1() appsclient.AppsV1Interface { return patientApps{c.Interface.AppsV1()} }
+
+func (c patientApps) ReplicaSets(namespace string) appsclient.ReplicaSetInterface {
+	return patientReplicaSets{c.AppsV1Interface.ReplicaSets(namespace)}
+}
+
+func (c patientReplicaSets) Update(ctx context.Context, set *appsv1.ReplicaSet, opts metav1.UpdateOptions) (*appsv1.ReplicaSet, error) {
+	defer time.Sleep(time.Microsecond)
+	return c.ReplicaSetInterface.Update(ctx, set, opts)
 }
 
 // scaleClient serves the scale subresource of the scenario's Deployment.

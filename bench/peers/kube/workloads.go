@@ -181,6 +181,9 @@ func (s *scenario) changePods() {
 	if s.spec["progressDeadlineSeconds"] == 100 { // whether a replaced pod counts as progress is a race in Kubernetes
 		events = events[:len(events)-2]
 	}
+	if s.autoscaled { // whether such a pod's cpu counts depends on its age, and which pods are left is a matter of chance
+		events = slices.DeleteFunc(events, func(e string) bool { return e == "unready" })
+	}
 	if s.kind == "Job" || s.kind == "CronJob" { // Kubernetes counts a deleted pod as failed
 		events = []string{"ready", "ready", "ready", "start", "stop", "stop", "succeed", "succeed", "fail"}
 		if s.podSpec["restartPolicy"] == "OnFailure" {
@@ -197,7 +200,7 @@ func (s *scenario) changePods() {
 			if err == nil && canHappen(s.step.Event, now) && s.chance(max(share, 25)) {
 				s.step.To = append(s.step.To, s.describePod(now))
 				if s.makeHappen(s.step.Event, now); s.kind == "Deployment" || s.kind == "StatefulSet" {
-					synctest.Wait() // otherwise the result depends on which change a controller sees first
+					time.Sleep(time.Millisecond) // otherwise the result depends on which change a controller sees first
 				}
 			}
 		}
@@ -220,7 +223,7 @@ func canHappen(event string, p *v1.Pod) bool {
 }
 
 func (s *scenario) makeHappen(event string, p *v1.Pod) {
-	pods, now := s.api.client.CoreV1().Pods(p.Namespace), metav1.Now()
+	pods, now := s.api.client.CoreV1().Pods(p.Namespace), metav1.Unix(s.step.At, 0)
 	if event == "delete" {
 		must(pods.Delete(s.ctx, p.Name, metav1.DeleteOptions{}))
 		return
