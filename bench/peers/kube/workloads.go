@@ -98,6 +98,7 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		s.passTime(time.Until(at))
 		s.step = &workloadStep{At: at.Unix()}
 		act()
+		intended = intended || s.updatesAroundUnwantedNode()
 		s.passTime(settlingTime)
 		s.observeState()
 		if intended = intended || s.updatesAroundUnwantedNode(); !intended {
