@@ -115,6 +115,21 @@ func describeRollout(d *apps.Deployment) string {
 	return "Progressing"
 }
 
+// overlooksRollout reports whether a Deployment with a short deadline still reports the success of an earlier template. That
+// happens when all old pods go at once, and then the deadline never runs.
+func (s *scenario) overlooksRollout() bool {
+	if s.spec["progressDeadlineSeconds"] != 100 {
+		return false
+	}
+	client := s.api.client.AppsV1()
+	d := mustGet(client.Deployments(metav1.NamespaceDefault).Get(s.ctx, workloadName, metav1.GetOptions{}))
+	progress := deploymentutil.GetDeploymentCondition(d.Status, apps.DeploymentProgressing)
+	return progress != nil && progress.Reason == deploymentutil.NewRSAvailableReason &&
+		slices.ContainsFunc(mustGet(client.ReplicaSets("").List(s.ctx, metav1.ListOptions{})).Items, func(r apps.ReplicaSet) bool {
+			return *r.Spec.Replicas > 0 && !strings.Contains(progress.Message, r.Name)
+		})
+}
+
 func describeJob(j *batch.Job) string {
 	holds := func(t batch.JobConditionType) bool {
 		return slices.ContainsFunc(j.Status.Conditions, func(c batch.JobCondition) bool { return c.Type == t && c.Status == v1.ConditionTrue })

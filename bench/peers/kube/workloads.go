@@ -101,7 +101,7 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		intended = intended || s.updatesAroundUnwantedNode()
 		s.passTime(settlingTime)
 		s.observeState()
-		if intended = intended || s.updatesAroundUnwantedNode(); !intended {
+		if intended = intended || s.updatesAroundUnwantedNode() || s.overlooksRollout(); !intended {
 			steps = append(steps, s.step)
 		}
 	}
