@@ -65,7 +65,7 @@ func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 // followTable applies the table's changes, one revision at a time, until its watch ends.
 func (c *Cache[T]) followTable(ctx context.Context) error {
 	var changes []entry[T]
-	seen := map[string]bool{} // nil: not in a snapshot
+	inSnapshot := true
 	for ev, err := range c.table.watchRows(ctx, raftstore.ProgressOn(c.progress)) {
 		if err != nil {
 			return err
@@ -73,9 +73,6 @@ func (c *Cache[T]) followTable(ctx context.Context) error {
 		e := entry[T]{Row: Row[T]{Key: ev.Key, Value: ev.Value, Revision: ev.Revision}}
 		switch ev.Op {
 		case clusterparts.Put:
-			if seen != nil {
-				seen[ev.Key] = true
-			}
 			for _, ix := range c.table.indexes {
 				e.indexValues = append(e.indexValues, c.table.indexValuesOf(ix, e.Row)) // the user's code, so without the lock
 			}
@@ -84,17 +81,12 @@ func (c *Cache[T]) followTable(ctx context.Context) error {
 			e.deleted = true
 			changes = append(changes, e)
 		case clusterparts.Reset:
-			seen, changes = map[string]bool{}, nil
+			inSnapshot, changes = true, nil
 		case clusterparts.Synced:
-			for _, key := range c.cachedKeys() {
-				if !seen[key] {
-					changes = append(changes, entry[T]{Row: Row[T]{Key: key, Revision: ev.Revision}, deleted: true})
-				}
-			}
-			c.applyRevision(changes, ev.Revision)
-			seen, changes = nil, nil
+			c.applyRevision(c.appendVanished(changes, ev.Revision), ev.Revision)
+			inSnapshot, changes = false, nil
 		case clusterparts.Progress:
-			if seen == nil {
+			if !inSnapshot {
 				c.applyRevision(changes, ev.Revision)
 				changes = changes[:0]
 			}
@@ -103,9 +95,30 @@ func (c *Cache[T]) followTable(ctx context.Context) error {
 	return clusterparts.ErrWatchEnded
 }
 
+// appendVanished adds the deletion of each cached row that a snapshot lacks.
+func (c *Cache[T]) appendVanished(snapshot []entry[T], rev raftstore.Revision) []entry[T] {
+	cached := c.cachedKeys()
+	if len(cached) == 0 {
+		return snapshot
+	}
+	seen := make(map[string]bool, len(snapshot))
+	for _, e := range snapshot {
+		seen[e.Key] = true
+	}
+	for _, key := range cached {
+		if !seen[key] {
+			snapshot = append(snapshot, entry[T]{Row: Row[T]{Key: key, Revision: rev}, deleted: true})
+		}
+	}
+	return snapshot
+}
+
 // applyRevision atomically applies the changes up to rev.
 func (c *Cache[T]) applyRevision(changes []entry[T], rev raftstore.Revision) {
 	c.mu.Lock()
+	if len(c.rows) == 0 {
+		c.rows = make(map[string]entry[T], len(changes))
+	}
 	for _, e := range changes {
 		c.removeFromIndexes(c.rows[e.Key])
 		if e.deleted {
