@@ -4,15 +4,18 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"net/netip"
 	"reflect"
+	"slices"
+	"strconv"
+	"time"
 )
 
-// podDecoder decodes the part that the pods of a template have in common only once. Every node decodes every change of every
-// pod, so this sets the time of a restart and the size of the cache. It is not safe for concurrent use.
+// podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection. Every node
+// decodes every change of every pod, so this sets the time of a restart and the size of the cache. It is not safe for concurrent use.
 type podDecoder struct {
 	templates map[string]*Pod // by their JSON members
 	bytes     int             // of these keys
-	scratch   []byte
 }
 
 const maxCachedTemplateBytes = 8 << 20
@@ -29,38 +32,122 @@ func (d *podDecoder) decodePod(data []byte, into **Pod) error {
 	return errors.New("workload: a pod must be an object")
 }
 
-// decodeWithTemplate returns nil unless the members stand in the order of Pod's fields, as they do unless another version of the
-// program wrote them. A cut inside a nested value leaves no valid JSON.
+// decodeWithTemplate returns nil unless data is a set's pod as this version of the program writes it. A cut inside a nested value
+// leaves no valid JSON.
 func (d *podDecoder) decodeWithTemplate(data []byte) *Pod {
-	from, to := bytes.Index(data, []byte(`,"owner":`)), bytes.LastIndex(data, []byte(`,"origin":`))
-	if from < 0 || to < from || !bytes.HasPrefix(data, []byte(`{"namespace":`)) {
+	c := jsonCursor{rest: data}
+	namespace, name := c.readString(`{"namespace":`), c.readString(`,"name":`)
+	end := bytes.LastIndex(c.rest, []byte(`,"origin":{"kind":`))
+	if namespace == "" || end < 0 || !bytes.HasPrefix(c.rest, []byte(`,"owner":`)) {
 		return nil
 	}
-	members := data[from+1 : to]
-	template := d.templates[string(members)]
+	template := d.decodeTemplate(c.rest[1:max(end, 1)])
 	if template == nil {
-		d.scratch = append(append(append(d.scratch[:0], '{'), members...), '}')
-		if template = new(Pod); json.Unmarshal(d.scratch, template) != nil {
-			return nil
-		}
-		if d.bytes += len(members); d.bytes > maxCachedTemplateBytes {
-			d.templates, d.bytes = map[string]*Pod{}, len(members)
-		}
-		d.templates[string(members)] = template
-	}
-	var own Pod
-	if d.scratch = append(append(d.scratch[:0], data[:from]...), data[to:]...); json.Unmarshal(d.scratch, &own) != nil {
 		return nil
 	}
 	p := *template
-	if swapOwnFields(&p, &own); !reflect.ValueOf(&own).Elem().IsZero() { // either part has members of the other
+	p.Namespace, p.Name, c.rest = namespace, name, c.rest[end:]
+	p.Origin = Origin{
+		Kind: Kind(c.readString(`,"origin":{"kind":`)), Created: c.readNumber(`,"created":`), Template: c.readString(`,"template":`),
+		Number: int(c.readNumber(`,"number":`)), Index: int(c.readNumber(`,"index":`)), Node: c.readString(`,"node":`),
+	}
+	if !c.skipText(`},"status":{`) || !bytes.HasPrefix(c.rest, []byte(`"created":`)) {
+		return nil
+	}
+	p.Status = PodStatus{
+		Created: c.readTime(`"created":`), Node: c.readString(`,"node":`), Placement: c.readNumber(`,"placement":`),
+		Stop: Stop(c.readString(`,"stop":`)), Phase: Phase(c.readString(`,"phase":`)), Addrs: c.readAddrs(`,"addrs":[`),
+		Ready: c.skipText(`,"ready":true`), ReadySince: c.readTime(`,"readySince":`),
+	}
+	if c.failed || string(c.rest) != "}}" && !decodeRestOfStatus(c.rest, &p.Status) {
 		return nil
 	}
 	return &p
 }
 
-// swapOwnFields swaps the fields that differ between the pods of a template.
-func swapOwnFields(a, b *Pod) {
-	a.Namespace, a.Name, a.Origin, a.Status, b.Namespace, b.Name, b.Origin, b.Status =
-		b.Namespace, b.Name, b.Origin, b.Status, a.Namespace, a.Name, a.Origin, a.Status
+// decodeRestOfStatus decodes the members that few pods have. rest ends with the braces of the status and the pod.
+func decodeRestOfStatus(rest []byte, s *PodStatus) bool {
+	members, closed := bytes.CutSuffix(rest, []byte("}"))
+	return closed && bytes.HasPrefix(members, []byte(`,"`)) && json.Unmarshal(append([]byte("{"), members[1:]...), s) == nil
+}
+
+// decodeTemplate returns nil if the members are not valid, or include one that differs between pods.
+func (d *podDecoder) decodeTemplate(members []byte) *Pod {
+	if template := d.templates[string(members)]; template != nil {
+		return template
+	}
+	p := &Pod{Namespace: "\xff", Name: "\xff"} // no JSON decodes to these
+	err := json.Unmarshal(slices.Concat([]byte("{"), members, []byte("}")), p)
+	if err != nil || p.Namespace+p.Name != "\xff\xff" || p.Origin != (Origin{}) || !reflect.ValueOf(p.Status).IsZero() {
+		return nil
+	}
+	if d.bytes += len(members); d.bytes > maxCachedTemplateBytes {
+		d.templates, d.bytes = map[string]*Pod{}, len(members)
+	}
+	d.templates[string(members)] = p
+	return p
+}
+
+// jsonCursor reads compact JSON whose members have a known order. Each method takes the text before its value, and returns the zero
+// value if that text does not come next. A value in any but the plainest form sets failed.
+type jsonCursor struct {
+	rest   []byte
+	failed bool
+}
+
+func (c *jsonCursor) skipText(text string) (ok bool) {
+	c.rest, ok = bytes.CutPrefix(c.rest, []byte(text))
+	return ok
+}
+
+// readQuoted returns a string without its quotes, or nil.
+func (c *jsonCursor) readQuoted(before string) []byte {
+	if !c.skipText(before) {
+		return nil
+	}
+	if c.skipText(`"`) {
+		for i, b := range c.rest {
+			if b == '"' {
+				text := c.rest[:i]
+				c.rest = c.rest[i+1:]
+				return text
+			}
+			if b < ' ' || b > '~' || b == '\\' {
+				break
+			}
+		}
+	}
+	c.failed = true
+	return nil
+}
+
+func (c *jsonCursor) readString(before string) string { return string(c.readQuoted(before)) }
+
+func (c *jsonCursor) readNumber(before string) uint64 {
+	if !c.skipText(before) {
+		return 0
+	}
+	after := bytes.TrimLeft(c.rest, digits)
+	n, err := strconv.ParseUint(string(c.rest[:len(c.rest)-len(after)]), 10, strconv.IntSize-1)
+	c.failed = c.failed || err != nil || c.rest[0] == '0'
+	c.rest = after
+	return n
+}
+
+func (c *jsonCursor) readTime(before string) (t time.Time) {
+	if text := c.readQuoted(before); text != nil && t.UnmarshalText(text) != nil {
+		c.failed = true
+	}
+	return t
+}
+
+func (c *jsonCursor) readAddrs(before string) (addrs []netip.Addr) {
+	for text := c.readQuoted(before); text != nil; text = c.readQuoted(",") {
+		addr, err := netip.ParseAddr(string(text))
+		if addrs, c.failed = append(addrs, addr), c.failed || err != nil; c.skipText("]") {
+			return addrs
+		}
+	}
+	c.failed = c.failed || addrs != nil
+	return addrs
 }

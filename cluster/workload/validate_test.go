@@ -98,6 +98,15 @@ func TestTemplateHashesNeverChange(t *testing.T) {
 
 func FuzzPodDecoder(f *testing.F) {
 	changes, _ := Plan(Input{Key: "default/app", Owner: "/o", Set: Set{Replicas: 2, Pod: fullTemplate()}, Now: modelEpoch})
+	changes.Create[1].Status = PodStatus{
+		Created: modelEpoch, Node: "n1", Placement: 70, Stop: Move, Phase: Running, Ready: true, ReadySince: modelEpoch,
+		Addrs: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}, Exit: &Exit{Code: 1}, Message: "\"é\"",
+	}
+	for _, p := range changes.Create {
+		if data, _ := json.Marshal(p); newPodDecoder().decodeWithTemplate(data) == nil {
+			f.Errorf("the slow way is needed for %s", data)
+		}
+	}
 	for _, p := range append(changes.Create, Pod{Namespace: "a", Name: "bare", Labels: clusterparts.Labels{"a": "", "owner": "", "z": ""}}) {
 		data, _ := json.Marshal(p)
 		f.Add(data)
