@@ -9,8 +9,11 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
 
@@ -147,20 +150,37 @@ func measureRestartWithManyPods(ctx context.Context) (ms float64, err error) {
 	if err := errors.Join(c.nodes[0].WaitRevision(ctx, rev), c.nodes[i].Close()); err != nil {
 		return 0, err
 	}
-	began := time.Now()
-	n, err := cluster.Open(c.configs[i])
+	self, err := os.Executable()
 	if err != nil {
 		return 0, err
 	}
-	c.nodes[i] = n
-	if err := n.WaitReady(ctx); err != nil {
-		return 0, err
+	debug.FreeOSMemory() // so that this process does not collect the garbage of the set-up meanwhile
+	cfg := c.configs[i]
+	out, err := exec.CommandContext(ctx, self, nodeArgument, cfg.Name, cfg.Dir, cfg.Listen).CombinedOutput()
+	if err != nil {
+		return 0, fmt.Errorf("%w: %s", err, out)
 	}
-	ms = millisSince(began)
+	return strconv.ParseFloat(string(out), 64)
+}
+
+// nodeArgument makes this program a node that restarts, with a heap of its own, and prints how many milliseconds that took.
+const nodeArgument = "restart-as-node"
+
+func restartAsNode(name, dir, listen string) error {
+	began := time.Now()
+	n, err := cluster.Open(cluster.Config{Name: name, Dir: dir, Listen: listen})
+	if err != nil {
+		return err
+	}
+	defer n.Close()
+	if err := n.WaitReady(context.Background()); err != nil {
+		return err
+	}
+	fmt.Print(millisSince(began))
 	if s := n.Stats(); s.Endpoints.Endpoints != 100_000 || s.Policy.Pods != 100_000 || s.Zone.Services != 1000 {
-		return 0, fmt.Errorf("it has %+v and %+v", s.Endpoints, s.Policy)
+		return fmt.Errorf("it has %+v and %+v", s.Endpoints, s.Policy)
 	}
-	return ms, nil
+	return nil
 }
 
 // storeRunningSet writes the rows that a service, its set's pods and one node would have.
@@ -196,11 +216,11 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 	})
 }
 
-// measureWorstFailover runs ten clusters at a time, since they mostly wait.
+// measureWorstFailover runs several clusters at a time, since they mostly wait: as many as make one begin in a second.
 func measureWorstFailover(ctx context.Context, limit time.Duration) (float64, error) {
 	took := make([]float64, 30)
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(10)
+	g.SetLimit(int(limit/time.Second) + 1)
 	for i := range took {
 		g.Go(func() (err error) {
 			took[i], err = measureFailover(ctx, limit)

@@ -37,6 +37,13 @@ func main() {
 		fmt.Fprintln(os.Stderr, "bench:", listenAsPod(os.Args[2]))
 		os.Exit(1)
 	}
+	if len(os.Args) == 5 && os.Args[1] == nodeArgument {
+		if err := restartAsNode(os.Args[2], os.Args[3], os.Args[4]); err != nil {
+			fmt.Fprintln(os.Stderr, "bench:", err)
+			os.Exit(1)
+		}
+		return
+	}
 	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 10 minutes an area")
 	asJSON := flag.Bool("json", false, "print one JSON object a row")
 	write := flag.Bool("write", false, "write the tables to ../docs/benchmarks/ and regenerate the headlines")
