@@ -129,6 +129,7 @@ func TestRealNodesWithTLS(t *testing.T) {
 				nodes, join = append(nodes, n), []string{n.Addr().String()}
 			}
 			n := nodes[0]
+			check(t, nodes[2].WaitReady(ctx))
 			must(n.Sets.Put(ctx, "default/web", webSet(3, "secret-version")))(t)
 			must(n.Sets.Wait(ctx, "default/web"))(t)
 			check(t, n.WaitRevision(ctx, must(n.Services.Put(ctx, "default/web", webService()))(t)))

@@ -2,13 +2,13 @@ package cluster
 
 import (
 	"errors"
-	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// feeder passes the changes of the tables to whichever parts the node has. Follow calls the functions for the tables one at a time.
+// feeder passes the changes of the tables to whichever parts the node has, except those of policy. Follow calls
+// the functions for the tables one at a time.
 type feeder struct {
 	*Node
 	view *clusterView
@@ -16,11 +16,10 @@ type feeder struct {
 	synced bool
 	pods   map[string]*workload.Pod // as last seen
 	nodes  map[string]NodeInfo
-	podsIn map[string]int // by namespace
 }
 
 func newFeeder(n *Node, v *clusterView) *feeder {
-	return &feeder{Node: n, view: v, pods: map[string]*workload.Pod{}, nodes: map[string]NodeInfo{}, podsIn: map[string]int{}}
+	return &feeder{Node: n, view: v, pods: map[string]*workload.Pod{}, nodes: map[string]NodeInfo{}}
 }
 
 func (f *feeder) tableInputs() []clusterparts.Input {
@@ -40,12 +39,6 @@ func (f *feeder) tableInputs() []clusterparts.Input {
 			clusterparts.In(v.services.Watch, setService, f.Endpoints.DeleteService),
 			clusterparts.In(v.slices.Watch, f.Endpoints.SetSlice, f.Endpoints.DeleteSlice))
 	}
-	if f.Policy != nil {
-		inputs = append(inputs,
-			clusterparts.In(v.namespaces.Watch, func(ns clusterparts.Namespace) error { return f.refreshNamespace(ns.Name) }, f.refreshNamespace),
-			clusterparts.In(v.policies.Watch, f.Policy.SetPolicy, f.Policy.DeletePolicy),
-			clusterparts.In(v.clusterPolicies.Watch, f.Policy.SetClusterPolicy, f.Policy.DeleteClusterPolicy))
-	}
 	return inputs
 }
 
@@ -54,17 +47,13 @@ func (f *feeder) feedPod(p *workload.Pod) error {
 	old := f.pods[key]
 	f.pods[key] = p
 	f.notePodChange(key, old, p)
-	var err error
-	if old == nil {
-		err = f.countNamespace(p.Namespace, 1)
-	}
 	switch {
 	case len(p.Status.Addrs) > 0:
-		return errors.Join(err, f.setNetworkPod(podForNetwork(p, f.cfg.PodNetwork.Mode)))
+		return f.setNetworkPod(podForNetwork(p, f.cfg.PodNetwork.Mode))
 	case old != nil && len(old.Status.Addrs) > 0:
 		return f.deleteNetworkPod(key)
 	}
-	return err
+	return nil
 }
 
 func (f *feeder) withdrawPod(key string) error {
@@ -74,7 +63,7 @@ func (f *feeder) withdrawPod(key string) error {
 	}
 	delete(f.pods, key)
 	f.notePodChange(key, old, nil)
-	return errors.Join(f.deleteNetworkPod(key), f.countNamespace(old.Namespace, -1))
+	return f.deleteNetworkPod(key)
 }
 
 func (f *feeder) notePodChange(key string, old, p *workload.Pod) {
@@ -93,9 +82,6 @@ func (f *feeder) setNetworkPod(p clusterparts.Pod) (err error) {
 	if f.Zone != nil {
 		err = errors.Join(err, f.Zone.SetPod(p))
 	}
-	if f.Policy != nil {
-		err = errors.Join(err, f.Policy.SetPod(p))
-	}
 	return err
 }
 
@@ -106,36 +92,7 @@ func (f *feeder) deleteNetworkPod(key string) (err error) {
 	if f.Zone != nil {
 		err = errors.Join(err, f.Zone.DeletePod(key))
 	}
-	if f.Policy != nil {
-		err = errors.Join(err, f.Policy.DeletePod(key))
-	}
 	return err
-}
-
-func (f *feeder) countNamespace(name string, pods int) error {
-	f.podsIn[name] += pods
-	switch f.podsIn[name] {
-	case 0:
-		delete(f.podsIn, name)
-	case pods: // its first pod
-	default:
-		return nil
-	}
-	return f.refreshNamespace(name)
-}
-
-// refreshNamespace makes a namespace exist for policies as long as it has a row or a pod. Otherwise no selector of namespaces
-// would match its pods.
-func (f *feeder) refreshNamespace(name string) error {
-	switch row, ok := f.view.namespaces.Get(name); {
-	case f.Policy == nil:
-		return nil
-	case ok:
-		return f.Policy.SetNamespace(row.Value)
-	case f.podsIn[name] > 0:
-		return f.Policy.SetNamespace(clusterparts.Namespace{Name: name, Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name}})
-	}
-	return f.Policy.DeleteNamespace(name)
 }
 
 func (f *feeder) feedNode(i NodeInfo) (err error) {
@@ -150,14 +107,8 @@ func (f *feeder) feedNode(i NodeInfo) (err error) {
 	if f.namespaces != nil {
 		f.namespaces.setNodeRoutes(i.Name, i.Status.Prefixes, i.Status.Addrs)
 	}
-	if f.Enforcer != nil && i.Name == f.cfg.Name { // a pod whose row has gone must not run on unguarded
-		err = f.Enforcer.SetPodPrefixes(f.ctx, slices.Concat(f.parts.Enforcer.PodPrefixes, i.Status.Prefixes))
-	}
 	if f.Endpoints != nil {
-		err = errors.Join(err, f.Endpoints.SetNode(i.ForNetwork()))
-	}
-	if f.Policy != nil {
-		err = errors.Join(err, f.Policy.SetNode(i.ForNetwork()))
+		err = f.Endpoints.SetNode(i.ForNetwork())
 	}
 	return err
 }
@@ -172,13 +123,10 @@ func (f *feeder) withdrawNode(name string) (err error) {
 	if f.Endpoints != nil {
 		err = f.Endpoints.DeleteNode(name)
 	}
-	if f.Policy != nil {
-		err = errors.Join(err, f.Policy.DeleteNode(name))
-	}
 	return err
 }
 
-func (f *feeder) syncTrackers(rev uint64) (err error) {
+func (f *feeder) syncTables(rev uint64) (err error) {
 	f.synced = true
 	if f.namespaces != nil {
 		f.namespaces.syncRoutes()
@@ -186,10 +134,7 @@ func (f *feeder) syncTrackers(rev uint64) (err error) {
 	if f.Endpoints != nil {
 		err = f.Endpoints.Sync(rev)
 	}
-	if f.Policy != nil {
-		err = errors.Join(err, f.Policy.Sync(rev))
-	}
-	f.view.trackersFed.Set(rev)
+	f.view.tablesFed.Set(rev)
 	return err
 }
 

@@ -54,7 +54,7 @@ func (c *reachCache) describeReach(n *Node, v *clusterView) (r pageReach) {
 	if v == nil {
 		return pageReach{Unavailable: n.explainMissingView()}
 	}
-	switch _, synced := v.trackersFed.Get(); {
+	switch _, synced := v.policyFed.Get(); {
 	case n.cfg.PodNetwork.Mode == SharedAddress:
 		r.Unavailable = "Every pod may reach every pod."
 	case n.Policy == nil:

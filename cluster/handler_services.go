@@ -28,7 +28,7 @@ type pageEndpoints struct {
 
 func (n *Node) describeServices(v *clusterView) pageList[pageService] {
 	tracked := map[string][]*clusterparts.EndpointSlice{}
-	if _, synced := v.trackersFed.Get(); synced && n.Endpoints != nil { // otherwise the watch would wait
+	if _, synced := v.tablesFed.Get(); synced && n.Endpoints != nil { // otherwise the watch would wait
 		for ev, err := range n.Endpoints.Watch(n.ctx) {
 			if err != nil || ev.Op == clusterparts.Synced {
 				break

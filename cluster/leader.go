@@ -116,10 +116,14 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its pods are
 	// the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = 24*time.Hour, cmp.Or(cfg.ConfirmWithin, min(n.timings.lease, 10*time.Second))
-	fillWatch(&cfg.Nodes, clusterparts.Map(v.nodes.Watch, func(i NodeInfo) (scheduler.Node, bool) {
+	nodes, pods := v.watchNodesBeforePods()
+	if cfg.Nodes != nil { // then nobody reads those nodes
+		pods = v.pods.Watch
+	}
+	fillWatch(&cfg.Nodes, clusterparts.Map(nodes, func(i NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.hasLease()
 	}))
-	fillWatch(&cfg.Pods, clusterparts.Map(v.pods.Watch, func(p *workload.Pod) (scheduler.Pod, bool) { return p.ForScheduler(), !p.Finished() }))
+	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return p.ForScheduler(), !p.Finished() }))
 	fillWatch(&cfg.Claims, clusterparts.Map(v.claims.Watch, claimForScheduler))
 	fillWatch(&cfg.Volumes, clusterparts.Map(v.claims.Watch, volumeForScheduler))
 	fillWatch(&cfg.Namespaces, v.namespaces.Watch)

@@ -60,7 +60,13 @@ func nonEmpty(s string) []string {
 }
 
 func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after time.Duration, err error) {
-	row, _ := r.view.nodes.Get(name)
+	row, known := r.view.nodes.Get(name)
+	if !known { // the cache of pods may be ahead
+		if err := r.view.nodes.WaitRevision(ctx, r.env.Store.Revision()); err != nil {
+			return 0, err
+		}
+		row, known = r.view.nodes.Get(name)
+	}
 	// Each write depends on the row being the one that it was decided on. A node that comes back changes its row.
 	unchanged := raftstore.If(r.env.Held.Fence(), raftstore.Cond{Key: nodePrefix + name, Number: row.Revision})
 	switch s := row.Value.Status; {
@@ -72,7 +78,7 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 		r.mu.Lock()
 		delete(r.down, name)
 		r.mu.Unlock()
-		if err = r.releasePods(ctx, name, "is lost", unchanged); err == nil && row.Revision == 0 {
+		if err = r.releasePods(ctx, name, "is lost", unchanged); err == nil && !known {
 			err = r.releaseClaims(ctx, name, unchanged)
 		}
 	}

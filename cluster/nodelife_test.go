@@ -372,3 +372,20 @@ func TestForgetOfANodeThatComesBackChangesNothing(t *testing.T) {
 		}
 	})
 }
+
+func TestNoPodGoesToANodeAfterCordonHasReturned(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
+		n := s.Node("n1")
+		for i := range 50 {
+			must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error { // the closest that the two can be
+				return errors.Join(n.Nodes.PutTx(tx, "n1", cluster.NodeInfo{Cordoned: true}), n.Pods.PutTx(tx, "default/p", workload.Pod{}))
+			}))(t)
+			if time.Sleep(10 * time.Millisecond); s.pod(n, "default/p").Status.Node != "" {
+				t.Fatalf("placed in round %d", i)
+			}
+			must(n.Pods.Delete(s.ctx, "default/p"))(t)
+			check(t, n.Uncordon(s.ctx, "n1"))
+			time.Sleep(10 * time.Millisecond)
+		}
+	})
+}

@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"errors"
+	"iter"
 	"net/netip"
 	"time"
 
@@ -26,8 +27,9 @@ type clusterView struct {
 	clusterPolicies *table.Cache[netpolicy.ClusterPolicy]
 	caches          []anyCache
 
-	trackersFed watch.Revision // the trackers and the routes
-	namesFed    watch.Revision // the Zone and the Dialer
+	tablesFed watch.Revision // the tracker of endpoints, and the routes
+	policyFed watch.Revision // the tracker of policies
+	namesFed  watch.Revision // the Zone and the Dialer
 }
 
 type anyCache interface {
@@ -39,6 +41,37 @@ func (v *clusterView) closeCaches() {
 	for _, c := range v.caches {
 		_ = c.Close() // it never fails
 	}
+}
+
+// watchNodesBeforePods returns two watches, of which the second holds a pod without a node back until the first has delivered that
+// pod's revision. Otherwise a pod that is made after Cordon has returned could still be placed on that node.
+func (v *clusterView) watchNodesBeforePods() (clusterparts.Watch[NodeInfo], clusterparts.Watch[*workload.Pod]) {
+	var delivered watch.Revision
+	nodes := func(ctx context.Context) iter.Seq2[clusterparts.Event[NodeInfo], error] {
+		return func(yield func(clusterparts.Event[NodeInfo], error) bool) {
+			for ev, err := range v.nodes.Watch(ctx) {
+				if !yield(ev, err) {
+					return
+				}
+				if ev.Op == clusterparts.Synced || ev.Op == clusterparts.Progress {
+					delivered.Set(ev.Revision)
+				}
+			}
+		}
+	}
+	pods := func(ctx context.Context) iter.Seq2[clusterparts.Event[*workload.Pod], error] {
+		return func(yield func(clusterparts.Event[*workload.Pod], error) bool) {
+			for ev, err := range v.pods.Watch(ctx) {
+				if err == nil && ev.Op == clusterparts.Put && ev.Value.Status.Node == "" {
+					err = errors.Join(v.nodes.WaitRevision(ctx, ev.Revision), delivered.Wait(ctx, ev.Revision))
+				}
+				if !yield(ev, err) || err != nil {
+					return
+				}
+			}
+		}
+	}
+	return nodes, pods
 }
 
 func addCache[T any](ctx context.Context, v *clusterView, into **table.Cache[T], t *table.Table[T]) (err error) {
@@ -82,7 +115,12 @@ func (n *Node) loadView(ctx context.Context) (err error) {
 func (n *Node) startFollowers(v *clusterView) {
 	feeder := newFeeder(n, v)
 	inputs := feeder.tableInputs() // they remember their keys, so that following them again repairs
-	n.keepRunning("tables", func(ctx context.Context) error { return clusterparts.Follow(ctx, feeder.syncTrackers, inputs...) })
+	n.keepRunning("tables", func(ctx context.Context) error { return clusterparts.Follow(ctx, feeder.syncTables, inputs...) })
+	if n.Policy != nil {
+		feeder := newPolicyFeeder(n, v)
+		inputs := feeder.tableInputs()
+		n.keepRunning("policies", func(ctx context.Context) error { return clusterparts.Follow(ctx, feeder.syncPolicies, inputs...) })
+	}
 	if n.Endpoints != nil {
 		names := clusterparts.In(n.Endpoints.Watch, feeder.setServiceNames, feeder.deleteServiceNames)
 		n.keepRunning("names", func(ctx context.Context) error { return clusterparts.Follow(ctx, feeder.syncNames, names) })
@@ -141,7 +179,10 @@ func (n *Node) waitLocally(ctx context.Context, rev raftstore.Revision) error {
 	for _, c := range v.caches { // a table that the revision did not touch would report it only after a while
 		waits = append(waits, c.WaitRevision)
 	}
-	waits = append(waits, v.trackersFed.Wait)
+	waits = append(waits, v.tablesFed.Wait)
+	if n.Policy != nil {
+		waits = append(waits, v.policyFed.Wait)
+	}
 	if n.Endpoints != nil {
 		waits = append(waits, v.namesFed.Wait)
 	}
