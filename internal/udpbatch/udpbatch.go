@@ -8,8 +8,9 @@ import (
 )
 
 const (
-	batchLen   = 64   // datagrams per system call
-	requestLen = 2048 // longer datagrams are truncated
+	batchLen   = 64      // datagrams per system call
+	requestLen = 2048    // longer datagrams are truncated, except by ListenWhole
+	wholeLen   = 1 << 16 // holds any datagram
 )
 
 // Message is a received datagram and its reply.
@@ -45,6 +46,9 @@ type Socket interface {
 
 	// Close ends Read and Write.
 	Close() error
+
+	// LocalAddr is the address that the socket is bound to.
+	LocalAddr() net.Addr
 }
 
 // ReturnPath returns the addresses for a deferred reply to m.
@@ -58,18 +62,25 @@ func (m *Message) ReturnPath() ReturnPath {
 type packetConnSocket struct {
 	net.PacketConn
 	messages [1]Message
-	buf      [requestLen]byte
+	buf      []byte
 }
 
 // FromPacketConn returns a Socket that uses pc, which several Sockets may share. room is the size of Message.Room.
 func FromPacketConn(pc net.PacketConn, room int) Socket {
-	s := &packetConnSocket{PacketConn: pc}
+	return newPacketConnSocket(pc, requestLen, room)
+}
+
+// WholeFromPacketConn is FromPacketConn for a relay: it truncates nothing, and has no Room.
+func WholeFromPacketConn(pc net.PacketConn) Socket { return newPacketConnSocket(pc, wholeLen, 0) }
+
+func newPacketConnSocket(pc net.PacketConn, dataLen, room int) Socket {
+	s := &packetConnSocket{PacketConn: pc, buf: make([]byte, dataLen)}
 	s.messages[0].Room = make([]byte, room)
 	return s
 }
 
 func (s *packetConnSocket) Read() ([]Message, error) {
-	n, from, err := s.ReadFrom(s.buf[:])
+	n, from, err := s.ReadFrom(s.buf)
 	if err != nil {
 		return nil, err
 	}

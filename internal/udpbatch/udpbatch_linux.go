@@ -48,13 +48,26 @@ type mmsgSocket struct {
 // Listen opens the given number of sockets on a UDP address; the kernel spreads clients among them. room is the size of
 // Message.Room. On a wildcard address, replies are sent from the address that the request was sent to.
 func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, error) {
+	return listenMmsg(ctx, address, sockets, requestLen, room)
+}
+
+// ListenWhole opens one socket for a relay: it truncates nothing, and has no Room.
+func ListenWhole(ctx context.Context, address string) (Socket, error) {
+	all, err := listenMmsg(ctx, address, 1, wholeLen, 0)
+	if err != nil {
+		return nil, err
+	}
+	return all[0], nil
+}
+
+func listenMmsg(ctx context.Context, address string, sockets, dataLen, room int) ([]Socket, error) {
 	var lc net.ListenConfig // the first bind is without SO_REUSEPORT, so that it fails if the address is taken
 	var all []Socket
 	for range sockets {
 		pc, err := lc.ListenPacket(ctx, "udp", address)
 		if err == nil {
 			var s *mmsgSocket
-			if s, err = newMmsgSocket(pc.(*net.UDPConn), room); err == nil {
+			if s, err = newMmsgSocket(pc.(*net.UDPConn), dataLen, room); err == nil {
 				all, address = append(all, s), pc.LocalAddr().String()
 				lc.Control = func(_, _ string, c syscall.RawConn) error { return setReusePort(c) }
 				continue
@@ -83,7 +96,7 @@ func setSockoptInt(c syscall.RawConn, level, option, value int) error {
 	return err
 }
 
-func newMmsgSocket(pc *net.UDPConn, room int) (*mmsgSocket, error) {
+func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 	raw, err := pc.SyscallConn()
 	if err == nil {
 		err = setReusePort(raw)
@@ -108,13 +121,13 @@ func newMmsgSocket(pc *net.UDPConn, room int) (*mmsgSocket, error) {
 			}
 		}
 	}
-	requests, rooms := make([]byte, batchLen*requestLen), make([]byte, batchLen*room)
+	requests, rooms := make([]byte, batchLen*dataLen), make([]byte, batchLen*room)
 	iovecs := make([]unix.Iovec, 2*batchLen)
 	for i := range s.in {
-		s.messages[i].Data = requests[i*requestLen : (i+1)*requestLen : (i+1)*requestLen]
+		s.messages[i].Data = requests[i*dataLen : (i+1)*dataLen : (i+1)*dataLen]
 		s.messages[i].Room = rooms[i*room : (i+1)*room : (i+1)*room]
-		iovecs[i].Base = &requests[i*requestLen]
-		iovecs[i].SetLen(requestLen)
+		iovecs[i].Base = &requests[i*dataLen]
+		iovecs[i].SetLen(dataLen)
 		s.in[i].Iov, s.out[i].Iov = &iovecs[i], &iovecs[batchLen+i]
 		s.in[i].SetIovlen(1)
 		s.out[i].SetIovlen(1)
@@ -147,7 +160,7 @@ func (s *mmsgSocket) Read() ([]Message, error) {
 	}
 	for i := range s.got {
 		m, h := &s.messages[i], &s.in[i]
-		m.Data, m.Reply = m.Data[:min(int(h.n), requestLen)], nil
+		m.Data, m.Reply = m.Data[:min(int(h.n), cap(m.Data))], nil
 		m.From, m.name = parseSockaddr(&s.names[i]), s.names[i][:h.Namelen]
 		if len(s.controls) > 0 {
 			m.control = s.controls[i][:h.Controllen]

@@ -19,3 +19,12 @@ func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, e
 	}
 	return all, nil
 }
+
+// ListenWhole opens one socket for a relay: it truncates nothing, and has no Room.
+func ListenWhole(ctx context.Context, address string) (Socket, error) {
+	pc, err := new(net.ListenConfig).ListenPacket(ctx, "udp", address)
+	if err != nil {
+		return nil, err
+	}
+	return WholeFromPacketConn(pc), nil
+}
