@@ -35,6 +35,7 @@ var linked = map[string]int{
 	"service":          1,
 	"service/announce": 6,
 	"service/proxy":    9,
+	"service/gateway":  5,
 	"dns":              5,
 	"netpolicy":        9,
 	"netpolicy/zones":  7,

@@ -1,0 +1,242 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"maps"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Auth says who may use a route. A request must prove who it is in one of the ways that are set, or gets 401; it must then satisfy
+// all requirements, or gets 403. The backend gets the consumer's name in [HeaderConsumer], and no API key or password.
+type Auth struct {
+	// The ways. At least one of them or Authorize is required.
+	JWT               *JWT   // a bearer token
+	Basic             bool   // the name and password of a [Consumer]
+	APIKeyHeader      string // the header that holds a consumer's key, such as "X-Api-Key"
+	APIKeyQuery       string // the query parameter that holds it
+	ClientCertificate bool   // a consumer's certificate, which the listener has verified by its ClientCAs
+
+	Realm string // shown by browsers that ask for a password; default "restricted"
+
+	// The requirements.
+	Consumers []string            // it is one of these; default: any
+	Scopes    []string            // it has all of these
+	Claims    map[string][]string // for each of these claims, its JWT has one of the values; "a.b" is member b of claim a
+
+	// Authorize has the last word, for example by asking another service. It gets the request without its body, and must not change
+	// it. An error gives 503. It is called concurrently.
+	Authorize func(r *http.Request, who Identity) (Decision, error)
+}
+
+// Identity is who has sent a request.
+type Identity struct {
+	Addr     netip.Addr // of the client, behind trusted proxies
+	Consumer string     // empty if only Authorize is set
+	Scopes   []string   // must not be changed
+	Claims   map[string]any
+}
+
+// Decision is the answer of Auth.Authorize. The zero value denies.
+type Decision struct {
+	Allow    bool
+	Status   int         // of a denial, 300 to 599; default 403
+	Header   http.Header // set in the request if it is allowed, and else in the response
+	Consumer string      // whom an allowed request is limited and metered as; default: Identity.Consumer
+}
+
+type identityKey struct{}
+
+// IdentityOf returns who has sent a request that a Route.Handler gets. It is false for a route without Auth.
+func IdentityOf(ctx context.Context) (Identity, bool) {
+	if who, _ := ctx.Value(identityKey{}).(*Identity); who != nil {
+		return *who, true
+	}
+	return Identity{}, false
+}
+
+// auth is a compiled Auth.
+type auth struct {
+	Auth
+	jwt        *jwtVerifier
+	challenges []string // for WWW-Authenticate; none: there is only Authorize
+}
+
+var (
+	errNoCredentials  = &refusal{http.StatusUnauthorized, "no credentials"}
+	errUnknownKey     = &refusal{http.StatusUnauthorized, "unknown API key"}
+	errWrongPassword  = &refusal{http.StatusUnauthorized, "wrong user or password"}
+	errUnknownSubject = &refusal{http.StatusUnauthorized, "the certificate is no consumer's"}
+	errAuthorizer     = &refusal{http.StatusServiceUnavailable, "Authorize failed"}
+)
+
+func (c *compiler) compileAuth(spec *Auth) *auth {
+	if spec == nil {
+		return nil
+	}
+	defer c.prefixFaults(len(c.Faults), "Auth", noIndex)
+	a := &auth{Auth: *spec, jwt: c.compileJWT(spec.JWT)}
+	a.JWT, a.Consumers, a.Scopes, a.Claims = nil, slices.Clone(a.Consumers), slices.Clone(a.Scopes), map[string][]string{}
+	for _, name := range slices.Sorted(maps.Keys(spec.Claims)) {
+		if a.Claims[name] = slices.Clone(spec.Claims[name]); len(a.Claims[name]) == 0 || a.jwt == nil {
+			c.Add("Claims["+name+"]", "needs JWT, and at least one value")
+		}
+	}
+	if a.APIKeyHeader != "" {
+		a.APIKeyHeader = c.checkChangeableHeader("APIKeyHeader", a.APIKeyHeader)
+	}
+	if !isHeaderValue(a.Realm) {
+		c.Add("Realm", "must not contain control characters")
+	}
+	for i, isSet := range [...]bool{a.jwt != nil, a.Basic, a.APIKeyHeader != "" || a.APIKeyQuery != "", a.ClientCertificate} {
+		if scheme := [...]string{"Bearer", "Basic", "ApiKey", "Certificate"}[i]; isSet {
+			a.challenges = append(a.challenges, scheme+" realm="+strconv.Quote(cmp.Or(a.Realm, "restricted")))
+		}
+	}
+	if len(a.challenges) == 0 && (a.Authorize == nil || len(a.Consumers)+len(a.Scopes) > 0) {
+		c.Add("", "must have JWT, Basic, an API key or ClientCertificate, or else only Authorize")
+	}
+	return a
+}
+
+// checkAccess returns the limits of the consumer, or why the request is refused.
+func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
+	defer a.removeCredentials(x.request) // also from the log of a refused request
+	who := &Identity{Addr: x.client}
+	if len(a.challenges) > 0 {
+		if refused := a.authenticateClient(x, who); refused != nil {
+			for _, challenge := range a.challenges {
+				x.response.addHeader("Www-Authenticate", challenge)
+			}
+			return nil, refused
+		}
+	}
+	x.identity = who
+	if refused := a.checkRequirements(who); refused != nil {
+		return nil, refused
+	}
+	if a.jwt != nil {
+		a.jwt.setClaimHeaders(x.request.Header, who.Claims)
+	}
+	if a.Authorize != nil {
+		if refused := a.askAuthorizer(x, who); refused != nil {
+			return nil, refused
+		}
+	}
+	if who.Consumer != "" {
+		x.request.Header[HeaderConsumer] = []string{who.Consumer}
+	}
+	if known := x.snapshot.consumers.byName[who.Consumer]; known != nil {
+		return known.limits, nil
+	}
+	return nil, nil
+}
+
+// authenticateClient fills in who. The first credential that is present decides.
+func (a *auth) authenticateClient(x *exchange, who *Identity) *refusal {
+	r, index := x.request, &x.snapshot.consumers
+	if len(r.Header["Authorization"]) > 1 { // the backend might read another one than was checked
+		return &refusal{http.StatusUnauthorized, "several Authorization headers"}
+	}
+	if scheme, token, _ := strings.Cut(firstValue(r.Header, "Authorization"), " "); a.jwt != nil && strings.EqualFold(scheme, "Bearer") {
+		return a.jwt.verifyToken(x, strings.TrimSpace(token), who)
+	}
+	var known *consumer
+	refused := errNoCredentials
+	if user, password, ok := r.BasicAuth(); ok && a.Basic {
+		refused, known = errWrongPassword, index.byName[user]
+		hash := index.decoyHash
+		if known != nil && known.passwordHash != "" {
+			hash = known.passwordHash
+		} else {
+			known = nil
+		}
+		if !x.gateway.passwords.isPasswordOf(x.ctx, user, hash, password) {
+			known = nil
+		}
+	} else if key := a.findAPIKey(r); key != "" {
+		refused, known = errUnknownKey, index.byKey[sha256.Sum256([]byte(key))]
+	} else if cert := x.clientCertificate(); cert != nil && a.ClientCertificate {
+		refused, known = errUnknownSubject, index.findByCertificate(cert)
+	}
+	if known == nil {
+		return refused
+	}
+	who.Consumer, who.Scopes = known.name, known.scopes
+	return nil
+}
+
+func (a *auth) findAPIKey(r *http.Request) string {
+	key := firstValue(r.Header, a.APIKeyHeader)
+	if key == "" && a.APIKeyQuery != "" {
+		key, _ = queryValue(r.URL.RawQuery, a.APIKeyQuery)
+	}
+	return key
+}
+
+// removeCredentials leaves a JWT, which backends often read too.
+func (a *auth) removeCredentials(r *http.Request) {
+	delete(r.Header, a.APIKeyHeader)
+	if _, _, ok := r.BasicAuth(); ok && a.Basic {
+		delete(r.Header, "Authorization")
+	}
+	if a.APIKeyQuery != "" {
+		r.URL.RawQuery = strings.Join(slices.DeleteFunc(strings.Split(r.URL.RawQuery, "&"), func(pair string) bool {
+			name, _, _ := strings.Cut(pair, "=")
+			return unescapeQuery(name) == a.APIKeyQuery
+		}), "&")
+	}
+}
+
+func (a *auth) checkRequirements(who *Identity) *refusal {
+	if len(a.Consumers) > 0 && !slices.Contains(a.Consumers, who.Consumer) {
+		return &refusal{http.StatusForbidden, "the consumer is not among those of the route"}
+	}
+	for _, scope := range a.Scopes {
+		if !slices.Contains(who.Scopes, scope) {
+			return &refusal{http.StatusForbidden, "the scope " + scope + " is missing"}
+		}
+	}
+	for name, wanted := range a.Claims {
+		if !slices.ContainsFunc(claimValues(who.Claims, name), func(value string) bool { return slices.Contains(wanted, value) }) {
+			return &refusal{http.StatusForbidden, "the claim " + name + " does not fit"}
+		}
+	}
+	return nil
+}
+
+func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
+	r := x.request.WithContext(x.ctx)
+	r.Body = http.NoBody
+	decision, err := a.Authorize(r, *who)
+	if err != nil {
+		return errAuthorizer.withCause(err)
+	}
+	for name, values := range decision.Header {
+		name = http.CanonicalHeaderKey(name)
+		if !isToken(name) || isFramingHeader(name) || name == "Host" {
+			continue
+		}
+		if decision.Allow {
+			dropHeaders(r.Header, func(other string) bool { return isDisguised(other, func(s string) bool { return s == name }) })
+			r.Header[name] = slices.Clone(values)
+			continue
+		}
+		for _, value := range values {
+			x.response.addHeader(name, value)
+		}
+	}
+	if decision.Allow {
+		who.Consumer = cmp.Or(decision.Consumer, who.Consumer)
+		return nil
+	}
+	if decision.Status < 300 || decision.Status > 599 {
+		decision.Status = http.StatusForbidden
+	}
+	return &refusal{decision.Status, "denied by Authorize"}
+}

@@ -1,0 +1,240 @@
+package gateway
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers and Rewrite
+// share their endpoints' connections, load and health, across routes and from one Routes to the next.
+type Backend struct {
+	// Service is the key, "namespace/name", of a service that the gateway gets through [Gateway.Follow]. Requests go straight to
+	// its endpoints, and get 503 while it has none. An ExternalName is not followed.
+	Service  string
+	Port     uint16 // the service's port; default: the one called PortName, or else its only port
+	PortName string
+
+	Addrs []string // "host:port" of each endpoint, instead of Service; a name is resolved for each new connection
+
+	// Invalid is the reason why this backend cannot be used, instead of Service and Addrs. Its share of requests gets 500, and its
+	// share of connections is closed. The reason is logged, and not sent.
+	Invalid string
+
+	// Weight is the backend's part of the route's requests, 0 to 1,000,000. If all are 0, they are equal; otherwise 0 gets nothing.
+	Weight int
+
+	Protocol BackendProtocol
+	TLS      *BackendTLS // default: plain text
+	Balance  *Balance    // default: the zero value
+	Check    *HealthCheck
+	Ejection *Ejection // default: the zero value
+
+	// These are applied after the route's. A Rewrite here replaces the route's.
+	RequestHeaders, ResponseHeaders *HeaderChanges
+	Rewrite                         *Rewrite
+}
+
+// BackendProtocol is the version of HTTP that the gateway speaks to a backend. By default it is HTTP/2 for gRPC requests and for
+// service ports whose AppProtocol is "kubernetes.io/h2c", "h2c", "http2" or "grpc", and else HTTP/1.1. Upgrades always use HTTP/1.1.
+type BackendProtocol string
+
+// The protocols to backends.
+const (
+	HTTP1 BackendProtocol = "HTTP/1.1"
+	HTTP2 BackendProtocol = "HTTP/2" // h2c with prior knowledge, unless there is TLS
+)
+
+// backend is a compiled Backend.
+type backend struct {
+	upstream int32 // in Routes.upstreams
+	weight   uint32
+	changes  *changes // nil: none
+}
+
+type backendSet []backend
+
+// pickByWeight returns nil if there is no backend.
+func (s backendSet) pickByWeight() *backend {
+	if len(s) == 0 {
+		return nil
+	}
+	if len(s) == 1 {
+		return &s[0]
+	}
+	total := int64(0)
+	for _, b := range s {
+		total += int64(b.weight)
+	}
+	i := 0
+	for n := rand.Int64N(total); n >= int64(s[i].weight); i++ {
+		n -= int64(s[i].weight)
+	}
+	return &s[i]
+}
+
+type servicePort struct {
+	service, portName string
+	port              uint16
+}
+
+// upstreamKey is equal for backends that share their endpoints.
+type upstreamKey struct {
+	servicePort
+	addrs    string // joined by spaces
+	invalid  string
+	isUDP    bool
+	protocol BackendProtocol
+	tlsID    string
+	balance  Balance
+	check    HealthCheck // Interval 0: none
+	ejection Ejection
+}
+
+// upstreamSpec is a backend's settings, with defaults.
+type upstreamSpec struct {
+	upstreamKey
+	name string      // for logs and statistics
+	tls  *backendTLS // nil: plain text
+}
+
+func (s *upstreamKey) describeBackend() string {
+	switch {
+	case s.invalid != "":
+		return "an invalid backend"
+	case s.service == "":
+		return s.addrs
+	case s.port != 0:
+		return s.service + ":" + strconv.Itoa(int(s.port))
+	case s.portName != "":
+		return s.service + ":" + s.portName
+	}
+	return s.service
+}
+
+// portOf returns the port of the service that the backend means, or nil.
+func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.ServicePort {
+	protocol := clusterparts.TCP
+	if s.isUDP {
+		protocol = clusterparts.UDP
+	}
+	var found *clusterparts.ServicePort
+	for i := range service.Ports {
+		p := &service.Ports[i]
+		if cmp.Or(p.Protocol, clusterparts.TCP) != protocol || s.port != 0 && p.Port != s.port || s.portName != "" && p.Name != s.portName {
+			continue
+		}
+		if found != nil {
+			return nil
+		}
+		found = p
+	}
+	return found
+}
+
+func (c *compiler) compileBackends(specs []Backend, matches []Match) backendSet {
+	return c.compileBackendList(specs, func(spec *Backend) backend { return c.compileBackend(spec, matches, false) })
+}
+
+func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet {
+	return c.compileBackendList(specs, func(spec *Backend) backend {
+		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" {
+			c.Add("", "Protocol, headers and Rewrite are for HTTP routes only")
+		}
+		if b := spec.Balance; b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer) {
+			c.Add("Balance.HashBy", "a stream has only an Address")
+		}
+		if isUDP && (spec.TLS != nil || spec.Check != nil && spec.Check.Port == 0) {
+			c.Add("", "a UDP backend has no TLS, and its Check needs a TCP Port")
+		}
+		return c.compileBackend(spec, nil, isUDP)
+	})
+}
+
+// compileBackendList leaves out the backends that get nothing.
+func (c *compiler) compileBackendList(specs []Backend, compile func(*Backend) backend) backendSet {
+	hasWeights := false
+	for i := range specs {
+		hasWeights = hasWeights || specs[i].Weight != 0
+	}
+	set := c.backendSlab.allocate(len(specs))[:0]
+	for i := range specs {
+		faults := len(c.Faults)
+		if b := compile(&specs[i]); b.weight > 0 || !hasWeights {
+			b.weight = max(1, b.weight)
+			set = append(set, b)
+		}
+		c.prefixFaults(faults, "Backends", i)
+	}
+	return set
+}
+
+func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) backend {
+	if spec.Weight < 0 || spec.Weight > 1_000_000 {
+		c.Add("Weight", "must be 0 to 1,000,000")
+	}
+	b := backend{weight: uint32(spec.Weight)}
+	if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil {
+		b.changes = new(c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, matches))
+	}
+	key := servicePort{spec.Service, spec.PortName, spec.Port}
+	isPlain := spec.Addrs == nil && spec.Invalid == "" && spec.Protocol == "" && spec.TLS == nil && spec.Balance == nil &&
+		spec.Check == nil && spec.Ejection == nil && !isUDP
+	if index, known := c.plainIndex[key]; known && isPlain {
+		b.upstream = index
+		return b
+	}
+	faults := len(c.Faults)
+	b.upstream = c.compileUpstream(spec, isUDP)
+	if isPlain && len(c.Faults) == faults {
+		c.plainIndex[key] = b.upstream
+	}
+	return b
+}
+
+func (c *compiler) compileUpstream(spec *Backend, isUDP bool) int32 {
+	c.checkBackendTarget(spec)
+	if spec.Protocol != "" && spec.Protocol != HTTP1 && spec.Protocol != HTTP2 {
+		c.Addf("Protocol", "must be %q or %q", HTTP1, HTTP2)
+	}
+	u := upstreamSpec{
+		upstreamKey: upstreamKey{
+			servicePort: servicePort{spec.Service, spec.PortName, spec.Port},
+			addrs:       strings.Join(spec.Addrs, " "), invalid: spec.Invalid, isUDP: isUDP, protocol: spec.Protocol,
+			balance: c.compileBalance(spec.Balance), check: c.compileHealthCheck(spec.Check), ejection: c.compileEjection(spec.Ejection),
+		},
+		tls: c.compileBackendTLS(spec.TLS),
+	}
+	if u.tls != nil {
+		u.tlsID = u.tls.id
+	}
+	index, known := c.upstreamIndex[u.upstreamKey]
+	if !known {
+		index, u.name = int32(len(c.routes.upstreams)), u.describeBackend()
+		c.upstreamIndex[u.upstreamKey], c.routes.upstreams = index, append(c.routes.upstreams, new(u))
+	}
+	return index
+}
+
+func (c *compiler) checkBackendTarget(spec *Backend) {
+	namespace, name, _ := strings.Cut(spec.Service, "/")
+	switch hasService, hasAddrs := spec.Service != "", len(spec.Addrs) > 0; {
+	case spec.Invalid != "":
+	case hasService == hasAddrs:
+		c.Add("", "must have either Service or Addrs")
+	case hasService && (namespace == "" || name == ""):
+		c.Add("Service", `must be "namespace/name"`)
+	case hasAddrs && (spec.Port != 0 || spec.PortName != ""):
+		c.Add("Port", "is for a Service; each of Addrs has its own")
+	}
+	for i, addr := range spec.Addrs {
+		host, port, err := net.SplitHostPort(addr)
+		if number, _ := strconv.Atoi(port); err != nil || host == "" || strings.ContainsAny(host, " /") || number < 1 || number > 65535 {
+			c.Addf(element("Addrs", i), `%q must be "host:port"`, addr)
+		}
+	}
+}

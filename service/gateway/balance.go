@@ -1,0 +1,262 @@
+package gateway
+
+import (
+	"cmp"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"sort"
+	"sync"
+	"time"
+)
+
+// Balance is how a backend's endpoint is chosen for a request or connection. All algorithms respect the endpoints' weights.
+type Balance struct {
+	Algorithm Algorithm // default: ConsistentHash if HashBy is set, else LeastRequests
+
+	// HashBy is what ConsistentHash keeps together. A request that lacks it is balanced by LeastRequests.
+	HashBy RequestKey
+
+	// HashLoad bounds an endpoint's requests in flight under ConsistentHash to this multiple of its fair part, and at least 8; the
+	// excess goes to each key's next endpoint. At least 1; default 1.25.
+	HashLoad float64
+
+	// ZoneFirst uses only endpoints in Config.Zone, as long as one of them is healthy, below MaxInFlight and not yet tried.
+	ZoneFirst bool
+
+	// SlowStart is the time over which a new or recovered endpoint's part grows from a tenth to the whole. Default: none.
+	SlowStart time.Duration
+
+	// MaxInFlight limits the requests and connections of each endpoint. If all are full, the answer is 503. Default: no limit.
+	MaxInFlight int
+}
+
+// Algorithm is a way to choose among endpoints.
+type Algorithm string
+
+// The algorithms.
+const (
+	LeastRequests  Algorithm = "LeastRequests"  // of two random endpoints, the one with fewer requests in flight
+	RoundRobin     Algorithm = "RoundRobin"     // in turn
+	ConsistentHash Algorithm = "ConsistentHash" // by key, the same on all gateways; a change moves only the keys that it must
+)
+
+func (c *compiler) compileBalance(spec *Balance) Balance {
+	if spec == nil {
+		spec = &Balance{}
+	}
+	defer c.prefixFaults(len(c.Faults), "Balance", noIndex)
+	b := *spec
+	b.HashBy, b.HashLoad = c.compileRequestKey("HashBy", b.HashBy), cmp.Or(b.HashLoad, 1.25)
+	hasKey := b.HashBy != RequestKey{}
+	if hasKey {
+		b.Algorithm = cmp.Or(b.Algorithm, ConsistentHash)
+	}
+	switch b.Algorithm = cmp.Or(b.Algorithm, LeastRequests); {
+	case b.Algorithm != LeastRequests && b.Algorithm != RoundRobin && b.Algorithm != ConsistentHash:
+		c.Add("Algorithm", "must be LeastRequests, RoundRobin or ConsistentHash")
+	case hasKey != (b.Algorithm == ConsistentHash):
+		c.Add("HashBy", "must be set for ConsistentHash, and only for it")
+	}
+	if !(b.HashLoad >= 1) {
+		c.Add("HashLoad", "must be at least 1")
+	}
+	checkNotNegative(c, "SlowStart", b.SlowStart)
+	checkNotNegative(c, "MaxInFlight", b.MaxInFlight)
+	return b
+}
+
+// endpointSet is the endpoints of an upstream that may get new requests. It is immutable.
+type endpointSet struct {
+	tiers   []tier // a later one is used only when the earlier ones have nothing to offer
+	byToken func() map[string]*endpoint
+}
+
+var noEndpoints = &endpointSet{byToken: func() map[string]*endpoint { return nil }}
+
+// tier is a group of endpoints that share the load.
+type tier struct {
+	members []member
+	total   uint64 // of the weights
+	stride  uint64 // coprime to total, so that RoundRobin interleaves the weights
+}
+
+type member struct {
+	*endpoint
+	share uint64 // the endpoint's weight when the set was made
+	upTo  uint64 // the sum of the shares so far
+	since time.Time
+}
+
+// publishUsable rebuilds the set after a change of endpoints or health. It needs u.mu. Ejected endpoints are the last resort, since
+// a request that has failed everywhere else loses nothing by trying them.
+func (u *upstream) publishUsable() {
+	const near, healthy, ejected = 0, 1, 2
+	var groups [3][]member
+	for _, e := range u.endpoints {
+		group := healthy
+		switch {
+		case e.weight == 0 || e.isUnhealthy:
+			continue
+		case e.isEjected:
+			group = ejected
+		case u.balance.ZoneFirst && e.isSameZone:
+			group = near
+		}
+		groups[group] = append(groups[group], member{endpoint: e, share: uint64(e.weight), since: e.usableSince})
+	}
+	set := &endpointSet{}
+	for _, members := range groups {
+		if len(members) > 0 {
+			set.tiers = append(set.tiers, newTier(members))
+		}
+	}
+	set.byToken = sync.OnceValue(func() map[string]*endpoint {
+		tokens := map[string]*endpoint{}
+		for _, m := range slices.Concat(groups[near], groups[healthy]) {
+			tokens[stickyToken(u.gateway.cookieKey, m.addr)] = m.endpoint
+		}
+		return tokens
+	})
+	u.usable.Store(set)
+}
+
+func newTier(members []member) tier {
+	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.addr, b.addr) })
+	t := tier{members: members}
+	for i := range members {
+		t.total += members[i].share
+		members[i].upTo = t.total
+	}
+	for t.stride = t.total*618/1000 + 1; greatestCommonDivisor(t.stride, t.total) != 1; {
+		t.stride++
+	}
+	return t
+}
+
+func greatestCommonDivisor(a, b uint64) uint64 {
+	for b != 0 {
+		a, b = b, a%b
+	}
+	return a
+}
+
+// acquireEndpoint chooses an endpoint that is not in tried, and counts a request for it. key is the hash for ConsistentHash, or 0.
+func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *refusal) {
+	set := u.usable.Load()
+	for i := range set.tiers {
+		t := &set.tiers[i]
+		if e := u.chooseIn(t, key, tried); e != nil && !slices.Contains(tried, e) && e.tryAcquire() {
+			return e, nil
+		}
+		if e := t.leastLoaded(tried); e != nil && e.tryAcquire() {
+			return e, nil
+		}
+	}
+	switch {
+	case u.invalid != "":
+		return nil, &refusal{errNoBackend.status, "invalid backend: " + u.invalid}
+	case len(set.tiers) == 0:
+		return nil, errNoEndpoint
+	}
+	return nil, errEndpointsFull
+}
+
+func (u *upstream) chooseIn(t *tier, key uint64, tried []*endpoint) *endpoint {
+	switch {
+	case len(t.members) == 1:
+		return t.members[0].endpoint
+	case key != 0:
+		return u.chooseByHash(t, key, tried)
+	case u.balance.Algorithm == RoundRobin:
+		return u.drawMember(t, func() uint64 { return u.turn.Add(1) % t.total * t.stride }).endpoint
+	}
+	a, b := u.drawMember(t, rand.Uint64), u.drawMember(t, rand.Uint64)
+	for range 3 { // two draws of the same endpoint are no choice
+		if a == b {
+			b = u.drawMember(t, rand.Uint64)
+		}
+	}
+	if b.isLessLoadedThan(a) {
+		return b.endpoint
+	}
+	return a.endpoint
+}
+
+func (m *member) isLessLoadedThan(other *member) bool {
+	return uint64(m.inFlight.Load())*other.share < uint64(other.inFlight.Load())*m.share
+}
+
+// drawMember maps numbers to members by their weights, until one passes its slow start.
+func (u *upstream) drawMember(t *tier, next func() uint64) (m *member) {
+	for range 20 {
+		position := next() % t.total
+		m = &t.members[sort.Search(len(t.members), func(i int) bool { return t.members[i].upTo > position })]
+		if warmth := u.warmthOf(m); warmth == 1 || rand.Float64() < warmth {
+			break
+		}
+	}
+	return m
+}
+
+// warmthOf is the part of its weight that a member has reached, 0.1 to 1.
+func (u *upstream) warmthOf(m *member) float64 {
+	if u.balance.SlowStart == 0 || m.since.IsZero() {
+		return 1
+	}
+	return min(1, max(0.1, float64(time.Since(m.since))/float64(u.balance.SlowStart)))
+}
+
+// minHashLoad keeps a client's few parallel requests together on a backend that is otherwise idle.
+const minHashLoad = 8
+
+// chooseByHash is weighted rendezvous hashing with bounded loads. It needs no table that changes with the endpoints.
+func (u *upstream) chooseByHash(t *tier, key uint64, tried []*endpoint) (best *endpoint) {
+	boundPerShare, bestScore := u.balance.HashLoad*float64(u.inFlight.Load()+1)/float64(t.total), 0.0
+	for i := range t.members {
+		m := &t.members[i]
+		if float64(m.inFlight.Load()) >= max(minHashLoad, boundPerShare*float64(m.share)) || slices.Contains(tried, m.endpoint) {
+			continue
+		}
+		draw := (float64(mixBits(key^m.hash)>>11) + 0.5) / (1 << 53)
+		if score := float64(m.share) * u.warmthOf(m) / -math.Log(draw); score > bestScore {
+			best, bestScore = m.endpoint, score
+		}
+	}
+	return best
+}
+
+// leastLoaded returns the best member that has room and is not in tried, or nil.
+func (t *tier) leastLoaded(tried []*endpoint) *endpoint {
+	var best *member
+	first := rand.IntN(len(t.members))
+	for i := range t.members {
+		m := &t.members[(first+i)%len(t.members)]
+		if limit := int64(m.upstream.balance.MaxInFlight); limit > 0 && m.inFlight.Load() >= limit || slices.Contains(tried, m.endpoint) {
+			continue
+		}
+		if best == nil || m.isLessLoadedThan(best) {
+			best = m
+		}
+	}
+	if best == nil {
+		return nil
+	}
+	return best.endpoint
+}
+
+// hashText is FNV-1a with a final mix. It is never 0, and the same in every process.
+func hashText(s string) uint64 {
+	hash := uint64(14695981039346656037)
+	for i := range len(s) {
+		hash = (hash ^ uint64(s[i])) * 1099511628211
+	}
+	return mixBits(hash) | 1
+}
+
+// mixBits is the finalizer of SplitMix64.
+func mixBits(x uint64) uint64 {
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return x ^ x>>31
+}

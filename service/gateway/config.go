@@ -1,0 +1,150 @@
+package gateway
+
+import (
+	"crypto/tls"
+	"log/slog"
+	"net/netip"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// Config is what stays the same for the life of a Gateway. The zero value works.
+type Config struct {
+	// Routes is what the gateway serves at first; [Gateway.SetRoutes] replaces it. Default: nothing.
+	Routes *Routes
+
+	// Node and Zone are where the gateway runs, for services and backends that prefer nearby endpoints. Default: unknown.
+	Node, Zone string
+
+	// TrustedProxies are the peers whose X-Forwarded-* headers and PROXY protocol headers are believed. Default: none.
+	TrustedProxies []netip.Prefix
+
+	// GetCertificate is asked for server names that no certificate of the listener covers, and for the TLS-ALPN challenges of ACME.
+	// The method of that name of certmagic or autocert fits. It is called concurrently. Default: none.
+	GetCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
+
+	// Counter counts for each [Quota]. Gateways that have the same one share their quotas. Default: in this gateway's memory.
+	Counter Counter
+
+	// CookieKey is the secret for each [StickyCookie], at least 16 bytes. Gateways that serve the same clients need the same one.
+	// Default: random, so that sessions start anew when the program does.
+	CookieKey []byte
+
+	Limits Limits
+
+	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes. It is
+	// called by the request's goroutine, so it should not block. Default: none.
+	AccessLog *slog.Logger
+
+	// Logger is told of listeners, endpoints that fail or recover, refused services, and a sample of the requests that match no
+	// route. Default: none.
+	Logger *slog.Logger
+
+	// Network is where the gateway listens and dials. Default: the operating system's.
+	Network clusterparts.Network
+}
+
+// Limits bound what clients and backends can take. Each is positive, or 0 for its default. Those marked * do not apply to
+// [Gateway.ServeHTTP], where the application's server has its own.
+type Limits struct {
+	// Connections* is the number of clients' TCP connections. Beyond it a new one replaces one that has long waited without a
+	// request, or else is closed. Default 20,000, which is about 1 GB if all are busy.
+	Connections int
+
+	// Handshake* is the time for the PROXY protocol and TLS together, and again for the headers of each request. Default 10 s:
+	// enough for several lost packets, and short for a client that sends slowly on purpose.
+	Handshake time.Duration
+
+	// HeaderBytes bounds the headers of a request* and of a response. Default 64 KiB, which holds Kerberos tickets and many cookies.
+	HeaderBytes int
+
+	// Streams* is the number of concurrent requests on an HTTP/2 connection. Default 100, the least that RFC 9113 recommends. A
+	// connection is closed once it has cancelled 5 times as many, if that is more than half of its requests (rapid reset).
+	Streams int
+
+	// KeepAlive* is how long a connection may wait for its next request. Default 75 s, more than the 60 s of common load balancers,
+	// so that these close first.
+	KeepAlive time.Duration
+
+	// Idle is how long a request may make no progress: the backend does not answer, or the client neither sends nor reads. Default
+	// 60 s, which applications expect from other proxies. Routes with long silences set Timeouts.Idle.
+	Idle time.Duration
+
+	// UploadRate is the slowest upload in bytes a second: one that falls behind it by Idle gets 408. There is no limit on the time
+	// of an upload that is faster, nor on gRPC streams. Default 256, which is slower than any mobile network.
+	UploadRate int
+
+	// TunnelIdle is how long an upgraded, TLS or TCP connection may be silent. Default 1 h: many have no pings, and TCP keep-alive
+	// finds dead peers.
+	TunnelIdle time.Duration
+
+	// Drain is how long such a connection lives on after its route or endpoint has gone. Default 5 min, so that most end by
+	// themselves and none holds an old version for ever.
+	Drain time.Duration
+
+	// UDPSessions is the number of client addresses for each UDP listener; each has a socket. Beyond it a new one replaces one that
+	// has long been silent. Default 4,096, well below the number of local ports.
+	UDPSessions int
+
+	// UDPIdle is how long a UDP session lasts without a datagram. Default 2 min, the least that RFC 4787 asks of a NAT.
+	UDPIdle time.Duration
+
+	// Connect is the time to connect to an endpoint, with TLS, before the next is tried. Default 3 s, which covers one lost SYN.
+	Connect time.Duration
+
+	// BackendKeepAlive is how long an unused HTTP/1.1 connection to a backend is kept. Default 4 s, less than the 5 s of Node.js
+	// and Apache, so that a request does not cross the backend's close.
+	BackendKeepAlive time.Duration
+
+	// ReplayBytes is how much of a request's body is kept for retries, hedging and mirrors. A longer body is sent once. Default
+	// 64 KiB, which holds most calls of an API and no file.
+	ReplayBytes int
+
+	// Mirrors is the number of copies in flight; more are dropped. Default 1,024, which a mirror that hangs cannot exceed.
+	Mirrors int
+
+	// LimitKeys is the number of keys that each rate limit and quota tracks in memory. Beyond it a key that has used little is
+	// forgotten. Default 100,000, which is about 5 MB.
+	LimitKeys int
+}
+
+// checkConfig returns the limits with their defaults.
+func checkConfig(cfg *Config) (Limits, error) {
+	faults := &validation.FieldErrors{Object: "gateway.Config"}
+	for i, prefix := range cfg.TrustedProxies {
+		if !prefix.IsValid() {
+			faults.Add(element("TrustedProxies", i), "must be a valid prefix")
+		}
+	}
+	if n := len(cfg.CookieKey); n > 0 && n < 16 {
+		faults.Add("CookieKey", "must have at least 16 bytes")
+	}
+	l := cfg.Limits
+	defaultLimit(faults, "Connections", &l.Connections, 20_000)
+	defaultLimit(faults, "Handshake", &l.Handshake, 10*time.Second)
+	defaultLimit(faults, "HeaderBytes", &l.HeaderBytes, 64<<10)
+	defaultLimit(faults, "Streams", &l.Streams, 100)
+	defaultLimit(faults, "KeepAlive", &l.KeepAlive, 75*time.Second)
+	defaultLimit(faults, "Idle", &l.Idle, time.Minute)
+	defaultLimit(faults, "UploadRate", &l.UploadRate, 256)
+	defaultLimit(faults, "TunnelIdle", &l.TunnelIdle, time.Hour)
+	defaultLimit(faults, "Drain", &l.Drain, 5*time.Minute)
+	defaultLimit(faults, "UDPSessions", &l.UDPSessions, 4096)
+	defaultLimit(faults, "UDPIdle", &l.UDPIdle, 2*time.Minute)
+	defaultLimit(faults, "Connect", &l.Connect, 3*time.Second)
+	defaultLimit(faults, "BackendKeepAlive", &l.BackendKeepAlive, 4*time.Second)
+	defaultLimit(faults, "ReplayBytes", &l.ReplayBytes, 64<<10)
+	defaultLimit(faults, "Mirrors", &l.Mirrors, 1024)
+	defaultLimit(faults, "LimitKeys", &l.LimitKeys, 100_000)
+	return l, faults.Err()
+}
+
+func defaultLimit[T int | time.Duration](faults *validation.FieldErrors, name string, limit *T, byDefault T) {
+	if *limit < 0 {
+		faults.Add("Limits."+name, "must not be negative")
+	} else if *limit == 0 {
+		*limit = byDefault
+	}
+}

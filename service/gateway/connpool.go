@@ -1,0 +1,143 @@
+package gateway
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+)
+
+// connPool holds the connections to one endpoint.
+type connPool struct {
+	endpoint *endpoint
+
+	mu     sync.Mutex
+	idle   []*http1Conn // the most recently used last
+	reaper *time.Timer  // runs while idle is not empty
+	http2  *http2Pool   // nil until it is needed
+}
+
+// roundTrip sends a request once. The caller closes the response's body.
+func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
+	u := p.endpoint.upstream
+	isHTTP2 := u.protocol == HTTP2 || u.protocol == "" && (u.wantsHTTP2.Load() || isGRPC(firstValue(req.header, "Content-Type")))
+	if isHTTP2 && req.upgrade == "" {
+		return p.poolForHTTP2().roundTrip(ctx, req)
+	}
+	conn := p.takeIdleConn()
+	if conn == nil {
+		socket, secured, err := p.endpoint.dialEndpoint(ctx, nil, "http/1.1")
+		if err != nil {
+			return nil, notSent, err
+		}
+		conn = newHTTP1Conn(p, socket, secured)
+	}
+	response, delivered, err := conn.roundTrip(ctx, req)
+	if delivered == sentOnOldConn {
+		p.closeIdleConns(time.Now())
+	}
+	return response, delivered, err
+}
+
+// dialEndpoint returns a connection, and the same with TLS if the backend has it. greeting is sent before anything else, and
+// protocols are offered by ALPN.
+func (e *endpoint) dialEndpoint(ctx context.Context, greeting []byte, protocols ...string) (socket, secured net.Conn, err error) {
+	u := e.upstream
+	ctx, cancel := context.WithTimeout(ctx, u.gateway.limits.Connect)
+	defer cancel()
+	network := "tcp"
+	if u.isUDP {
+		network = "udp"
+	}
+	if socket, err = u.gateway.network.DialContext(ctx, network, e.addr); err != nil {
+		return nil, nil, err
+	}
+	if greeting != nil {
+		if _, err := socket.Write(greeting); err != nil {
+			socket.Close()
+			return nil, nil, err
+		}
+	}
+	if u.tls == nil {
+		return socket, socket, nil
+	}
+	client := u.tls.newClient(socket, e.addr, protocols)
+	if err := client.HandshakeContext(ctx); err != nil {
+		socket.Close()
+		return nil, nil, fmt.Errorf("TLS with %s: %w", e.addr, err)
+	}
+	return socket, client, nil
+}
+
+// takeIdleConn returns nil if there is no connection that is still open.
+func (p *connPool) takeIdleConn() *http1Conn {
+	for {
+		var conn *http1Conn
+		p.mu.Lock()
+		if last := len(p.idle) - 1; last >= 0 {
+			conn, p.idle[last], p.idle = p.idle[last], nil, p.idle[:last]
+		}
+		p.mu.Unlock()
+		if conn == nil || conn.isQuiet() {
+			return conn
+		}
+		conn.closeSocket()
+	}
+}
+
+func (p *connPool) putIdleConn(conn *http1Conn) {
+	conn.idleSince = time.Now()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.endpoint.gone.Err() != nil {
+		conn.closeSocket()
+		return
+	}
+	if p.idle = append(p.idle, conn); p.reaper == nil {
+		p.reaper = time.AfterFunc(p.keepAlive(), func() { p.closeIdleConns(time.Now().Add(-p.keepAlive())) })
+	}
+}
+
+func (p *connPool) keepAlive() time.Duration {
+	return p.endpoint.upstream.gateway.limits.BackendKeepAlive
+}
+
+// closeIdleConns closes the HTTP/1.1 connections that have been idle since that time or longer.
+func (p *connPool) closeIdleConns(since time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	old := 0
+	for ; old < len(p.idle) && !p.idle[old].idleSince.After(since); old++ {
+		p.idle[old].closeSocket()
+	}
+	if p.idle = slices.Delete(p.idle, 0, old); len(p.idle) > 0 {
+		p.reaper.Reset(time.Until(p.idle[0].idleSince.Add(p.keepAlive())))
+	} else if p.reaper != nil {
+		p.reaper.Stop()
+		p.idle, p.reaper = nil, nil
+	}
+}
+
+// closeUnused is called when the endpoint is gone, and again whenever its last request ends.
+func (p *connPool) closeUnused() {
+	p.closeIdleConns(time.Now().Add(time.Hour))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	// A request is counted before it takes the pool under this lock, so none can be using it.
+	if p.http2 != nil && p.endpoint.inFlight.Load() == 0 {
+		p.http2.closeSockets()
+		p.http2 = nil
+	}
+}
+
+func (p *connPool) poolForHTTP2() *http2Pool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.http2 == nil {
+		p.http2 = newHTTP2Pool(p.endpoint)
+	}
+	return p.http2
+}

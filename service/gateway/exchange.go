@@ -1,0 +1,296 @@
+package gateway
+
+import (
+	"context"
+	"crypto/x509"
+	"net/http"
+	"net/netip"
+	"runtime/debug"
+	"slices"
+	"time"
+)
+
+// exchange is one request on its way through the gateway. Its goroutine owns it, except where a field's type has a lock.
+type exchange struct {
+	gateway  *Gateway
+	snapshot *snapshot
+	conn     *clientConn   // nil under Gateway.ServeHTTP
+	request  *http.Request // the gateway's to change
+	start    time.Time
+	watchdog watchdog
+	ctx      context.Context // ends with a refusal as its cause, or when the client goes
+
+	client       netip.Addr // behind trusted proxies
+	isPeerProxy  bool       // the peer is a trusted proxy
+	scheme, host string     // as the client asked; host is normalized
+	path         string     // raw
+	upgrade      string     // the protocols that the client asks for; empty: none
+
+	listener *listener
+	matcher  *matcher
+	route    *route
+	state    *routeState
+	identity *Identity // nil without Auth
+
+	body     *requestBody        // nil: none
+	out      http.ResponseWriter // response, with encoders before it
+	encoders []func()            // each ends one; the last is nearest to the backend
+	response responseWriter
+
+	backend  *upstream
+	endpoint string
+	tries    int
+	reason   string  // why the gateway answered itself, or broke the response off
+	tunnel   *tunnel // it takes over the exchange when the handler returns
+	isBroken bool    // the response is incomplete
+}
+
+// serveRequest handles a request that came on conn, or through Gateway.ServeHTTP if that is nil.
+func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *clientConn) {
+	if !g.requests.tryEnter() {
+		http.Error(w, http.StatusText(errShuttingDown.status), errShuttingDown.status)
+		return
+	}
+	g.counters.inFlight.Add(1)
+	x := &exchange{gateway: g, snapshot: g.snapshot.Load(), conn: conn, request: r, start: time.Now(), path: rawPath(r.URL)}
+	x.response = responseWriter{ResponseWriter: w, exchange: x}
+	x.out = &x.response
+	x.ctx = x.watchdog.startWatching(r.Context(), w, x.start)
+	if conn == nil {
+		defer context.AfterFunc(g.ctx, func() { x.watchdog.abortRequest(errShuttingDown) })()
+	}
+	x.answerRequest()
+	x.endEncoders()
+	x.body.closeBody()
+	x.watchdog.stopWatching(g.limits.Idle, x.hasUnreadBody())
+	if x.tunnel != nil {
+		x.handOverToTunnel()
+		return
+	}
+	x.recordExchange()
+	if x.isBroken && r.Context().Value(http.ServerContextKey) != nil {
+		panic(http.ErrAbortHandler) // the only way to tell the client that the response is incomplete
+	}
+}
+
+func (x *exchange) answerRequest() {
+	defer x.recoverFromPanic()
+	refused := x.matchRoute()
+	if refused == nil {
+		refused = x.serveRoute()
+	}
+	if refused != nil {
+		x.failRequest(refused)
+	}
+}
+
+func (x *exchange) endEncoders() {
+	for _, end := range slices.Backward(x.encoders) {
+		end()
+	}
+}
+
+func (x *exchange) failRequest(r *refusal) {
+	if x.response.status == 0 {
+		x.sendRefusal(r)
+	} else {
+		x.reason, x.isBroken = r.reason, true
+	}
+}
+
+// recoverFromPanic confines a panic in a handler or hook of the application to its request.
+func (x *exchange) recoverFromPanic() {
+	switch p := recover(); p {
+	case nil:
+	case http.ErrAbortHandler:
+		x.reason, x.isBroken = "aborted by the handler", true
+	default:
+		x.gateway.log.Error("panic in a request", "panic", p, "stack", string(debug.Stack()))
+		x.failRequest(errPanic)
+	}
+}
+
+// matchRoute finds the listener and the route.
+func (x *exchange) matchRoute() (refused *refusal) {
+	r := x.request
+	x.host = normalizeHost(r.Host)
+	x.cleanHeaders()
+	if r.Method == http.MethodConnect {
+		return errConnect
+	}
+	if x.listener, refused = x.findListener(); refused != nil {
+		return refused
+	}
+	if x.matcher, refused = x.listener.table.routeRequest(r, x.host, x.path); refused != nil {
+		return refused
+	}
+	x.route = &x.snapshot.routes[x.matcher.route]
+	x.state = x.gateway.stateOfRoute(x.snapshot, x.route)
+	return nil
+}
+
+func (x *exchange) findListener() (*listener, *refusal) {
+	p := x.snapshot.portByKey[portKey{}]
+	if x.conn != nil {
+		x.snapshot, p = x.conn.socket.currentRoutes()
+	}
+	var l *listener
+	if p != nil {
+		l = p.listenerFor(x.host)
+	}
+	switch {
+	case l == nil:
+		return nil, errNoListener
+	case x.conn == nil || x.conn.tls == nil && l.protocol == HTTP:
+		return l, nil
+	case x.conn.tls == nil || l.protocol != HTTPS || p.listenerFor(x.conn.serverName) != l:
+		return nil, errMisdirected
+	case l.tls.clientPolicy != x.conn.tls.clientPolicy: // the client was admitted by rules that have changed
+		x.out.Header().Set("Connection", "close")
+		return nil, errMisdirected
+	}
+	return l, nil
+}
+
+// serveRoute takes the steps that the comment of Route lists.
+func (x *exchange) serveRoute() *refusal {
+	r, route := x.request, x.route
+	x.watchdog.setTimeouts(route.timeouts, &x.gateway.limits)
+	if route.cors != nil {
+		if x.response.origin = firstValue(r.Header, "Origin"); isPreflight(r) {
+			x.response.preflight = r.Header
+			x.out.WriteHeader(http.StatusNoContent)
+			return nil
+		}
+	}
+	if route.compression != nil {
+		route.compression.maybeCompress(x)
+	}
+	if route.grpcWeb {
+		maybeTranslateGRPCWeb(x)
+	}
+	if route.maxRequestBody > 0 && r.ContentLength > route.maxRequestBody {
+		return errRequestTooLarge
+	}
+	x.addForwardedHeaders()
+	if refused := x.admitRequest(); refused != nil {
+		return refused
+	}
+	if route.fault != nil {
+		if refused := route.fault.injectFault(x); refused != nil {
+			return refused
+		}
+	}
+	route.changes.request.applyTo(r.Header)
+	x.body = newRequestBody(x)
+	if len(route.mirrors) > 0 && x.upgrade == "" {
+		if x.body == nil {
+			x.sendMirrors()
+		} else {
+			defer x.sendMirrors()
+		}
+	}
+	switch {
+	case route.redirect != nil:
+		route.redirect.sendRedirect(x)
+		return nil
+	case route.aggregate != nil:
+		return route.aggregate.serveAggregate(x)
+	case route.handler != nil:
+		return x.serveHandler()
+	}
+	return x.forwardRequest()
+}
+
+// admitRequest applies limits and Auth.
+func (x *exchange) admitRequest() *refusal {
+	if refused := x.applyLimits(x.route.clientLimits); refused != nil {
+		return refused
+	}
+	var plan []limit
+	if x.route.auth != nil {
+		var refused *refusal
+		if plan, refused = x.route.auth.checkAccess(x); refused != nil {
+			return refused
+		}
+	}
+	return x.applyLimits(x.route.laterLimits, plan)
+}
+
+// serveHandler gives the request to the application's own handler.
+func (x *exchange) serveHandler() *refusal {
+	r := x.request.WithContext(context.WithValue(x.ctx, identityKey{}, x.identity))
+	if rewrite := x.route.changes.rewrite; rewrite != nil {
+		u := *r.URL
+		setRawPath(&u, rewrite.changePath(x.path, x.matcher))
+		if r.URL = &u; rewrite.host != "" {
+			r.Host = rewrite.host
+		}
+	}
+	if x.upgrade != "" {
+		r.Header["Connection"], r.Header["Upgrade"] = []string{"Upgrade"}, []string{x.upgrade}
+	}
+	if x.body != nil {
+		r.Body = x.body.newReader()
+	}
+	x.route.handler.ServeHTTP(x.out, r)
+	if x.response.refused != nil {
+		return x.response.refused
+	}
+	if x.response.status == 0 {
+		if x.ctx.Err() != nil {
+			return refusalOfContext(x.ctx)
+		}
+		x.out.WriteHeader(http.StatusOK)
+	}
+	return nil
+}
+
+// clientCertificate returns the client's verified certificate, or nil.
+func (x *exchange) clientCertificate() *x509.Certificate {
+	switch state := x.request.TLS; {
+	case state == nil:
+		return nil
+	case x.conn != nil:
+		x.conn.verifyOnce.Do(func() { x.conn.certificate = x.conn.tls.verifiedClient(state) })
+		return x.conn.certificate
+	case len(state.VerifiedChains) > 0:
+		return state.PeerCertificates[0]
+	}
+	return nil
+}
+
+func (x *exchange) consumerName() string {
+	if x.identity == nil {
+		return ""
+	}
+	return x.identity.Consumer
+}
+
+// recordExchange counts and logs a request that has ended.
+func (x *exchange) recordExchange() {
+	g := x.gateway
+	defer g.requests.leaveGroup()
+	g.counters.inFlight.Add(-1)
+	o := outcome{
+		status: x.response.loggedStatus(), duration: time.Since(x.start), received: x.body.bytesRead(), sent: x.response.written,
+	}
+	o.failed = o.status >= 500 || x.isBroken && x.reason != errClientGone.reason || isGRPCServerError(x.response.grpcStatus)
+	if x.tunnel != nil {
+		o.received, o.sent = x.tunnel.received.Load(), x.tunnel.sent.Load()
+	}
+	if x.state == nil {
+		g.recordUnmatched(x.host+x.path, x.client, x.reason)
+	} else {
+		x.state.countOutcome(o)
+	}
+	if x.identity != nil && x.identity.Consumer != "" {
+		g.usage.meterRequest(x.identity.Consumer, x.state.name, o, x.response.refusedWith != 0)
+	}
+	if g.accessLog != nil {
+		x.logRequest(o)
+	}
+	if x.conn != nil {
+		x.conn.countRequest(x.reason == errClientGone.reason, g.limits.Streams)
+	}
+}

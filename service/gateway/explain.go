@@ -1,0 +1,199 @@
+package gateway
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Explanation says what becomes of a request, without sending it.
+type Explanation struct {
+	Listener string
+	Route    string   // empty: none takes it
+	Backends []string // of that route
+
+	// Status and Reason are the gateway's answer if no route takes the request.
+	Status int
+	Reason string
+
+	Others []Mismatch // all other HTTP routes, from those that came nearest
+}
+
+// Mismatch is why a route does not take a request.
+type Mismatch struct{ Route, Reason string }
+
+// String returns the explanation in a few lines, with the ten routes that came nearest.
+func (e Explanation) String() string {
+	var text strings.Builder
+	if e.Route == "" {
+		fmt.Fprintf(&text, "%d %s: %s", e.Status, http.StatusText(e.Status), e.Reason)
+	} else if fmt.Fprintf(&text, "route %s takes it", e.Route); len(e.Backends) > 0 {
+		fmt.Fprintf(&text, " to %s", strings.Join(e.Backends, ", "))
+	}
+	if e.Listener != "" {
+		fmt.Fprintf(&text, " (listener %s)", e.Listener)
+	}
+	const shown = 10
+	for _, other := range e.Others[:min(shown, len(e.Others))] {
+		fmt.Fprintf(&text, "\n  not %s: %s", other.Route, other.Reason)
+	}
+	if len(e.Others) > shown {
+		fmt.Fprintf(&text, "\n  and %d more", len(e.Others)-shown)
+	}
+	return text.String()
+}
+
+// Explain is [Routes.Explain] for the current routes.
+func (g *Gateway) Explain(r *http.Request) Explanation {
+	return g.Routes().explainRequest(r, func(l *listener) uint16 { return g.Addrs()[l.name].Port() })
+}
+
+// Explain says which route would take a request, and why the others would not. r is as a client or a server has it. Of the listeners
+// for its scheme and host, one with its port is preferred; the context's [http.LocalAddrContextKey] decides between addresses.
+func (rs *Routes) Explain(r *http.Request) Explanation {
+	return rs.explainRequest(r, func(l *listener) uint16 { return l.publicPort })
+}
+
+// Match returns the name of the route that a listener would give a request to. It does not allocate for a plain host and path.
+func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool) {
+	l := rs.listeners[listener]
+	if l == nil || l.isStream() {
+		return "", false
+	}
+	m, refused := l.table.routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)), rawPath(r.URL))
+	if refused != nil {
+		return "", false
+	}
+	return rs.routes[m.route].name, true
+}
+
+func (rs *Routes) explainRequest(r *http.Request, boundPort func(*listener) uint16) Explanation {
+	l := rs.findListenerOfURL(r, boundPort)
+	if l == nil {
+		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme and host"}
+	}
+	e := Explanation{Listener: l.name}
+	host, path := normalizeHost(cmp.Or(r.Host, r.URL.Host)), rawPath(r.URL)
+	winner, refused := l.table.routeRequest(r, host, path)
+	if r.Method == http.MethodConnect {
+		refused = errConnect
+	}
+	if refused == nil {
+		e.Route = rs.routes[winner.route].name
+		for _, b := range rs.routes[winner.route].backends {
+			e.Backends = append(e.Backends, rs.upstreams[b.upstream].name)
+		}
+	} else if e.Status, e.Reason = refused.status, refused.reason; refused != errNoRoute {
+		return e
+	}
+	e.Others = rs.explainOthers(l, r, host, normalizePath(path), e.Route)
+	return e
+}
+
+func (rs *Routes) findListenerOfURL(r *http.Request, boundPort func(*listener) uint16) (best *listener) {
+	protocol, scheme, authority := HTTP, "http", cmp.Or(r.Host, r.URL.Host)
+	if r.TLS != nil || r.URL.Scheme == "https" {
+		protocol, scheme = HTTPS, "https"
+	}
+	number := defaultPort(scheme)
+	if _, port, err := net.SplitHostPort(cmp.Or(r.URL.Host, authority)); err == nil {
+		parsed, _ := strconv.ParseUint(port, 10, 16)
+		number = uint16(parsed)
+	}
+	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	bestScore := -1
+	for _, p := range rs.ports {
+		l := p.listenerFor(normalizeHost(authority))
+		if l == nil || l.protocol != protocol && p.key.addr != "" {
+			continue
+		}
+		score := 0
+		if local != nil && local.String() == p.key.addr {
+			score = 2
+		} else if l.publicPort == number || boundPort(l) == number {
+			score = 1
+		}
+		if score > bestScore {
+			best, bestScore = l, score
+		}
+	}
+	return best
+}
+
+// How near a route comes to a request.
+const (
+	missesListener = iota
+	missesHost
+	missesPath
+	missesCondition
+	missesNothing
+)
+
+func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner string) (others []Mismatch) {
+	type miss struct {
+		route  *route
+		level  int
+		reason string
+	}
+	misses := make([]miss, len(rs.routes))
+	for i := range misses {
+		misses[i] = miss{&rs.routes[i], missesListener, "it is not on this listener"}
+	}
+	note := func(m *matcher, level int, reason string) {
+		if old := &misses[m.route]; level > old.level {
+			old.level, old.reason = level, reason
+		}
+	}
+	for paths := range l.table.byHost.allValues() {
+		for i := range paths.matchers {
+			note(&paths.matchers[i], missesHost, "the host is not among its hosts")
+		}
+	}
+	for paths, severalLabels := range l.table.byHost.lookUp(host) {
+		for i := range paths.matchers {
+			if m := &paths.matchers[i]; !severalLabels || !m.oneLabel {
+				level, reason := m.explainMiss(r, path)
+				note(m, level, cmp.Or(reason, "it matches too, but "+winner+" has precedence"))
+			}
+		}
+	}
+	slices.SortStableFunc(misses, func(a, b miss) int { return cmp.Compare(b.level, a.level) })
+	for _, m := range misses {
+		if !m.route.isStream && m.route.name != winner {
+			others = append(others, Mismatch{m.route.name, m.reason})
+		}
+	}
+	return others
+}
+
+func (m *matcher) explainMiss(r *http.Request, path string) (level int, reason string) {
+	c := cmp.Or(m.conditions, &conditions{})
+	switch {
+	case m.kind == exactPath && path != m.path:
+		return missesPath, "the path is not " + m.path
+	case m.kind == prefixPath && !strings.HasPrefix(path+"/", m.path+"/"):
+		return missesPath, "the path is not under " + m.path
+	case m.kind == regexpPath && !c.path.MatchString(path):
+		return missesPath, "the path does not match " + c.path.String()
+	case c.method != "" && c.method != r.Method:
+		return missesCondition, "the method is not " + c.method
+	}
+	for _, v := range c.values {
+		switch what := "the " + string(v.source) + " " + v.name; {
+		case v.holdsFor(r):
+		case v.source == inAccept:
+			return missesCondition, what + " is not accepted, with its parameters"
+		case v.pattern != nil:
+			return missesCondition, what + " does not match " + v.pattern.String()
+		case v.value != "":
+			return missesCondition, what + " is not " + strconv.Quote(v.value)
+		default:
+			return missesCondition, what + " is missing"
+		}
+	}
+	return missesNothing, ""
+}

@@ -1,0 +1,141 @@
+package gateway
+
+import (
+	"cmp"
+	"io"
+	"maps"
+	"net/http"
+	"sync"
+)
+
+// copyBuffer is the unit in which bodies and streams are copied.
+type copyBuffer [32 << 10]byte
+
+var copyBuffers = sync.Pool{New: func() any { return new(copyBuffer) }}
+
+// forwardRequest sends the request to a backend of the route, and its answer to the client.
+func (x *exchange) forwardRequest() *refusal {
+	var b *backend
+	var session *endpoint
+	if x.route.sticky != nil {
+		b, session = x.route.sticky.findSession(x)
+	}
+	if b = cmp.Or(b, x.route.backends.pickByWeight()); b == nil {
+		return errNoBackend
+	}
+	c := x.newCall(b, x.request.Header)
+	c.preferred, x.backend = session, c.upstream
+	if !c.expectsContinue() && x.body.readAhead() != nil {
+		return refusalOfContext(x.ctx)
+	}
+	if x.body == nil && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
+		c.interim = x.sendInterimResponse
+	}
+	a, refused := c.sendWithRetries(x.ctx)
+	if x.tries = c.tries; c.last != nil {
+		x.endpoint = c.last.addr
+	}
+	if refused != nil {
+		return refused
+	}
+	if b.changes != nil {
+		x.response.backendChanges = b.changes.response
+	}
+	if x.route.sticky != nil && a.endpoint != session {
+		x.response.addHeader("Set-Cookie", x.route.sticky.startSession(x, a.endpoint))
+	}
+	if a.StatusCode == http.StatusSwitchingProtocols {
+		return x.switchProtocols(a)
+	}
+	defer a.Close()
+	return x.relayAnswer(a)
+}
+
+// newCall prepares the request for a backend. It may change header.
+func (x *exchange) newCall(b *backend, header http.Header) *call {
+	r, rewrite := x.request, x.route.changes.rewrite
+	c := &call{
+		outbound: outbound{
+			method: r.Method, host: r.Host, path: x.path, query: r.URL.RawQuery, hasQuery: r.URL.RawQuery != "" || r.URL.ForceQuery,
+			header: header, body: x.body, upgrade: x.upgrade,
+		},
+		upstream: x.snapshot.upstreams[b.upstream], retry: x.route.retry, timeout: x.route.timeouts.Backend,
+	}
+	c.key = hashOfKey(c.upstream.balance.HashBy.valueIn(x))
+	if b.changes != nil {
+		b.changes.request.applyTo(header)
+		rewrite = cmp.Or(b.changes.rewrite, rewrite)
+	}
+	if rewrite != nil {
+		c.host, c.path = cmp.Or(rewrite.host, c.host), rewrite.changePath(x.path, x.matcher)
+	}
+	return c
+}
+
+// sendInterimResponse passes on a response such as 103 Early Hints.
+func (x *exchange) sendInterimResponse(response *http.Response) {
+	dropHeaders(response.Header, isFramingHeader)
+	h := x.response.Header()
+	maps.Copy(h, response.Header)
+	x.response.WriteHeader(response.StatusCode)
+	for name := range response.Header {
+		delete(h, name)
+	}
+}
+
+// relayAnswer sends a backend's response to the client. One of unknown length may be a stream, so each piece is sent at once.
+func (x *exchange) relayAnswer(a *answer) *refusal {
+	if limit := x.route.maxResponseBody; limit > 0 && a.ContentLength > limit && x.request.Method != http.MethodHead {
+		return errResponseTooLarge
+	}
+	dropHeaders(a.Header, isHopByHopHeader)
+	h := x.out.Header()
+	maps.Copy(h, a.Header)
+	if h["Content-Type"] == nil {
+		h["Content-Type"] = nil // or the server would guess one
+	}
+	for name := range a.Trailer {
+		h["Trailer"] = append(h["Trailer"], name)
+	}
+	x.out.WriteHeader(a.StatusCode)
+	isStream := a.ContentLength < 0 && a.Body != http.NoBody
+	if isStream {
+		flushResponse(x.out)
+	}
+	for {
+		piece, err := a.nextPiece()
+		if len(piece) > 0 {
+			if _, err := x.out.Write(piece); err != nil {
+				return cmp.Or(x.response.refused, refusalOfContext(x.ctx))
+			}
+		}
+		if err == io.EOF { //nolint:errorlint // io.Reader returns it as it is
+			break
+		}
+		if isStream || err != nil {
+			flushResponse(x.out)
+		}
+		if err != nil {
+			return x.breakResponseOff(a.refusalOfBodyError(err))
+		}
+	}
+	for name, values := range a.Trailer {
+		if len(values) > 0 {
+			h[http.TrailerPrefix+name] = values
+		}
+	}
+	x.response.grpcStatus = cmp.Or(firstValue(a.Trailer, "Grpc-Status"), x.response.grpcStatus)
+	return nil
+}
+
+// breakResponseOff ends a response that has begun. A gRPC client is told by trailers, which it can act on.
+func (x *exchange) breakResponseOff(why *refusal) *refusal {
+	h := x.out.Header()
+	if why == errClientGone || !isGRPC(firstValue(x.request.Header, "Content-Type")) {
+		return why
+	}
+	x.reason, x.response.grpcStatus = why.reason, grpcCodeOf(why.status)
+	h[http.TrailerPrefix+"Grpc-Status"] = []string{x.response.grpcStatus}
+	h[http.TrailerPrefix+"Grpc-Message"] = []string{http.StatusText(why.status)}
+	return nil
+}

@@ -1,0 +1,147 @@
+package gateway
+
+import (
+	"encoding/base64"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// The headers that tell a backend who asks. Clients cannot set them.
+const (
+	// HeaderConsumer holds the name of the consumer that Auth has found.
+	HeaderConsumer = "X-Consumer"
+
+	// HeaderClientCert holds the client's verified certificate, as in RFC 9440.
+	HeaderClientCert = "Client-Cert"
+)
+
+// isProxyHeader reports whether backends take a header for a proxy's word about the client.
+func isProxyHeader(name string) bool {
+	switch name {
+	case "Forwarded", "X-Real-Ip", HeaderClientCert, "Client-Cert-Chain":
+		return true
+	}
+	return strings.HasPrefix(name, "X-Forwarded-")
+}
+
+// isDisguised reports whether a header becomes a protected one on servers that treat "_" as "-", as CGI does.
+func isDisguised(name string, isProtected func(string) bool) bool {
+	return strings.IndexByte(name, '_') >= 0 && isProtected(http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")))
+}
+
+func isGatewayHeader(name string) bool {
+	return name == HeaderConsumer || isProxyHeader(name) || isFramingHeader(name)
+}
+
+func (g *Gateway) isTrustedProxy(addr netip.Addr) bool {
+	return slices.ContainsFunc(g.trustedProxies, func(p netip.Prefix) bool { return p.Contains(addr) })
+}
+
+// parseAddr takes an address with or without a port. It returns the zero value for anything else.
+func parseAddr(s string) netip.Addr {
+	if addrPort, err := netip.ParseAddrPort(s); err == nil {
+		return addrPort.Addr().Unmap().WithZone("")
+	}
+	addr, _ := netip.ParseAddr(s)
+	return addr.Unmap().WithZone("")
+}
+
+// cleanHeaders finds out who the client is, and removes what must not be matched or passed on.
+func (x *exchange) cleanHeaders() {
+	g, r := x.gateway, x.request
+	x.client, x.scheme = parseAddr(r.RemoteAddr), "http"
+	if r.TLS != nil {
+		x.scheme = "https"
+	}
+	x.isPeerProxy, x.upgrade = g.isTrustedProxy(x.client), requestedUpgrade(r)
+	wantsTrailers := hasHeaderElement(r.Header["Te"], "trailers")
+	if x.isPeerProxy {
+		x.believeProxy()
+	}
+	dropHeaders(r.Header, func(name string) bool {
+		return isFramingHeader(name) || name == HeaderConsumer || !x.isPeerProxy && isProxyHeader(name) || isDisguised(name, isGatewayHeader)
+	})
+	if wantsTrailers { // gRPC servers insist on it
+		r.Header["Te"] = []string{"trailers"}
+	}
+	if parent := r.Header["Traceparent"]; parent != nil && (len(parent) > 1 || traceID(parent[0]) == "") {
+		delete(r.Header, "Traceparent")
+		delete(r.Header, "Tracestate")
+	}
+}
+
+// believeProxy reads X-Forwarded-For from the right, up to the first address that is not a trusted proxy's. What stands further
+// left is that client's own claim.
+func (x *exchange) believeProxy() {
+	h := x.request.Header
+	for _, hop := range slices.Backward(slices.Collect(headerElements(h["X-Forwarded-For"]))) {
+		addr := parseAddr(hop)
+		if !addr.IsValid() || !x.gateway.isTrustedProxy(x.client) {
+			break
+		}
+		x.client = addr
+	}
+	if scheme := firstValue(h, "X-Forwarded-Proto"); scheme == "http" || scheme == "https" {
+		x.scheme = scheme
+	}
+}
+
+// publicPort is the port that the client has connected to.
+func (x *exchange) publicPort() uint16 {
+	h := x.request.Header
+	if x.isPeerProxy {
+		if port, err := strconv.ParseUint(firstValue(h, "X-Forwarded-Port"), 10, 16); err == nil {
+			return uint16(port)
+		}
+	}
+	isBehindProxy := x.isPeerProxy && h["X-Forwarded-Proto"] != nil
+	if x.listener.publicPort != 0 && !isBehindProxy {
+		return x.listener.publicPort
+	}
+	host := x.request.Host
+	if port, err := strconv.ParseUint(host[strings.LastIndexByte(host, ':')+1:], 10, 16); err == nil {
+		return uint16(port)
+	}
+	return defaultPort(x.scheme)
+}
+
+// addForwardedHeaders tells the backend about the client. What a trusted proxy has said stays.
+func (x *exchange) addForwardedHeaders() {
+	r := x.request
+	hops := ""
+	if peer := parseAddr(r.RemoteAddr); peer.IsValid() {
+		hops = peer.String()
+	}
+	if earlier := r.Header["X-Forwarded-For"]; len(earlier) > 0 {
+		hops = strings.Join(earlier, ", ") + ", " + hops
+	}
+	values := []string{hops, x.scheme, r.Host, strconv.Itoa(int(x.publicPort()))}
+	for i, name := range [...]string{"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port"} {
+		if values[i] != "" && (i == 0 || r.Header[name] == nil) {
+			r.Header[name] = values[i : i+1 : i+1]
+		}
+	}
+	if cert := x.clientCertificate(); cert != nil && r.Header[HeaderClientCert] == nil {
+		r.Header[HeaderClientCert] = []string{":" + base64.StdEncoding.EncodeToString(cert.Raw) + ":"}
+	}
+}
+
+// traceID returns the trace of a W3C traceparent header, or "" if that is invalid.
+func traceID(parent string) string {
+	const length = len("00-0123456789abcdef0123456789abcdef-0123456789abcdef-01")
+	if len(parent) < length || len(parent) > length && (parent[:2] == "00" || parent[length] != '-') || parent[:2] == "ff" {
+		return ""
+	}
+	for i := range length {
+		if isDash := i == 2 || i == 35 || i == 52; isDash != (parent[i] == '-') || !isDash && strings.IndexByte("0123456789abcdef", parent[i]) < 0 {
+			return ""
+		}
+	}
+	if strings.Trim(parent[3:35], "0") == "" || strings.Trim(parent[36:52], "0") == "" {
+		return ""
+	}
+	return parent[3:35]
+}

@@ -1,0 +1,163 @@
+package gateway
+
+import (
+	"bufio"
+	"encoding/base64"
+	"encoding/binary"
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+)
+
+const grpcType = "application/grpc"
+
+// cutMediaType reports whether a Content-Type is name, possibly with a suffix such as "+proto", which it returns.
+func cutMediaType(contentType, name string) (suffix string, ok bool) {
+	suffix, ok = strings.CutPrefix(contentType, name)
+	return suffix, ok && (suffix == "" || suffix[0] == '+' || suffix[0] == ';')
+}
+
+func isGRPC(contentType string) bool {
+	_, ok := cutMediaType(contentType, grpcType)
+	return ok
+}
+
+// grpcCodeOf returns the gRPC status for a refusal.
+func grpcCodeOf(status int) string {
+	switch status {
+	case http.StatusBadRequest:
+		return "13" // Internal
+	case http.StatusUnauthorized:
+		return "16" // Unauthenticated
+	case http.StatusForbidden:
+		return "7" // PermissionDenied
+	case http.StatusNotFound:
+		return "12" // Unimplemented
+	case http.StatusRequestTimeout, http.StatusGatewayTimeout:
+		return "4" // DeadlineExceeded
+	case http.StatusRequestEntityTooLarge, http.StatusTooManyRequests:
+		return "8" // ResourceExhausted
+	}
+	return "14" // Unavailable
+}
+
+// isGRPCServerError is true for Unknown, DeadlineExceeded, Internal, Unavailable and DataLoss.
+func isGRPCServerError(code string) bool {
+	return code == "2" || code == "4" || code == "13" || code == "14" || code == "15"
+}
+
+// maybeTranslateGRPCWeb turns a gRPC-Web request into a gRPC request, and its response back. Browsers cannot read trailers, so they
+// get them as a last message; the text form is the same in base64.
+func maybeTranslateGRPCWeb(x *exchange) {
+	r := *x.request // the server still looks at the body of its own
+	w := &grpcWebWriter{ResponseWriter: x.out, mediaType: grpcType + "-web"}
+	suffix, ok := cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType)
+	if !ok {
+		w.mediaType += "-text"
+		if suffix, w.isText = cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType); !w.isText {
+			return
+		}
+		if r.ContentLength != 0 {
+			r.Body, r.ContentLength = io.NopCloser(&base64Reader{text: bufio.NewReader(r.Body)}), -1
+		}
+	}
+	r.Header["Content-Type"], r.Header["Te"] = []string{grpcType + suffix}, []string{"trailers"}
+	x.request, x.out = &r, w
+	x.encoders = append(x.encoders, func() {
+		if !x.isBroken {
+			w.writeTrailers()
+		}
+	})
+}
+
+// base64Reader decodes text that may have padding after each message, which base64.NewDecoder refuses.
+type base64Reader struct {
+	text    *bufio.Reader
+	group   [3]byte
+	decoded []byte // in group
+}
+
+func (r *base64Reader) Read(p []byte) (n int, err error) {
+	for n < len(p) {
+		if len(r.decoded) == 0 {
+			var letters [4]byte
+			if n > 0 && r.text.Buffered() < len(letters) { // do not wait with something in hand
+				break
+			}
+			if _, err := io.ReadFull(r.text, letters[:]); err != nil {
+				return n, err
+			}
+			if r.decoded, err = base64.StdEncoding.AppendDecode(r.group[:0], letters[:]); err != nil {
+				return n, err
+			}
+		}
+		copied := copy(p[n:], r.decoded)
+		n, r.decoded = n+copied, r.decoded[copied:]
+	}
+	return n, nil
+}
+
+type grpcWebWriter struct {
+	http.ResponseWriter
+	mediaType string
+	isText    bool
+	hasHeader bool
+	isGRPC    bool     // the response is; another one passes as it is
+	announced []string // trailers
+}
+
+func (w *grpcWebWriter) WriteHeader(status int) {
+	if h := w.Header(); !w.hasHeader && status >= 200 {
+		var suffix string
+		w.hasHeader = true
+		if suffix, w.isGRPC = cutMediaType(firstValue(h, "Content-Type"), grpcType); w.isGRPC {
+			h["Content-Type"], w.announced = []string{w.mediaType + suffix}, slices.Collect(headerElements(h["Trailer"]))
+			delete(h, "Trailer")
+			delete(h, "Content-Length")
+		}
+	}
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *grpcWebWriter) Write(p []byte) (int, error) {
+	if w.WriteHeader(http.StatusOK); !w.isText || !w.isGRPC {
+		return w.ResponseWriter.Write(p)
+	}
+	if _, err := w.ResponseWriter.Write(base64.StdEncoding.AppendEncode(nil, p)); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
+
+func (w *grpcWebWriter) Flush() {
+	w.WriteHeader(http.StatusOK)
+	flushResponse(w.ResponseWriter)
+}
+
+// Unwrap serves http.ResponseController.
+func (w *grpcWebWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w *grpcWebWriter) writeTrailers() {
+	const trailerFlag, prefixLength = 0x80, 5
+	if !w.isGRPC {
+		return
+	}
+	h, frame := w.Header(), make([]byte, prefixLength)
+	for _, key := range slices.Sorted(maps.Keys(h)) {
+		name, isTrailer := strings.CutPrefix(key, http.TrailerPrefix)
+		if !isTrailer && !hasHeaderElement(w.announced, key) {
+			continue
+		}
+		for _, value := range h[key] {
+			frame = append(frame, strings.ToLower(name)+": "+value+"\r\n"...)
+		}
+		delete(h, key)
+	}
+	if len(frame) > prefixLength {
+		frame[0] = trailerFlag
+		binary.BigEndian.PutUint32(frame[1:], uint32(len(frame)-prefixLength))
+		w.Write(frame) //nolint:errcheck // the client has gone
+	}
+}

@@ -1,0 +1,204 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// HealthCheck asks each endpoint of a backend regularly whether it works. One that fails gets no new requests. A new endpoint counts
+// as healthy, and is checked at once.
+type HealthCheck struct {
+	Path string // for a GET that must give 200 to 399, over the backend's protocol and TLS; default: a TCP connection is enough
+	Host string // the Host header of the GET; default: the endpoint's address
+	Port uint16 // default: the endpoint's
+
+	Interval  time.Duration // default 5 s
+	Timeout   time.Duration // default 2 s
+	Failures  int           // in a row that make it unhealthy; default 2
+	Successes int           // in a row that make it healthy again; default 2
+}
+
+// Ejection takes an endpoint out of use for a while when real requests to it fail: it cannot be reached, breaks the connection, times
+// out, or answers 502, 503 or 504. It is on by default.
+type Ejection struct {
+	Failures int           // in a row; default 5; -1: never eject
+	Duration time.Duration // the first time, and once more for each ejection without a success in between, up to ten times; default 10 s
+
+	// MaxShare is the most of the endpoints that are ejected at once, 0 to 1, rounded down. It keeps a fault of the requests, or of
+	// something that all endpoints need, from putting all load on a few. Default 0.5.
+	MaxShare float64
+}
+
+func (c *compiler) compileHealthCheck(spec *HealthCheck) HealthCheck {
+	if spec == nil {
+		return HealthCheck{}
+	}
+	defer c.prefixFaults(len(c.Faults), "Check", noIndex)
+	h := *spec
+	if path, query, _ := strings.Cut(h.Path, "?"); h.Path != "" {
+		if h.Path = c.checkPath("Path", path); query != "" {
+			h.Path += "?" + c.checkQuery("Path", query)
+		}
+	}
+	if h.Host != "" && (!isAuthority(h.Host) || h.Path == "") {
+		c.Add("Host", `must be "host" or "host:port", and needs a Path`)
+	}
+	checkNotNegative(c, "Interval", h.Interval)
+	checkNotNegative(c, "Timeout", h.Timeout)
+	checkNotNegative(c, "Failures", h.Failures)
+	checkNotNegative(c, "Successes", h.Successes)
+	h.Interval, h.Timeout = cmp.Or(h.Interval, 5*time.Second), cmp.Or(h.Timeout, 2*time.Second)
+	h.Failures, h.Successes = cmp.Or(h.Failures, 2), cmp.Or(h.Successes, 2)
+	return h
+}
+
+// checkQuery checks a query in the configuration, which is sent as it is.
+func (c *compiler) checkQuery(field, query string) string {
+	if strings.ContainsFunc(query, func(r rune) bool { return r <= ' ' || r >= 0x7f || r == '#' }) {
+		c.Add(field, "the query must be percent-encoded")
+	}
+	return query
+}
+
+func (c *compiler) compileEjection(spec *Ejection) Ejection {
+	if spec == nil {
+		spec = &Ejection{}
+	}
+	defer c.prefixFaults(len(c.Faults), "Ejection", noIndex)
+	if spec.Failures < -1 {
+		c.Add("Failures", "must be at least -1")
+	}
+	checkNotNegative(c, "Duration", spec.Duration)
+	return Ejection{cmp.Or(spec.Failures, 5), cmp.Or(spec.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(spec.MaxShare, 0.5))}
+}
+
+// endpointHealth is what checks and requests have shown of an endpoint.
+type endpointHealth struct {
+	isUnhealthy, isEjected bool
+	ejections              int // since the last success
+	readmission            *time.Timer
+	lastError              string
+}
+
+func (e *endpoint) recordSuccess() {
+	if e.failuresInARow.Load() == 0 {
+		return
+	}
+	e.failuresInARow.Store(0)
+	e.upstream.mu.Lock()
+	defer e.upstream.mu.Unlock()
+	e.ejections = 0
+}
+
+// recordFailure ejects the endpoint if that is due. The count of failures goes on, so that one more ejects it again.
+func (e *endpoint) recordFailure(reason string) {
+	u := e.upstream
+	e.failed.Add(1)
+	inARow := e.failuresInARow.Add(1)
+	u.mu.Lock()
+	e.lastError = reason
+	if u.ejection.Failures < 0 || inARow < int64(u.ejection.Failures) || e.isEjected || e.gone.Err() != nil || !u.mayEjectAnother() {
+		u.mu.Unlock()
+		return
+	}
+	e.isEjected, e.ejections = true, min(e.ejections+1, 10)
+	duration := time.Duration(e.ejections) * u.ejection.Duration
+	e.readmission = time.AfterFunc(duration, func() { e.changeHealth(func() { e.isEjected = false }) })
+	u.publishUsable()
+	u.mu.Unlock()
+	u.gateway.counters.ejections.Add(1)
+	u.gateway.log.Warn("endpoint ejected", "backend", u.name, "endpoint", e.addr, "for", duration, "error", reason)
+}
+
+// mayEjectAnother needs u.mu.
+func (u *upstream) mayEjectAnother() bool {
+	all, ejected := 0, 0
+	for _, e := range u.endpoints {
+		if e.weight > 0 && !e.isUnhealthy {
+			if all++; e.isEjected {
+				ejected++
+			}
+		}
+	}
+	return float64(ejected+1) <= u.ejection.MaxShare*float64(all)
+}
+
+// changeHealth runs change under the lock, and lets the endpoint start slowly if it becomes usable.
+func (e *endpoint) changeHealth(change func()) {
+	e.upstream.mu.Lock()
+	defer e.upstream.mu.Unlock()
+	change()
+	e.usableSince = time.Now()
+	e.upstream.publishUsable()
+}
+
+func (e *endpoint) runHealthChecks() {
+	u := e.upstream
+	isUnhealthy, against := false, 0 // results in a row that contradict the state
+	// The first wait is random, so that the checks of many endpoints spread out.
+	for wait := rand.N(u.check.Interval) + 1; ; wait = u.check.Interval {
+		err := e.checkHealth()
+		if e.gone.Err() != nil {
+			return
+		}
+		if against++; (err != nil) == isUnhealthy {
+			against = 0
+		}
+		switch {
+		case !isUnhealthy && against >= u.check.Failures:
+			isUnhealthy, against = true, 0
+			e.changeHealth(func() { e.isUnhealthy, e.lastError = true, err.Error() })
+			u.gateway.log.Warn("endpoint unhealthy", "backend", u.name, "endpoint", e.addr, "error", err)
+		case isUnhealthy && against >= u.check.Successes:
+			isUnhealthy, against = false, 0
+			e.changeHealth(func() { e.isUnhealthy = false })
+			u.gateway.log.Info("endpoint healthy", "backend", u.name, "endpoint", e.addr)
+		}
+		if !retry.Sleep(e.gone, wait) {
+			return
+		}
+	}
+}
+
+// checkHealth uses a new connection, since an old one says nothing of whether the endpoint takes new ones.
+func (e *endpoint) checkHealth() error {
+	u := e.upstream
+	ctx, cancel := context.WithTimeout(e.gone, u.check.Timeout)
+	defer cancel()
+	probe := &endpoint{upstream: u, addr: e.addr, gone: ctx}
+	if u.check.Port != 0 {
+		host, _, _ := net.SplitHostPort(e.addr)
+		probe.addr = net.JoinHostPort(host, strconv.Itoa(int(u.check.Port)))
+	}
+	if u.check.Path == "" {
+		conn, err := u.gateway.network.DialContext(ctx, "tcp", probe.addr)
+		if err == nil {
+			conn.Close()
+		}
+		return err
+	}
+	probe.conns.endpoint = probe
+	defer probe.conns.closeUnused()
+	path, query, hasQuery := strings.Cut(u.check.Path, "?")
+	response, _, err := probe.conns.roundTrip(ctx, &outbound{
+		method: http.MethodGet, host: cmp.Or(u.check.Host, probe.addr), path: path, query: query, hasQuery: hasQuery,
+		header: http.Header{"User-Agent": {"gateway-health-check"}},
+	})
+	if err != nil {
+		return err
+	}
+	response.Body.Close()
+	if response.StatusCode >= 400 {
+		return fmt.Errorf("status %d", response.StatusCode)
+	}
+	return nil
+}

@@ -1,0 +1,283 @@
+package gateway
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"os"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// http1Conn is an HTTP/1.1 connection to an endpoint. The request's own goroutine writes and reads it, and net/http parses the
+// response; DESIGN.md says why http.Transport is not used.
+type http1Conn struct {
+	pool      *connPool
+	socket    net.Conn
+	conn      net.Conn         // socket, or TLS on it
+	limited   io.LimitedReader // bounds the headers of a response
+	reader    *bufio.Reader
+	isQuiet   func() bool // reports whether the idle connection is open and has nothing to read
+	idleSince time.Time   // zero: never used before
+}
+
+func newHTTP1Conn(p *connPool, socket, conn net.Conn) *http1Conn {
+	c := &http1Conn{pool: p, socket: socket, conn: conn, limited: io.LimitedReader{R: conn}}
+	c.reader = bufio.NewReader(&c.limited)
+	if c.isQuiet = newSocketPeeker(socket); c.isQuiet == nil {
+		c.isQuiet = c.isQuietForAMoment
+	}
+	return c
+}
+
+// closeSocket does not wait to end TLS in order, as a backend that does not read would block that.
+func (c *http1Conn) closeSocket() { c.socket.Close() }
+
+// isQuietForAMoment serves where a socket cannot be read without waiting.
+func (c *http1Conn) isQuietForAMoment() bool {
+	if c.conn.SetReadDeadline(time.Now().Add(50*time.Microsecond)) != nil {
+		return false
+	}
+	_, err := c.reader.Peek(1)
+	return errors.Is(err, os.ErrDeadlineExceeded) && c.conn.SetReadDeadline(time.Time{}) == nil
+}
+
+// roundTrip closes the connection or returns it to the pool, at the latest when the response's body is closed. For a response 101
+// that body is an *upgradedConn.
+func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
+	body := &http1Body{conn: c, stopAbort: context.AfterFunc(ctx, c.closeSocket)}
+	var mayContinue chan bool
+	if req.body.isBuffered() {
+		// After an error the backend may still have answered, which the read shows.
+		body.isBroken = c.writeRequest(req, nil) != nil
+	} else {
+		if req.expectsContinue() {
+			mayContinue = make(chan bool, 1)
+		}
+		written := make(chan error, 1)
+		body.written = written
+		c.pool.endpoint.upstream.gateway.work.Go(func() {
+			err := c.writeRequest(req, mayContinue)
+			if written <- err; errors.Is(err, errBodyNotKept) {
+				c.closeSocket()
+			}
+		})
+	}
+	response, delivered, err := c.readResponse(req, mayContinue)
+	signalContinue(mayContinue, false)
+	if err != nil {
+		body.Close()
+		return nil, delivered, err
+	}
+	switch body.source, body.isBroken = response.Body, body.isBroken || response.Close; {
+	case response.StatusCode == http.StatusSwitchingProtocols:
+		body.stopAbort()
+		response.Body = &upgradedConn{c.conn, c.socket, bufferedBytes(c.reader)}
+	case response.Body == http.NoBody:
+		body.releaseConn(true)
+	default:
+		response.Body = body
+	}
+	return response, sent, nil
+}
+
+func signalContinue(mayContinue chan bool, may bool) {
+	select {
+	case mayContinue <- may:
+	default:
+	}
+}
+
+// maxInterimResponses ends a backend that sends nothing else.
+const maxInterimResponses = 8
+
+var headRequest = &http.Request{Method: http.MethodHead}
+
+func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Response, delivery, error) {
+	c.limited.N = int64(c.pool.endpoint.upstream.gateway.limits.HeaderBytes + c.reader.Size())
+	if _, err := c.reader.Peek(1); err != nil {
+		if !c.idleSince.IsZero() && !errors.Is(err, net.ErrClosed) {
+			return nil, sentOnOldConn, err
+		}
+		return nil, sent, err
+	}
+	var asked *http.Request // only its method matters to the parser
+	if req.method == http.MethodHead {
+		asked = headRequest
+	}
+	for range maxInterimResponses {
+		response, err := http.ReadResponse(c.reader, asked)
+		switch {
+		case err != nil && c.limited.N <= 0:
+			return nil, sent, errBadResponse.withCause(errors.New("the headers exceed Limits.HeaderBytes"))
+		case err != nil && isConnectionError(err):
+			return nil, sent, err
+		case err != nil:
+			return nil, sent, errBadResponse.withCause(err)
+		case response.StatusCode < 100 || response.StatusCode == http.StatusSwitchingProtocols && !isUpgradeTo(response.Header, req.upgrade):
+			return nil, sent, errBadResponse.withCause(fmt.Errorf("unexpected status %d", response.StatusCode))
+		case response.StatusCode >= 200 || response.StatusCode == http.StatusSwitchingProtocols:
+			c.limited.N = math.MaxInt64
+			return response, sent, nil
+		case response.StatusCode == http.StatusContinue:
+			signalContinue(mayContinue, true)
+		case req.interim != nil:
+			req.interim(response)
+		}
+	}
+	return nil, sent, errBadResponse.withCause(errors.New("too many interim responses"))
+}
+
+var requestWriters = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
+
+// continueTimeout is how long a body waits for a backend that may not know "100 Continue", as in curl and net/http.
+const continueTimeout = time.Second
+
+var errBodyNotWanted = errors.New("the backend has answered without the body")
+
+// writeRequest frames the request anew, whatever framing the client has used.
+//
+//nolint:errcheck // a bufio.Writer keeps its first error for Flush
+func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
+	w := requestWriters.Get().(*bufio.Writer)
+	w.Reset(c.conn)
+	defer func() {
+		w.Reset(nil)
+		requestWriters.Put(w)
+	}()
+	write := func(parts ...string) {
+		for _, part := range parts {
+			w.WriteString(part)
+		}
+	}
+	if write(req.method, " ", req.path); req.hasQuery {
+		write("?", escapeSpaces(req.query))
+	}
+	write(" HTTP/1.1\r\nHost: ", cmp.Or(req.host, c.pool.endpoint.addr), "\r\n")
+	req.header.Write(w)
+	if req.upgrade != "" {
+		write("Connection: Upgrade\r\nUpgrade: ", req.upgrade, "\r\n")
+	}
+	switch {
+	case req.body != nil && req.body.length < 0:
+		write("Transfer-Encoding: chunked\r\n")
+		for name := range req.body.trailerNames {
+			write("Trailer: ", name, "\r\n")
+		}
+	case req.body != nil:
+		write("Content-Length: ", strconv.FormatInt(req.body.length, 10), "\r\n")
+	case req.method == http.MethodPost || req.method == http.MethodPut || req.method == http.MethodPatch:
+		write("Content-Length: 0\r\n")
+	}
+	if write("\r\n"); req.body == nil {
+		return w.Flush()
+	}
+	if !req.body.isBuffered() {
+		if err := w.Flush(); err != nil {
+			return err
+		}
+	}
+	if mayContinue != nil && !waitForContinue(mayContinue) {
+		return errBodyNotWanted
+	}
+	return writeBody(w, req.body)
+}
+
+func waitForContinue(mayContinue chan bool) bool {
+	timeout := time.NewTimer(continueTimeout)
+	defer timeout.Stop()
+	select {
+	case may := <-mayContinue:
+		return may
+	case <-timeout.C:
+		return true
+	}
+}
+
+// writeBody sends each piece as it comes.
+//
+//nolint:errcheck // as in writeRequest
+func writeBody(w *bufio.Writer, body *requestBody) error {
+	buffer := copyBuffers.Get().(*copyBuffer)
+	defer copyBuffers.Put(buffer)
+	var to io.Writer = w
+	if body.length < 0 {
+		to = httputil.NewChunkedWriter(w)
+	}
+	for from := body.newReader(); ; {
+		n, err := from.Read(buffer[:])
+		to.Write(buffer[:n])
+		if err == io.EOF { //nolint:errorlint // io.Reader returns it as it is
+			break
+		}
+		if err := cmp.Or(err, w.Flush()); err != nil {
+			return err
+		}
+	}
+	if body.length < 0 {
+		w.WriteString("0\r\n")
+		body.passedTrailer().Write(w)
+		w.WriteString("\r\n")
+	}
+	return w.Flush()
+}
+
+// http1Body is the body of a response, and owns the connection until its end.
+type http1Body struct {
+	conn      *http1Conn // nil once it has been released
+	source    io.Reader
+	stopAbort func() bool
+	written   chan error // the result of a write that runs beside the read; nil: it is over
+	isBroken  bool       // the connection cannot be used again
+}
+
+func (b *http1Body) Read(p []byte) (int, error) {
+	if b.conn == nil {
+		return 0, io.EOF
+	}
+	n, err := b.source.Read(p)
+	if err == io.EOF { //nolint:errorlint // as above
+		b.releaseConn(true)
+	}
+	return n, err
+}
+
+func (b *http1Body) Close() error {
+	b.releaseConn(false)
+	return nil
+}
+
+// releaseConn keeps the connection only if both sides have said exactly what they announced. Bytes beyond that would be taken for
+// the response to another client's request.
+func (b *http1Body) releaseConn(isComplete bool) {
+	c := b.conn
+	if c == nil {
+		return
+	}
+	b.conn = nil
+	if b.stopAbort() && isComplete && !b.isBroken && c.reader.Buffered() == 0 && b.isRequestWritten() {
+		c.pool.putIdleConn(c)
+	} else {
+		c.closeSocket()
+	}
+}
+
+func (b *http1Body) isRequestWritten() bool {
+	if b.written == nil {
+		return true
+	}
+	select {
+	case err := <-b.written:
+		return err == nil
+	default:
+		return false
+	}
+}

@@ -1,0 +1,176 @@
+package gateway
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/go-jose/go-jose/v4"
+	"github.com/go-jose/go-jose/v4/jwt"
+)
+
+// JWT is how bearer tokens are verified. A token must be signed by one of the keys, have an expiry, and fit Issuer and Audiences.
+// Its scopes are those in the claims "scope" and "scp".
+type JWT struct {
+	Issuer    string   // required
+	Audiences []string // the token must name one; required, since an issuer also signs tokens for others
+
+	// KeysURL is where the issuer publishes its JSON Web Key Set. The set is fetched on first use, after 5 minutes, and at most every
+	// 10 s for a token with an unknown key. The last good one stays while that fails; without any, requests get 503.
+	KeysURL string
+	RootCAs []byte // for KeysURL, as PEM; default: the system's
+
+	Keys []byte // a JSON Web Key Set, instead of KeysURL; only here may it have secrets for HMAC
+
+	Leeway        time.Duration     // for clocks that differ; default 1 min
+	ConsumerClaim string            // holds the consumer's name; a [Consumer] of that name has its limits applied; default "sub"
+	ClaimHeaders  map[string]string // claims that the backend gets, and their headers, which clients then cannot set
+}
+
+type jwtVerifier struct {
+	expected      jwt.Expected
+	leeway        time.Duration
+	consumerClaim string
+	claimOfHeader map[string]string
+
+	keys    []jose.JSONWebKey // fixed, or else from source
+	source  keySetSource
+	rootCAs *x509.CertPool
+}
+
+var signatureAlgorithms = []jose.SignatureAlgorithm{
+	jose.RS256, jose.RS384, jose.RS512, jose.PS256, jose.PS384, jose.PS512, jose.ES256, jose.ES384, jose.ES512, jose.EdDSA,
+	jose.HS256, jose.HS384, jose.HS512,
+}
+
+var (
+	errBadToken = &refusal{http.StatusUnauthorized, "invalid token"}
+	errNoKeys   = &refusal{http.StatusServiceUnavailable, "the issuer's keys are not known"}
+)
+
+func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
+	if spec == nil {
+		return nil
+	}
+	defer c.prefixFaults(len(c.Faults), "JWT", noIndex)
+	v := &jwtVerifier{
+		expected: jwt.Expected{Issuer: spec.Issuer, AnyAudience: slices.Clone(spec.Audiences)}, leeway: cmp.Or(spec.Leeway, time.Minute),
+		consumerClaim: cmp.Or(spec.ConsumerClaim, "sub"), claimOfHeader: map[string]string{},
+		source: keySetSource{spec.KeysURL, string(spec.RootCAs)}, rootCAs: c.parseAuthorities("RootCAs", spec.RootCAs),
+	}
+	if spec.Issuer == "" {
+		c.Add("Issuer", "is required")
+	}
+	if len(spec.Audiences) == 0 {
+		c.Add("Audiences", "is required")
+	}
+	checkNotNegative(c, "Leeway", spec.Leeway)
+	for _, claim := range slices.Sorted(maps.Keys(spec.ClaimHeaders)) {
+		v.claimOfHeader[c.checkChangeableHeader("ClaimHeaders["+claim+"]", spec.ClaimHeaders[claim])] = claim
+	}
+	switch u, err := url.Parse(spec.KeysURL); {
+	case (spec.KeysURL == "") == (len(spec.Keys) == 0):
+		c.Add("", "must have either KeysURL or Keys")
+	case spec.KeysURL == "":
+		if v.keys, err = parseKeySet(spec.Keys, true); err != nil {
+			c.Add("Keys", err.Error())
+		}
+	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "":
+		c.Add("KeysURL", "must be an https or http URL")
+	default:
+		c.routes.keySets[v.source] = true
+	}
+	return v
+}
+
+// verifyToken fills in who from a valid token.
+func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *refusal {
+	signed, err := jose.ParseSignedCompact(token, signatureAlgorithms)
+	if err != nil {
+		return errBadToken.withCause(errors.New("it is not a signed JWT")) // the library's error would put part of it into the log
+	}
+	keys := v.keys
+	if keys == nil {
+		if keys, err = x.gateway.fetchedKeys(x.ctx, v, signed.Signatures[0].Header.KeyID); err != nil {
+			return errNoKeys.withCause(err)
+		}
+	}
+	claims, err := v.verifyClaims(signed, keys)
+	if err != nil {
+		return errBadToken.withCause(err)
+	}
+	names := claimValues(claims, v.consumerClaim)
+	if len(names) == 1 && isHeaderValue(names[0]) {
+		who.Consumer = names[0]
+	}
+	who.Claims = claims
+	who.Scopes = strings.Fields(strings.Join(slices.Concat(claimValues(claims, "scope"), claimValues(claims, "scp")), " "))
+	return nil
+}
+
+func (v *jwtVerifier) verifyClaims(signed *jose.JSONWebSignature, keys []jose.JSONWebKey) (claims map[string]any, err error) {
+	header := signed.Signatures[0].Header
+	var payload []byte
+	if !slices.ContainsFunc(keys, func(key jose.JSONWebKey) bool {
+		if header.KeyID != "" && key.KeyID != "" && key.KeyID != header.KeyID || key.Algorithm != "" && key.Algorithm != header.Algorithm {
+			return false
+		}
+		payload, err = signed.Verify(key.Key) // the type of the key limits the algorithm, so a public key is never an HMAC secret
+		return err == nil
+	}) {
+		return nil, errors.New("no key fits its signature")
+	}
+	decoder := json.NewDecoder(bytes.NewReader(payload))
+	decoder.UseNumber()
+	var registered jwt.Claims
+	if err := errors.Join(decoder.Decode(&claims), json.Unmarshal(payload, &registered)); err != nil {
+		return nil, err
+	}
+	if registered.Expiry == nil {
+		return nil, errors.New("it has no expiry")
+	}
+	return claims, registered.ValidateWithLeeway(v.expected.WithTime(time.Now()), v.leeway)
+}
+
+// claimValues returns a claim, or the elements of one that is a list, as text. Names that are URLs have dots of their own, so the
+// whole name is tried before its parts.
+func claimValues(claims map[string]any, name string) (values []string) {
+	claim, found := claims[name]
+	if outer, inner, isPath := strings.Cut(name, "."); !found && isPath {
+		nested, _ := claims[outer].(map[string]any)
+		return claimValues(nested, inner)
+	}
+	list, isList := claim.([]any)
+	if !isList {
+		list = []any{claim}
+	}
+	for _, item := range list {
+		switch item.(type) {
+		case string, json.Number, bool:
+			values = append(values, fmt.Sprint(item))
+		}
+	}
+	return values
+}
+
+func (v *jwtVerifier) setClaimHeaders(h http.Header, claims map[string]any) {
+	if len(v.claimOfHeader) == 0 {
+		return
+	}
+	isClaimHeader := func(name string) bool { return v.claimOfHeader[name] != "" }
+	dropHeaders(h, func(name string) bool { return isClaimHeader(name) || isDisguised(name, isClaimHeader) })
+	for name, claim := range v.claimOfHeader {
+		if value := strings.Join(claimValues(claims, claim), ","); value != "" && isHeaderValue(value) {
+			h[name] = []string{value}
+		}
+	}
+}

@@ -1,0 +1,104 @@
+package gateway
+
+import (
+	"hash/maphash"
+	"sync"
+	"time"
+)
+
+// limitTables holds the counts of rate limits and quotas, by limit.id. A table outlives its limit until its counts have expired,
+// so that a route that is removed and put back does not start afresh.
+type limitTables struct{ byID sync.Map }
+
+// limitTable holds the counts of one limit, by a seeded hash of the key, so that a long key takes no more room than a short one.
+type limitTable struct {
+	seed  maphash.Seed
+	epoch time.Time
+
+	mu      sync.Mutex
+	entries map[uint64]limitEntry
+	latest  time.Time // when the last entry expires
+}
+
+// limitEntry is as good as none once its time has come.
+type limitEntry struct {
+	until time.Duration // since epoch: when the bucket is full again, or the window ends
+	count int64         // in the window
+}
+
+func (all *limitTables) tableOf(l *limit) *limitTable {
+	table, ok := all.byID.Load(l.id)
+	if !ok {
+		table, _ = all.byID.LoadOrStore(l.id, &limitTable{seed: maphash.MakeSeed(), epoch: time.Now(), entries: map[uint64]limitEntry{}})
+	}
+	return table.(*limitTable)
+}
+
+func (all *limitTables) dropUnusedTables() {
+	for id, value := range all.byID.Range {
+		t := value.(*limitTable)
+		t.mu.Lock()
+		// The margin spares a table that a request has just found.
+		if !t.latest.IsZero() && time.Since(t.latest) > time.Second {
+			all.byID.Delete(id)
+		}
+		t.mu.Unlock()
+	}
+}
+
+// takeToken is the generic cell rate algorithm: a token bucket in one number.
+func (t *limitTable) takeToken(l *limit, key string, maxKeys int) allowance {
+	hash, interval := maphash.String(t.seed, key), max(1, l.per/time.Duration(l.requests))
+	capacity := time.Duration(l.burst) * interval
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Since(t.epoch)
+	used := min(capacity, max(0, t.entries[hash].until-now)) // it exceeds the capacity only if the limit has been changed
+	if used+interval > capacity {
+		t.storeEntry(hash, limitEntry{until: now + used}, now, maxKeys)
+		return allowance{limit: l.requests, reset: used, retryAfter: used + interval - capacity}
+	}
+	used += interval
+	t.storeEntry(hash, limitEntry{until: now + used}, now, maxKeys)
+	return allowance{limit: l.requests, remaining: int64((capacity - used) / interval), reset: used}
+}
+
+// countInWindow counts a request in the window that ends then, by the time of day.
+func (t *limitTable) countInWindow(key string, end time.Time, maxKeys int) int64 {
+	hash, until := maphash.String(t.seed, key), end.Sub(t.epoch)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	entry := t.entries[hash]
+	if entry.until < until {
+		entry = limitEntry{until: until}
+	}
+	entry.count++
+	t.storeEntry(hash, entry, time.Now().Round(0).Sub(t.epoch), maxKeys)
+	return entry.count
+}
+
+// storeEntry lets each new key pay for the cleaning: it drops the expired entries of a sample, and in a full table the least used.
+func (t *limitTable) storeEntry(hash uint64, entry limitEntry, now time.Duration, maxKeys int) {
+	if _, known := t.entries[hash]; !known {
+		var victim uint64
+		var least limitEntry
+		seen := 0
+		for other, e := range t.entries {
+			if e.until <= now {
+				delete(t.entries, other)
+			} else if least.until == 0 || e.count < least.count || e.count == least.count && e.until < least.until {
+				victim, least = other, e
+			}
+			if seen++; seen == evictionSample {
+				break
+			}
+		}
+		if len(t.entries) >= maxKeys {
+			delete(t.entries, victim)
+		}
+	}
+	t.entries[hash] = entry
+	if expires := t.epoch.Add(entry.until); expires.After(t.latest) {
+		t.latest = expires
+	}
+}

@@ -1,0 +1,299 @@
+package gateway
+
+import (
+	"cmp"
+	"mime"
+	"net/http"
+	"net/url"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// Match is a set of conditions that a request must all satisfy. The zero value matches any request.
+//
+// Among the matches for one host, the first of these that differs decides, as in the Gateway API: an exact path; the longer prefix;
+// a method; more headers, among which cookies and MediaType count; more query parameters; the earlier route. Regular expressions
+// come after all prefixes but "/".
+//
+// Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts.
+type Match struct {
+	// At most one of these is set.
+	Prefix string // by whole segments: "/api" and "/api/" both match "/api" and "/api/users", but not "/apis"
+	Path   string // exactly
+	Regexp string // RE2 syntax; it must match the whole path
+
+	Method  string
+	Headers []ValueMatch // repeated headers are joined by ","
+	Query   []ValueMatch // the first value counts
+	Cookies []ValueMatch
+
+	// MediaType must be named in the Accept header, with at least the parameters that it has here. This tells versions of an API
+	// apart: "application/vnd.shop.v2+json", "application/json; version=2".
+	MediaType string
+}
+
+// ValueMatch is a condition on a header, query parameter or cookie. Without Value and Regexp any value will do.
+type ValueMatch struct {
+	Name   string
+	Value  string // exactly
+	Regexp string // RE2 syntax; it must match the whole value
+}
+
+// routeMatchers is what selects a route, until the tables are built.
+type routeMatchers struct {
+	hosts    []string
+	matchers []matcher
+}
+
+type pathKind uint8
+
+// The kinds of paths, in the order of precedence. The prefix "/" matches anything, so it has a kind of its own.
+const (
+	exactPath pathKind = iota
+	prefixPath
+	regexpPath
+	anyPath
+)
+
+// matcher is a compiled Match.
+type matcher struct {
+	path       string      // normal; a prefix has no final slash
+	conditions *conditions // nil: none
+	route      int32
+	kind       pathKind
+	finalSlash bool // the prefix was written with one, which makes it the longer of two that are otherwise equal
+	oneLabel   bool
+}
+
+// conditions is what a matcher asks besides the path by which it is found.
+type conditions struct {
+	path   *regexp.Regexp
+	method string
+	values []valueCondition // the query parameters come last
+	inHead int              // how many of values are not query parameters
+}
+
+type valueSource string
+
+const (
+	inHeader valueSource = "header"
+	inCookie valueSource = "cookie"
+	inAccept valueSource = "media type"
+	inQuery  valueSource = "query parameter"
+)
+
+type valueCondition struct {
+	source      valueSource
+	name, value string
+	pattern     *regexp.Regexp
+	parameters  map[string]string // of a media type
+}
+
+func (c *compiler) compileMatchers(r *route, hosts []string, oneLabel bool, matches []Match) {
+	if c.matchers == nil {
+		c.matchers = make([]routeMatchers, len(c.routes.routes))
+	}
+	m := &c.matchers[r.index]
+	m.hosts = c.hostSlab.allocate(max(1, len(hosts)))
+	for i, host := range hosts {
+		m.hosts[i] = c.checkHostPattern("Hosts", i, host)
+	}
+	m.matchers = c.matcherSlab.allocate(max(1, len(matches)))
+	for i := range m.matchers {
+		m.matchers[i] = matcher{route: r.index, kind: anyPath, oneLabel: oneLabel}
+		if i < len(matches) {
+			c.compileMatch(i, &matches[i], &m.matchers[i])
+		}
+	}
+}
+
+func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
+	defer c.prefixFaults(len(c.Faults), "Matches", i)
+	switch {
+	case spec.Path != "" && spec.Prefix != "" || spec.Regexp != "" && (spec.Path != "" || spec.Prefix != ""):
+		c.Add("", "must have at most one of Prefix, Path and Regexp")
+	case spec.Path != "":
+		m.kind, m.path = exactPath, c.checkPath("Path", spec.Path)
+	case spec.Regexp != "":
+		m.kind = regexpPath
+	case spec.Prefix != "":
+		if m.path = strings.TrimRight(c.checkPath("Prefix", spec.Prefix), "/"); m.path != "" {
+			m.kind, m.finalSlash = prefixPath, strings.HasSuffix(spec.Prefix, "/")
+		}
+	}
+	if spec.Regexp == "" && spec.Method == "" && spec.MediaType == "" && len(spec.Headers)+len(spec.Query)+len(spec.Cookies) == 0 {
+		return
+	}
+	if spec.Method != "" && (!isToken(spec.Method) || spec.Method != strings.ToUpper(spec.Method)) {
+		c.Add("Method", "must be an HTTP method in upper case")
+	}
+	all := &conditions{path: c.compileRegexp("Regexp", spec.Regexp), method: spec.Method}
+	c.compileValueMatches(all, "Headers", inHeader, spec.Headers)
+	c.compileValueMatches(all, "Cookies", inCookie, spec.Cookies)
+	if spec.MediaType != "" {
+		name, parameters, err := mime.ParseMediaType(spec.MediaType)
+		if err != nil || !strings.Contains(name, "/") {
+			c.Add("MediaType", `must be a media type such as "application/json; version=2"`)
+		}
+		all.values = append(all.values, valueCondition{source: inAccept, name: name, parameters: parameters})
+	}
+	all.inHead = len(all.values)
+	c.compileValueMatches(all, "Query", inQuery, spec.Query)
+	m.conditions = all
+}
+
+func (c *compiler) compileValueMatches(into *conditions, field string, source valueSource, specs []ValueMatch) {
+	for i, spec := range specs {
+		faults := len(c.Faults)
+		v := valueCondition{source: source, name: spec.Name, value: spec.Value, pattern: c.compileRegexp("Regexp", spec.Regexp)}
+		if spec.Name == "" || source != inQuery && !isToken(spec.Name) {
+			c.Addf("Name", "must be the name of a %s", source)
+		}
+		if spec.Value != "" && spec.Regexp != "" {
+			c.Add("Regexp", "cannot be combined with Value")
+		}
+		if source == inHeader {
+			v.name = http.CanonicalHeaderKey(v.name)
+		}
+		into.values = append(into.values, v)
+		c.prefixFaults(faults, field, i)
+	}
+}
+
+// compileRegexp returns an expression that must match a whole text, or nil for an empty one.
+func (c *compiler) compileRegexp(field, expr string) *regexp.Regexp {
+	if expr == "" {
+		return nil
+	}
+	re, err := regexp.Compile(expr) // alone first: "a)|(b" would be valid inside the group
+	if err == nil {
+		re, err = regexp.Compile("^(?:" + expr + ")$")
+	}
+	if err != nil {
+		c.Add(field, err.Error())
+	}
+	return re
+}
+
+// comparePrecedence orders the matchers of a host that can match the same request, from the one that wins.
+func comparePrecedence(a, b *matcher) int {
+	if order := cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(b.writtenLength(), a.writtenLength())); order != 0 {
+		return order
+	}
+	return cmp.Or(cmp.Compare(b.conditions.specificity(), a.conditions.specificity()), cmp.Compare(a.route, b.route))
+}
+
+func (m *matcher) writtenLength() int {
+	if m.finalSlash {
+		return len(m.path) + 1
+	}
+	return len(m.path)
+}
+
+// specificity is larger with a method, then with more headers, then with more query parameters.
+func (c *conditions) specificity() int64 {
+	if c == nil {
+		return 0
+	}
+	n := int64(c.inHead)<<24 | int64(len(c.values)-c.inHead)
+	if c.method != "" {
+		n |= 1 << 48
+	}
+	return n
+}
+
+// holdFor reports whether a request with that normal path satisfies all conditions.
+func (c *conditions) holdFor(r *http.Request, path string) bool {
+	if c == nil {
+		return true
+	}
+	if c.method != "" && c.method != r.Method || c.path != nil && !c.path.MatchString(path) {
+		return false
+	}
+	for i := range c.values {
+		if !c.values[i].holdsFor(r) {
+			return false
+		}
+	}
+	return true
+}
+
+func (v *valueCondition) holdsFor(r *http.Request) bool {
+	var value string
+	var found bool
+	switch v.source {
+	case inHeader:
+		value, found = headerValue(r, v.name)
+	case inCookie:
+		value, found = cookieValue(r.Header, v.name)
+	case inQuery:
+		value, found = queryValue(r.URL.RawQuery, v.name)
+	case inAccept:
+		return acceptsMediaType(r.Header, v.name, v.parameters)
+	}
+	if v.pattern != nil {
+		return found && v.pattern.MatchString(value)
+	}
+	return found && (v.value == "" || v.value == value)
+}
+
+// headerValue returns the joined values of a header with a canonical name.
+func headerValue(r *http.Request, name string) (string, bool) {
+	if name == "Host" {
+		return r.Host, true
+	}
+	values := r.Header[name]
+	return strings.Join(values, ","), len(values) > 0
+}
+
+// cookieValue is Request.Cookie without allocations.
+func cookieValue(h http.Header, name string) (string, bool) {
+	for _, line := range h["Cookie"] {
+		for pair := range strings.SplitSeq(line, ";") {
+			if key, value, _ := strings.Cut(strings.TrimSpace(pair), "="); key == name {
+				return strings.Trim(value, `"`), true
+			}
+		}
+	}
+	return "", false
+}
+
+// queryValue returns the first value of a parameter.
+func queryValue(query, name string) (string, bool) {
+	for pair := range strings.SplitSeq(query, "&") {
+		if key, value, _ := strings.Cut(pair, "="); unescapeQuery(key) == name {
+			return unescapeQuery(value), true
+		}
+	}
+	return "", false
+}
+
+func unescapeQuery(s string) string {
+	if plain, err := url.QueryUnescape(s); err == nil {
+		return plain
+	}
+	return s
+}
+
+func acceptsMediaType(h http.Header, name string, parameters map[string]string) bool {
+offers:
+	for offer := range headerElements(h["Accept"]) {
+		offered, has, err := mime.ParseMediaType(offer)
+		if err != nil || offered != name || isZeroQuality(has["q"]) {
+			continue
+		}
+		for key, value := range parameters {
+			if has[key] != value {
+				continue offers
+			}
+		}
+		return true
+	}
+	return false
+}
+
+func isZeroQuality(q string) bool {
+	weight, err := strconv.ParseFloat(q, 64)
+	return err == nil && weight == 0
+}

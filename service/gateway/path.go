@@ -1,0 +1,150 @@
+package gateway
+
+import (
+	"net/url"
+	"strings"
+)
+
+// A path has three forms here. The raw form is what the client sent, and is sent on. The normal form (RFC 3986 section 6.2.2) is
+// matched; all servers agree that it means the same. The lenient form is what some servers make of it and others do not.
+
+// rawPath returns the path of u as it was written.
+func rawPath(u *url.URL) string {
+	if u.RawPath != "" {
+		// EscapedPath would encode characters such as | again.
+		if path, err := url.PathUnescape(u.RawPath); err == nil && path == u.Path && !strings.ContainsAny(u.RawPath, " \r\n") {
+			return u.RawPath
+		}
+	}
+	if u.Path == "" {
+		return "/"
+	}
+	return u.EscapedPath()
+}
+
+// setRawPath is the inverse of rawPath.
+func setRawPath(u *url.URL, raw string) {
+	u.Path, u.RawPath = raw, ""
+	if path, err := url.PathUnescape(raw); err == nil {
+		u.Path, u.RawPath = path, raw
+	}
+}
+
+// The classes of bytes in a path.
+const (
+	mustEscape = iota // not allowed as it is
+	unreserved        // has no meaning of its own
+	delimiter         // "/", and ";", which starts parameters for some servers
+)
+
+var pathByteClass = func() (class [256]byte) {
+	for _, b := range []byte("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~!$&'()*+,=:@") {
+		class[b] = unreserved
+	}
+	class['/'], class[';'] = delimiter, delimiter
+	return class
+}()
+
+// isPlainPath reports whether all forms of the path are the same, and none has a dot segment. Most paths are plain.
+func isPlainPath(path string) bool {
+	previous := byte(0)
+	for i := range len(path) {
+		b := path[i]
+		if pathByteClass[b] != unreserved && b != '/' || previous == '/' && (b == '/' || b == '.') {
+			return false
+		}
+		previous = b
+	}
+	return true
+}
+
+// decodePathByte returns the byte that raw begins with, and the length of its notation.
+func decodePathByte(raw string) (b byte, length int) {
+	if raw[0] == '%' && len(raw) >= 3 {
+		if high, low := hexValue(raw[1]), hexValue(raw[2]); high >= 0 && low >= 0 {
+			return byte(high<<4 | low), 3
+		}
+	}
+	return raw[0], 1
+}
+
+func hexValue(b byte) int {
+	if 'A' <= b && b <= 'F' {
+		b += 'a' - 'A'
+	}
+	return strings.IndexByte("0123456789abcdef", b)
+}
+
+// normalizePath decodes what need not be encoded, and encodes the rest in upper case. Delimiters stay as they are written.
+func normalizePath(raw string) string {
+	var normal strings.Builder
+	normal.Grow(len(raw))
+	for raw != "" {
+		b, length := decodePathByte(raw)
+		if class := pathByteClass[b]; class == unreserved || class == delimiter && length == 1 {
+			normal.WriteByte(b)
+		} else {
+			const digits = "0123456789ABCDEF"
+			normal.Write([]byte{'%', digits[b>>4], digits[b&15]})
+		}
+		raw = raw[length:]
+	}
+	return normal.String()
+}
+
+var slashLookalikes = strings.NewReplacer("%2F", "/", "%5C", "/")
+
+// lenientPath turns the end of a normal path into its lenient form: encoded slashes and backslashes separate segments too,
+// parameters are dropped, and so are empty segments.
+func lenientPath(normal string) string {
+	var lenient strings.Builder
+	normal = slashLookalikes.Replace(normal)
+	for segment := range strings.SplitSeq(normal, "/") {
+		if segment, _, _ = strings.Cut(segment, ";"); segment != "" {
+			lenient.WriteString("/" + segment)
+		}
+	}
+	if strings.HasSuffix(normal, "/") {
+		lenient.WriteByte('/')
+	}
+	return lenient.String()
+}
+
+// isUnsafePath reports whether some server would resolve a normal path to another place: by a dot segment, or by ending it at NUL.
+func isUnsafePath(normal string) bool {
+	lenient := lenientPath(normal) + "/"
+	return strings.Contains(lenient, "/./") || strings.Contains(lenient, "/../") || strings.Contains(normal, "%00")
+}
+
+// trimSegments returns a path without its first count segments.
+func trimSegments(path string, count int) string {
+	for ; count > 0 && path != ""; count-- {
+		next := strings.IndexByte(path[1:], '/')
+		if next < 0 {
+			return ""
+		}
+		path = path[1+next:]
+	}
+	return path
+}
+
+// checkPath checks a path in the configuration, and returns its normal form.
+func (c *compiler) checkPath(field, path string) string {
+	if path == "" || path[0] != '/' {
+		c.Add(field, `must begin with "/"`)
+		return "/"
+	}
+	if isPlainPath(path) {
+		return path
+	}
+	normal := normalizePath(path)
+	if strings.ContainsAny(path, "?#") {
+		c.Add(field, `must not contain "?" or "#"`)
+	} else if isUnsafePath(normal) {
+		c.Add(field, `must not contain the segments "." and "..", or NUL`)
+	}
+	return normal
+}
+
+// escapeSpaces makes a query safe for a request line. HTTP/2 lets spaces through, which would end the target there.
+func escapeSpaces(query string) string { return strings.ReplaceAll(query, " ", "%20") }

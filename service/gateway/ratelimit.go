@@ -1,0 +1,223 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"time"
+)
+
+// RateLimit is a token bucket in the gateway's own memory, which lasts from one Routes to the next. A request beyond it gets 429 with
+// Retry-After. Responses have the headers RateLimit-Limit, RateLimit-Remaining and RateLimit-Reset of the limit that has least left.
+type RateLimit struct {
+	Name string // limits with the same name must be equal, and count together; default: the route or consumer has its own
+
+	// By gives each key a bucket. A request that lacks the key counts by its address. Default: one bucket for all.
+	By RequestKey
+
+	Requests int64         // in each Per; at least 1
+	Per      time.Duration // default 1 s
+	Burst    int64         // how many may come at once; default Requests
+}
+
+// Quota limits the requests in fixed windows of time. Config.Counter counts them, so several gateways can share it; with a short
+// window it is a rate limit for the whole cluster. It answers as a [RateLimit] does, and counts only requests that have passed those.
+type Quota struct {
+	Name string // as in [RateLimit]
+	By   RequestKey
+
+	Requests int64         // in each window; at least 1
+	Per      time.Duration // the window, at least 1 s; days begin at midnight UTC and weeks on Monday
+	Monthly  bool          // the window is the calendar month in UTC, instead of Per
+
+	FailOpen bool // a request passes if the Counter fails; default: it gets 503
+}
+
+// Counter counts the requests of each [Quota].
+type Counter interface {
+	// Increment adds one to the number under key, which starts at 0, and returns the sum. The key is not used after expires. It is
+	// called concurrently, for each request.
+	Increment(ctx context.Context, key string, expires time.Time) (int64, error)
+}
+
+// counterTimeout keeps a Counter that hangs from holding all requests.
+const counterTimeout = 2 * time.Second
+
+// limit is a compiled RateLimit or Quota.
+type limit struct {
+	id       string // of its counts; it leaves the number of requests out, so that changing that keeps them
+	by       RequestKey
+	requests int64
+	per      time.Duration
+
+	burst int64 // of a rate limit
+
+	isQuota, isMonthly, failOpen bool
+}
+
+// limitOwner is the route or consumer that has a limit.
+type limitOwner struct {
+	name                string
+	isConsumer, hasAuth bool
+}
+
+// compileLimits returns the rate limits, then the quotas from the shortest: a request that is refused must not use up a longer one.
+func (c *compiler) compileLimits(owner limitOwner, rates []RateLimit, quotas []Quota) (all []limit) {
+	for i, spec := range rates {
+		faults := len(c.Faults)
+		l := limit{by: spec.By, requests: spec.Requests, per: cmp.Or(spec.Per, time.Second), burst: cmp.Or(spec.Burst, spec.Requests)}
+		checkNotNegative(c, "Per", spec.Per)
+		checkNotNegative(c, "Burst", spec.Burst)
+		if float64(l.burst)*float64(l.per) > float64(l.requests)*float64(maxLimitPeriod) && l.requests > 0 {
+			c.Add("", "the bucket must fill within ten years")
+		}
+		all = c.appendLimit(all, l, spec.Name, owner)
+		c.prefixFaults(faults, "RateLimits", i)
+	}
+	for i, spec := range quotas {
+		faults := len(c.Faults)
+		l := limit{by: spec.By, requests: spec.Requests, per: spec.Per, isQuota: true, isMonthly: spec.Monthly, failOpen: spec.FailOpen}
+		if spec.Monthly && spec.Per == 0 {
+			l.per = 31 * 24 * time.Hour // for the order only
+		} else if spec.Monthly || spec.Per < time.Second || spec.Per > maxLimitPeriod {
+			c.Add("Per", "must be 1 s to ten years, or else Monthly must be set")
+		}
+		all = c.appendLimit(all, l, spec.Name, owner)
+		c.prefixFaults(faults, "Quotas", i)
+	}
+	slices.SortStableFunc(all[len(rates):], func(a, b limit) int { return cmp.Compare(a.per, b.per) })
+	return all
+}
+
+const maxLimitPeriod = 10 * 366 * 24 * time.Hour
+
+func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwner) []limit {
+	if l.requests < 1 {
+		c.Add("Requests", "must be at least 1")
+	}
+	switch l.by = c.compileRequestKey("By", l.by); {
+	case owner.isConsumer && l.by != RequestKey{} && l.by != RequestKey{Consumer: true}:
+		c.Add("By", "must be empty: a consumer's limit counts all its requests")
+	case owner.isConsumer:
+		l.by.Consumer = true
+	case l.by.Consumer && !owner.hasAuth:
+		c.Add("By.Consumer", "needs a route with Auth")
+	}
+	kind, period := "rate", l.per.String()
+	if l.isQuota {
+		kind = "quota"
+	}
+	if l.isMonthly {
+		period = "month"
+	}
+	if name == "" {
+		l.id = fmt.Sprintf("%s/%s/%s/%s", kind, owner.name, l.by, period)
+	} else {
+		l.id = fmt.Sprintf("%s/name %s/%s/%s", kind, name, l.by, period)
+		if other, known := c.namedLimits[kind+name]; known && other != l {
+			c.Addf("Name", "another limit called %q differs from this one", name)
+		}
+		c.namedLimits[kind+name] = l
+	}
+	if slices.ContainsFunc(all, func(other limit) bool { return other.id == l.id }) {
+		c.Add("", "an earlier limit has the same name, key and period")
+	}
+	return append(all, l)
+}
+
+// allowance is what a limit has left after a request.
+type allowance struct {
+	limit, remaining int64
+	reset            time.Duration // until all of it is available again
+	retryAfter       time.Duration // 0: the request is allowed
+}
+
+var (
+	errRateLimited   = &refusal{http.StatusTooManyRequests, "rate limit"}
+	errQuotaExceeded = &refusal{http.StatusTooManyRequests, "quota"}
+	errCounter       = &refusal{http.StatusServiceUnavailable, "the Counter failed"}
+)
+
+// applyLimits counts the request, against all rate limits before any quota.
+func (x *exchange) applyLimits(lists ...[]limit) *refusal {
+	for _, isQuota := range [...]bool{false, true} {
+		for _, list := range lists {
+			for i := range list {
+				if list[i].isQuota != isQuota {
+					continue
+				}
+				if refused := x.applyLimit(&list[i]); refused != nil {
+					return refused
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func (x *exchange) applyLimit(l *limit) *refusal {
+	g, key := x.gateway, l.by.valueIn(x)
+	if key == "" && l.by != (RequestKey{}) {
+		key = "\n" + addressKey(x.client) // no header can claim this key
+	}
+	var left allowance
+	refused := errRateLimited
+	if l.isQuota {
+		var err error
+		if left, err = x.countForQuota(l, key); err != nil {
+			if g.counters.counterErrors.Add(1); l.failOpen {
+				return nil
+			}
+			return errCounter.withCause(err)
+		}
+		refused = errQuotaExceeded
+	} else {
+		left = g.limitTables.tableOf(l).takeToken(l, key, g.limits.LimitKeys)
+	}
+	if tightest := &x.response.allowance; tightest.limit == 0 || left.remaining < tightest.remaining || left.retryAfter > 0 {
+		*tightest = left
+	}
+	if left.retryAfter == 0 {
+		return nil
+	}
+	return refused
+}
+
+func (x *exchange) countForQuota(l *limit, key string) (left allowance, err error) {
+	g, now := x.gateway, time.Now()
+	end := now.Truncate(l.per).Add(l.per)
+	if l.isMonthly {
+		year, month, _ := now.UTC().Date()
+		end = time.Date(year, month+1, 1, 0, 0, 0, 0, time.UTC)
+	}
+	var count int64
+	if g.counter == nil {
+		count = g.limitTables.tableOf(l).countInWindow(key, end, g.limits.LimitKeys)
+	} else {
+		ctx, cancel := context.WithTimeout(x.ctx, counterTimeout)
+		defer cancel()
+		if l.by.Header != "" || l.by.Cookie != "" || key != "" && key[0] == '\n' { // it may be long, or a secret
+			key = fmt.Sprintf("%.16x", sha256.Sum256([]byte(key)))
+		}
+		count, err = g.counter.Increment(ctx, l.id+"/"+strconv.FormatInt(end.UnixMilli(), 10)+"/"+key, end)
+	}
+	if left = (allowance{limit: l.requests, remaining: max(0, l.requests-count), reset: end.Sub(now)}); count > l.requests {
+		left.retryAfter = left.reset
+	}
+	return left, err
+}
+
+func (a *allowance) setLimitHeaders(h http.Header) {
+	if a.limit == 0 {
+		return
+	}
+	values := []string{strconv.FormatInt(a.limit, 10), strconv.FormatInt(a.remaining, 10), formatSeconds(a.reset)}
+	h["Ratelimit-Limit"], h["Ratelimit-Remaining"], h["Ratelimit-Reset"] = values[0:1:1], values[1:2:2], values[2:]
+	if a.retryAfter > 0 {
+		h["Retry-After"] = []string{formatSeconds(a.retryAfter)}
+	}
+}

@@ -1,0 +1,72 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"strconv"
+)
+
+// refusal is an answer of the gateway's own. The client gets the status, and only the log gets the reason.
+type refusal struct {
+	status int
+	reason string
+}
+
+func (r *refusal) Error() string { return r.reason }
+
+// withCause returns the refusal with more detail in its reason.
+func (r *refusal) withCause(err error) *refusal {
+	return &refusal{r.status, r.reason + ": " + err.Error()}
+}
+
+// statusClientGone is logged for a request whose client left before the answer, as nginx does.
+const statusClientGone = 499
+
+var (
+	errNotAPath         = &refusal{http.StatusBadRequest, "the target is not a path"}
+	errDotSegment       = &refusal{http.StatusBadRequest, "the path has a dot segment or NUL"}
+	errAmbiguousPath    = &refusal{http.StatusBadRequest, "the path leads to different routes, depending on how it is read"}
+	errBadUpload        = &refusal{http.StatusBadRequest, "reading the request's body"}
+	errNoListener       = &refusal{http.StatusNotFound, "no listener for the host"}
+	errNoRoute          = &refusal{http.StatusNotFound, "no route"}
+	errConnect          = &refusal{http.StatusMethodNotAllowed, "CONNECT is not passed on"}
+	errSlowUpload       = &refusal{http.StatusRequestTimeout, "the upload is below Limits.UploadRate"}
+	errRequestTooLarge  = &refusal{http.StatusRequestEntityTooLarge, "the body exceeds MaxRequestBody"}
+	errMisdirected      = &refusal{http.StatusMisdirectedRequest, "the connection was made for another listener"}
+	errClientGone       = &refusal{statusClientGone, "the client has gone"}
+	errNoBackend        = &refusal{http.StatusInternalServerError, "the route has no backend"}
+	errPanic            = &refusal{http.StatusInternalServerError, "panic"}
+	errBadResponse      = &refusal{http.StatusBadGateway, "invalid response"}
+	errResponseTooLarge = &refusal{http.StatusBadGateway, "the response exceeds MaxResponseBody"}
+	errNoEndpoint       = &refusal{http.StatusServiceUnavailable, "no usable endpoint"}
+	errEndpointsFull    = &refusal{http.StatusServiceUnavailable, "all endpoints are at MaxInFlight"}
+	errUnreachable      = &refusal{http.StatusServiceUnavailable, "the connection to the endpoint failed"}
+	errShuttingDown     = &refusal{http.StatusServiceUnavailable, "the gateway is closing"}
+	errRequestTimeout   = &refusal{http.StatusGatewayTimeout, "Timeouts.Request has passed"}
+	errBackendTimeout   = &refusal{http.StatusGatewayTimeout, "Timeouts.Backend has passed"}
+	errIdle             = &refusal{http.StatusGatewayTimeout, "no progress within the idle timeout"}
+)
+
+// refusalOfContext returns why the context of a request has ended.
+func refusalOfContext(ctx context.Context) *refusal {
+	if r, ok := errors.AsType[*refusal](context.Cause(ctx)); ok {
+		return r
+	}
+	return errClientGone
+}
+
+// sendRefusal answers with the status and its standard text, or with the matching gRPC status.
+func (x *exchange) sendRefusal(r *refusal) {
+	x.reason, x.response.refusedWith = r.reason, r.status
+	h, text := x.out.Header(), http.StatusText(r.status)
+	if contentType := firstValue(x.request.Header, "Content-Type"); isGRPC(contentType) {
+		h["Content-Type"], h["Grpc-Status"], h["Grpc-Message"] = []string{contentType}, []string{grpcCodeOf(r.status)}, []string{text}
+		x.out.WriteHeader(http.StatusOK)
+		return
+	}
+	h["Content-Type"], h["Content-Length"] = []string{"text/plain; charset=utf-8"}, []string{strconv.Itoa(len(text) + 1)}
+	x.out.WriteHeader(r.status)
+	io.WriteString(x.out, text+"\n") //nolint:errcheck // the client has gone
+}

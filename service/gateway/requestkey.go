@@ -1,0 +1,75 @@
+package gateway
+
+import "net/netip"
+
+// RequestKey says which requests belong together, for limits and for hashing. At most one field is set.
+type RequestKey struct {
+	Address  bool   // of the client, behind trusted proxies; for IPv6 its /64, since one host has all of it
+	Consumer bool   // as Auth found it
+	Header   string // the value of this header
+	Cookie   string // the value of this cookie
+}
+
+func (c *compiler) compileRequestKey(field string, k RequestKey) RequestKey {
+	count := 0
+	for _, isSet := range [...]bool{k.Address, k.Consumer, k.Header != "", k.Cookie != ""} {
+		if isSet {
+			count++
+		}
+	}
+	if count > 1 {
+		c.Add(field, "must have at most one of Address, Consumer, Header and Cookie")
+	}
+	if k.Header != "" {
+		k.Header = c.checkHeaderName(field+".Header", k.Header)
+	}
+	if k.Cookie != "" && !isToken(k.Cookie) {
+		c.Add(field+".Cookie", "must be the name of a cookie")
+	}
+	return k
+}
+
+// valueIn returns the key of a request, or "" if it has none.
+func (k RequestKey) valueIn(x *exchange) (value string) {
+	switch {
+	case k.Address:
+		value = addressKey(x.client)
+	case k.Consumer:
+		value = x.consumerName()
+	case k.Header != "":
+		value, _ = headerValue(x.request, k.Header)
+	case k.Cookie != "":
+		value, _ = cookieValue(x.request.Header, k.Cookie)
+	}
+	return value
+}
+
+func addressKey(addr netip.Addr) string {
+	if addr.Is6() {
+		return netip.PrefixFrom(addr, 64).Masked().String()
+	}
+	return addr.String()
+}
+
+// hashOfKey returns what acquireEndpoint takes.
+func hashOfKey(value string) uint64 {
+	if value == "" {
+		return 0
+	}
+	return hashText(value)
+}
+
+// String describes the key: "address", "consumer", "header NAME", "cookie NAME" or "all".
+func (k RequestKey) String() string {
+	switch {
+	case k.Address:
+		return "address"
+	case k.Consumer:
+		return "consumer"
+	case k.Header != "":
+		return "header " + k.Header
+	case k.Cookie != "":
+		return "cookie " + k.Cookie
+	}
+	return "all"
+}

@@ -1,0 +1,245 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"math/rand/v2"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// Retry says when a request is sent again.
+//
+// With or without it, a request that certainly did not reach an endpoint goes to the next one. Without it, an idempotent request
+// (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also does so when its connection breaks or its try times out, once for each endpoint.
+// A request is never sent again once its response has begun for the client, or when its body exceeds Limits.ReplayBytes.
+type Retry struct {
+	// Attempts is the number of tries after the first: for broken connections, Timeouts.Backend, Statuses and Hedge. Each prefers an
+	// endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
+	Attempts int
+
+	Statuses []int         // of answers that count as failures, 400 to 599
+	Backoff  time.Duration // the least wait before a retry; it doubles each time, with up to half more at random; default: none
+
+	// NonIdempotent also repeats POST and PATCH, and so gRPC calls, although the backend may then apply them twice.
+	NonIdempotent bool
+
+	// Hedge sends another try whenever this time passes without an answer, and takes the first. Default: never.
+	Hedge time.Duration
+
+	// Budget limits the retries to a backend to this share of its requests, 0 to 1, beyond a reserve of 100 that refills by 10 a
+	// second. It keeps retries from multiplying an overload. Default 0.2.
+	Budget float64
+}
+
+func (c *compiler) compileRetry(spec *Retry) *Retry {
+	if spec == nil {
+		return nil
+	}
+	defer c.prefixFaults(len(c.Faults), "Retry", noIndex)
+	r := *spec
+	r.Attempts, r.Statuses, r.Budget = cmp.Or(r.Attempts, 2), slices.Clone(r.Statuses), c.checkShare("Budget", cmp.Or(r.Budget, 0.2))
+	if r.Attempts < -1 {
+		c.Add("Attempts", "must be at least -1")
+	}
+	for i, status := range r.Statuses {
+		if status < 400 || status > 599 {
+			c.Add(element("Statuses", i), "must be 400 to 599")
+		}
+	}
+	checkNotNegative(c, "Backoff", r.Backoff)
+	checkNotNegative(c, "Hedge", r.Hedge)
+	return &r
+}
+
+// retryBudget is a token bucket that requests and time fill. The zero value is full.
+type retryBudget struct {
+	mu    sync.Mutex
+	spent float64
+	at    time.Time
+}
+
+const retryReserve, retriesPerSecond = 100, 10
+
+func (b *retryBudget) depositShare(share float64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.spent = max(0, b.spent-share)
+}
+
+func (b *retryBudget) tryWithdraw() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	now := time.Now()
+	b.spent, b.at = max(0, b.spent-now.Sub(b.at).Seconds()*retriesPerSecond), now
+	if b.spent+1 > retryReserve {
+		return false
+	}
+	b.spent++
+	return true
+}
+
+// call is one request to one backend, with all its tries.
+type call struct {
+	outbound
+	upstream  *upstream
+	retry     *Retry        // nil: the default
+	timeout   time.Duration // of each try; 0: none
+	key       uint64        // for ConsistentHash
+	preferred *endpoint     // for the first try; nil: any
+
+	tried   []*endpoint
+	last    *endpoint
+	tries   int
+	retries int // those that count against Retry.Attempts
+}
+
+func (c *call) isIdempotent() bool {
+	switch c.method {
+	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
+		return true
+	}
+	return c.retry != nil && c.retry.NonIdempotent
+}
+
+func (c *call) isHedged() bool {
+	return c.retry != nil && c.retry.Hedge > 0 && c.isIdempotent() && c.upgrade == "" && c.body.isBuffered()
+}
+
+// sendWithRetries returns the answer to pass on, which the caller closes, or why there is none.
+func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
+	if c.retry != nil {
+		c.upstream.budget.depositShare(c.retry.Budget)
+	}
+	e, refused := c.acquireFirstEndpoint()
+	if refused != nil {
+		return nil, refused
+	}
+	for {
+		var result tryResult
+		if c.countTry(e); c.isHedged() {
+			result = c.raceTries(ctx, e)
+		} else {
+			result = c.tryEndpoint(ctx, e)
+		}
+		c.last = result.endpoint
+		if !c.isFailure(result) || ctx.Err() != nil {
+			return result.answer, result.refused
+		}
+		if e = c.acquireRetryEndpoint(result); e == nil {
+			return result.answer, result.refused
+		}
+		if result.answer != nil {
+			result.answer.Close()
+		}
+		if result.delivery != notSent && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.backoffTime()) {
+			e.releaseEndpoint()
+			return nil, refusalOfContext(ctx)
+		}
+	}
+}
+
+func (c *call) acquireFirstEndpoint() (*endpoint, *refusal) {
+	if c.preferred != nil && c.preferred.tryAcquire() {
+		return c.preferred, nil
+	}
+	return c.upstream.acquireEndpoint(c.key, nil)
+}
+
+func (c *call) countTry(e *endpoint) {
+	if c.tries++; c.tries > 1 {
+		c.upstream.gateway.counters.retries.Add(1)
+	}
+	c.last = e
+}
+
+func (c *call) isFailure(r tryResult) bool {
+	return r.answer == nil || c.retry != nil && slices.Contains(c.retry.Statuses, r.answer.StatusCode)
+}
+
+func (c *call) backoffTime() time.Duration {
+	wait := min(c.retry.Backoff, time.Hour) << min(c.retries-1, 10)
+	return wait + rand.N(wait/2+1)
+}
+
+// acquireRetryEndpoint returns where to send the request after a failure, or nil if it must not be sent again.
+func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
+	if !c.body.canReplay() || failed.delivery != notSent && !c.isIdempotent() {
+		return nil
+	}
+	// A connection that was closed while it was idle says nothing of its endpoint. The pool has dropped the others by now.
+	if failed.delivery != sentOnOldConn || c.tries > 1 {
+		c.tried = append(c.tried, failed.endpoint)
+	}
+	if failed.delivery == notSent || c.retry == nil {
+		e, _ := c.upstream.acquireEndpoint(c.key, c.tried)
+		return e
+	}
+	return c.acquireWithinBudget()
+}
+
+// acquireWithinBudget returns the endpoint for a try that counts against Retry.Attempts, or nil.
+func (c *call) acquireWithinBudget() *endpoint {
+	u := c.upstream
+	if c.retries >= c.retry.Attempts {
+		return nil
+	}
+	if !u.budget.tryWithdraw() {
+		u.gateway.counters.retriesDenied.Add(1)
+		return nil
+	}
+	c.retries++
+	e, _ := u.acquireEndpoint(c.key, c.tried)
+	if e == nil {
+		e, _ = u.acquireEndpoint(c.key, nil)
+	}
+	return e
+}
+
+// raceTries tries first, and a further endpoint each time that Retry.Hedge passes. It returns the first success, or the last failure.
+func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult) {
+	results := make(chan tryResult)
+	won, declareWinner := context.WithCancel(context.Background())
+	defer declareWinner()
+	running := 0
+	startTry := func(e *endpoint) {
+		running, c.tried = running+1, append(c.tried, e)
+		go func() {
+			tryCtx, cancel := context.WithCancel(ctx)
+			stop := context.AfterFunc(won, cancel)
+			r := c.tryEndpoint(tryCtx, e)
+			stop() // an answer that has come lives until it is closed
+			results <- r
+		}()
+	}
+	startTry(first)
+	hedge := time.NewTicker(c.retry.Hedge)
+	defer hedge.Stop()
+	for running > 0 {
+		select {
+		case <-hedge.C:
+			if won.Err() != nil {
+				continue
+			}
+			if e := c.acquireWithinBudget(); e != nil {
+				c.countTry(e)
+				startTry(e)
+			}
+		case r := <-results:
+			if running--; won.Err() == nil {
+				result, r = r, result
+			}
+			if r.answer != nil {
+				r.answer.Close()
+			}
+			if !c.isFailure(result) {
+				declareWinner()
+			}
+		}
+	}
+	return result
+}

@@ -1,0 +1,285 @@
+package gateway
+
+import (
+	"cmp"
+	"fmt"
+	"net/http"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// Routes is a checked and compiled [Spec]. It is immutable, holds no resources, and can be given to several gateways.
+type Routes struct {
+	listeners map[string]*listener
+	ports     []*port // in the order of their first listeners
+	portByKey map[portKey]*port
+
+	routes    []route // Spec.Routes, then Spec.Streams
+	byName    map[string]int32
+	upstreams []*upstreamSpec // each distinct backend once
+	consumers consumerIndex
+	keySets   map[keySetSource]bool // the JWKS that are fetched
+}
+
+// route is a compiled Route or StreamRoute. It is small, because there may be very many.
+type route struct {
+	name     string
+	index    int32 // in Routes.routes
+	isStream bool
+	backends backendSet
+	*policy
+}
+
+// policy is all that a route does besides matching and choosing a backend. Routes that have nothing of it share one.
+type policy struct {
+	redirect  *redirect
+	aggregate *aggregate
+	handler   http.Handler
+
+	changes     changes
+	mirrors     []mirror
+	fault       *Fault
+	cors        *cors
+	compression *compression
+	deprecation http.Header
+	grpcWeb     bool
+
+	auth                      *auth
+	clientLimits, laterLimits []limit // before and after auth
+
+	timeouts                        Timeouts
+	retry                           *Retry
+	sticky                          *StickyCookie
+	maxRequestBody, maxResponseBody int64
+	proxyProtocol                   int
+}
+
+// NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each fault. Afterwards spec
+// may be changed, except for the keys and chains inside certificates.
+func NewRoutes(spec Spec) (*Routes, error) {
+	count := len(spec.Routes) + len(spec.Streams)
+	c := &compiler{
+		FieldErrors:   validation.FieldErrors{Object: "gateway.Spec"},
+		routes:        &Routes{routes: make([]route, count), byName: make(map[string]int32, count), keySets: map[keySetSource]bool{}},
+		upstreamIndex: map[upstreamKey]int32{},
+		plainIndex:    map[servicePort]int32{},
+		namedLimits:   map[string]limit{},
+		plainPolicy:   &policy{},
+	}
+	c.compileListeners(spec.Listeners)
+	c.compileConsumers(spec.Consumers)
+	for i := range spec.Routes {
+		c.compileRoute(i, &spec.Routes[i])
+	}
+	for i := range spec.Streams {
+		c.compileStreamRoute(i, len(spec.Routes)+i, &spec.Streams[i])
+	}
+	if err := c.Err(); err != nil {
+		return nil, err
+	}
+	c.buildRouteTables()
+	return c.routes, nil
+}
+
+// compiler is the state of one NewRoutes. Each of its methods reports faults relative to the value that it compiles.
+type compiler struct {
+	validation.FieldErrors
+	routes *Routes
+
+	httpListeners, streamListeners []*listener
+	attached                       map[*listener][]int32 // the routes that name a listener
+	unattached                     [2][]int32            // the HTTP routes and the stream routes that name none
+	matchers                       []routeMatchers       // by route
+
+	upstreamIndex map[upstreamKey]int32
+	plainIndex    map[servicePort]int32 // the same for backends without settings, by a key that is quicker to hash
+	namedLimits   map[string]limit
+	plainPolicy   *policy
+
+	backendSlab slab[backend]
+	matcherSlab slab[matcher]
+	hostSlab    slab[string]
+}
+
+// slab hands out many small slices from few allocations.
+type slab[T any] struct{ free []T }
+
+func (s *slab[T]) allocate(n int) []T {
+	if n > len(s.free) {
+		s.free = make([]T, max(n, 256))
+	}
+	part := s.free[:n:n]
+	s.free = s.free[n:]
+	return part
+}
+
+// noIndex is the index for prefixFaults of a field that is not a list.
+const noIndex = -1
+
+// prefixFaults puts "field[index]." before the paths of all faults but the first count. Deferring it costs nothing while there is
+// no fault, whereas passing paths down would format one for each field of each route.
+func (c *compiler) prefixFaults(count int, field string, index int) {
+	if len(c.Faults) == count {
+		return
+	}
+	if index != noIndex {
+		field = element(field, index)
+	}
+	for i := count; i < len(c.Faults); i++ {
+		c.Faults[i].Path = strings.TrimSuffix(field+"."+c.Faults[i].Path, ".")
+	}
+}
+
+func element(field string, index int) string { return field + "[" + strconv.Itoa(index) + "]" }
+
+func checkNotNegative[T ~int | ~int64](c *compiler, path string, v T) {
+	if v < 0 {
+		c.Add(path, "must not be negative")
+	}
+}
+
+// checkShare checks a part of all requests, and returns it with its default.
+func (c *compiler) checkShare(path string, share float64) float64 {
+	if !(share >= 0 && share <= 1) {
+		c.Add(path, "must be between 0 and 1")
+	}
+	return cmp.Or(share, 1)
+}
+
+func (c *compiler) newRoute(index int, name string) *route {
+	r := &c.routes.routes[index]
+	r.name, r.index = name, int32(index)
+	known := len(c.routes.byName)
+	c.routes.byName[name] = r.index
+	if name == "" {
+		c.Add("Name", "is required")
+	} else if len(c.routes.byName) == known {
+		c.Addf("Name", "another route is called %q", name)
+	}
+	return r
+}
+
+func (c *compiler) compileRoute(i int, spec *Route) {
+	defer c.prefixFaults(len(c.Faults), "Routes", i)
+	r := c.newRoute(i, spec.Name)
+	c.attachRoute(r, spec.Listeners)
+	c.compileMatchers(r, spec.Hosts, spec.OneLabelWildcards, spec.Matches)
+	r.backends = c.compileBackends(spec.Backends, spec.Matches)
+	r.policy = c.plainPolicy
+	if spec.hasPolicy() {
+		r.policy = c.compilePolicy(spec)
+	}
+}
+
+func (r *Route) hasPolicy() bool {
+	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
+		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil || r.Deprecation != nil ||
+		r.GRPCWeb || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
+		r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0
+}
+
+func (c *compiler) compilePolicy(spec *Route) *policy {
+	c.checkOneAnswer(spec)
+	checkNotNegative(c, "Timeouts.Request", spec.Timeouts.Request)
+	checkNotNegative(c, "Timeouts.Backend", spec.Timeouts.Backend)
+	checkNotNegative(c, "Timeouts.Idle", spec.Timeouts.Idle)
+	checkNotNegative(c, "MaxRequestBody", spec.MaxRequestBody)
+	checkNotNegative(c, "MaxResponseBody", spec.MaxResponseBody)
+	p := &policy{
+		redirect:    c.compileRedirect(spec.Redirect, spec.Matches),
+		aggregate:   c.compileAggregate(spec.Aggregate, spec.Matches),
+		handler:     spec.Handler,
+		changes:     c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, spec.Matches),
+		mirrors:     c.compileMirrors(spec.Mirrors, spec.Matches),
+		fault:       c.compileFault(spec.Fault),
+		cors:        c.compileCORS(spec.CORS),
+		compression: c.compileCompression(spec.Compression),
+		deprecation: c.compileDeprecation(spec.Deprecation),
+		grpcWeb:     spec.GRPCWeb,
+		auth:        c.compileAuth(spec.Auth),
+		timeouts:    spec.Timeouts,
+		retry:       c.compileRetry(spec.Retry),
+		sticky:      c.compileSticky(spec.Sticky),
+
+		maxRequestBody: spec.MaxRequestBody, maxResponseBody: spec.MaxResponseBody,
+	}
+	for _, l := range c.compileLimits(limitOwner{name: "route " + spec.Name, hasAuth: spec.Auth != nil}, spec.RateLimits, spec.Quotas) {
+		if l.by.Consumer || l.isQuota { // a request that is refused must not use up a quota
+			p.laterLimits = append(p.laterLimits, l)
+		} else {
+			p.clientLimits = append(p.clientLimits, l)
+		}
+	}
+	return p
+}
+
+func (c *compiler) checkOneAnswer(spec *Route) {
+	first := ""
+	for i, isSet := range [...]bool{len(spec.Backends) > 0, spec.Redirect != nil, spec.Aggregate != nil, spec.Handler != nil} {
+		name := [...]string{"Backends", "Redirect", "Aggregate", "Handler"}[i]
+		if isSet && first != "" {
+			c.Addf(name, "cannot be combined with %s", first)
+		} else if isSet {
+			first = name
+		}
+	}
+	if spec.Redirect != nil && spec.Rewrite != nil {
+		c.Add("Rewrite", "cannot be combined with Redirect")
+	}
+}
+
+func (c *compiler) compileStreamRoute(i, index int, spec *StreamRoute) {
+	defer c.prefixFaults(len(c.Faults), "Streams", i)
+	r := c.newRoute(index, spec.Name)
+	r.isStream = true
+	r.policy = &policy{timeouts: Timeouts{Idle: spec.Idle}, proxyProtocol: spec.ProxyProtocol}
+	checkNotNegative(c, "Idle", spec.Idle)
+	if spec.ProxyProtocol < 0 || spec.ProxyProtocol > 2 {
+		c.Add("ProxyProtocol", "must be 1 or 2")
+	}
+	c.compileMatchers(r, spec.Hosts, false, nil)
+	listeners := c.attachRoute(r, spec.Listeners)
+	isUDP := len(listeners) > 0 && listeners[0].protocol == UDP
+	for _, l := range listeners {
+		switch {
+		case (l.protocol == UDP) != isUDP:
+			c.Addf("Listeners", "must be all UDP or none: %q and %q differ", listeners[0].name, l.name)
+		case l.protocol != TLS && len(spec.Hosts) > 0:
+			c.Addf("Hosts", "need protocol TLS, and listener %q has %s", l.name, l.protocol)
+		case isUDP && spec.ProxyProtocol != 0:
+			c.Add("ProxyProtocol", "is not for UDP")
+		}
+	}
+	r.backends = c.compileStreamBackends(spec.Backends, isUDP)
+}
+
+// attachRoute notes that a route belongs to the named listeners, and returns them if it is a stream route.
+func (c *compiler) attachRoute(r *route, names []string) (streamListeners []*listener) {
+	kind, suitable, protocols := 0, c.httpListeners, "HTTP or HTTPS"
+	if r.isStream {
+		kind, suitable, protocols = 1, c.streamListeners, "TLS, TCP or UDP"
+	}
+	if len(names) == 0 {
+		if len(suitable) == 0 {
+			c.Addf("Listeners", "there is no %s listener", protocols)
+		}
+		c.unattached[kind] = append(c.unattached[kind], r.index)
+		return suitable
+	}
+	for i, name := range names {
+		l := c.routes.listeners[name]
+		if l == nil || l.isStream() != r.isStream {
+			c.Add(element("Listeners", i), fmt.Sprintf("there is no %s listener called %q", protocols, name))
+			continue
+		}
+		if others := c.attached[l]; len(others) == 0 || others[len(others)-1] != r.index {
+			c.attached[l] = append(others, r.index)
+		}
+		if r.isStream {
+			streamListeners = append(streamListeners, l)
+		}
+	}
+	return streamListeners
+}

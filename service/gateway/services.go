@@ -1,0 +1,77 @@
+package gateway
+
+import (
+	"context"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// Follow takes services with their endpoints from a watch, such as that of a service.Tracker. It returns nil only when ctx ends.
+func (g *Gateway) Follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
+	return clusterparts.Follow(ctx, g.Sync, clusterparts.In(services, g.SetService, g.DeleteService))
+}
+
+// SetService adds or replaces a service, which must not be changed afterwards. New requests see its endpoints when the call returns;
+// an endpoint that is gone or terminating finishes what it has. An invalid service gives a [*clusterparts.FieldError], and the last
+// good one stays.
+func (g *Gateway) SetService(s clusterparts.Service) error {
+	err := s.Validate()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ctx.Err() != nil {
+		return errClosed
+	}
+	if err := g.rejected.Record("Service "+s.Key(), err); err != nil {
+		return err
+	}
+	g.services[s.Key()] = &s
+	for _, u := range g.byService[s.Key()] {
+		u.applyService(&s)
+	}
+	return nil
+}
+
+// DeleteService removes the service "namespace/name". Its backends then have no endpoints.
+func (g *Gateway) DeleteService(key string) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ctx.Err() != nil {
+		return errClosed
+	}
+	g.rejected.Forget("Service " + key)
+	delete(g.services, key)
+	for _, u := range g.byService[key] {
+		u.applyService(nil)
+	}
+	return nil
+}
+
+// Sync declares the services complete, which [Gateway.Ready] waits for.
+func (g *Gateway) Sync(uint64) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.ctx.Err() != nil {
+		return errClosed
+	}
+	g.synced = true
+	return nil
+}
+
+// adoptUpstreams fills next.upstreams, with those that exist where the settings are the same. It returns the ones left over.
+func (g *Gateway) adoptUpstreams(next *snapshot) (unused map[upstreamKey]*upstream) {
+	specs := next.Routes.upstreams
+	unused, next.upstreams = g.upstreams, make([]*upstream, len(specs))
+	g.upstreams, g.byService = make(map[upstreamKey]*upstream, len(specs)), make(map[string][]*upstream, len(specs))
+	for i, spec := range specs {
+		u := unused[spec.upstreamKey]
+		if u == nil {
+			u = g.newUpstream(spec)
+		}
+		delete(unused, spec.upstreamKey)
+		next.upstreams[i], g.upstreams[spec.upstreamKey] = u, u
+		if spec.service != "" && spec.invalid == "" {
+			g.byService[spec.service] = append(g.byService[spec.service], u)
+		}
+	}
+	return unused
+}

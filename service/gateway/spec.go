@@ -1,0 +1,126 @@
+package gateway
+
+import (
+	"crypto/tls"
+	"net/http"
+	"time"
+)
+
+// Spec describes what a gateway serves. [NewRoutes] checks and compiles it.
+type Spec struct {
+	Listeners []Listener    // default: one without Addr, for [Gateway.ServeHTTP]
+	Routes    []Route       // for HTTP and HTTPS listeners; of two that match equally well, the earlier wins
+	Streams   []StreamRoute // for TLS, TCP and UDP listeners; of two that match equally well, the earlier wins
+	Consumers []Consumer    // the known clients of routes with Auth
+}
+
+// Protocol is what clients speak to a listener.
+type Protocol string
+
+// The protocols.
+const (
+	HTTP  Protocol = "HTTP"  // HTTP/1.1, and HTTP/2 with prior knowledge (h2c)
+	HTTPS Protocol = "HTTPS" // HTTP/1.1 and HTTP/2 in TLS
+	TLS   Protocol = "TLS"   // anything in TLS, routed by server name (SNI)
+	TCP   Protocol = "TCP"
+	UDP   Protocol = "UDP"
+)
+
+// Listener is a way in. Listeners with the same Addr share a socket. They must differ in Host and have the same Protocol, except
+// that HTTPS and TLS can be mixed and that UDP has ports of its own. A request belongs to the one whose Host fits it best, and sees
+// only that listener's routes.
+type Listener struct {
+	Name string // unique; default: Addr
+
+	// Addr is "ip:port" or ":port". Port 0 takes a free port, which [Gateway.Addrs] tells. An HTTP listener without Addr has no
+	// socket, and gets the requests that the application passes to [Gateway.ServeHTTP].
+	Addr string
+
+	Protocol Protocol   // default: HTTPS if TLS is set, else HTTP
+	Host     string     // "shop.example.com", or "*.example.com" for one or more labels; default: any. Not for TCP and UDP
+	TLS      *ServerTLS // required for HTTPS. With protocol TLS the gateway terminates TLS if it is set, and else passes it through
+
+	// PublicPort is the port that clients connect to, for redirects and X-Forwarded-Port. Default: the port in Addr.
+	PublicPort uint16
+
+	// ProxyProtocol requires a PROXY protocol header, version 1 or 2, at the start of each connection, and a peer within
+	// Config.TrustedProxies. All listeners of a socket must agree. Not for UDP.
+	ProxyProtocol bool
+}
+
+// ServerTLS is how a listener terminates TLS. It accepts version 1.2 and later.
+type ServerTLS struct {
+	// Certificates are chosen by the server name that the client sends. If none covers the name, Config.GetCertificate is asked,
+	// and then the first is used. They may be empty if Config.GetCertificate is set.
+	Certificates []tls.Certificate
+
+	// ClientCAs holds, as PEM, the authorities that a client's certificate must come from. Default: none is asked for.
+	ClientCAs []byte
+
+	// ClientOptional also admits clients whose certificate is missing or invalid. They count as having none.
+	ClientOptional bool
+}
+
+// Route says which HTTP requests it takes, what is checked and changed on the way, and who answers them.
+//
+// A request passes the steps in this order: CORS preflight, MaxRequestBody, limits that need no consumer, Auth, the other limits,
+// Fault, RequestHeaders and Rewrite, Mirrors, the answer.
+type Route struct {
+	Name      string   // required and unique; statistics, limits and upgraded connections follow it from one Routes to the next
+	Listeners []string // by name; default: all HTTP and HTTPS listeners
+
+	// Hosts are "shop.example.com", or "*.example.com" for one or more labels. Default: any. Routes with the exact host are tried
+	// first, then those with wildcards from the longest, then those without Hosts.
+	Hosts             []string
+	OneLabelWildcards bool    // "*" stands for exactly one label, as in an Ingress
+	Matches           []Match // the route takes a request that satisfies one of them; default: any request
+
+	// At most one of these four answers. A route with none answers 500.
+	Backends  []Backend
+	Redirect  *Redirect
+	Aggregate *Aggregate
+	Handler   http.Handler // the application's own; [IdentityOf] tells it who asks
+
+	RequestHeaders, ResponseHeaders *HeaderChanges
+	Rewrite                         *Rewrite
+	Mirrors                         []Mirror
+	Fault                           *Fault
+	CORS                            *CORS
+	Compression                     *Compression
+	Deprecation                     *Deprecation
+	GRPCWeb                         bool // gRPC-Web requests are translated to gRPC
+
+	Auth       *Auth
+	RateLimits []RateLimit
+	Quotas     []Quota
+
+	Timeouts Timeouts
+	Retry    *Retry // default: see [Retry]
+	Sticky   *StickyCookie
+
+	// MaxRequestBody and MaxResponseBody are in bytes; default: no limit, as bodies are streamed. A longer request gets 413. A
+	// longer response is replaced by 502 if it announces its length, and else cut off.
+	MaxRequestBody, MaxResponseBody int64
+}
+
+// Timeouts bound the time of a request. One that passes gives 504, or breaks the response off if it has begun. Request and Backend
+// end when a connection is upgraded.
+type Timeouts struct {
+	Request time.Duration // from the request's headers to the end of the response, with all retries; default: none
+	Backend time.Duration // the same for each try; default: none
+	Idle    time.Duration // without progress in either direction; default: Limits.Idle, and Limits.TunnelIdle after an upgrade
+}
+
+// StreamRoute takes the connections of TLS and TCP listeners, or the datagrams of UDP listeners, to backends.
+type StreamRoute struct {
+	Name      string    // required, and unique among all routes
+	Listeners []string  // by name; default: all TLS, TCP and UDP listeners
+	Hosts     []string  // server names as in [Route], for TLS listeners only; default: any
+	Backends  []Backend // none: connections are closed
+
+	// ProxyProtocol is the version, 1 or 2, of a PROXY protocol header that tells the backend the client's address. Default: none.
+	// Not for UDP.
+	ProxyProtocol int
+
+	Idle time.Duration // without data in either direction; default: Limits.TunnelIdle, or Limits.UDPIdle
+}

@@ -1,0 +1,176 @@
+package gateway
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Stats holds the size and counters of a Gateway. Package prom turns it into Prometheus metrics.
+type Stats struct {
+	Ready               bool
+	Listeners, Backends int
+	RouteCount          int
+	Services            int
+	RefusedServices     int
+	Reloads             uint64 // successful calls of SetRoutes
+
+	Connections      int    // of clients, open now
+	Accepted         uint64 // connections
+	Dropped          uint64 // connections and UDP sessions, for one of the Limits
+	HandshakesFailed uint64 // PROXY protocol and TLS
+
+	InFlight  int    // HTTP requests, upgraded ones included
+	Tunnels   int    // upgraded connections, and TLS and TCP streams
+	Unmatched uint64 // requests and streams that got to no route
+
+	Retries        uint64 // tries after the first of a request
+	RetriesDenied  uint64 // by Retry.Budget
+	Ejections      uint64
+	Mirrored       uint64
+	MirrorsDropped uint64 // for Limits.Mirrors or Limits.ReplayBytes
+	CounterErrors  uint64
+
+	// Routes has the current routes that have been used, by name.
+	Routes map[string]RouteStats `prom:"label=route"`
+}
+
+// RouteStats counts the requests or streams of a route that have ended.
+type RouteStats struct {
+	Requests     uint64
+	ClientErrors uint64 // status 400 to 499
+	ServerErrors uint64 // status 500 to 599, the like in gRPC, responses that broke off, streams that reached no endpoint
+
+	BytesReceived, BytesSent uint64 // of bodies, from and to the client
+
+	// Duration is the sum over all. DurationBucket counts those that took at most so many seconds, from "0.001" to "+Inf", as in a
+	// Prometheus histogram.
+	Duration       time.Duration     `prom:"counter"`
+	DurationBucket map[string]uint64 `prom:"label=le"`
+}
+
+type counters struct {
+	inFlight, tunnels                                               atomic.Int64
+	reloads, handshakesFailed, unmatched, ejections                 atomic.Uint64
+	retries, retriesDenied, mirrored, mirrorsDropped, counterErrors atomic.Uint64
+}
+
+// Stats returns the statistics. Its cost grows with the number of routes that have been used.
+func (g *Gateway) Stats() Stats {
+	c, routes := &g.counters, g.Routes()
+	s := Stats{
+		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: len(routes.upstreams), RouteCount: len(routes.routes), Reloads: c.reloads.Load(),
+		Connections: g.clients.countOpen(), Accepted: g.clients.accepted.Load(), Dropped: g.clients.dropped.Load(),
+		HandshakesFailed: c.handshakesFailed.Load(), InFlight: int(c.inFlight.Load()), Tunnels: int(c.tunnels.Load()), Unmatched: c.unmatched.Load(),
+		Retries: c.retries.Load(), RetriesDenied: c.retriesDenied.Load(), Ejections: c.ejections.Load(),
+		Mirrored: c.mirrored.Load(), MirrorsDropped: c.mirrorsDropped.Load(), CounterErrors: c.counterErrors.Load(),
+		Routes: map[string]RouteStats{},
+	}
+	g.mu.Lock()
+	s.Services, s.RefusedServices = len(g.services), g.rejected.Len()
+	g.mu.Unlock()
+	g.routeStates.mu.Lock()
+	states := slices.Collect(maps.Values(g.routeStates.byName))
+	g.routeStates.mu.Unlock()
+	for _, state := range states {
+		s.Routes[state.name] = state.readStats()
+	}
+	return s
+}
+
+// outcome is how a request or stream has ended.
+type outcome struct {
+	status         int // 0 for a stream
+	failed         bool
+	duration       time.Duration
+	received, sent int64
+}
+
+// durationBuckets are in milliseconds.
+var durationBuckets = [...]int64{1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000}
+
+// routeState is what lasts as long as there is a route of its name.
+type routeState struct {
+	name   string
+	gone   context.Context
+	remove context.CancelFunc
+
+	clientErrors, serverErrors, received, sent atomic.Uint64
+	duration                                   atomic.Int64
+	buckets                                    [len(durationBuckets) + 1]atomic.Uint64
+}
+
+// routeStates makes a route's state when it is first used, which keeps a reload of very many routes quick.
+type routeStates struct {
+	mu     sync.Mutex
+	byName map[string]*routeState
+}
+
+// stateOfRoute returns the state for a route of the snapshot. If the route has been removed meanwhile, so is its state.
+func (g *Gateway) stateOfRoute(routes *snapshot, r *route) *routeState {
+	if state := routes.states[r.index].Load(); state != nil {
+		return state
+	}
+	all := &g.routeStates
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	state := all.byName[r.name]
+	if state == nil {
+		state = &routeState{name: r.name}
+		state.gone, state.remove = context.WithCancel(context.Background())
+		if _, exists := g.Routes().byName[r.name]; !exists {
+			state.remove()
+			return state
+		}
+		if all.byName == nil {
+			all.byName = map[string]*routeState{}
+		}
+		all.byName[r.name] = state
+	}
+	routes.states[r.index].Store(state)
+	return state
+}
+
+func (all *routeStates) retainRoutes(current *Routes) {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	for name, state := range all.byName {
+		if _, exists := current.byName[name]; !exists {
+			state.remove()
+			delete(all.byName, name)
+		}
+	}
+}
+
+func (s *routeState) countOutcome(o outcome) {
+	bucket, _ := slices.BinarySearch(durationBuckets[:], int64((o.duration+time.Millisecond-1)/time.Millisecond))
+	s.buckets[bucket].Add(1)
+	s.duration.Add(int64(o.duration))
+	s.received.Add(uint64(o.received))
+	s.sent.Add(uint64(o.sent))
+	if o.failed {
+		s.serverErrors.Add(1)
+	} else if o.status >= 400 {
+		s.clientErrors.Add(1)
+	}
+}
+
+func (s *routeState) readStats() RouteStats {
+	stats := RouteStats{
+		ClientErrors: s.clientErrors.Load(), ServerErrors: s.serverErrors.Load(), BytesReceived: s.received.Load(), BytesSent: s.sent.Load(),
+		Duration: time.Duration(s.duration.Load()), DurationBucket: make(map[string]uint64, len(s.buckets)),
+	}
+	for i := range s.buckets {
+		bound := "+Inf"
+		if i < len(durationBuckets) {
+			bound = strconv.FormatFloat(float64(durationBuckets[i])/1000, 'g', -1, 64)
+		}
+		stats.Requests += s.buckets[i].Load()
+		stats.DurationBucket[bound] = stats.Requests
+	}
+	return stats
+}

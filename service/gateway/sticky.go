@@ -1,0 +1,75 @@
+package gateway
+
+import (
+	"cmp"
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// StickyCookie keeps a client with one endpoint, and so with one backend of a split, for as long as that endpoint is usable. Changes
+// of other endpoints and of the routes do not move it. The cookie holds a keyed hash of the address; see Config.CookieKey.
+type StickyCookie struct {
+	Name       string        // default "gateway-session"; routes to different backends of one host need different names
+	Lifetime   time.Duration // from the first request; default: no limit
+	Persistent bool          // the browser keeps the cookie when it is closed; needs Lifetime
+}
+
+func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
+	if spec == nil {
+		return nil
+	}
+	defer c.prefixFaults(len(c.Faults), "Sticky", noIndex)
+	s := *spec
+	if s.Name = cmp.Or(s.Name, "gateway-session"); !isToken(s.Name) {
+		c.Add("Name", "must be the name of a cookie")
+	}
+	checkNotNegative(c, "Lifetime", s.Lifetime)
+	if s.Persistent && s.Lifetime == 0 {
+		c.Add("Persistent", "needs a Lifetime")
+	}
+	return &s
+}
+
+// stickyToken names an endpoint without revealing its address.
+func stickyToken(key []byte, addr string) string {
+	mac := hmac.New(sha256.New, key)
+	mac.Write([]byte(addr))
+	return hex.EncodeToString(mac.Sum(nil)[:12])
+}
+
+// findSession returns the backend and endpoint that the request's cookie names, if they are still usable. The cookie's expiry is
+// not signed: a client that extends it gains nothing that it could not get by asking again.
+func (s *StickyCookie) findSession(x *exchange) (*backend, *endpoint) {
+	value, found := cookieValue(x.request.Header, s.Name)
+	token, expiry, _ := strings.Cut(value, ".")
+	if until, _ := strconv.ParseInt(expiry, 10, 64); !found || s.Lifetime > 0 && until <= x.start.Unix() {
+		return nil, nil
+	}
+	for i := range x.route.backends {
+		b := &x.route.backends[i]
+		if e := x.snapshot.upstreams[b.upstream].usable.Load().byToken()[token]; e != nil {
+			return b, e
+		}
+	}
+	return nil, nil
+}
+
+// startSession returns the Set-Cookie value that names an endpoint.
+func (s *StickyCookie) startSession(x *exchange, e *endpoint) string {
+	cookie := http.Cookie{
+		Name: s.Name, Value: stickyToken(x.gateway.cookieKey, e.addr), Path: "/",
+		HttpOnly: true, Secure: x.scheme == "https", SameSite: http.SameSiteLaxMode,
+	}
+	if s.Lifetime > 0 {
+		cookie.Value += "." + strconv.FormatInt(x.start.Add(s.Lifetime).Unix(), 10)
+	}
+	if s.Persistent {
+		cookie.MaxAge = int((s.Lifetime-1)/time.Second + 1)
+	}
+	return cookie.String()
+}

@@ -1,0 +1,161 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"strconv"
+)
+
+// outbound is a request as it goes to a backend.
+type outbound struct {
+	method, host string
+	path, query  string // raw
+	hasQuery     bool
+	header       http.Header // without the headers that frame it; not changed while tries run
+	body         *requestBody
+	upgrade      string
+	interim      func(*http.Response) // gets the responses 102 to 199; nil: they are dropped
+}
+
+func (o *outbound) expectsContinue() bool {
+	return o.body != nil && hasHeaderElement(o.header["Expect"], "100-continue")
+}
+
+// delivery is what is known of whether a request that failed has reached the backend.
+type delivery uint8
+
+const (
+	notSent       delivery = iota // it has not
+	sentOnOldConn                 // the connection had been idle, and ended without a byte of an answer
+	sent
+)
+
+// tryResult has an answer or a refusal.
+type tryResult struct {
+	endpoint *endpoint
+	answer   *answer
+	refused  *refusal
+	delivery delivery
+}
+
+// answer is a backend's response. It counts as in flight for its endpoint until it is closed.
+type answer struct {
+	*http.Response
+	endpoint *endpoint
+	ctx      context.Context // of the try
+	cancel   context.CancelFunc
+
+	buffer  *copyBuffer
+	pending []byte // read ahead, in buffer
+}
+
+// tryEndpoint sends the request once, to an endpoint that has been acquired for it. Several may run at once.
+func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
+	a := &answer{endpoint: e, ctx: ctx}
+	if c.timeout > 0 {
+		a.ctx, a.cancel = context.WithTimeoutCause(ctx, c.timeout, errBackendTimeout)
+	}
+	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
+	// A backend that dies early in a short response can still be replaced. A long one is not held back, and neither is one that
+	// may be waiting for more of the request.
+	if a.Response = response; err == nil && a.ContentLength > 0 && c.method != http.MethodHead && c.body.isComplete() {
+		err = a.readAheadInBody()
+	}
+	if err == nil {
+		if a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout {
+			e.recordFailure("status " + strconv.Itoa(a.StatusCode))
+		} else {
+			e.recordSuccess()
+		}
+		return tryResult{endpoint: e, answer: a, delivery: sent}
+	}
+	refused := refusalOfTry(a.ctx, err)
+	if delivered != sentOnOldConn {
+		a.blameEndpoint(refused)
+	}
+	a.Close()
+	return tryResult{endpoint: e, refused: refused, delivery: delivered}
+}
+
+func refusalOfTry(ctx context.Context, err error) *refusal {
+	if ctx.Err() != nil {
+		return refusalOfContext(ctx)
+	}
+	if refused, ok := errors.AsType[*refusal](err); ok {
+		return refused
+	}
+	return errUnreachable.withCause(err)
+}
+
+// blameEndpoint counts a failure unless the client or the gateway has caused it.
+func (a *answer) blameEndpoint(refused *refusal) {
+	if refused.status >= http.StatusBadGateway && refused != errShuttingDown {
+		a.endpoint.recordFailure(refused.reason)
+	}
+}
+
+// refusalOfBodyError is for a response that has begun. A timeout then may well be the fault of a client that does not read.
+func (a *answer) refusalOfBodyError(err error) *refusal {
+	refused := refusalOfTry(a.ctx, err)
+	if a.ctx.Err() == nil {
+		a.blameEndpoint(refused)
+	}
+	return refused
+}
+
+func isConnectionError(err error) bool {
+	_, isNetError := errors.AsType[*net.OpError](err)
+	return isNetError || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
+}
+
+func (a *answer) readAheadInBody() error {
+	a.buffer = copyBuffers.Get().(*copyBuffer)
+	n, err := io.ReadFull(a.Body, a.buffer[:min(a.ContentLength, int64(len(a.buffer)))])
+	if a.pending = a.buffer[:n]; a.Body == http.NoBody { // as for 304
+		return nil
+	}
+	return err
+}
+
+// nextPiece returns more of the body, which is valid until the next call, and io.EOF at its end.
+func (a *answer) nextPiece() (piece []byte, err error) {
+	if len(a.pending) > 0 {
+		piece, a.pending = a.pending, nil
+		return piece, nil
+	}
+	if a.Body == http.NoBody {
+		return nil, io.EOF
+	}
+	if a.buffer == nil {
+		a.buffer = copyBuffers.Get().(*copyBuffer)
+	}
+	n, err := a.Body.Read(a.buffer[:])
+	return a.buffer[:n], err
+}
+
+// Read returns the body.
+func (a *answer) Read(p []byte) (int, error) {
+	if len(a.pending) == 0 {
+		return a.Body.Read(p)
+	}
+	n := copy(p, a.pending)
+	a.pending = a.pending[n:]
+	return n, nil
+}
+
+// Close must be called once.
+func (a *answer) Close() {
+	if a.Response != nil {
+		a.Body.Close()
+	}
+	if a.buffer != nil {
+		copyBuffers.Put(a.buffer)
+	}
+	if a.cancel != nil {
+		a.cancel()
+	}
+	a.endpoint.releaseEndpoint()
+}

@@ -1,0 +1,145 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// tunnel copies bytes between a client and a backend until both have finished.
+type tunnel struct {
+	client, backend *upgradedConn
+	endpoint        *endpoint // acquired for the tunnel, which releases it
+	idle            time.Duration
+	received, sent  atomic.Int64 // from and to the client
+
+	start      time.Time
+	lastActive atomic.Int64 // as a time.Duration since start
+	directions atomic.Int32 // that have ended
+
+	mu         sync.Mutex
+	idleTimer  *time.Timer
+	drainTimer *time.Timer
+	stops      []func() bool
+	isClosed   bool
+	reason     string // why the gateway has closed it
+}
+
+// upgradedConn is one end of a tunnel.
+type upgradedConn struct {
+	net.Conn
+	socket net.Conn // beneath any TLS; closing it never waits for the peer
+	unread []byte   // has come with the handshake
+}
+
+func (c *upgradedConn) Close() error { return c.socket.Close() }
+
+// startTunnel returns at once. The tunnel is closed Limits.Drain after its endpoint has gone or one of owners has ended. ended is
+// called last, with the reason if the gateway has closed it.
+func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...context.Context) {
+	g.counters.tunnels.Add(1)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.start, t.idleTimer = time.Now(), time.AfterFunc(t.idle, t.closeIfIdle)
+	t.stops = append(t.stops, context.AfterFunc(g.ctx, func() { t.closeTunnel(errShuttingDown.reason) }))
+	for _, owner := range append(owners, t.endpoint.gone, g.draining) {
+		t.stops = append(t.stops, context.AfterFunc(owner, func() { t.closeAfterDrain(g.limits.Drain) }))
+	}
+	relay := func(to, from *upgradedConn, count *atomic.Int64) {
+		if t.copyDirection(to, from, count) != nil || closeWrite(to.Conn) != nil {
+			t.closeTunnel("")
+		}
+		if t.directions.Add(1) == 2 {
+			t.closeTunnel("")
+			t.endpoint.releaseEndpoint()
+			g.counters.tunnels.Add(-1)
+			ended(t.reason)
+		}
+	}
+	g.work.Go(func() { relay(t.backend, t.client, &t.received) })
+	g.work.Go(func() { relay(t.client, t.backend, &t.sent) })
+}
+
+// idleBufferSize is what a direction holds while it waits. Most tunnels are idle most of the time.
+const idleBufferSize = 1 << 10
+
+// copyDirection returns nil when from has ended. It borrows a large buffer only as long as reads fill the small one.
+func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) error {
+	small := make([]byte, idleBufferSize)
+	var large *copyBuffer
+	var readErr error
+	piece := from.unread
+	for from.unread = nil; ; {
+		if len(piece) > 0 {
+			n, err := to.Write(piece)
+			if count.Add(int64(n)); err != nil {
+				return err
+			}
+			t.lastActive.Store(int64(time.Since(t.start)))
+		}
+		if isBusy := len(piece) >= idleBufferSize; isBusy && large == nil {
+			large = copyBuffers.Get().(*copyBuffer)
+		} else if !isBusy && large != nil {
+			copyBuffers.Put(large)
+			large = nil
+		}
+		if readErr == io.EOF { //nolint:errorlint // io.Reader returns it as it is
+			return nil
+		} else if readErr != nil {
+			return readErr
+		}
+		if piece = small; large != nil {
+			piece = large[:]
+		}
+		var n int
+		n, readErr = from.Read(piece)
+		piece = piece[:n]
+	}
+}
+
+func (t *tunnel) closeIfIdle() {
+	t.mu.Lock()
+	left := t.idle - (time.Since(t.start) - time.Duration(t.lastActive.Load()))
+	if left > 0 && !t.isClosed {
+		t.idleTimer.Reset(left)
+	}
+	t.mu.Unlock()
+	if left <= 0 {
+		t.closeTunnel(errIdle.reason)
+	}
+}
+
+func (t *tunnel) closeAfterDrain(drain time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.drainTimer == nil && !t.isClosed {
+		t.drainTimer = time.AfterFunc(drain, func() { t.closeTunnel("Limits.Drain has passed") })
+	}
+}
+
+func (t *tunnel) closeTunnel(reason string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.isClosed {
+		return
+	}
+	t.isClosed, t.reason = true, reason
+	t.client.Close()
+	t.backend.Close()
+	t.idleTimer.Stop()
+	if t.drainTimer != nil {
+		t.drainTimer.Stop()
+	}
+	for _, stop := range t.stops {
+		stop()
+	}
+}
+
+// tunnelIdle is the idle timeout of a route's tunnels.
+func (g *Gateway) tunnelIdle(r *route) time.Duration {
+	return cmp.Or(r.timeouts.Idle, g.limits.TunnelIdle)
+}

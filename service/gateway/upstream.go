@@ -1,0 +1,232 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has a backend
+// with the same settings.
+type upstream struct {
+	*upstreamSpec
+	gateway    *Gateway
+	usable     atomic.Pointer[endpointSet]
+	wantsHTTP2 atomic.Bool  // by the service port's AppProtocol
+	inFlight   atomic.Int64 // over all endpoints
+	turn       atomic.Uint64
+	budget     retryBudget
+
+	mu        sync.Mutex // also guards the health of the endpoints
+	endpoints map[string]*endpoint
+}
+
+// endpoint is one address of an upstream.
+type endpoint struct {
+	upstream *upstream
+	addr     string
+	hash     uint64          // of addr, the same in every process
+	gone     context.Context // ends when the endpoint is no longer part of the gateway
+	remove   context.CancelFunc
+	conns    connPool
+
+	inFlight         atomic.Int64
+	requests, failed atomic.Uint64
+	failuresInARow   atomic.Int64
+
+	// Guarded by upstream.mu.
+	endpointTarget
+	endpointHealth
+	usableSince time.Time // for slow start; zero: from the beginning
+}
+
+// endpointTarget is what a service or the configuration says of an endpoint.
+type endpointTarget struct {
+	weight     uint32 // 0: it is terminating or not ready, and gets no new requests
+	isSameZone bool
+}
+
+// newUpstream needs g.mu.
+func (g *Gateway) newUpstream(spec *upstreamSpec) *upstream {
+	u := &upstream{upstreamSpec: spec, gateway: g}
+	u.usable.Store(noEndpoints)
+	if spec.invalid != "" {
+		return u
+	}
+	if spec.service != "" {
+		u.applyService(g.services[spec.service])
+		return u
+	}
+	targets := map[string]endpointTarget{}
+	for addr := range strings.FieldsSeq(spec.addrs) {
+		targets[addr] = endpointTarget{weight: 1}
+	}
+	u.setEndpoints(targets, nil)
+	return u
+}
+
+// applyService takes the endpoints from a service, which is nil if there is none.
+func (u *upstream) applyService(s *clusterparts.Service) {
+	var port *clusterparts.ServicePort
+	if s != nil {
+		port = u.portOf(s)
+	}
+	if port == nil {
+		u.setEndpoints(nil, nil)
+		return
+	}
+	u.wantsHTTP2.Store(slices.Contains([]string{"kubernetes.io/h2c", "h2c", "http2", "grpc"}, port.AppProtocol))
+	g := u.gateway
+	// A pod with two families counts once, in the service's primary family.
+	ipv6 := len(s.Families) > 0 && s.Families[0] == clusterparts.IPv6
+	chosen, _ := s.For(port.Name, ipv6, g.node, g.zone, clusterparts.FromInside)
+	if len(chosen) == 0 {
+		chosen, _ = s.For(port.Name, !ipv6, g.node, g.zone, clusterparts.FromInside)
+	}
+	targets := make(map[string]endpointTarget, len(chosen))
+	for _, t := range chosen {
+		addr := netip.AddrPortFrom(t.Addr, t.Port).String()
+		targets[addr] = endpointTarget{weight: uint32(max(1, t.Weight)), isSameZone: g.zone != "" && t.Zone == g.zone}
+	}
+	u.setEndpoints(targets, sync.OnceValue(func() map[string]bool { return listedAddrs(s, port.Name) }))
+}
+
+// listedAddrs returns the addresses of all endpoints of a service's port, whatever their state.
+func listedAddrs(s *clusterparts.Service, portName string) map[string]bool {
+	listed := map[string]bool{}
+	for _, slice := range s.Slices {
+		if slice == nil {
+			continue
+		}
+		if i := slices.IndexFunc(slice.Ports, func(p clusterparts.EndpointPort) bool { return p.Name == portName }); i >= 0 {
+			for _, e := range slice.Endpoints {
+				listed[netip.AddrPortFrom(e.Addr, slice.Ports[i].Port).String()] = true
+			}
+		}
+	}
+	return listed
+}
+
+// setEndpoints makes targets the endpoints that get new requests. Others are kept with what they have as long as they are listed.
+func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func() map[string]bool) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	hadEndpoints := len(u.endpoints) > 0
+	var removed []*endpoint
+	for addr, e := range u.endpoints {
+		if _, isTarget := targets[addr]; isTarget {
+			continue
+		}
+		if e.weight = 0; listed == nil || !listed()[addr] {
+			removed = append(removed, e)
+			delete(u.endpoints, addr)
+		}
+	}
+	for addr, target := range targets {
+		e := u.endpoints[addr]
+		if e == nil {
+			e = u.addEndpoint(addr)
+		}
+		if e.weight == 0 && hadEndpoints {
+			e.usableSince = time.Now()
+		}
+		e.endpointTarget = target
+	}
+	u.publishUsable()
+	for _, e := range removed {
+		e.retireEndpoint()
+	}
+}
+
+func (u *upstream) addEndpoint(addr string) *endpoint {
+	e := &endpoint{upstream: u, addr: addr, hash: hashText(addr)}
+	e.conns.endpoint = e
+	e.gone, e.remove = context.WithCancel(context.Background())
+	if u.endpoints == nil {
+		u.endpoints = map[string]*endpoint{}
+	}
+	u.endpoints[addr] = e
+	if u.check.Interval > 0 {
+		u.gateway.work.Go(e.runHealthChecks)
+	}
+	return e
+}
+
+// retireUpstream ends what the upstream owns. Its endpoints stay usable for the requests that began under the old routes.
+func (u *upstream) retireUpstream() {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, e := range u.endpoints {
+		e.retireEndpoint()
+	}
+}
+
+// retireEndpoint needs upstream.mu.
+func (e *endpoint) retireEndpoint() {
+	e.remove()
+	if e.readmission != nil {
+		e.readmission.Stop()
+	}
+	e.conns.closeUnused()
+}
+
+// tryAcquire counts a request, unless the endpoint is at its limit. It must be followed by releaseEndpoint if it returns true.
+func (e *endpoint) tryAcquire() bool {
+	if n, limit := e.inFlight.Add(1), int64(e.upstream.balance.MaxInFlight); limit > 0 && n > limit {
+		e.inFlight.Add(-1)
+		return false
+	}
+	e.upstream.inFlight.Add(1)
+	e.requests.Add(1)
+	return true
+}
+
+func (e *endpoint) releaseEndpoint() {
+	e.upstream.inFlight.Add(-1)
+	if e.inFlight.Add(-1) == 0 && e.gone.Err() != nil {
+		e.conns.closeUnused()
+	}
+}
+
+// EndpointState is the live state of an endpoint.
+type EndpointState struct {
+	Backend string // "namespace/name:port", or the fixed addresses
+	Addr    string
+	Weight  int
+
+	Draining  bool // it is terminating or not ready, and finishes what it has
+	Unhealthy bool // by its [HealthCheck]
+	Ejected   bool // by its [Ejection]
+
+	InFlight           int
+	Requests, Failures uint64 // tries and connections, since it became an endpoint
+	LastError          string // of a try or a check
+}
+
+// Endpoints returns the state of all endpoints, sorted by backend and address. An endpoint appears once for each backend with
+// settings of its own.
+func (g *Gateway) Endpoints() []EndpointState {
+	var all []EndpointState
+	for _, u := range g.snapshot.Load().upstreams {
+		u.mu.Lock()
+		for _, e := range u.endpoints {
+			all = append(all, EndpointState{
+				Backend: u.name, Addr: e.addr, Weight: int(e.weight), Draining: e.weight == 0, Unhealthy: e.isUnhealthy,
+				Ejected: e.isEjected, InFlight: int(e.inFlight.Load()), Requests: e.requests.Load(), Failures: e.failed.Load(),
+				LastError: e.lastError,
+			})
+		}
+		u.mu.Unlock()
+	}
+	slices.SortStableFunc(all, func(a, b EndpointState) int {
+		return cmp.Or(cmp.Compare(a.Backend, b.Backend), cmp.Compare(a.Addr, b.Addr))
+	})
+	return all
+}

@@ -1,0 +1,73 @@
+package gateway
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+)
+
+// Usage is what one consumer has used of one route. A request counts when it has ended.
+type Usage struct {
+	Consumer, Route string
+
+	Served  uint64 // requests that a backend or handler has answered without a server error
+	Failed  uint64 // requests that ended in a server error, the gateway's or the backend's
+	Refused uint64 // requests that the gateway has turned away, as for a limit
+
+	BytesReceived, BytesSent uint64 // of bodies, from and to the client
+}
+
+type usageKey struct{ consumer, route string }
+
+// usageTable belongs to the gateway and not to its routes, so no change of those loses a count.
+type usageTable struct {
+	mu      sync.Mutex
+	entries map[usageKey]*Usage
+}
+
+func (t *usageTable) meterRequest(consumer, route string, o outcome, isRefused bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	u := t.entries[usageKey{consumer, route}]
+	if u == nil {
+		if u = (&Usage{Consumer: consumer, Route: route}); t.entries == nil {
+			t.entries = map[usageKey]*Usage{}
+		}
+		t.entries[usageKey{consumer, route}] = u
+	}
+	switch {
+	case o.failed:
+		u.Failed++
+	case isRefused:
+		u.Refused++
+	default:
+		u.Served++
+	}
+	u.BytesReceived += uint64(o.received)
+	u.BytesSent += uint64(o.sent)
+}
+
+func (t *usageTable) listUsage(startAfresh bool) []Usage {
+	t.mu.Lock()
+	all := make([]Usage, 0, len(t.entries))
+	for _, u := range t.entries {
+		all = append(all, *u)
+	}
+	if startAfresh {
+		t.entries = nil
+	}
+	t.mu.Unlock()
+	slices.SortFunc(all, func(a, b Usage) int {
+		return cmp.Or(cmp.Compare(a.Consumer, b.Consumer), cmp.Compare(a.Route, b.Route))
+	})
+	return all
+}
+
+// Usage returns what the consumers have used since the last [Gateway.TakeUsage], sorted by consumer and route. It includes consumers
+// and routes that have been removed, and also works after Close.
+func (g *Gateway) Usage() []Usage { return g.usage.listUsage(false) }
+
+// TakeUsage is [Gateway.Usage], and starts again at zero in the same step: each request is in the result of exactly one call. An
+// application that bills calls it regularly and once after Close, and stores what it gets. That also bounds the memory, which
+// otherwise grows by about 150 bytes for each pair of consumer and route.
+func (g *Gateway) TakeUsage() []Usage { return g.usage.listUsage(true) }

@@ -1,0 +1,143 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// watchdog ends a request that makes no progress or takes too long. One timer covers the client and the backend in both directions;
+// progress only moves a deadline that the timer looks at when it fires.
+type watchdog struct {
+	mu         sync.Mutex
+	cancel     context.CancelCauseFunc
+	client     http.ResponseWriter // for its deadlines; nil once the request has ended
+	timer      *time.Timer
+	start      time.Time
+	idle       time.Duration
+	uploadRate int
+
+	// Since start.
+	idleAt, endAt time.Duration // endAt 0: never
+
+	isReading, isWriting bool // the request waits for the client
+}
+
+// longAgo is a deadline that interrupts a read or write.
+var longAgo = time.Unix(1, 0)
+
+// startWatching returns the context of the request.
+func (w *watchdog) startWatching(parent context.Context, client http.ResponseWriter, start time.Time) (ctx context.Context) {
+	w.client, w.start = client, start
+	ctx, w.cancel = context.WithCancelCause(parent)
+	return ctx
+}
+
+func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.idle, w.uploadRate = cmp.Or(t.Idle, limits.Idle), limits.UploadRate
+	w.idleAt, w.endAt = w.idle, t.Request
+	w.timer = time.AfterFunc(w.nextDeadline(), w.checkDeadlines)
+}
+
+func (w *watchdog) nextDeadline() time.Duration { return min(w.idleAt, cmp.Or(w.endAt, w.idleAt)) }
+
+func (w *watchdog) checkDeadlines() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch now := time.Since(w.start); {
+	case w.client == nil:
+	case now < w.nextDeadline():
+		w.timer.Reset(w.nextDeadline() - now)
+	case w.endAt > 0 && now >= w.endAt:
+		w.abortLocked(errRequestTimeout)
+	case w.isReading:
+		w.abortLocked(errSlowUpload)
+	default:
+		w.abortLocked(errIdle)
+	}
+}
+
+func (w *watchdog) abortRequest(why *refusal) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.client != nil {
+		w.abortLocked(why)
+	}
+}
+
+// abortLocked leaves a client alone that is not being waited for, so that it can be told the status.
+func (w *watchdog) abortLocked(why *refusal) {
+	w.cancel(why)
+	if w.isReading {
+		http.NewResponseController(w.client).SetReadDeadline(longAgo) //nolint:errcheck // nothing else can interrupt it
+	}
+	deadline := longAgo
+	if !w.isWriting {
+		deadline = time.Now().Add(lingerTime)
+	}
+	http.NewResponseController(w.client).SetWriteDeadline(deadline) //nolint:errcheck // as above
+}
+
+// lingerTime is how long a client has to take a last answer, or to end a body that nobody needs.
+const lingerTime = 5 * time.Second
+
+// interruptRead makes a read of the body return, and reports whether that is possible.
+func (w *watchdog) interruptRead() bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return !w.isReading || http.NewResponseController(w.client).SetReadDeadline(longAgo) == nil
+}
+
+func (w *watchdog) beginRead() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isReading = true
+}
+
+// endRead credits n bytes of an upload. With isPaced they count only for the time that they may take at Limits.UploadRate.
+func (w *watchdog) endRead(n int, isPaced bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	full := time.Since(w.start) + w.idle
+	if isPaced {
+		full = min(full, w.idleAt+time.Duration(n)*time.Second/time.Duration(w.uploadRate))
+	}
+	w.isReading, w.idleAt = false, full
+}
+
+// setWriting marks the start and the end of a write to the client. Both are progress: the first is the backend's.
+func (w *watchdog) setWriting(isWriting bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isWriting, w.idleAt = isWriting, time.Since(w.start)+w.idle
+}
+
+// releaseClient ends the timeouts, because the connection has been taken over.
+func (w *watchdog) releaseClient() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.client = nil
+	if w.timer != nil {
+		w.timer.Stop()
+	}
+}
+
+// stopWatching ends the request's context. The server then still sends what it has buffered and skips an unread body, for which it
+// has no timeouts of its own.
+func (w *watchdog) stopWatching(idle time.Duration, hasUnreadBody bool) {
+	client := w.client // only this goroutine writes it
+	w.releaseClient()
+	w.cancel(nil)
+	if client == nil {
+		return
+	}
+	now := time.Now()
+	http.NewResponseController(client).SetWriteDeadline(now.Add(idle)) //nolint:errcheck // another server has its own timeouts
+	if hasUnreadBody {
+		http.NewResponseController(client).SetReadDeadline(now.Add(lingerTime)) //nolint:errcheck // as above
+	}
+}
