@@ -58,7 +58,8 @@ nested() { # COMMAND...: in every nested module's folder
 install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
-		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium; do
+		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
+			nghttp:nghttp2-client openssl:openssl; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then
