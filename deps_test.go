@@ -27,19 +27,20 @@ const module = "github.com/clusterparts/clusterparts"
 
 // linked is the number of modules that each package may link, excluding this module.
 var linked = map[string]int{
-	"":                 1,
-	"raftstore":        14,
-	"membership":       15,
-	"scheduler":        1,
-	"scheduler/loop":   1,
-	"service":          1,
-	"service/announce": 6,
-	"service/proxy":    9,
-	"service/gateway":  5,
-	"dns":              5,
-	"netpolicy":        9,
-	"netpolicy/zones":  7,
-	"raftstore/table":  14,
+	"":                     1,
+	"raftstore":            14,
+	"membership":           15,
+	"scheduler":            1,
+	"scheduler/loop":       1,
+	"service":              1,
+	"service/announce":     6,
+	"service/proxy":        9,
+	"service/gateway":      5,
+	"service/gateway/kube": 5,
+	"dns":                  5,
+	"netpolicy":            9,
+	"netpolicy/zones":      7,
+	"raftstore/table":      14,
 }
 
 const linkedTogether = 28

@@ -1,0 +1,84 @@
+package kube
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+func (b *ruleBuilder) buildWeightedBackend(ref *backendReference) gateway.Backend {
+	backend := b.buildBackend(&ref.serviceReference)
+	backend.Weight = int(*ref.Weight)
+	return backend
+}
+
+// buildBackend returns an invalid backend if the reference cannot be followed, and notes why for the route's status.
+func (b *ruleBuilder) buildBackend(ref *serviceReference) gateway.Backend {
+	var backend gateway.Backend
+	var p *problem
+	if id := ref.targetID(b.route.namespace); !ref.refersTo("", kindService) {
+		p = problemf("InvalidKind", "%s %s is not a Service", ref.qualifiedKind(), ref.Name)
+	} else if p = b.checkGrant(b.route.object, id); p == nil {
+		backend, p = b.resolveService(id, uint16(ref.Port), "")
+	}
+	if p != nil {
+		b.route.unresolved = cmp.Or(b.route.unresolved, p)
+		return gateway.Backend{Invalid: p.message}
+	}
+	return backend
+}
+
+// resolveService finds a service's port by its number or else by its name, and applies its BackendTLSPolicy.
+func (b *ruleBuilder) resolveService(id objectID, number uint16, name string) (gateway.Backend, *problem) {
+	port, p := b.findServicePort(id, number, name)
+	if p != nil {
+		return gateway.Backend{}, p
+	}
+	backend := gateway.Backend{Service: id.qualifiedName(), Port: port.Port}
+	if !b.usesTLS {
+		return backend, nil
+	}
+	for _, policy := range b.servicePolicies[id] {
+		if !slices.Contains(b.route.policies, policy) {
+			b.route.policies = append(b.route.policies, policy)
+		}
+	}
+	needsTLS := port.AppProtocol == "kubernetes.io/wss" || strings.EqualFold(port.AppProtocol, "https")
+	switch policy := cmp.Or(b.policyByTarget[policyKey{id, port.Name}], b.policyByTarget[policyKey{id, ""}]); {
+	case policy == nil && needsTLS && b.isHTTP:
+		return backend, problemf("UnsupportedProtocol", "%v has appProtocol %s, which needs a BackendTLSPolicy", id, port.AppProtocol)
+	case policy == nil:
+	case policy.rejection != nil:
+		return gateway.Backend{Invalid: policy.String() + ": " + policy.rejection.message}, nil
+	case b.gateway.certificateProblem != nil:
+		return gateway.Backend{Invalid: "the Gateway's client certificate: " + b.gateway.certificateProblem.message}, nil
+	default:
+		backend.TLS = new(policy.settings)
+		backend.TLS.Certificate = b.gateway.clientCertificate
+	}
+	return backend, nil
+}
+
+func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (*clusterparts.ServicePort, *problem) {
+	service := b.services[id]
+	if service == nil {
+		return nil, problemf("BackendNotFound", "%v does not exist", id)
+	}
+	if service.ExternalName != "" {
+		return nil, problemf("BackendNotFound", "%v has an ExternalName, which is not followed", id)
+	}
+	reason := "BackendNotFound"
+	for i := range service.Ports {
+		if port := &service.Ports[i]; port.Port == number || number == 0 && port.Name == name {
+			if cmp.Or(port.Protocol, clusterparts.TCP) == b.protocol {
+				return port, nil
+			}
+			reason = "UnsupportedProtocol"
+		}
+	}
+	return nil, problemf(reason, "%v has no %s port %s", id, b.protocol, cmp.Or(name, strconv.Itoa(int(number))))
+}

@@ -1,0 +1,340 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// Config configures a Controller.
+type Config struct {
+	// Gateway is the data plane; required. The Controller sets its routes and services, so nothing else should.
+	Gateway *gateway.Gateway
+
+	Options Options
+
+	// Logger is told once of each refused object and each warning. Default: none.
+	Logger *slog.Logger
+}
+
+// Controller keeps a gateway in line with manifests and services, and tells their status. Provide them through Follow, or through
+// the Set and Delete methods and then Sync. It has no goroutine of its own, and is safe for concurrent use.
+type Controller struct {
+	gateway  *gateway.Gateway
+	options  Options
+	log      *slog.Logger
+	statuses watch.Set[Status]
+	changed  chan struct{} // wakes Follow; holds one signal
+	closed   chan struct{}
+
+	applying     sync.Mutex        // held across SetRoutes and the hooks, so that an older snapshot never replaces a newer one
+	published    map[string]Status // what statuses holds
+	listenErrors map[string]error  // of the routes that are served
+
+	mu       sync.Mutex
+	objects  map[string]Object // the last valid value of each
+	refused  map[string]Object // invalid values that came after it
+	services map[string]clusterparts.Service
+	isStale  bool // the gateway's routes may not be those of these objects and services
+	rejected *validation.Rejections
+	warnings []clusterparts.FieldError
+	reloads  uint64
+}
+
+var errClosed = fmt.Errorf("kube: %w", clusterparts.ErrClosed)
+
+// NewController returns a Controller without objects. It leaves the gateway's routes alone until the first Sync. The error joins a
+// [*clusterparts.FieldError] for each fault in cfg.
+func NewController(cfg Config) (*Controller, error) {
+	options, err := checkOptions(cfg.Options)
+	if cfg.Gateway == nil {
+		err = errors.Join(err, &clusterparts.FieldError{Object: "kube.Config", Path: "Gateway", Reason: "is required"})
+	}
+	if err != nil {
+		return nil, err
+	}
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if len(options.Advertise) == 0 {
+		options.Advertise = findHostAddresses()
+	}
+	return &Controller{
+		gateway: cfg.Gateway, options: options, log: cfg.Logger, changed: make(chan struct{}, 1), closed: make(chan struct{}),
+		objects: map[string]Object{}, refused: map[string]Object{}, services: map[string]clusterparts.Service{}, isStale: true,
+		rejected: validation.NewRejections(cfg.Logger, "object refused; its last valid value stays"),
+	}, nil
+}
+
+// SetObject adds or replaces an object; the next Sync serves it. For an invalid one it returns [Object.Err], and the last valid
+// value stays.
+func (c *Controller) SetObject(o Object) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClosed() {
+		return errClosed
+	}
+	if o.decoded == nil {
+		return o.Err()
+	}
+	key := o.Key()
+	_, wasRefused := c.refused[key]
+	if err := c.rejected.Record(key, o.Err()); err != nil {
+		c.refused[key] = o
+		c.markStale()
+		return err
+	}
+	if old, had := c.objects[key]; wasRefused || !had || !old.decoded.hasContentOf(o.decoded) {
+		c.objects[key] = o
+		delete(c.refused, key)
+		c.markStale()
+	}
+	return nil
+}
+
+// DeleteObject removes the object with that [Key], if there is one. It is served until the next Sync.
+func (c *Controller) DeleteObject(key string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClosed() {
+		return errClosed
+	}
+	if c.objects[key].decoded != nil || c.refused[key].decoded != nil {
+		delete(c.objects, key)
+		delete(c.refused, key)
+		c.rejected.Forget(key)
+		c.markStale()
+	}
+	return nil
+}
+
+// SetService hands a service on to the gateway, which uses its endpoints at once. Only a new service, or a change of its ports or
+// ExternalName, makes the next Sync build the routes again. Errors are those of [gateway.Gateway.SetService].
+func (c *Controller) SetService(s clusterparts.Service) error {
+	if c.isClosed() {
+		return errClosed
+	}
+	if err := c.gateway.SetService(s); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if old, had := c.services[s.Key()]; !had || old.ExternalName != s.ExternalName || !slices.Equal(old.Ports, s.Ports) {
+		c.services[s.Key()] = clusterparts.Service{
+			Namespace: s.Namespace, Name: s.Name, ExternalName: s.ExternalName, Ports: slices.Clone(s.Ports),
+		}
+		c.markStale()
+	}
+	return nil
+}
+
+// DeleteService removes the service "namespace/name" here and from the gateway.
+func (c *Controller) DeleteService(key string) error {
+	if c.isClosed() {
+		return errClosed
+	}
+	if err := c.gateway.DeleteService(key); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if _, had := c.services[key]; had {
+		delete(c.services, key)
+		c.markStale()
+	}
+	return nil
+}
+
+// markStale needs mu.
+func (c *Controller) markStale() {
+	c.isStale = true
+	c.wakeFollower()
+}
+
+func (c *Controller) wakeFollower() {
+	select {
+	case c.changed <- struct{}{}:
+	default:
+	}
+}
+
+// Sync makes the gateway serve the objects and services as they are now, and then publishes their status as complete up to
+// revision rev, which may be 0. Without a change it costs nothing, except that it tries again to bind what could not be bound.
+//
+// A bad object or an address that cannot be bound is no error: it shows in the status or in Warnings, and all else is served. After
+// an error, which comes from ExtendSpec, from options that do not fit the gateway, or from a closed gateway, the old routes and
+// statuses stay.
+func (c *Controller) Sync(rev uint64) error {
+	c.applying.Lock()
+	defer c.applying.Unlock()
+	if c.isClosed() {
+		return errClosed
+	}
+	if snapshot, isDue := c.takeSnapshot(len(c.listenErrors) > 0); isDue {
+		translation, err := c.applySnapshot(snapshot)
+		if err != nil {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.isStale = true
+			return err
+		}
+		c.publishStatuses(translation.Statuses, rev)
+		c.recordWarnings(translation.Warnings)
+	}
+	if err := c.gateway.Sync(rev); err != nil {
+		return err
+	}
+	c.statuses.Sync(rev)
+	return nil
+}
+
+func (c *Controller) takeSnapshot(evenIfUnchanged bool) (snapshot Snapshot, isDue bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.isStale && !evenIfUnchanged {
+		return Snapshot{}, false
+	}
+	c.isStale = false
+	objects := slices.AppendSeq(make([]Object, 0, len(c.objects)+len(c.refused)), maps.Values(c.objects))
+	return Snapshot{
+		Objects: slices.AppendSeq(objects, maps.Values(c.refused)), Services: slices.Collect(maps.Values(c.services)), Time: time.Now(),
+	}, true
+}
+
+// Follow's timing. The delay gathers the objects of one write, and the interval is for ports that another program lets go of.
+const (
+	gatherDelay   = 10 * time.Millisecond
+	retryInterval = 5 * time.Second
+)
+
+// Follow takes objects and services from watches. Once both are synced it calls Sync after each change, with or without a revision;
+// changes that come close together are applied together. It returns nil when ctx ends, and an error if a watch fails or if the
+// Controller or the gateway is closed. Other errors of Sync are logged, and it is tried again every 5 s.
+//
+// Call it once: a second call would not delete what has disappeared in between.
+func (c *Controller) Follow(
+	parent context.Context, objects clusterparts.Watch[Object], services clusterparts.Watch[clusterparts.Service],
+) error {
+	ctx, stop := context.WithCancelCause(parent)
+	revisions := make(chan uint64, 1)
+	var wg sync.WaitGroup
+	wg.Go(func() { stop(c.syncChanges(ctx, revisions)) })
+	err := clusterparts.Follow(ctx, func(rev uint64) error {
+		select { // calls do not overlap, so there is room afterwards
+		case <-revisions:
+		default:
+		}
+		revisions <- rev
+		return nil
+	}, clusterparts.In(objects, c.SetObject, c.DeleteObject), clusterparts.In(services, c.SetService, c.DeleteService))
+	stop(err)
+	wg.Wait()
+	if parent.Err() != nil {
+		return nil
+	}
+	return context.Cause(ctx)
+}
+
+// syncChanges calls Sync until ctx ends or something is closed. The first revision says that the watches are synced.
+func (c *Controller) syncChanges(ctx context.Context, revisions <-chan uint64) error {
+	var rev uint64
+	var changed <-chan struct{}
+	var due <-chan time.Time
+	isGathering, lastError := false, ""
+	timer := time.NewTimer(retryInterval)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-c.closed:
+			return errClosed
+		case <-c.gateway.Done():
+			return fmt.Errorf("kube: the gateway has stopped: %w", errors.Join(clusterparts.ErrClosed, c.gateway.Err()))
+		case rev = <-revisions:
+			changed, due = c.changed, timer.C
+		case <-changed:
+		case <-due:
+			err := c.Sync(rev)
+			if errors.Is(err, clusterparts.ErrClosed) {
+				return err
+			}
+			if err != nil && err.Error() != lastError {
+				c.log.Error("routes not changed", "error", err)
+			}
+			isGathering, lastError = false, fmt.Sprint(err)
+			timer.Reset(retryInterval)
+			continue
+		}
+		if !isGathering {
+			isGathering = true
+			timer.Reset(gatherDelay)
+		}
+	}
+}
+
+// Status returns the status of the object with that [Key], if it has one; see [Translation]. A status is given out only when the
+// gateway already serves what it says.
+func (c *Controller) Status(key string) (Status, bool) { return c.statuses.Get(key) }
+
+// Watch is the [clusterparts.Watch] of all statuses. It sends one only if it has changed, and Synced after the first Sync.
+func (c *Controller) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Status], error] {
+	return c.statuses.Watch(ctx)
+}
+
+// Warnings returns those of the [Translation] that is served, ordered by object.
+func (c *Controller) Warnings() []clusterparts.FieldError {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	warnings := slices.Clone(c.warnings)
+	slices.SortStableFunc(warnings, func(a, b clusterparts.FieldError) int { return strings.Compare(a.Object, b.Object) })
+	return warnings
+}
+
+// Stats holds the size and counters of a Controller.
+type Stats struct {
+	Objects  int // that have a valid value
+	Services int
+	Invalid  int    // objects whose latest value is invalid
+	Refused  uint64 // invalid values so far
+	Reloads  uint64 // times that the gateway got new routes
+}
+
+// Stats returns a copy of the counters.
+func (c *Controller) Stats() Stats {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return Stats{len(c.objects), len(c.services), len(c.refused), c.rejected.Total(), c.reloads}
+}
+
+// Close waits for a Sync in progress, and ends Follow and all watches with [clusterparts.ErrClosed]. The gateway goes on serving.
+func (c *Controller) Close() error {
+	c.applying.Lock()
+	defer c.applying.Unlock()
+	if !c.isClosed() {
+		close(c.closed)
+		c.statuses.Close(errClosed)
+	}
+	return nil
+}
+
+func (c *Controller) isClosed() bool {
+	select {
+	case <-c.closed:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,44 @@
+// Package kube serves Gateway API and Ingress manifests with a [gateway.Gateway]. It needs no API server and links no Kubernetes
+// client: manifests may come from files, from a table of raftstore, or from a cluster.
+//
+// It has three layers, each of which can be used alone:
+//
+//   - [Decode] turns a JSON manifest into an [Object], with the defaults and the validation of the API server.
+//   - [Translate] is a pure function from objects and services to a [gateway.Spec] and the [Status] of each object.
+//   - A [Controller] follows changes, sets the gateway's routes, and gives out each status once the gateway serves what it says.
+//
+// A program that has watches of both kinds of input needs only this:
+//
+//	gw, err := gateway.Open(gateway.Config{})
+//	...
+//	controller, err := kube.NewController(kube.Config{Gateway: gw, Options: kube.Options{ClassName: "public"}})
+//	...
+//	err = controller.Follow(ctx, objects.Watch, tracker.Watch)
+//
+// # What is read
+//
+// GatewayClass, Gateway, ListenerSet, HTTPRoute, GRPCRoute, TLSRoute, TCPRoute, UDPRoute, ReferenceGrant and BackendTLSPolicy of
+// Gateway API 1.6, in both channels; Ingress and IngressClass; and the Secrets, ConfigMaps and Namespaces that these refer to.
+//
+// One bad object stops nothing but itself, and its last valid value stays. A field is never dropped in silence:
+//
+//   - A rule with an ExtensionRef or ExternalAuth filter answers 500, and its route's status says so. The same holds for the share
+//     of a backendRef with any filter but those for headers and URLRewrite. Use Options.ExtendRoute for authentication.
+//   - Annotations of other ingress controllers, TLS options, the labels and annotations in spec.infrastructure, and
+//     sessionPersistence by header are named in [Controller.Warnings], and the object is served without them. Look there before
+//     moving Ingresses whose annotations restrict access.
+//
+// # Where the specifications leave a choice
+//
+//   - An object without a creationTimestamp is younger than all that have one. Objects of the same age go by namespace/name.
+//   - Regular expressions are RE2, must match the whole value, and come after all prefixes but "/".
+//   - Filters run in the order that [gateway.Route] gives, whatever their order in the manifest.
+//   - retry.attempts defaults to 2. POST and PATCH are not sent again once they may have arrived.
+//   - A BackendTLSPolicy applies to HTTPRoutes, GRPCRoutes, Ingresses, mirrors, and TLSRoutes on listeners that terminate TLS. A port
+//     with the appProtocol https or kubernetes.io/wss gets no HTTP requests without one. Authorities come from the key ca.crt of a
+//     ConfigMap or Secret.
+//   - A Service with an ExternalName is not followed.
+//   - The Ingresses of a host are merged, and the oldest wins a tie. ImplementationSpecific means Prefix. A defaultBackend takes
+//     what is left of the hosts that its Ingress names, and one of them takes all other hosts. Certificates are chosen by the
+//     names in them.
+package kube

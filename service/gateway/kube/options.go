@@ -1,0 +1,88 @@
+package kube
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// DefaultControllerName is the default of Options.ControllerName.
+const DefaultControllerName = "clusterparts.github.io/gateway"
+
+// Options say what manifests do not. The zero value serves the Gateways of this controller's classes on all addresses of the host.
+//
+// The functions are called anew for each translation, one call at a time. They must not call the Controller's Sync or Close.
+type Options struct {
+	// ControllerName selects the GatewayClasses and IngressClasses that are served. Default: DefaultControllerName.
+	ControllerName string
+
+	// ClassName is a GatewayClass and an IngressClass of this controller that need no manifest; one of that name replaces them. An
+	// Ingress without a class belongs to it, unless an IngressClass is marked as the default. Default: none.
+	ClassName string
+
+	// Addresses returns where a Gateway listens if its spec.addresses leave that open. It should return the same each time. An error
+	// shows in the Gateway's status. Default, also if it returns none: all addresses of the host. Gateways with the same address
+	// share its ports as far as their listeners are distinct; otherwise the oldest wins.
+	Addresses func(namespace, name string) ([]netip.Addr, error)
+
+	// Advertise are at most 16 addresses or host names that the status gives for listeners on all addresses. Default: none, except
+	// that a Controller takes the host's addresses.
+	Advertise []string
+
+	// ListenPort returns the port to bind for a port of a Gateway, so that an ordinary user can serve port 80 on 8080. Redirects use
+	// the port in the manifest. 0 takes a free port. Default: the same port.
+	ListenPort func(port uint16) uint16
+
+	// IngressListeners are the HTTP and HTTPS listeners that serve all Ingresses. They win conflicts with Gateways. The Ingresses'
+	// certificates are added after those of each HTTPS listener, whose first is therefore the default. Default: no Ingress is served.
+	IngressListeners []gateway.Listener
+
+	// CertificatesOnDemand says that gateway.Config.GetCertificate is set, so that listeners need no certificates of their own.
+	CertificatesOnDemand bool
+
+	// ExtendRoute adds what a manifest cannot say, such as Auth or RateLimits, to each route that is made from an HTTPRoute, a
+	// GRPCRoute or an Ingress. rule is the rule's name, if it has one. After an error the route answers 500. Default: none.
+	ExtendRoute func(source Object, rule string, route *gateway.Route) error
+
+	// ExtendSpec changes the finished Spec, for example to add Consumers. An error fails the translation. Default: none.
+	ExtendSpec func(*gateway.Spec) error
+}
+
+// maxStatusEntries is the API server's limit for the addresses and ancestors in a status.
+const maxStatusEntries = 16
+
+// checkOptions returns a copy with defaults.
+func checkOptions(o Options) (Options, error) {
+	errs := validation.FieldErrors{Object: "kube.Options"}
+	o.ControllerName = cmp.Or(o.ControllerName, DefaultControllerName)
+	errs.Check("ControllerName", checkPrefixedName(o.ControllerName))
+	if o.ClassName != "" {
+		errs.Check("ClassName", manifest.DNSSubdomain(o.ClassName))
+	}
+	if o.Advertise = slices.Clone(o.Advertise); len(o.Advertise) > maxStatusEntries {
+		errs.Addf("Advertise", "must have at most %d elements", maxStatusEntries)
+	}
+	for i, address := range o.Advertise {
+		if checkNotIP(address) == "" && manifest.DNSSubdomain(address) != "" {
+			errs.Addf(indexPath("Advertise", i), "is %q; must be an IP address or a host name", address)
+		}
+	}
+	o.IngressListeners = slices.Clone(o.IngressListeners)
+	for i := range o.IngressListeners {
+		l := &o.IngressListeners[i]
+		if l.Protocol != "" && l.Protocol != gateway.HTTP && l.Protocol != gateway.HTTPS {
+			errs.Add(indexPath("IngressListeners", i)+".Protocol", "must be HTTP or HTTPS")
+		}
+		if l.Protocol == gateway.HTTPS && l.TLS == nil {
+			l.TLS = &gateway.ServerTLS{}
+		}
+		l.Name = cmp.Or(l.Name, kindIngress+"/"+l.Addr+"/"+l.Host)
+	}
+	_, err := gateway.NewRoutes(gateway.Spec{Listeners: o.IngressListeners})
+	errs.AddErrors("Ingress", err) // its paths begin with "Listeners"
+	return o, errs.Err()
+}

@@ -1,0 +1,190 @@
+package kube
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// routeState is a route of any kind while it is translated.
+type routeState struct {
+	*object
+	parents   *routeParents
+	hostnames []hostname
+	rules     int
+
+	listeners []*listenerState // that it is attached to
+
+	unresolved   *problem // the first reference that cannot be followed
+	unsupported  []string // what makes rules or backends fail closed
+	failingRules int
+	policies     []*tlsPolicy // of the services that it leads to
+}
+
+func newRouteState(o *object) *routeState {
+	r := &routeState{object: o}
+	switch spec := o.body.(type) {
+	case *httpRouteSpec:
+		r.parents, r.hostnames, r.rules = &spec.routeParents, spec.Hostnames, len(spec.Rules)
+	case *grpcRouteSpec:
+		r.parents, r.hostnames, r.rules = &spec.routeParents, spec.Hostnames, len(spec.Rules)
+	case *tlsRouteSpec:
+		r.parents, r.hostnames, r.rules = &spec.routeParents, spec.Hostnames, len(spec.Rules)
+	case *streamRouteSpec:
+		r.parents, r.rules = &spec.routeParents, len(spec.Rules)
+	}
+	return r
+}
+
+// translateRoutes goes from the oldest route, because the gateway gives a tie to the earlier one.
+func (t *translator) translateRoutes() {
+	var defaults []*gatewayState
+	for _, g := range t.gateways {
+		if g.spec.DefaultScope == "All" {
+			defaults = append(defaults, g)
+		}
+	}
+	routes := slices.Concat(t.byKind[kindHTTPRoute], t.byKind[kindGRPCRoute])
+	slices.SortFunc(routes, compareAge)
+	t.result.Spec.Routes = slices.Grow(t.result.Spec.Routes, len(routes))
+	for _, o := range slices.Concat(routes, t.byKind[kindTLSRoute], t.byKind[kindTCPRoute], t.byKind[kindUDPRoute]) {
+		t.translateRoute(newRouteState(o), defaults)
+	}
+}
+
+// attachment is what has become of one parentRef.
+type attachment struct {
+	ref       *parentReference
+	rejection *problem
+}
+
+func (t *translator) translateRoute(r *routeState, defaults []*gatewayState) {
+	var attachments []attachment
+	refs := r.parentsWithDefaults(defaults)
+	for i := range refs {
+		ref := &refs[i]
+		id := ref.targetID(r.namespace)
+		switch p := t.parents[id]; {
+		case *ref.Group != gatewayGroup:
+		case p == nil && r.err == nil && t.objects[id] == nil:
+			t.warn(r.object, indexPath("spec.parentRefs", i), "%v does not exist", id)
+		case p == nil:
+		case r.err != nil:
+			attachments = append(attachments, attachment{ref, problemIfInvalid(r.object, "UnsupportedValue")})
+		default:
+			attachments = append(attachments, attachment{ref, t.attachRoute(r, ref, p)})
+		}
+	}
+	if len(attachments) > 0 && r.err == nil {
+		t.translateRules(r)
+	}
+	t.reportRoute(r, attachments)
+}
+
+// maxParents is the API server's limit for the parents in a status.
+const maxParents = 32
+
+func (r *routeState) parentsWithDefaults(defaults []*gatewayState) []parentReference {
+	refs := slices.Clip(r.parents.ParentRefs)
+	if r.parents.UseDefaultGateways != "All" {
+		return refs
+	}
+	for _, g := range defaults {
+		isNamed := slices.ContainsFunc(refs, func(ref parentReference) bool { return ref.targetID(r.namespace) == g.objectID })
+		if !isNamed && len(refs) < maxParents {
+			var ref parentReference
+			ref.reference = reference{new(groupName(gatewayGroup)), kindGateway, objectName(g.name)}
+			ref.Namespace = namespaceName(g.namespace)
+			refs = append(refs, ref)
+		}
+	}
+	return refs
+}
+
+// attachRoute attaches a route to the listeners of a parent that take it. If none does, the one that came closest gives the reason.
+func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent) *problem {
+	var isSelected, isAllowed, sharesHost, isAttached bool
+	for _, l := range p.listeners {
+		if ref.SectionName != "" && ref.SectionName != l.spec.Name || ref.Port != 0 && ref.Port != l.spec.Port {
+			continue
+		}
+		isSelected = true
+		if !slices.Contains(l.kinds, r.kind) || !t.admitsNamespace(&l.spec.AllowedRoutes.Namespaces, p.object, r.namespace) {
+			continue
+		}
+		isAllowed = true
+		hosts := intersectHosts(l.spec.Hostname, r.hostnames)
+		if len(hosts) == 0 {
+			continue
+		}
+		sharesHost = true
+		if len(t.byKind[kindGRPCRoute]) > 0 && !l.claimHosts(r.kind, hosts) {
+			continue
+		}
+		if isAttached = true; !slices.Contains(r.listeners, l) {
+			r.listeners = append(r.listeners, l)
+		}
+	}
+	switch {
+	case isAttached:
+		return nil
+	case sharesHost:
+		return problemf("HostnameConflict", "an HTTPRoute and a GRPCRoute cannot share a host on a listener, and the other is older")
+	case isAllowed:
+		return problemf("NoMatchingListenerHostname", "no listener takes any of the route's hostnames")
+	case isSelected:
+		return problemf("NotAllowedByListeners", "no listener admits a %s from namespace %s", r.kind, r.namespace)
+	case len(p.listeners) == 0:
+		return problemf("NoMatchingParent", "%v is not accepted", p.objectID)
+	}
+	return problemf("NoMatchingParent", "no listener has this sectionName and port")
+}
+
+// claimHosts keeps HTTPRoutes and GRPCRoutes apart, whose rules the API forbids to merge.
+func (l *listenerState) claimHosts(kind string, hosts []hostname) bool {
+	own, other := &l.httpHosts, &l.grpcHosts
+	if kind == kindGRPCRoute {
+		own, other = other, own
+	}
+	if slices.ContainsFunc(hosts, other.overlaps) {
+		return false
+	}
+	for _, host := range hosts {
+		own.addHost(host)
+	}
+	return true
+}
+
+func (t *translator) reportRoute(r *routeState, attachments []attachment) {
+	var unsupported, partly *problem
+	switch newer := t.refused[r.objectID]; {
+	case r.failingRules > 0 && r.failingRules == r.rules:
+		unsupported = problemf("UnsupportedValue", "all requests get 500: %s", strings.Join(r.unsupported, "; "))
+	case newer != nil:
+		partly = problemf("UnsupportedValue", "Fall Back to the last valid value: %v", newer.err)
+	case len(r.unsupported) > 0:
+		partly = problemf("UnsupportedValue", "Dropped Rule or backend, whose requests get 500: %s", strings.Join(r.unsupported, "; "))
+	}
+	if unsupported == nil {
+		for _, l := range r.listeners {
+			l.attachedRoutes++
+		}
+	}
+	parents := make([]ParentStatus, len(attachments))
+	for i, a := range attachments {
+		rejection := cmp.Or(a.rejection, unsupported)
+		conditions := append(make(Conditions, 0, 2), t.newCondition(r.object, conditionAccepted, rejection))
+		if r.err == nil {
+			conditions = append(conditions, t.newCondition(r.object, conditionResolvedRefs, r.unresolved))
+		}
+		if rejection == nil && partly != nil {
+			conditions = append(conditions, t.newTrueCondition(r.object, "PartiallyInvalid", partly))
+		}
+		ref := ParentRef{
+			Group: gatewayGroup, Kind: string(a.ref.Kind), Namespace: string(a.ref.Namespace), Name: string(a.ref.Name),
+			SectionName: string(a.ref.SectionName), Port: uint16(a.ref.Port),
+		}
+		parents[i] = ParentStatus{ref, t.options.ControllerName, conditions}
+	}
+	t.setStatus(r.object, Status{Parents: parents})
+}

@@ -1,0 +1,185 @@
+package kube
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// Snapshot is all that is known at one moment. The order of its elements does not matter, except that of two valid objects with
+// the same key the later counts.
+type Snapshot struct {
+	// Objects may include invalid ones. A valid object with the same key is then taken as the last good value, and served.
+	Objects []Object
+
+	// Services are the backends. Only their ports and types are read.
+	Services []clusterparts.Service
+
+	// ListenErrors holds, by name, the listeners of an earlier translation whose addresses could not be bound. They are left out.
+	ListenErrors map[string]error
+
+	// Time is the LastTransitionTime of all conditions.
+	Time time.Time
+}
+
+// Translation is what a snapshot means.
+type Translation struct {
+	// Spec has a listener "Gateway/namespace/name/listener", or "ListenerSet/...", for each listener that can be served. If that has
+	// several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for each rule, where rule is the
+	// name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in
+	// "@listener", only if its listeners must connect to a backend with different TLS settings.
+	Spec gateway.Spec
+
+	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways, ListenerSets and
+	// Ingresses of this controller.
+	Statuses map[string]Status
+
+	// Warnings name the faults of invalid objects, the fields that are not honoured, and problems for which no status has room.
+	Warnings []clusterparts.FieldError
+}
+
+// Translate turns a snapshot into what a gateway serves, and into the status that the objects have once it does. It depends on
+// nothing but its arguments, and takes time in proportion to their size. It fails only if the options are invalid or ExtendSpec
+// fails; no object can make it fail, nor gateway.NewRoutes afterwards.
+func Translate(snapshot Snapshot, options Options) (*Translation, error) {
+	options, err := checkOptions(options)
+	if err != nil {
+		return nil, err
+	}
+	t := &translator{
+		options: options, now: snapshot.Time.UTC().Truncate(time.Second), listenErrors: snapshot.ListenErrors,
+		result:  &Translation{Statuses: make(map[string]Status, len(snapshot.Objects))},
+		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{},
+	}
+	t.indexSnapshot(snapshot)
+	t.indexGrants()
+	t.indexPolicies()
+	t.translateIngresses()
+	t.translateGateways()
+	t.translateRoutes()
+	t.reportGateways()
+	t.reportPolicies()
+	if options.ExtendSpec != nil {
+		if err := options.ExtendSpec(&t.result.Spec); err != nil {
+			return nil, fmt.Errorf("kube: extending the spec: %w", err)
+		}
+	}
+	return t.result, nil
+}
+
+// translator is the state of one Translate.
+type translator struct {
+	options      Options
+	now          time.Time
+	listenErrors map[string]error
+	result       *Translation
+
+	objects  map[objectID]*object // invalid ones only where there is no valid one
+	refused  map[objectID]*object // all invalid ones
+	byKind   map[string][]*object // objects, from the oldest
+	services map[objectID]*clusterparts.Service
+	grants   map[grant]bool
+
+	policies        []*tlsPolicy
+	policyByTarget  map[policyKey]*tlsPolicy  // the winners
+	servicePolicies map[objectID][]*tlsPolicy // also the losers
+
+	gateways         []*gatewayState
+	parents          map[objectID]*parent
+	ports            map[portKey]*sharedPort
+	ingressListeners map[string]bool // by name
+}
+
+func (t *translator) indexSnapshot(snapshot Snapshot) {
+	t.objects, t.refused = make(map[objectID]*object, len(snapshot.Objects)), map[objectID]*object{}
+	for _, o := range snapshot.Objects {
+		if o := o.content(); o.err == nil {
+			t.objects[o.objectID] = o
+		} else {
+			t.refused[o.objectID] = o
+		}
+	}
+	for _, o := range slices.SortedFunc(maps.Values(t.refused), compareAge) {
+		t.result.Warnings = appendFieldErrors(t.result.Warnings, o.String(), o.err)
+		if t.objects[o.objectID] == nil {
+			t.objects[o.objectID] = o
+		}
+	}
+	t.byKind = map[string][]*object{}
+	for _, o := range t.objects {
+		t.byKind[o.kind] = append(t.byKind[o.kind], o)
+	}
+	for _, objects := range t.byKind {
+		slices.SortFunc(objects, compareAge)
+	}
+	t.services = make(map[objectID]*clusterparts.Service, len(snapshot.Services))
+	for i := range snapshot.Services {
+		s := &snapshot.Services[i]
+		t.services[objectID{kindService, s.Namespace, s.Name}] = s
+	}
+}
+
+// validBody returns the body of an object, or nil if the object is missing or invalid.
+func (t *translator) validBody(id objectID) any {
+	if o := t.objects[id]; o != nil && o.err == nil {
+		return o.body
+	}
+	return nil
+}
+
+// problemIfInvalid is nil for a valid object.
+func problemIfInvalid(o *object, reason string) *problem {
+	if o.err == nil {
+		return nil
+	}
+	return problemf(reason, "%v", o.err)
+}
+
+func (t *translator) warn(o *object, path, format string, args ...any) {
+	warning := clusterparts.FieldError{Object: o.String(), Path: path, Reason: fmt.Sprintf(format, args...)}
+	t.result.Warnings = append(t.result.Warnings, warning)
+}
+
+// warnOfKeys names each key of a map of options.
+func (t *translator) warnOfKeys(o *object, path string, options map[string]string) {
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		t.warn(o, path+"."+key, "is not honoured")
+	}
+}
+
+func appendFieldErrors(list []clusterparts.FieldError, object string, err error) []clusterparts.FieldError {
+	var errs validation.FieldErrors
+	errs.AddErrors("", err)
+	for _, fault := range errs.Faults {
+		list = append(list, clusterparts.FieldError{Object: object, Path: fault.Path, Reason: fault.Reason})
+	}
+	return list
+}
+
+// addRoute passes a route through the application's hook into the Spec.
+func (t *translator) addRoute(source *object, rule string, route gateway.Route) {
+	routes := &t.result.Spec.Routes
+	*routes = append(*routes, route)
+	if t.options.ExtendRoute == nil {
+		return
+	}
+	added := &(*routes)[len(*routes)-1]
+	if err := t.options.ExtendRoute(Object{source}, rule, added); err != nil {
+		t.warn(source, "", "route %s answers 500: %v", route.Name, err)
+		*added = failingRoute(route, err.Error())
+	}
+}
+
+// failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less specific one,
+// which may lead to the same backend without the checks.
+func failingRoute(route gateway.Route, reason string) gateway.Route {
+	return gateway.Route{
+		Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, OneLabelWildcards: route.OneLabelWildcards,
+		Matches: route.Matches, Backends: []gateway.Backend{{Invalid: "failing closed: " + reason}},
+	}
+}
