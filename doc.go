@@ -10,7 +10,7 @@
 //   - membership discovers members and detects their failures
 //   - scheduler places pods on nodes, and explains why a pod does not fit; scheduler/loop drives it from watches
 //   - service computes endpoints from services and pods; service/proxy serves them at virtual addresses, in the kernel or
-//     in user space
+//     in user space; service/gateway takes HTTP and other traffic to them from outside
 //   - dns serves the names of services, and forwards other queries
 //   - netpolicy evaluates and enforces network policies, and names the rule behind each decision
 //

@@ -1,2 +1,69 @@
-// Package gateway takes requests from outside to the endpoints of services.
+// Package gateway takes requests from outside to the endpoints of services: a reverse proxy, load balancer and API gateway for HTTP,
+// gRPC, WebSocket, TLS, TCP and UDP.
+//
+//	routes, err := gateway.NewRoutes(gateway.Spec{
+//		Listeners: []gateway.Listener{{Addr: ":8080"}},
+//		Routes: []gateway.Route{
+//			{Name: "api", Matches: []gateway.Match{{Prefix: "/api"}}, Backends: []gateway.Backend{{Service: "shop/api"}}},
+//			{Name: "site", Backends: []gateway.Backend{{Addrs: []string{"10.0.0.7:80", "10.0.0.8:80"}}}},
+//		},
+//	})
+//	g, err := gateway.Open(gateway.Config{Routes: routes})
+//	defer g.Close()
+//	err = g.Follow(ctx, tracker.Watch) // the endpoints of shop/api
+//
+// Package [github.com/clusterparts/clusterparts/service/gateway/kube] makes the routes from Ingress and Gateway API manifests.
+// A [Gateway] is also an http.Handler for a server of your own.
+//
+// # Configuration is a value
+//
+// [NewRoutes] checks a whole [Spec] and compiles it into immutable [Routes]; [Gateway.SetRoutes] swaps them in one step, under load.
+// Sockets, connections to backends, health, limits, usage and upgraded connections belong to the gateway, and outlast the swap.
+//
+// # Where to find what
+//
+//	to                                              use
+//	choose a route                                  Listener.Host, Route.Hosts, Match
+//	terminate TLS, or ask for client certificates   ServerTLS, Config.GetCertificate
+//	pass TLS, TCP or UDP through                    StreamRoute
+//	change a request or response                    HeaderChanges, Rewrite, Redirect, CORS, Compression, Route.GRPCWeb
+//	release a canary, switch blue and green         Backend.Weight, StickyCookie; a second Route with Match.Headers or Cookies
+//	try something out                               Mirror, Fault
+//	spread the load                                 Balance
+//	survive failing endpoints                       HealthCheck, Ejection, Retry, Timeouts
+//	secure the way to a backend                     BackendTLS
+//	admit only known clients                        Auth, Consumer, JWT
+//	limit them, and bill them                       RateLimit, Quota, Counter, Gateway.TakeUsage
+//	version an API                                  Match.Prefix, Headers or MediaType; Deprecation
+//	answer from several services                    Aggregate
+//	see what happens                                Config.AccessLog, Gateway.Stats, Gateway.Endpoints, Gateway.Explain
+//
+// # What a backend gets
+//
+// Method, Host, path and query arrive byte for byte, unless the route rewrites them. The body is streamed, with framing of the
+// gateway's own. Hop-by-hop headers are removed. X-Forwarded-For, -Proto, -Host and -Port, [HeaderClientCert] and [HeaderConsumer] are
+// the gateway's word: a client's are dropped, as are Forwarded and X-Real-IP. Only Config.TrustedProxies may pass on their own, except
+// for HeaderConsumer. A valid W3C traceparent and its tracestate are passed on unchanged.
+//
+// # The gateway's own answers
+//
+// They hold the status and its standard text. The reason is in the access log. A gRPC client gets the matching gRPC status.
+//
+//	400  a dot segment, plain or encoded; a path such as "//admin" that leads to another route if a server reads it leniently
+//	401  no valid credentials; 403 if they do not suffice
+//	404  no listener or no route
+//	405  CONNECT; only configured backends are ever dialed
+//	408  an upload below Limits.UploadRate
+//	413  a body above Route.MaxRequestBody
+//	421  the TLS connection was made for another listener; browsers then open a new one
+//	429  a rate limit or quota
+//	500  a route without backend, or an invalid backend
+//	502  a response that is not HTTP, or too large
+//	503  no usable endpoint, or all connections failed
+//	504  a timeout
+//
+// Paths are compared by case, so a route with Auth does not protect "/ADMIN" on a backend that ignores case. Put Auth on the route that
+// takes the rest, and list what is public.
+//
+// HTTP/3, WebSocket over HTTP/2 and caching are not included. DESIGN.md explains the implementation and the rejected alternatives.
 package gateway
