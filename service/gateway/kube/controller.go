@@ -42,6 +42,7 @@ type Controller struct {
 	applying     sync.Mutex        // held across SetRoutes and the hooks, so that an older snapshot never replaces a newer one
 	published    map[string]Status // what statuses holds
 	listenErrors map[string]error  // of the routes that are served
+	appliedAt    time.Time
 
 	mu       sync.Mutex
 	objects  map[string]Object // the last valid value of each
@@ -176,13 +177,17 @@ func (c *Controller) wakeFollower() {
 // A bad object or an address that cannot be bound is no error: it shows in the status or in Warnings, and all else is served. After
 // an error, which comes from ExtendSpec, from options that do not fit the gateway, or from a closed gateway, the old routes and
 // statuses stay.
-func (c *Controller) Sync(rev uint64) error {
+func (c *Controller) Sync(rev uint64) error { return c.syncRoutes(rev, 0) }
+
+// syncRoutes tries failed addresses again only if the last try is at least rebindAfter ago.
+func (c *Controller) syncRoutes(rev uint64, rebindAfter time.Duration) error {
 	c.applying.Lock()
 	defer c.applying.Unlock()
 	if c.isClosed() {
 		return errClosed
 	}
-	if snapshot, isDue := c.takeSnapshot(len(c.listenErrors) > 0); isDue {
+	if snapshot, isDue := c.takeSnapshot(len(c.listenErrors) > 0 && time.Since(c.appliedAt) >= rebindAfter); isDue {
+		c.appliedAt = snapshot.Time
 		translation, err := c.applySnapshot(snapshot)
 		if err != nil {
 			c.mu.Lock()
@@ -267,7 +272,7 @@ func (c *Controller) syncChanges(ctx context.Context, revisions <-chan uint64) e
 			changed, due = c.changed, timer.C
 		case <-changed:
 		case <-due:
-			err := c.Sync(rev)
+			err := c.syncRoutes(rev, retryInterval) // each change of endpoints may bring a revision
 			if errors.Is(err, clusterparts.ErrClosed) {
 				return err
 			}

@@ -210,6 +210,26 @@ func TestFollow(t *testing.T) {
 	})
 }
 
+func TestTakenPortDoesNotMakeEachRevisionARebuild(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := newTestbed(t, Options{})
+		must(b.net.Host("gateway").Listen(t.Context(), "tcp", ":80"))
+		var objects watch.Set[Object]
+		var services watch.Set[clusterparts.Service]
+		objects.Put("gw", decodeAll(plainGateway)[0], 0)
+		objects.Sync(0)
+		go b.Follow(t.Context(), objects.Watch, services.Watch)
+		for rev := range uint64(20) {
+			services.Put("default/a", newService("default/a"), rev+1)
+			services.Sync(rev + 1)
+			time.Sleep(retryInterval / 40)
+		}
+		if reloads := b.Stats().Reloads; reloads != 1 {
+			t.Errorf("%d reloads", reloads)
+		}
+	})
+}
+
 func TestFollowEnds(t *testing.T) {
 	failure := errors.New("broken")
 	for _, want := range []error{nil, failure, clusterparts.ErrClosed} {

@@ -33,6 +33,7 @@
 //   - An object without a creationTimestamp is younger than all that have one. Objects of the same age go by namespace/name.
 //   - Regular expressions are RE2, must match the whole value, and come after all prefixes but "/".
 //   - Filters run in the order that [gateway.Route] gives, whatever their order in the manifest.
+//   - A timeout of more than a minute also replaces the gateway's limits on silence for that rule. A timeout of 0s leaves them.
 //   - retry.attempts defaults to 2. POST and PATCH are not sent again once they may have arrived.
 //   - A BackendTLSPolicy applies to HTTPRoutes, GRPCRoutes, Ingresses, mirrors, and TLSRoutes on listeners that terminate TLS. A port
 //     with the appProtocol https or kubernetes.io/wss gets no HTTP requests without one. Authorities come from the key ca.crt of a

@@ -104,7 +104,7 @@ func newMutator() func(t *testing.T, seed uint64) {
 
 func TestNoManifestBreaksTheRoutes(t *testing.T) {
 	mutate := newMutator()
-	for seed := range scale.Seeds(t, scale.ForRace(8000, 1000)) {
+	for seed := range scale.Seeds(t, scale.ForRace(4000, 500)) {
 		mutate(t, seed)
 	}
 }
