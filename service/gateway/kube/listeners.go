@@ -54,7 +54,9 @@ func (t *translator) translateListeners(owner *parent, specs []listenerSpec) {
 		t.resolveListenerTLS(l, path)
 		l.resolveRouteKinds()
 	}
-	markIndistinctListeners(supported)
+	if owner.kind == kindGateway { // a ListenerSet's go by precedence, so one that loses its port spoils no other
+		markIndistinctListeners(supported)
+	}
 	for _, l := range supported {
 		// One that lacks a certificate claims its host too, or else a younger listener could take it over meanwhile.
 		if l.conflict == nil {

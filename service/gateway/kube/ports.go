@@ -32,7 +32,7 @@ func protocolFamily(protocol string) string {
 	return protocol
 }
 
-// markIndistinctListeners finds the conflicts among the listeners of one object. The API forbids to pick a winner there.
+// markIndistinctListeners finds the conflicts among the listeners of one Gateway. The API forbids to pick a winner there.
 func markIndistinctListeners(listeners []*listenerState) {
 	for _, l := range listeners {
 		for _, other := range listeners {
