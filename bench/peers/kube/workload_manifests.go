@@ -220,14 +220,21 @@ func (s *scenario) createAutoscaler() {
 	if slices.ContainsFunc(metrics, func(m object) bool { return m["type"] == "External" }) {
 		fewest = s.oneOf(nil, 0, 0)
 	}
+	// Both directions have the same longest period. Otherwise Kubernetes forgets changes that the longer one still needs.
+	longest := one(s.draw, 15, 60, 100)
+	policy := func(kind string, value, period int) object {
+		return object{"type": kind, "value": value, "periodSeconds": period}
+	}
 	rules := func() object {
-		policy := func(kind string, value int) object {
-			return object{"type": kind, "value": value, "periodSeconds": s.oneOf(15, 60, 100)}
+		policies := s.oneOf([]object{policy("Pods", 1, longest)}, []object{policy("Percent", 50, longest), policy("Pods", 2, 15)},
+			[]object{policy("Percent", 50, 15), policy("Pods", 2, longest)})
+		if longest == 15 {
+			policies = s.oneOf(nil, policies)
 		}
 		return object{
 			"stabilizationWindowSeconds": s.oneOf(nil, 0, 0, 45, 100), "tolerance": s.oneOf(nil, nil, "0", "0.25"),
 			"selectPolicy": s.oneOf(nil, nil, nil, nil, "Min", "Min", "Disabled"),
-			"policies":     s.oneOf(nil, []object{policy("Pods", 1)}, []object{policy("Percent", 50), policy("Pods", 2)}),
+			"policies":     policies,
 		}
 	}
 	s.applyManifest("autoscaling/v2", "HorizontalPodAutoscaler", object{"name": workloadName}, object{

@@ -130,6 +130,18 @@ func (s *scenario) overlooksRollout() bool {
 		})
 }
 
+// settlesEarly reports whether a StatefulSet has just taken a template as rolled out while it has too many pods. Kubernetes then
+// also counts those that it is about to remove.
+func (s *scenario) settlesEarly() bool {
+	set, err := s.api.client.AppsV1().StatefulSets(metav1.NamespaceDefault).Get(s.ctx, workloadName, metav1.GetOptions{})
+	if err != nil {
+		return false
+	}
+	before := s.settled
+	s.settled = set.Status.CurrentRevision
+	return before != s.settled && len(s.listPods()) > int(*set.Spec.Replicas)
+}
+
 func describeJob(j *batch.Job) string {
 	holds := func(t batch.JobConditionType) bool {
 		return slices.ContainsFunc(j.Status.Conditions, func(c batch.JobCondition) bool { return c.Type == t && c.Status == v1.ConditionTrue })

@@ -58,7 +58,8 @@ type scenario struct {
 	autoscaled bool
 	exported   bool // manifests are recorded as the API server returns them
 	spec       object
-	versions   int // of the template so far
+	versions   int    // of the template so far
+	settled    string // the current revision of a StatefulSet, when last observed
 	podSpec    object
 	load       map[string]int64
 	step       *workloadStep
@@ -101,7 +102,7 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		intended = intended || s.updatesAroundUnwantedNode()
 		s.passTime(settlingTime)
 		s.observeState()
-		if intended = intended || s.updatesAroundUnwantedNode() || s.overlooksRollout(); !intended {
+		if intended = intended || s.updatesAroundUnwantedNode() || s.overlooksRollout() || s.settlesEarly(); !intended {
 			steps = append(steps, s.step)
 		}
 	}
