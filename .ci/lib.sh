@@ -20,22 +20,24 @@ step() {
 }
 
 # step_in_background NAME COMMAND...: a step that runs beside the following ones, until await_background shows its output.
-# It gets a process group of its own, so that it ends with the script.
+# Each gets a process group of its own, so that it ends with the script.
+background_pids=() background_logs=()
 step_in_background() {
-	background_log=$(mktemp)
+	background_logs+=("$(mktemp)")
 	set -m
-	step "$@" >"$background_log" 2>&1 </dev/null &
-	background_pid=$!
+	step "$@" >"${background_logs[-1]}" 2>&1 </dev/null &
+	background_pids+=($!)
 	set +m
-	trap 'kill -- "-$background_pid" 2>/dev/null || true; rm -f "$background_log"' EXIT
+	trap 'kill -- "${background_pids[@]/#/-}" 2>/dev/null || true; rm -f "${background_logs[@]}"' EXIT
 }
 
 await_background() {
-	local status=0
-	wait "$background_pid" || status=$?
+	local pid status=0
+	for pid in "${background_pids[@]}"; do wait "$pid" || status=$?; done
 	trap - EXIT
-	cat "$background_log"
-	rm -f "$background_log"
+	cat "${background_logs[@]}"
+	rm -f "${background_logs[@]}"
+	background_pids=() background_logs=()
 	[ $status = 0 ] || exit 1
 }
 
@@ -53,6 +55,29 @@ each_module() { # COMMAND...: in every module's folder
 nested() { # COMMAND...: in every nested module's folder
 	local m
 	for m in $(modules | grep -vx .); do (cd "$m" && "$@") || return 1; done
+}
+
+# The package that runs the Gateway API's conformance suite has steps of its own: it mostly waits, and it links Kubernetes'
+# client libraries, which only .ci/nightly compiles a second time for -race.
+conformance_dir=service/gateway/conformance
+
+without_conformance() { # COMMAND...: with the module's other packages as its last arguments
+	local packages
+	packages=$(go list ./... | grep -v "/$conformance_dir\$") && "$@" $packages
+}
+
+conformance() { go test -C "$conformance_dir" "$@" .; } # FLAG...
+
+# The ordinary user may be unable to read the module cache, and gets a copy of the CRDs.
+conformance_as_ordinary_user() {
+	local dir status=0
+	[ "$(id -u)" = 0 ] || { echo "all of this ran as an ordinary user"; return 0; }
+	dir=$(mktemp -d)
+	cp "$(go list -C "$conformance_dir" -m -f '{{.Dir}}' sigs.k8s.io/gateway-api)"/config/crd/experimental/*.yaml "$dir" &&
+		conformance -c -ldflags=-w -o "$dir/as-user.test" && chmod -R a+rX "$dir" &&
+		(cd "$dir" && setpriv --reuid=65534 --regid=65534 --clear-groups env HOME=/tmp TMPDIR=/tmp ./as-user.test -crds .) || status=1
+	rm -rf "$dir"
+	return $status
 }
 
 install_tools() {
@@ -107,7 +132,7 @@ race() { race_with_bubbles && race_without_bubbles; }
 
 race_with_bubbles() {
 	local bubbles
-	bubbles=$(packages_with_bubbles) && race_of -cpu=1 $bubbles && nested race_of -cpu=1 ./...
+	bubbles=$(packages_with_bubbles) && race_of -cpu=1 $bubbles && nested without_conformance race_of -cpu=1
 }
 
 race_without_bubbles() {
@@ -116,7 +141,8 @@ race_without_bubbles() {
 }
 
 packages_with_bubbles() {
-	go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e testdata/ | xargs -n1 dirname | sort -u | sed 's,^,./,')
+	go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e "^$conformance_dir/" -e testdata/ |
+		xargs -n1 dirname | sort -u | sed 's,^,./,')
 }
 
 # race_of -FLAG=VALUE… PACKAGE…: go test -race. Two faults outside this project fail it now and then: the detector's own crash
