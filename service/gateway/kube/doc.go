@@ -25,8 +25,9 @@
 //   - A rule with an ExtensionRef or ExternalAuth filter answers 500, and its route's status says so. The same holds for the share
 //     of a backendRef with any filter but those for headers and URLRewrite. Use Options.ExtendRoute for authentication.
 //   - Annotations of other ingress controllers, TLS options, the labels and annotations in spec.infrastructure, and
-//     sessionPersistence by header are named in [Controller.Warnings], and the object is served without them. Look there before
-//     moving Ingresses whose annotations restrict access.
+//     sessionPersistence by header are named in [Controller.Warnings], and the object is served without them.
+//   - An Ingress answers 500 if the name of such an annotation shows that it restricts access, as "auth-url" does. Snippets, plugins
+//     and middlewares are not recognized, so look at the warnings before moving Ingresses that have them.
 //
 // # Where the specifications leave a choice
 //

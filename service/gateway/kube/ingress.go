@@ -128,11 +128,25 @@ func (t *translator) addIngressListeners(certificates []tls.Certificate) (names 
 // otherControllers are parts of the prefixes of annotations that tell some ingress controller what to do.
 var otherControllers = []string{"ingress", "nginx", "haproxy", "traefik", "konghq", "contour", "apisix", "gke.io", "zalando", "cilium"}
 
+// accessRules are parts of the names of those that say who may send requests.
+var accessRules = []string{"auth", "source-range", "whitelist", "allowlist", "allow-list", "denylist", "deny-list"}
+
+func containsOneOf(s string, parts []string) bool {
+	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(s, part) })
+}
+
+// classifyAnnotation reports whether an annotation is for another controller, and whether it restricts access there.
+func classifyAnnotation(key string) (isForeign, restrictsAccess bool) {
+	prefix, name, _ := strings.Cut(key, "/")
+	isForeign = containsOneOf(prefix, otherControllers) || strings.HasPrefix(key, "kubernetes.io/ingress.") && key != annotationClass
+	return isForeign, isForeign && containsOneOf(name, accessRules)
+}
+
 func (t *translator) warnOfAnnotations(o *object) {
 	for _, key := range slices.Sorted(maps.Keys(o.annotations)) {
-		prefix, _, _ := strings.Cut(key, "/")
-		isForeign := slices.ContainsFunc(otherControllers, func(part string) bool { return strings.Contains(prefix, part) })
-		if isForeign || strings.HasPrefix(key, "kubernetes.io/ingress.") && key != annotationClass {
+		if isForeign, restrictsAccess := classifyAnnotation(key); restrictsAccess {
+			t.warn(o, "metadata.annotations."+key, "restricts access in another controller, so the Ingress answers 500 until it is removed")
+		} else if isForeign {
 			t.warn(o, "metadata.annotations."+key, "is meant for another controller, and is not honoured")
 		}
 	}
@@ -219,6 +233,11 @@ func (t *translator) buildIngressBackend(o *object, path string, spec *ingressBa
 	}
 	if backend.Invalid != "" {
 		t.warn(o, path, "answers 500: %s", backend.Invalid)
+	}
+	for key := range o.annotations {
+		if _, restrictsAccess := classifyAnnotation(key); restrictsAccess {
+			return gateway.Backend{Invalid: "an annotation of another controller restricts access"}
+		}
 	}
 	return backend
 }

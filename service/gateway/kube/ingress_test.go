@@ -119,3 +119,12 @@ func TestIngressesMerge(t *testing.T) {
 	b.expectAnswers("http://bare/ => c", "http://else/ => a")
 	b.expectFacts("warning Ingress default/a spec.rules[0].http.paths[2].backend", "warning Ingress default/d spec.defaultBackend")
 }
+
+func TestIngressThatAnotherControllerWouldGuardIsNotServed(t *testing.T) {
+	b := newIngressTestbed(t)
+	for host, annotation := range map[string]string{"open": "proxy-body-size", "login": "auth-url", "office": "whitelist-source-range"} {
+		b.apply(fmt.Sprintf("{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: %s, annotations: {%s: x}}, spec: {rules: [%s]}}",
+			host, "nginx.ingress.kubernetes.io/"+annotation, hostRule(host, "Prefix / a")))
+	}
+	b.expectAnswers("http://open/ => a", "http://login/ => 500", "http://office/ => 500")
+}
