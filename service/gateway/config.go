@@ -92,6 +92,7 @@ type Limits struct {
 	UDPIdle time.Duration
 
 	// Connect is the time to connect to an endpoint, with TLS, before the next is tried. Default 3 s, which covers one lost SYN.
+	// An HTTP/2 endpoint has as long again for its preface.
 	Connect time.Duration
 
 	// BackendKeepAlive is how long an unused HTTP/1.1 connection to a backend is kept. Default 4 s, less than the 5 s of Node.js

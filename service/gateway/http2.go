@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -48,13 +49,44 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 		socket.Close()
 		return nil, errors.New("the endpoint does not offer HTTP/2")
 	}
-	return &http2Socket{conn, socket, context.AfterFunc(p.ctx, func() { socket.Close() })}, nil
+	s := &http2Socket{Conn: conn, socket: socket, stopClose: context.AfterFunc(p.ctx, func() { socket.Close() })}
+	s.reader = bufio.NewReaderSize(conn, 16)
+	s.awaitPreface = sync.OnceValue(func() error {
+		timer := time.AfterFunc(p.endpoint.upstream.gateway.limits.Connect, func() { socket.Close() })
+		_, err := s.reader.Peek(1)
+		if !timer.Stop() {
+			return errNoPreface
+		}
+		return err
+	})
+	return s, nil
 }
 
+var errNoPreface = errors.New("the endpoint has not begun HTTP/2 within Limits.Connect")
+
+// http2Socket lets nothing follow the client's preface until the server has begun its own. A server that stops listening resets
+// the connections that it has not yet accepted, and a request that was written to one could not be told from one that was applied.
 type http2Socket struct {
 	net.Conn
-	socket    net.Conn
-	stopClose func() bool
+	socket       net.Conn
+	stopClose    func() bool
+	reader       *bufio.Reader
+	awaitPreface func() error
+}
+
+func (s *http2Socket) Write(p []byte) (int, error) {
+	n, err := s.Conn.Write(p)
+	if err != nil {
+		return n, err
+	}
+	return n, s.awaitPreface()
+}
+
+func (s *http2Socket) Read(p []byte) (int, error) {
+	if err := s.awaitPreface(); err != nil {
+		return 0, err
+	}
+	return s.reader.Read(p)
 }
 
 func (s *http2Socket) Close() error {
