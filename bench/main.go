@@ -6,7 +6,7 @@
 //
 // Areas: embed, raftstore (with the parts raftstore-watch and raftstore-state, which can be named alone), membership (with
 // membership-serf and membership-paused), scheduler, service (with service-kube and service-tracker), dns, netpolicy,
-// cluster; none named: all.
+// cluster, gateway; none named: all.
 // The exit status is 1 where a row misses its bar, else 2 where a peer is missing and a row could not be judged.
 package main
 
@@ -27,7 +27,7 @@ import (
 )
 
 // rows are all comparisons, by area.
-var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, schedulerKubeRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows())
+var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, schedulerKubeRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows())
 
 // quickRounds is the number of rounds with -quick.
 const quickRounds = 3

@@ -1,0 +1,219 @@
+// Proxy is the single-core server of the gateway rows: ours, or a bare httputil.ReverseProxy.
+//
+// Its arguments are the address to serve, the backends' addresses joined by commas, the number of hosts, and the access log.
+// It prints a figure at startup and for each line of input.
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts/bench/contender"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+const routesPerHost = 10
+
+type settings struct {
+	addr      string
+	backends  []string
+	hosts     int
+	accessLog string
+}
+
+func main() {
+	runtime.GOMAXPROCS(1)
+	contender.Main(map[string]contender.Work{
+		"ours": withSettings(serveOurs), "reload": withSettings(serveAndReload), "bare": withSettings(serveBare),
+		"match": withSettings(timeMatches), "match-allocations": withSettings(countMatchAllocations),
+	})
+}
+
+func withSettings(work func(settings) error) contender.Work {
+	return func(_ context.Context, args []string) (contender.Figures, error) {
+		hosts, err := strconv.Atoi(args[2])
+		if err == nil {
+			err = work(settings{addr: args[0], backends: strings.Split(args[1], ","), hosts: hosts, accessLog: args[3]})
+		}
+		return contender.Figures{}, err
+	}
+}
+
+// runTurns calls turn and prints its figure, at once and for each line of input.
+func runTurns(turn func() (float64, error)) error {
+	for lines := bufio.NewScanner(os.Stdin); ; {
+		figure, err := turn()
+		if err != nil {
+			return err
+		}
+		if fmt.Println(figure); !lines.Scan() {
+			return lines.Err()
+		}
+	}
+}
+
+// releaseGarbage is a turn after which the resident memory is what the process needs.
+func releaseGarbage() (float64, error) {
+	runtime.GC() // a sync.Pool takes two collections to empty
+	debug.FreeOSMemory()
+	return 0, nil
+}
+
+// newSpec returns routes that each have a rate limit by client address, which never refuses. No two versions have a route in common.
+func newSpec(s settings, version int) gateway.Spec {
+	spec := gateway.Spec{Listeners: []gateway.Listener{{Name: "http", Addr: s.addr}}}
+	for host := range s.hosts {
+		for path := range routesPerHost {
+			spec.Routes = append(spec.Routes, gateway.Route{
+				Name:       fmt.Sprintf("h%d-r%d-v%d", host, path, version),
+				Hosts:      []string{fmt.Sprintf("h%d.example.test", host)},
+				Matches:    []gateway.Match{{Prefix: fmt.Sprintf("/api/r%d/", path)}},
+				Backends:   []gateway.Backend{{Addrs: s.backends}},
+				RateLimits: []gateway.RateLimit{{Name: "clients", By: gateway.RequestKey{Address: true}, Requests: 1_000_000}},
+			})
+		}
+	}
+	return spec
+}
+
+// withGateway serves with an access log in JSON, which is written at once for each request.
+func withGateway(s settings, use func(*gateway.Gateway) error) error {
+	routes, err := gateway.NewRoutes(newSpec(s, 0))
+	if err != nil {
+		return err
+	}
+	log, err := os.Create(s.accessLog)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(slog.NewJSONHandler(log, nil))})
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(g), g.Close())
+}
+
+func serveOurs(s settings) error {
+	return withGateway(s, func(*gateway.Gateway) error { return runTurns(releaseGarbage) })
+}
+
+// serveAndReload replaces all routes in each turn, whose figure is the milliseconds for checking, compiling and storing them.
+func serveAndReload(s settings) error {
+	current, next := newSpec(s, 0), newSpec(s, 1)
+	return withGateway(s, func(g *gateway.Gateway) error {
+		return runTurns(func() (float64, error) {
+			start := time.Now()
+			routes, err := gateway.NewRoutes(next)
+			if err == nil {
+				err = g.SetRoutes(routes)
+			}
+			current, next = next, current
+			return time.Since(start).Seconds() * 1000, err
+		})
+	})
+}
+
+// newMatchPass returns a function that matches a request for each route, in random order, so that the table is not in the
+// processor's nearest caches. The request itself is, as in a server that has just parsed it.
+func newMatchPass(s settings) (pass func() error, matches float64, err error) {
+	spec := newSpec(s, 0)
+	routes, err := gateway.NewRoutes(spec)
+	if err != nil {
+		return nil, 0, err
+	}
+	type question struct{ host, path, route string }
+	var questions []question
+	for _, i := range rand.Perm(len(spec.Routes)) {
+		r := spec.Routes[i]
+		questions = append(questions, question{strings.Clone(r.Hosts[0]), r.Matches[0].Prefix + "items/42", r.Name})
+	}
+	request := &http.Request{Method: http.MethodGet, URL: &url.URL{}, Header: http.Header{}}
+	return func() error {
+		for _, q := range questions {
+			request.Host, request.URL.Path = q.host, q.path
+			if route, _ := routes.Match("http", request); route != q.route {
+				return fmt.Errorf("%s%s matches %q, want %q", q.host, q.path, route, q.route)
+			}
+		}
+		return nil
+	}, float64(len(questions)), nil
+}
+
+// timeMatches has the nanoseconds of a match as its figure.
+func timeMatches(s settings) error {
+	pass, matches, err := newMatchPass(s)
+	if err != nil {
+		return err
+	}
+	runtime.GC()
+	return runTurns(func() (float64, error) {
+		start := time.Now()
+		err := pass()
+		return float64(time.Since(start).Nanoseconds()) / matches, err
+	})
+}
+
+func countMatchAllocations(s settings) error {
+	pass, matches, err := newMatchPass(s)
+	if err != nil {
+		return err
+	}
+	runtime.GC()
+	return runTurns(func() (float64, error) {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		err := pass()
+		runtime.ReadMemStats(&after)
+		return float64(after.Mallocs-before.Mallocs) / matches, err
+	})
+}
+
+type copyBuffer = [32 << 10]byte
+
+// bufferPool is a httputil.BufferPool that does not allocate.
+type bufferPool struct{ pool sync.Pool }
+
+func (p *bufferPool) Put(b []byte) { p.pool.Put((*copyBuffer)(b)) }
+
+func (p *bufferPool) Get() []byte {
+	if b, ok := p.pool.Get().(*copyBuffer); ok {
+		return b[:]
+	}
+	return new(copyBuffer)[:]
+}
+
+// serveBare sends all requests to the backends in turn. It has no routes, limits, timeouts or log.
+func serveBare(s settings) error {
+	l, err := net.Listen("tcp", s.addr)
+	if err != nil {
+		return err
+	}
+	var requests atomic.Uint64
+	server := &http.Server{Handler: &httputil.ReverseProxy{
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.Out.URL.Scheme, r.Out.URL.Host = "http", s.backends[requests.Add(1)%uint64(len(s.backends))]
+			r.SetXForwarded()
+		},
+		Transport:  &http.Transport{MaxIdleConnsPerHost: 256, DisableCompression: true},
+		BufferPool: &bufferPool{},
+	}}
+	go server.Serve(l) //nolint:errcheck // ends with Close
+	return errors.Join(runTurns(releaseGarbage), server.Close())
+}
