@@ -48,9 +48,12 @@ func (g *Gateway) writeAccessLog(start time.Time, message string, attrs logAttrs
 }
 
 func (x *exchange) logRequest(o outcome) {
-	r, target := x.request, x.path
-	if r.URL.RawQuery != "" {
-		target += "?" + r.URL.RawQuery
+	r, target, query := x.request, x.path, x.request.URL.RawQuery
+	if x.route != nil { // a request that was refused still has its API key
+		query = x.route.auth.queryWithoutKey(query)
+	}
+	if query != "" {
+		target += "?" + query
 	}
 	var room [20]slog.Attr
 	attrs := logAttrs(room[:0]).addText("client", x.client.String()).addText("method", r.Method).addText("host", r.Host).

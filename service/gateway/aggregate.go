@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"strconv"
 	"sync"
@@ -32,7 +33,7 @@ type Part struct {
 	Timeout time.Duration // with all retries; default: none
 
 	// Optional lets the request succeed without this part. Its member is then null, [HeaderFailedParts] names it, and the result is
-	// not cached. If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else 502 to 504.
+	// not cached. If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else one of 500 to 504.
 	Optional bool
 }
 
@@ -60,7 +61,7 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 	if len(spec.Parts) == 0 {
 		c.Add("Parts", "must not be empty")
 	}
-	a, keys := &aggregate{maxBytes: cmp.Or(spec.MaxBytes, 1<<20)}, map[string]bool{}
+	a, keys := &aggregate{maxBytes: min(cmp.Or(spec.MaxBytes, 1<<20), math.MaxInt64-1)}, map[string]bool{}
 	for i := range spec.Parts {
 		p, faults := &spec.Parts[i], len(c.Faults)
 		b := c.compileBackend(&p.Backend, matches, false)

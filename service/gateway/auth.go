@@ -37,7 +37,7 @@ type Auth struct {
 // Identity is who has sent a request.
 type Identity struct {
 	Addr     netip.Addr // of the client, behind trusted proxies
-	Consumer string     // empty if only Authorize is set
+	Consumer string     // empty, and so not metered, if a JWT lacks the consumer claim or only Authorize is set
 	Scopes   []string   // must not be changed
 	Claims   map[string]any
 }
@@ -106,10 +106,12 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 
 // checkAccess returns the limits of the consumer, or why the request is refused.
 func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
-	defer a.removeCredentials(x.request) // also from the log of a refused request
 	who := &Identity{Addr: x.client}
 	if len(a.challenges) > 0 {
 		if refused := a.authenticateClient(x, who); refused != nil {
+			if x.ctx.Err() != nil {
+				return nil, refusalOfContext(x.ctx)
+			}
 			for _, challenge := range a.challenges {
 				x.response.addHeader("Www-Authenticate", challenge)
 			}
@@ -123,10 +125,10 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 	if a.jwt != nil {
 		a.jwt.setClaimHeaders(x.request.Header, who.Claims)
 	}
-	if a.Authorize != nil {
-		if refused := a.askAuthorizer(x, who); refused != nil {
-			return nil, refused
-		}
+	if a.Authorize == nil {
+		a.removeCredentials(x.request)
+	} else if refused := a.askAuthorizer(x, who); refused != nil {
+		return nil, refused
 	}
 	if who.Consumer != "" {
 		x.request.Header[HeaderConsumer] = []string{who.Consumer}
@@ -143,8 +145,9 @@ func (a *auth) authenticateClient(x *exchange, who *Identity) *refusal {
 	if len(r.Header["Authorization"]) > 1 { // the backend might read another one than was checked
 		return &refusal{http.StatusUnauthorized, "several Authorization headers"}
 	}
-	if scheme, token, _ := strings.Cut(firstValue(r.Header, "Authorization"), " "); a.jwt != nil && strings.EqualFold(scheme, "Bearer") {
-		return a.jwt.verifyToken(x, strings.TrimSpace(token), who)
+	const bearer = "Bearer" // whatever follows it, so that no backend finds a token that has not been verified
+	if value := firstValue(r.Header, "Authorization"); a.jwt != nil && strings.EqualFold(value[:min(len(value), len(bearer))], bearer) {
+		return a.jwt.verifyToken(x, strings.TrimSpace(value[len(bearer):]), who)
 	}
 	var known *consumer
 	refused := errNoCredentials
@@ -185,12 +188,26 @@ func (a *auth) removeCredentials(r *http.Request) {
 	if _, _, ok := r.BasicAuth(); ok && a.Basic {
 		delete(r.Header, "Authorization")
 	}
-	if a.APIKeyQuery != "" {
-		r.URL.RawQuery = strings.Join(slices.DeleteFunc(strings.Split(r.URL.RawQuery, "&"), func(pair string) bool {
-			name, _, _ := strings.Cut(pair, "=")
-			return unescapeQuery(name) == a.APIKeyQuery
-		}), "&")
+	r.URL.RawQuery = a.queryWithoutKey(r.URL.RawQuery)
+}
+
+// queryWithoutKey accepts a nil receiver, as do setsHeader and removesHeader.
+func (a *auth) queryWithoutKey(query string) string {
+	if a == nil || a.APIKeyQuery == "" {
+		return query
 	}
+	return strings.Join(slices.DeleteFunc(strings.Split(query, "&"), func(pair string) bool {
+		name, _, _ := strings.Cut(pair, "=")
+		return unescapeQuery(name) == a.APIKeyQuery
+	}), "&")
+}
+
+func (a *auth) setsHeader(name string) bool {
+	return a != nil && (name == HeaderConsumer || a.jwt != nil && a.jwt.claimOfHeader[name] != "")
+}
+
+func (a *auth) removesHeader(name string) bool {
+	return a != nil && name != "" && (name == a.APIKeyHeader || a.Basic && name == "Authorization")
 }
 
 func (a *auth) checkRequirements(who *Identity) *refusal {
@@ -214,9 +231,12 @@ func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
 	r := x.request.WithContext(x.ctx)
 	r.Body = http.NoBody
 	decision, err := a.Authorize(r, *who)
-	if err != nil {
+	if x.ctx.Err() != nil {
+		return refusalOfContext(x.ctx)
+	} else if err != nil {
 		return errAuthorizer.withCause(err)
 	}
+	a.removeCredentials(x.request) // before the decision's headers, which may be the backend's credentials
 	for name, values := range decision.Header {
 		name = http.CanonicalHeaderKey(name)
 		if !isToken(name) || isFramingHeader(name) || name == "Host" {

@@ -11,7 +11,9 @@ import (
 )
 
 // Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers and Rewrite
-// share their endpoints' connections, load and health, across routes and from one Routes to the next.
+// share their endpoints' connections, load and health, across routes and from one Routes to the next. A change of any other field,
+// even one more of Addrs, makes a new backend: it starts afresh, and the upgraded connections of the old one get Limits.Drain.
+// Endpoints that come and go therefore belong in a service.
 type Backend struct {
 	// Service is the key, "namespace/name", of a service that the gateway gets through [Gateway.Follow]. Requests go straight to
 	// its endpoints, and get 503 while it has none. An ExternalName is not followed.
@@ -182,8 +184,7 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 		b.changes = new(c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, matches))
 	}
 	key := servicePort{spec.Service, spec.PortName, spec.Port}
-	isPlain := spec.Addrs == nil && spec.Invalid == "" && spec.Protocol == "" && spec.TLS == nil && spec.Balance == nil &&
-		spec.Check == nil && spec.Ejection == nil && !isUDP
+	isPlain := spec.isPlain() && !isUDP
 	if index, known := c.plainIndex[key]; known && isPlain {
 		b.upstream = index
 		return b
@@ -194,6 +195,11 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 		c.plainIndex[key] = b.upstream
 	}
 	return b
+}
+
+// isPlain reports whether its service and port alone say which upstream a backend has.
+func (b *Backend) isPlain() bool {
+	return b.Addrs == nil && b.Invalid == "" && b.Protocol == "" && b.TLS == nil && b.Balance == nil && b.Check == nil && b.Ejection == nil
 }
 
 func (c *compiler) compileUpstream(spec *Backend, isUDP bool) int32 {
@@ -233,7 +239,8 @@ func (c *compiler) checkBackendTarget(spec *Backend) {
 	}
 	for i, addr := range spec.Addrs {
 		host, port, err := net.SplitHostPort(addr)
-		if number, _ := strconv.Atoi(port); err != nil || host == "" || strings.ContainsAny(host, " /") || number < 1 || number > 65535 {
+		number, portErr := strconv.ParseUint(port, 10, 16)
+		if err != nil || portErr != nil || number == 0 || !isToken(strings.ReplaceAll(host, ":", ".")) {
 			c.Addf(element("Addrs", i), `%q must be "host:port"`, addr)
 		}
 	}

@@ -149,8 +149,10 @@ func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *r
 		if e := u.chooseIn(t, key, tried); e != nil && !slices.Contains(tried, e) && e.tryAcquire() {
 			return e, nil
 		}
-		if e := t.leastLoaded(tried); e != nil && e.tryAcquire() {
-			return e, nil
+		for e := t.leastLoaded(tried); e != nil; e = t.leastLoaded(tried) { // another request may be first to take the room
+			if e.tryAcquire() {
+				return e, nil
+			}
 		}
 	}
 	switch {
@@ -183,8 +185,10 @@ func (u *upstream) chooseIn(t *tier, key uint64, tried []*endpoint) *endpoint {
 	return a.endpoint
 }
 
+// isLessLoadedThan counts the slow start, or a new endpoint would win until it had as many requests as the others.
 func (m *member) isLessLoadedThan(other *member) bool {
-	return uint64(m.inFlight.Load())*other.share < uint64(other.inFlight.Load())*m.share
+	u := m.upstream
+	return float64(m.inFlight.Load())*float64(other.share)*u.warmthOf(other) < float64(other.inFlight.Load())*float64(m.share)*u.warmthOf(m)
 }
 
 // drawMember maps numbers to members by their weights, until one passes its slow start.

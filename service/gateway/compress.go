@@ -10,7 +10,7 @@ import (
 )
 
 // Compression compresses responses with gzip for clients that accept it. It leaves alone what is encoded already, partial content,
-// and what says "no-transform". A page that reflects input beside a secret should not be compressed (BREACH).
+// what has a digest and what says "no-transform". A page that reflects input beside a secret should not be compressed (BREACH).
 type Compression struct {
 	// Types are media types such as "application/json", or "text/*". Default: text other than text/event-stream, JSON, XML,
 	// JavaScript and WebAssembly.
@@ -93,8 +93,8 @@ func (w *compressWriter) WriteHeader(status int) {
 
 func (w *compressWriter) startCompression(status int) {
 	h, x := w.Header(), w.exchange
-	if h["Content-Encoding"] != nil || h["Content-Range"] != nil || hasHeaderElement(h["Cache-Control"], "no-transform") ||
-		!w.compression.coversType(firstValue(h, "Content-Type")) {
+	if h["Content-Encoding"] != nil || h["Content-Range"] != nil || h["Content-Digest"] != nil || h["Repr-Digest"] != nil ||
+		hasHeaderElement(h["Cache-Control"], "no-transform") || !w.compression.coversType(firstValue(h, "Content-Type")) {
 		return
 	}
 	addVary(h, "Accept-Encoding")

@@ -24,7 +24,8 @@ type Consumer struct {
 	// PasswordHash is a bcrypt hash, as "htpasswd -nB" prints it.
 	PasswordHash string
 
-	// CertificateNames are common names, DNS names, URIs and email addresses, of which a client certificate must have one.
+	// CertificateNames are common names, DNS names, URIs and email addresses, of which a client certificate must have one. Each
+	// authority in the ClientCAs of the route's listeners can vouch for them.
 	CertificateNames []string
 
 	Scopes []string // what these credentials allow; a JWT has its own
@@ -58,8 +59,8 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 	defer c.prefixFaults(len(c.Faults), "Consumers", i)
 	index := &c.routes.consumers
 	who := &consumer{name: spec.Name, passwordHash: spec.PasswordHash, scopes: slices.Clone(spec.Scopes)}
-	if spec.Name == "" || !isHeaderValue(spec.Name) || index.byName[spec.Name] != nil {
-		c.Add("Name", "is required, and must be unique and without control characters")
+	if !isConsumerName(spec.Name) || index.byName[spec.Name] != nil {
+		c.Add("Name", "is required, and must be unique and without control characters or spaces around it")
 	}
 	index.byName[spec.Name] = who
 	for i, key := range spec.APIKeys {
@@ -84,6 +85,11 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 		index.decoyHash = spec.PasswordHash
 	}
 	who.limits = c.compileLimits(limitOwner{name: "consumer " + spec.Name, isConsumer: true}, spec.RateLimits, spec.Quotas)
+}
+
+// isConsumerName reports whether a name reaches the backend as it is. A header would turn " admin" into "admin".
+func isConsumerName(name string) bool {
+	return name != "" && isHeaderValue(name) && strings.TrimSpace(name) == name
 }
 
 func hashOfAPIKey(key string) (hash [sha256.Size]byte, ok bool) {

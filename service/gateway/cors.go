@@ -11,7 +11,8 @@ import (
 )
 
 // CORS lets pages of other origins call a route. The gateway answers preflight requests itself, before Auth, and replaces the
-// Access-Control headers of the backend.
+// Access-Control headers of the backend. A preflight is an OPTIONS request without the page's headers, so a route whose Matches ask
+// for a method or a header needs one more for it.
 type CORS struct {
 	// Origins are "https://shop.example.com", "https://*.example.com" for one or more labels, or "*" for any. Default: none.
 	Origins []string

@@ -121,12 +121,21 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	if x.listener, refused = x.findListener(); refused != nil {
 		return refused
 	}
-	if x.matcher, refused = x.listener.table.routeRequest(r, x.host, x.path); refused != nil {
+	if x.matcher, refused = x.findMatcher(); refused != nil {
 		return refused
 	}
 	x.route = &x.snapshot.routes[x.matcher.route]
 	x.state = x.gateway.stateOfRoute(x.snapshot, x.route)
 	return nil
+}
+
+// findMatcher shows the routes the upgrade that is asked for, whose header cleanHeaders has removed.
+func (x *exchange) findMatcher() (*matcher, *refusal) {
+	if x.upgrade != "" {
+		x.request.Header["Upgrade"] = []string{x.upgrade}
+		defer delete(x.request.Header, "Upgrade")
+	}
+	return x.listener.table.routeRequest(x.request, x.host, x.path)
 }
 
 func (x *exchange) findListener() (*listener, *refusal) {
@@ -185,9 +194,9 @@ func (x *exchange) serveRoute() *refusal {
 	x.body = newRequestBody(x)
 	if len(route.mirrors) > 0 && x.upgrade == "" {
 		if x.body == nil {
-			x.sendMirrors()
+			x.sendMirrors(r.Header)
 		} else {
-			defer x.sendMirrors()
+			defer x.sendMirrors(r.Header.Clone()) // without what the backend's changes will add
 		}
 	}
 	switch {
@@ -204,7 +213,7 @@ func (x *exchange) serveRoute() *refusal {
 
 // admitRequest applies limits and Auth.
 func (x *exchange) admitRequest() *refusal {
-	if refused := x.applyLimits(x.route.clientLimits); refused != nil {
+	if refused := x.applyLimits(x.route.clientLimits, nil); refused != nil {
 		return refused
 	}
 	var plan []limit

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -47,18 +48,18 @@ func (e Explanation) String() string {
 	return text.String()
 }
 
-// Explain is [Routes.Explain] for the current routes.
+// Explain is [Routes.Explain] for the current routes. It also knows the ports that are bound, and Config.TrustedProxies.
 func (g *Gateway) Explain(r *http.Request) Explanation {
-	return g.Routes().explainRequest(r, func(l *listener) uint16 { return g.Addrs()[l.name].Port() })
+	return g.Routes().explainRequest(g, g.Addrs(), r)
 }
 
-// Explain says which route would take a request, and why the others would not. r is as a client or a server has it. Of the listeners
-// for its scheme and host, one with its port is preferred; the context's [http.LocalAddrContextKey] decides between addresses.
-func (rs *Routes) Explain(r *http.Request) Explanation {
-	return rs.explainRequest(r, func(l *listener) uint16 { return l.publicPort })
-}
+// Explain says which route would take a request, and why the others would not. r is as a client or a server has it, and is not
+// changed. Of the sockets for its scheme, one with the address in the context's [http.LocalAddrContextKey] is preferred, and then
+// one with the request's port.
+func (rs *Routes) Explain(r *http.Request) Explanation { return rs.explainRequest(&Gateway{}, nil, r) }
 
 // Match returns the name of the route that a listener would give a request to. It does not allocate for a plain host and path.
+// Unlike Explain it takes the headers as they are, with those that a gateway would remove first.
 func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool) {
 	l := rs.listeners[listener]
 	if l == nil || l.isStream() {
@@ -71,14 +72,20 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 	return rs.routes[m.route].name, true
 }
 
-func (rs *Routes) explainRequest(r *http.Request, boundPort func(*listener) uint16) Explanation {
-	l := rs.findListenerOfURL(r, boundPort)
+// explainRequest takes the steps of a request that is served. It needs only the trusted proxies of g.
+func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r *http.Request) Explanation {
+	l := rs.findListenerOfURL(r, bound)
 	if l == nil {
-		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme and host"}
+		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme, host and port"}
 	}
 	e := Explanation{Listener: l.name}
-	host, path := normalizeHost(cmp.Or(r.Host, r.URL.Host)), rawPath(r.URL)
-	winner, refused := l.table.routeRequest(r, host, path)
+	if r = r.Clone(r.Context()); r.Header == nil {
+		r.Header = http.Header{}
+	}
+	r.Method, r.Host = cmp.Or(r.Method, http.MethodGet), cmp.Or(r.Host, r.URL.Host)
+	x := &exchange{gateway: g, request: r, listener: l, host: normalizeHost(r.Host), path: rawPath(r.URL)}
+	x.cleanHeaders()
+	winner, refused := x.findMatcher()
 	if r.Method == http.MethodConnect {
 		refused = errConnect
 	}
@@ -90,38 +97,57 @@ func (rs *Routes) explainRequest(r *http.Request, boundPort func(*listener) uint
 	} else if e.Status, e.Reason = refused.status, refused.reason; refused != errNoRoute {
 		return e
 	}
-	e.Others = rs.explainOthers(l, r, host, normalizePath(path), e.Route)
+	if x.upgrade != "" {
+		r.Header["Upgrade"] = []string{x.upgrade}
+	}
+	e.Others = rs.explainOthers(l, r, x.host, normalizePath(x.path), e.Route)
 	return e
 }
 
-func (rs *Routes) findListenerOfURL(r *http.Request, boundPort func(*listener) uint16) (best *listener) {
+// findListenerOfURL chooses the socket before the host: a host that the socket lacks is not served by another.
+func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.AddrPort) (best *listener) {
 	protocol, scheme, authority := HTTP, "http", cmp.Or(r.Host, r.URL.Host)
 	if r.TLS != nil || r.URL.Scheme == "https" {
-		protocol, scheme = HTTPS, "https"
+		protocol, scheme = TLS, "https"
 	}
 	number := defaultPort(scheme)
 	if _, port, err := net.SplitHostPort(cmp.Or(r.URL.Host, authority)); err == nil {
 		parsed, _ := strconv.ParseUint(port, 10, 16)
 		number = uint16(parsed)
 	}
-	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	var local netip.AddrPort
+	if addr, ok := r.Context().Value(http.LocalAddrContextKey).(net.Addr); ok {
+		local, _ = netip.ParseAddrPort(addr.String())
+	}
 	bestScore := -1
 	for _, p := range rs.ports {
-		l := p.listenerFor(normalizeHost(authority))
-		if l == nil || l.protocol != protocol && p.key.addr != "" {
+		if p.protocol != protocol && p.key.addr != "" {
 			continue
 		}
-		score := 0
-		if local != nil && local.String() == p.key.addr {
-			score = 2
-		} else if l.publicPort == number || boundPort(l) == number {
-			score = 1
+		score, l := p.scoreSocket(bound[p.listeners[0].name].Port(), local, number), p.listenerFor(normalizeHost(authority))
+		if l != nil && l.isStream() {
+			l = nil
 		}
-		if score > bestScore {
+		if score > bestScore || score == bestScore && best == nil {
 			best, bestScore = l, score
 		}
 	}
 	return best
+}
+
+// scoreSocket says how well a socket fits a request that came to local, if that is known, and names that port.
+func (p *port) scoreSocket(bound uint16, local netip.AddrPort, named uint16) int {
+	host, portText, _ := net.SplitHostPort(p.key.addr)
+	configured, _ := strconv.ParseUint(portText, 10, 16)
+	switch bound = cmp.Or(bound, uint16(configured)); {
+	case local.IsValid() && local.Port() == bound && local.Addr().Unmap().String() == host:
+		return 3
+	case local.IsValid() && local.Port() == bound && host == "":
+		return 2
+	case bound == named || slices.ContainsFunc(p.listeners, func(l *listener) bool { return l.publicPort == named }):
+		return 1
+	}
+	return 0
 }
 
 // How near a route comes to a request.

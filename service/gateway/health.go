@@ -33,8 +33,8 @@ type Ejection struct {
 	Failures int           // in a row; default 5; -1: never eject
 	Duration time.Duration // the first time, and once more for each ejection without a success in between, up to ten times; default 10 s
 
-	// MaxShare is the most of the endpoints that are ejected at once, 0 to 1, rounded down. It keeps a fault of the requests, or of
-	// something that all endpoints need, from putting all load on a few. Default 0.5.
+	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a fault of the
+	// requests, or of something that all endpoints need, from putting all load on a few. Default 0.5.
 	MaxShare float64
 }
 
@@ -185,6 +185,9 @@ func (e *endpoint) checkHealth() error {
 			conn.Close()
 		}
 		return err
+	}
+	if u.isUDP { // its check is over TCP all the same
+		probe.upstream = &upstream{upstreamSpec: &upstreamSpec{}, gateway: u.gateway}
 	}
 	probe.conns.endpoint = probe
 	defer probe.conns.closeUnused()

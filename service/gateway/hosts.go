@@ -78,15 +78,17 @@ func (x *hostIndex[T]) allValues() iter.Seq[T] {
 	return slices.Values(all)
 }
 
-// normalizeHost returns a Host header or server name in lower case, without port, brackets and final dot.
+// normalizeHost returns a Host header or server name in lower case, without port, brackets and final dots. It ends a name at the
+// first colon, as servers do, so that "a:1:2" cannot pass the routes of host a by.
 func normalizeHost(host string) string {
-	if i := strings.LastIndexByte(host, ':'); i >= 0 && strings.IndexByte(host[i:], ']') < 0 {
+	end := byte(':')
+	if strings.HasPrefix(host, "[") {
+		host, end = host[1:], ']'
+	}
+	if i := strings.IndexByte(host, end); i >= 0 {
 		host = host[:i]
 	}
-	if len(host) > 2 && host[0] == '[' && host[len(host)-1] == ']' {
-		host = host[1 : len(host)-1]
-	}
-	return strings.ToLower(strings.TrimSuffix(host, "."))
+	return strings.ToLower(strings.TrimRight(host, "."))
 }
 
 // checkHostPattern returns the normal form of a host or wildcard.

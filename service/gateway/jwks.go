@@ -58,7 +58,7 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 		}
 		all.bySource[v.source] = set
 	}
-	isKnown := slices.ContainsFunc(set.keys, func(k jose.JSONWebKey) bool { return keyID == "" || k.KeyID == keyID })
+	isKnown := slices.ContainsFunc(set.keys, func(k jose.JSONWebKey) bool { return keyID == "" || k.KeyID == "" || k.KeyID == keyID })
 	age := time.Since(set.fetchedAt)
 	if (!isKnown || age >= keySetMaxAge) && set.fetching == nil && time.Since(set.triedAt) >= keySetInterval {
 		set.fetching = make(chan struct{})
@@ -128,8 +128,10 @@ func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, err err
 		if key.UnmarshalJSON(member) != nil || key.Use != "" && key.Use != "sig" {
 			continue
 		}
-		if _, isSecret := key.Key.([]byte); !isSecret {
+		if secret, isSecret := key.Key.([]byte); !isSecret {
 			keys = append(keys, key.Public())
+		} else if withSecrets && len(secret) < 32 {
+			return nil, errors.New("a secret must have at least 32 bytes")
 		} else if withSecrets {
 			keys = append(keys, key)
 		}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
+	exactjson "github.com/go-jose/go-jose/v4/json"
 	"github.com/go-jose/go-jose/v4/jwt"
 )
 
@@ -29,7 +30,7 @@ type JWT struct {
 	KeysURL string
 	RootCAs []byte // for KeysURL, as PEM; default: the system's
 
-	Keys []byte // a JSON Web Key Set, instead of KeysURL; only here may it have secrets for HMAC
+	Keys []byte // a JSON Web Key Set, instead of KeysURL; only here may it have secrets for HMAC, each as long as its hash
 
 	Leeway        time.Duration     // for clocks that differ; default 1 min
 	ConsumerClaim string            // holds the consumer's name; a [Consumer] of that name has its limits applied; default "sub"
@@ -70,12 +71,17 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	if spec.Issuer == "" {
 		c.Add("Issuer", "is required")
 	}
-	if len(spec.Audiences) == 0 {
-		c.Add("Audiences", "is required")
+	if len(spec.Audiences) == 0 || slices.Contains(spec.Audiences, "") {
+		c.Add("Audiences", "is required, and none may be empty")
 	}
 	checkNotNegative(c, "Leeway", spec.Leeway)
 	for _, claim := range slices.Sorted(maps.Keys(spec.ClaimHeaders)) {
-		v.claimOfHeader[c.checkChangeableHeader("ClaimHeaders["+claim+"]", spec.ClaimHeaders[claim])] = claim
+		path := "ClaimHeaders[" + claim + "]"
+		name := c.checkChangeableHeader(path, spec.ClaimHeaders[claim])
+		if claim == "" || v.claimOfHeader[name] != "" {
+			c.Add(path, "must be a claim with a header of its own")
+		}
+		v.claimOfHeader[name] = claim
 	}
 	switch u, err := url.Parse(spec.KeysURL); {
 	case (spec.KeysURL == "") == (len(spec.Keys) == 0):
@@ -109,7 +115,7 @@ func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *ref
 		return errBadToken.withCause(err)
 	}
 	names := claimValues(claims, v.consumerClaim)
-	if len(names) == 1 && isHeaderValue(names[0]) {
+	if len(names) == 1 && isConsumerName(names[0]) {
 		who.Consumer = names[0]
 	}
 	who.Claims = claims
@@ -131,8 +137,8 @@ func (v *jwtVerifier) verifyClaims(signed *jose.JSONWebSignature, keys []jose.JS
 	}
 	decoder := json.NewDecoder(bytes.NewReader(payload))
 	decoder.UseNumber()
-	var registered jwt.Claims
-	if err := errors.Join(decoder.Decode(&claims), json.Unmarshal(payload, &registered)); err != nil {
+	var registered jwt.Claims // encoding/json ignores case, and would take a claim "AUD" for the audience
+	if err := errors.Join(decoder.Decode(&claims), exactjson.Unmarshal(payload, &registered)); err != nil {
 		return nil, err
 	}
 	if registered.Expiry == nil {

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"hash/maphash"
+	"maps"
 	"sync"
 	"time"
 )
@@ -17,6 +18,7 @@ type limitTable struct {
 
 	mu      sync.Mutex
 	entries map[uint64]limitEntry
+	peak    int       // the most entries that the map has had
 	latest  time.Time // when the last entry expires
 }
 
@@ -38,7 +40,7 @@ func (all *limitTables) dropUnusedTables() {
 	for id, value := range all.byID.Range {
 		t := value.(*limitTable)
 		t.mu.Lock()
-		// The margin spares a table that a request has just found.
+		// A request that has found the table just now is forgotten with it. The margin spares the tables that are busy.
 		if !t.latest.IsZero() && time.Since(t.latest) > time.Second {
 			all.byID.Delete(id)
 		}
@@ -95,6 +97,10 @@ func (t *limitTable) storeEntry(hash uint64, entry limitEntry, now time.Duration
 		}
 		if len(t.entries) >= maxKeys {
 			delete(t.entries, victim)
+		}
+		// A map never shrinks, and a sample of one that is nearly empty walks through all of its room.
+		if t.peak = max(t.peak, len(t.entries)); t.peak > 8*max(evictionSample, len(t.entries)) {
+			t.entries, t.peak = maps.Collect(maps.All(t.entries)), len(t.entries)
 		}
 	}
 	t.entries[hash] = entry

@@ -24,7 +24,7 @@ type Match struct {
 	Regexp string // RE2 syntax; it must match the whole path
 
 	Method  string
-	Headers []ValueMatch // repeated headers are joined by ","
+	Headers []ValueMatch // repeated ones are joined by ","; of those that frame a message, only Upgrade can be matched
 	Query   []ValueMatch // the first value counts
 	Cookies []ValueMatch
 
@@ -154,7 +154,9 @@ func (c *compiler) compileValueMatches(into *conditions, field string, source va
 			c.Add("Regexp", "cannot be combined with Value")
 		}
 		if source == inHeader {
-			v.name = http.CanonicalHeaderKey(v.name)
+			if v.name = http.CanonicalHeaderKey(v.name); v.name == HeaderConsumer || isFramingHeader(v.name) && v.name != "Upgrade" {
+				c.Addf("Name", "the header %s is removed before routes are matched", v.name)
+			}
 		}
 		into.values = append(into.values, v)
 		c.prefixFaults(faults, field, i)

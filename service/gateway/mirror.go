@@ -4,13 +4,14 @@ import (
 	"context"
 	"io"
 	"math/rand/v2"
+	"net/http"
 	"time"
 )
 
 // Mirror sends copies of requests to another backend, and discards its answers. It never delays or fails the original. A request
 // with a body is copied once it has been answered, and only if the body fits Limits.ReplayBytes. Upgrades are not copied.
 type Mirror struct {
-	Backend Backend
+	Backend Backend // its Weight and ResponseHeaders have no effect
 	Share   float64 // of the requests, 0 to 1; default 1
 }
 
@@ -34,7 +35,7 @@ func (c *compiler) compileMirrors(specs []Mirror, matches []Match) (all []mirror
 }
 
 // sendMirrors starts the copies of a request whose body, if any, is no longer being read.
-func (x *exchange) sendMirrors() {
+func (x *exchange) sendMirrors(header http.Header) {
 	g := x.gateway
 	for i := range x.route.mirrors {
 		m := &x.route.mirrors[i]
@@ -46,7 +47,7 @@ func (x *exchange) sendMirrors() {
 			g.counters.mirrorsDropped.Add(1)
 			continue
 		}
-		c := x.newCall(&m.backend, x.request.Header.Clone())
+		c := x.newCall(&m.backend, header.Clone())
 		c.retry, c.timeout = &Retry{Attempts: -1}, mirrorTimeout
 		g.counters.mirrored.Add(1)
 		g.work.Go(func() {

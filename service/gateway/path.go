@@ -2,11 +2,12 @@ package gateway
 
 import (
 	"net/url"
+	"slices"
 	"strings"
 )
 
 // A path has three forms here. The raw form is what the client sent, and is sent on. The normal form (RFC 3986 section 6.2.2) is
-// matched; all servers agree that it means the same. The lenient form is what some servers make of it and others do not.
+// matched; all servers agree that it means the same. Lenient forms are what some servers make of it and others do not.
 
 // rawPath returns the path of u as it was written.
 func rawPath(u *url.URL) string {
@@ -92,27 +93,55 @@ func normalizePath(raw string) string {
 	return normal.String()
 }
 
+// leniencies are what some servers do to a normal path, in any order. Each shortens a path or leaves it as it is.
+var leniencies = [...]func(string) string{decodeSlashes, dropParameters, mergeSlashes}
+
 var slashLookalikes = strings.NewReplacer("%2F", "/", "%5C", "/")
 
-// lenientPath turns the end of a normal path into its lenient form: encoded slashes and backslashes separate segments too,
-// parameters are dropped, and so are empty segments.
-func lenientPath(normal string) string {
-	var lenient strings.Builder
-	normal = slashLookalikes.Replace(normal)
-	for segment := range strings.SplitSeq(normal, "/") {
-		if segment, _, _ = strings.Cut(segment, ";"); segment != "" {
-			lenient.WriteString("/" + segment)
+func decodeSlashes(path string) string {
+	if !strings.Contains(path, "%") {
+		return path
+	}
+	return slashLookalikes.Replace(path)
+}
+
+// dropParameters ends each segment at its first ";".
+func dropParameters(path string) string {
+	var short strings.Builder
+	for {
+		i := strings.IndexByte(path, ';')
+		if i < 0 {
+			return short.String() + path
+		}
+		short.WriteString(path[:i])
+		path = trimSegments(path[i:], 1)
+	}
+}
+
+func mergeSlashes(path string) string {
+	for strings.Contains(path, "//") {
+		path = strings.ReplaceAll(path, "//", "/")
+	}
+	return path
+}
+
+// lenientForms returns the other readings of the end of a normal path. There are at most about twenty, and mostly none.
+func lenientForms(normal string) (forms []string) {
+	for path, next := normal, 0; ; path, next = forms[next], next+1 {
+		for _, read := range leniencies {
+			if form := read(path); form != path && !slices.Contains(forms, form) {
+				forms = append(forms, form)
+			}
+		}
+		if next == len(forms) {
+			return forms
 		}
 	}
-	if strings.HasSuffix(normal, "/") {
-		lenient.WriteByte('/')
-	}
-	return lenient.String()
 }
 
 // isUnsafePath reports whether some server would resolve a normal path to another place: by a dot segment, or by ending it at NUL.
 func isUnsafePath(normal string) bool {
-	lenient := lenientPath(normal) + "/"
+	lenient := dropParameters(decodeSlashes(normal)) + "/" // it has the dot segments of all forms
 	return strings.Contains(lenient, "/./") || strings.Contains(lenient, "/../") || strings.Contains(normal, "%00")
 }
 

@@ -13,6 +13,7 @@ import (
 
 // RateLimit is a token bucket in the gateway's own memory, which lasts from one Routes to the next. A request beyond it gets 429 with
 // Retry-After. Responses have the headers RateLimit-Limit, RateLimit-Remaining and RateLimit-Reset of the limit that has least left.
+// Limits count in their order, up to the first that refuses; so one for each client belongs before one for all.
 type RateLimit struct {
 	Name string // limits with the same name must be equal, and count together; default: the route or consumer has its own
 
@@ -40,7 +41,7 @@ type Quota struct {
 // Counter counts the requests of each [Quota].
 type Counter interface {
 	// Increment adds one to the number under key, which starts at 0, and returns the sum. The key is not used after expires. It is
-	// called concurrently, for each request.
+	// called concurrently, for each request, and ctx ends after 2 s.
 	Increment(ctx context.Context, key string, expires time.Time) (int64, error)
 }
 
@@ -142,21 +143,27 @@ var (
 	errCounter       = &refusal{http.StatusServiceUnavailable, "the Counter failed"}
 )
 
-// applyLimits counts the request, against all rate limits before any quota.
-func (x *exchange) applyLimits(lists ...[]limit) *refusal {
-	for _, isQuota := range [...]bool{false, true} {
-		for _, list := range lists {
-			for i := range list {
-				if list[i].isQuota != isQuota {
-					continue
-				}
-				if refused := x.applyLimit(&list[i]); refused != nil {
-					return refused
-				}
-			}
+// applyLimits counts the request against two lists from compileLimits, merged so that their order holds for both together.
+func (x *exchange) applyLimits(a, b []limit) *refusal {
+	for len(a)+len(b) > 0 {
+		next := &a
+		if len(a) == 0 || len(b) > 0 && b[0].window() < a[0].window() {
+			next = &b
 		}
+		if refused := x.applyLimit(&(*next)[0]); refused != nil {
+			return refused
+		}
+		*next = (*next)[1:]
 	}
 	return nil
+}
+
+// window is 0 for a rate limit.
+func (l *limit) window() time.Duration {
+	if l.isQuota {
+		return l.per
+	}
+	return 0
 }
 
 func (x *exchange) applyLimit(l *limit) *refusal {
@@ -168,7 +175,9 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 	refused := errRateLimited
 	if l.isQuota {
 		var err error
-		if left, err = x.countForQuota(l, key); err != nil {
+		if left, err = x.countForQuota(l, key); x.ctx.Err() != nil {
+			return refusalOfContext(x.ctx)
+		} else if err != nil {
 			if g.counters.counterErrors.Add(1); l.failOpen {
 				return nil
 			}
@@ -200,7 +209,7 @@ func (x *exchange) countForQuota(l *limit, key string) (left allowance, err erro
 	} else {
 		ctx, cancel := context.WithTimeout(x.ctx, counterTimeout)
 		defer cancel()
-		if l.by.Header != "" || l.by.Cookie != "" || key != "" && key[0] == '\n' { // it may be long, or a secret
+		if l.by.Header != "" || l.by.Cookie != "" || len(key) > 256 || key != "" && key[0] == '\n' { // a secret, or unwieldy
 			key = fmt.Sprintf("%.16x", sha256.Sum256([]byte(key)))
 		}
 		count, err = g.counter.Increment(ctx, l.id+"/"+strconv.FormatInt(end.UnixMilli(), 10)+"/"+key, end)

@@ -6,7 +6,7 @@ import "net/netip"
 type RequestKey struct {
 	Address  bool   // of the client, behind trusted proxies; for IPv6 its /64, since one host has all of it
 	Consumer bool   // as Auth found it
-	Header   string // the value of this header
+	Header   string // the first value of this header
 	Cookie   string // the value of this cookie
 }
 
@@ -36,8 +36,10 @@ func (k RequestKey) valueIn(x *exchange) (value string) {
 		value = addressKey(x.client)
 	case k.Consumer:
 		value = x.consumerName()
+	case k.Header == "Host":
+		value = x.host
 	case k.Header != "":
-		value, _ = headerValue(x.request, k.Header)
+		value = firstValue(x.request.Header, k.Header) // as most servers read it; a second must not make a new key
 	case k.Cookie != "":
 		value, _ = cookieValue(x.request.Header, k.Cookie)
 	}

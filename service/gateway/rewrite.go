@@ -61,12 +61,12 @@ func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrit
 
 // isAuthority reports whether s can be a Host header.
 func isAuthority(s string) bool {
-	if _, port, err := net.SplitHostPort(s); err == nil {
-		if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-			return false
-		}
+	host, port, err := net.SplitHostPort(s)
+	if err != nil {
+		host, port, _ = net.SplitHostPort(s + ":80")
 	}
-	return isHostName(normalizeHost(s))
+	_, err = strconv.ParseUint(port, 10, 16)
+	return err == nil && isHostName(strings.ToLower(strings.TrimSuffix(host, ".")))
 }
 
 func (c *compiler) compilePathChange(path, prefix string, matches []Match) (change pathChange) {
@@ -121,6 +121,10 @@ func defaultPort(scheme string) uint16 {
 
 func (r *redirect) sendRedirect(x *exchange) {
 	scheme, host, port := cmp.Or(r.Scheme, x.scheme), cmp.Or(r.Host, x.host), r.Port
+	if host == "" {
+		x.sendRefusal(&refusal{http.StatusBadRequest, "the request names no host to redirect to"})
+		return
+	}
 	if port == 0 && r.Scheme == "" {
 		port = x.publicPort()
 	}

@@ -205,8 +205,14 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 
 		maxRequestBody: spec.MaxRequestBody, maxResponseBody: spec.MaxResponseBody,
 	}
+	for i, quota := range spec.Quotas {
+		if p.auth.removesHeader(http.CanonicalHeaderKey(quota.By.Header)) {
+			c.Add(element("Quotas", i)+".By.Header", "is removed by Auth before quotas count; use By.Consumer")
+		}
+	}
 	for _, l := range c.compileLimits(limitOwner{name: "route " + spec.Name, hasAuth: spec.Auth != nil}, spec.RateLimits, spec.Quotas) {
-		if l.by.Consumer || l.isQuota { // a request that is refused must not use up a quota
+		// A request that is refused must not use up a quota, and a client must not choose a key that Auth will replace.
+		if l.by.Consumer || l.isQuota || p.auth.setsHeader(l.by.Header) {
 			p.laterLimits = append(p.laterLimits, l)
 		} else {
 			p.clientLimits = append(p.clientLimits, l)

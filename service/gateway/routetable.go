@@ -77,10 +77,11 @@ func (t *routeTable) routeRequest(r *http.Request, host, raw string) (*matcher, 
 	if m == nil {
 		return nil, errNoRoute
 	}
-	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has a second reading
-		lenient := cmp.Or(m.path+lenientPath(path[len(m.path):]), "/")
-		if other := t.findRoute(r, host, lenient); other != nil && other.route != m.route {
-			return nil, errAmbiguousPath
+	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has other readings
+		for _, rest := range lenientForms(path[len(m.path):]) {
+			if other := t.findRoute(r, host, m.path+rest); other != nil && other.route != m.route {
+				return nil, errAmbiguousPath
+			}
 		}
 	}
 	return m, nil

@@ -95,8 +95,8 @@ type Route struct {
 	Quotas     []Quota
 
 	Timeouts Timeouts
-	Retry    *Retry // default: see [Retry]
-	Sticky   *StickyCookie
+	Retry    *Retry        // for Backends and Aggregate only; default: see [Retry]
+	Sticky   *StickyCookie // for Backends only
 
 	// MaxRequestBody and MaxResponseBody are in bytes; default: no limit, as bodies are streamed. A longer request gets 413. A
 	// longer response is replaced by 502 if it announces its length, and else cut off.

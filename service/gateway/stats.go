@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"sync"
@@ -47,8 +48,8 @@ type RouteStats struct {
 
 	BytesReceived, BytesSent uint64 // of bodies, from and to the client
 
-	// Duration is the sum over all. DurationBucket counts those that took at most so many seconds, from "0.001" to "+Inf", as in a
-	// Prometheus histogram.
+	// Duration is the sum over all. It starts again at 0 after 292 years, which 10,000 connections reach in 11 days. DurationBucket
+	// counts those that took at most so many seconds, from "0.001" to "+Inf", as in a Prometheus histogram.
 	Duration       time.Duration     `prom:"counter"`
 	DurationBucket map[string]uint64 `prom:"label=le"`
 }
@@ -162,7 +163,7 @@ func (s *routeState) countOutcome(o outcome) {
 func (s *routeState) readStats() RouteStats {
 	stats := RouteStats{
 		ClientErrors: s.clientErrors.Load(), ServerErrors: s.serverErrors.Load(), BytesReceived: s.received.Load(), BytesSent: s.sent.Load(),
-		Duration: time.Duration(s.duration.Load()), DurationBucket: make(map[string]uint64, len(s.buckets)),
+		Duration: time.Duration(s.duration.Load() & math.MaxInt64), DurationBucket: make(map[string]uint64, len(s.buckets)),
 	}
 	for i := range s.buckets {
 		bound := "+Inf"

@@ -179,9 +179,12 @@ func (e *endpoint) retireEndpoint() {
 
 // tryAcquire counts a request, unless the endpoint is at its limit. It must be followed by releaseEndpoint if it returns true.
 func (e *endpoint) tryAcquire() bool {
-	if n, limit := e.inFlight.Add(1), int64(e.upstream.balance.MaxInFlight); limit > 0 && n > limit {
-		e.inFlight.Add(-1)
-		return false
+	for limit := int64(e.upstream.balance.MaxInFlight); ; {
+		if n := e.inFlight.Load(); limit > 0 && n >= limit {
+			return false
+		} else if e.inFlight.CompareAndSwap(n, n+1) {
+			break
+		}
 	}
 	e.upstream.inFlight.Add(1)
 	e.requests.Add(1)

@@ -12,7 +12,7 @@ type Usage struct {
 
 	Served  uint64 // requests that a backend or handler has answered without a server error
 	Failed  uint64 // requests that ended in a server error, the gateway's or the backend's
-	Refused uint64 // requests that the gateway has turned away, as for a limit
+	Refused uint64 // requests that the gateway has turned away, as for a limit, or whose client left before the answer
 
 	BytesReceived, BytesSent uint64 // of bodies, from and to the client
 }
