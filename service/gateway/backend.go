@@ -27,7 +27,8 @@ type Backend struct {
 	// share of connections is closed. The reason is logged, and not sent.
 	Invalid string
 
-	// Weight is the backend's part of the route's requests, 0 to 1,000,000. If all are 0, they are equal; otherwise 0 gets nothing.
+	// Weight is the backend's part of the route's requests, 0 to 1,000,000. If all are 0, they are equal; otherwise 0 gets nothing,
+	// not even the sessions of a StickyCookie, while its checks and upgraded connections go on.
 	Weight int
 
 	Protocol BackendProtocol

@@ -74,6 +74,9 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 
 // explainRequest takes the steps of a request that is served. It needs only the trusted proxies of g.
 func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r *http.Request) Explanation {
+	if r.Method == http.MethodConnect {
+		return Explanation{Status: errConnect.status, Reason: errConnect.reason}
+	}
 	l := rs.findListenerOfURL(r, bound)
 	if l == nil {
 		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme, host and port"}
@@ -86,9 +89,6 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	x := &exchange{gateway: g, request: r, listener: l, host: normalizeHost(r.Host), path: rawPath(r.URL)}
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()
-	if r.Method == http.MethodConnect {
-		refused = errConnect
-	}
 	if refused == nil {
 		e.Route = rs.routes[winner.route].name
 		for _, b := range rs.routes[winner.route].backends {
