@@ -11,6 +11,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -98,6 +99,7 @@ func (l *lab) startWitness(host string) *witness {
 }
 
 func (w *witness) count() int {
+	time.Sleep(time.Millisecond) // on this network, the gateway takes a moment to find an idle connection open
 	synctest.Wait()
 	w.mu.Lock()
 	defer w.mu.Unlock()

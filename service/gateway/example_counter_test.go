@@ -1,0 +1,84 @@
+package gateway_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// storeCounter counts in a replicated store. A key's version is the number of its puts, so no increment reads first, and none
+// conflicts with another.
+type storeCounter struct{ store *raftstore.Store }
+
+func (c storeCounter) Increment(ctx context.Context, key string, expires time.Time) (int64, error) {
+	// All keys of a window share a lease, whose ID every gateway knows without asking. Nobody renews it.
+	key, lease := "quotas/"+key, raftstore.LeaseID(expires.UnixMilli())
+	count := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key, Lease: lease}, {Kind: raftstore.GetKey, Key: key}}}
+	result, err := c.store.Txn(ctx, count)
+	if errors.Is(err, raftstore.ErrNoLease) { // nothing was counted
+		const margin = time.Minute // for gateways whose clocks are behind
+		if _, err := c.store.GrantLease(ctx, lease, time.Until(expires)+margin); err != nil && !errors.Is(err, raftstore.ErrLeaseTaken) {
+			return 0, err
+		}
+		result, err = c.store.Txn(ctx, count)
+	}
+	if err != nil {
+		return 0, err
+	}
+	return int64(result.Results[1].KVs[0].Version), nil
+}
+
+// Two gateways share a quota through raftstore. In a cluster, each would use the store's node in its own process. Every request,
+// even a refused one, is then a write to the store, so a RateLimit in front of the quota keeps floods away from it.
+func ExampleCounter() {
+	dir, err := os.MkdirTemp("", "quotas")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer os.RemoveAll(dir)
+	store, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer store.Close()
+	if err := store.WaitReady(context.Background()); err != nil {
+		log.Fatal(err)
+	}
+
+	byAddress := gateway.RequestKey{Address: true}
+	routes, err := gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{{
+		Name:       "search",
+		Handler:    http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "results") }),
+		RateLimits: []gateway.RateLimit{{By: byAddress, Requests: 10}},
+		Quotas:     []gateway.Quota{{By: byAddress, Requests: 3, Monthly: true}},
+	}}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	var gateways [2]*gateway.Gateway
+	for i := range gateways {
+		if gateways[i], err = gateway.Open(gateway.Config{Routes: routes, Counter: storeCounter{store}}); err != nil {
+			log.Fatal(err)
+		}
+		defer gateways[i].Close()
+	}
+
+	for i := range 4 {
+		w := httptest.NewRecorder()
+		gateways[i%2].ServeHTTP(w, httptest.NewRequest("GET", "/", nil))
+		fmt.Println("gateway", i%2, "answers", w.Code, "with", w.Header().Get("RateLimit-Remaining"), "left")
+	}
+	// Output:
+	// gateway 0 answers 200 with 2 left
+	// gateway 1 answers 200 with 1 left
+	// gateway 0 answers 200 with 0 left
+	// gateway 1 answers 429 with 0 left
+}
