@@ -7,10 +7,10 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -39,12 +39,7 @@ func (c storeCounter) Increment(ctx context.Context, key string, expires time.Ti
 // Two gateways share a quota through raftstore. In a cluster, each would use the store's node in its own process. Every request,
 // even a refused one, is then a write to the store, so a RateLimit in front of the quota keeps floods away from it.
 func ExampleCounter() {
-	dir, err := os.MkdirTemp("", "quotas")
-	if err != nil {
-		log.Fatal(err)
-	}
-	defer os.RemoveAll(dir)
-	store, err := raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
+	store, err := raftstore.Open(raftstore.Config{Name: "a", Dir: "data", FS: disk.New(), BootstrapExpect: 1}) // a disk in memory
 	if err != nil {
 		log.Fatal(err)
 	}
