@@ -16,12 +16,14 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func TestUnary(t *testing.T) {
 	forEachTransport(t, func(t *testing.T, over transport) {
 		conn := connect(t, over, echoMessages)
-		for _, size := range []int{0, 1, 3 << 20} { // the last exceeds the flow-control windows
+		for _, size := range []int{0, 1, scale.ForRace(3<<20, 100<<10)} { // the last exceeds a flow-control window
 			request := strings.Repeat("x", size)
 			reply, err := callUnary(testContext(t), conn, echoMethod, request)
 			require.NoError(t, err)

@@ -35,7 +35,7 @@ func TestRollingChange(t *testing.T) {
 
 		stopLoad := r.startLoad()
 		old := []*countingServer{pinned}
-		rounds := scale.N(60)
+		rounds := scale.ForRace(scale.N(60), 2)
 		for round := range rounds {
 			fresh := []*countingServer{r.startServer(), r.startServer()}
 			if round%2 == 0 { // the gateway hears first that the old servers will stop
