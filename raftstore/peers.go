@@ -2,6 +2,7 @@ package raftstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -95,7 +96,11 @@ func (s *Store) Forget(ctx context.Context, name string) error {
 	if bad := datadir.CheckNodeName(name); bad != "" {
 		return argumentError("Forget", "name", bad)
 	}
-	return s.peers.forgetByName(ctx, name)
+	err := s.peers.forgetByName(ctx, name)
+	if name == s.node.cfg.Name && errors.Is(err, ErrRemoved) { // it may stop before it sees its own removal
+		return nil
+	}
+	return err
 }
 
 // TransferLeadership makes the named voter the leader, or the most up-to-date voter if to is "". It fails with ErrNotLeader
