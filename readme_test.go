@@ -49,7 +49,7 @@ func TestDocsNameExistingFiles(t *testing.T) {
 	var pages []string
 	fileNames := map[string]bool{}
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && d.Name() == ".git" {
+		if err == nil && d.IsDir() && (d.Name() == ".git" || d.Name() == ".peers") { // .peers holds other projects
 			return fs.SkipDir
 		}
 		if strings.HasSuffix(path, ".md") {
