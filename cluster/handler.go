@@ -8,6 +8,8 @@ import (
 	"path"
 	"strconv"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/promtext"
 )
 
 //go:embed page
@@ -70,7 +72,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "state.json":
 		h.serveState(w, r)
 	case "metrics":
-		writeResponse(w, r, "text/plain; version=0.0.4; charset=utf-8", encodeMetrics("cluster", h.node.Stats()))
+		writeResponse(w, r, promtext.ContentType, promtext.Encode("cluster", h.node.Stats()))
 	case "healthz":
 		serveHealth(w, r, h.node.describeStop())
 	case "readyz":

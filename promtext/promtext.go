@@ -1,4 +1,6 @@
-package cluster
+// Package promtext writes the Stats of any part in Prometheus' text format, for a program that serves its metrics without linking
+// Prometheus' client. Names, types and tags are those of package prom; a test in prom/integration compares the two.
+package promtext
 
 import (
 	"bytes"
@@ -12,11 +14,18 @@ import (
 	"unicode"
 )
 
-// encodeMetrics writes a struct in Prometheus' text format, by the rules of package prom. That package links Prometheus' client,
-// so it cannot be imported here; a test in prom/integration compares the two.
-func encodeMetrics(prefix string, stats any) []byte {
+// ContentType is the media type of what [Encode] returns.
+const ContentType = "text/plain; version=0.0.4; charset=utf-8"
+
+// Encode returns a metric for each field of stats, which is a struct or a pointer to one; for anything else it returns nil. Each name
+// begins with prefix, which must be valid as a metric's name, and "_". A field that leads back to its own struct's type is left out.
+func Encode(prefix string, stats any) []byte {
+	v := reflect.Indirect(reflect.ValueOf(stats))
+	if v.Kind() != reflect.Struct {
+		return nil
+	}
 	e := metricsEncoder{prefix: prefix, families: map[string]*metricFamily{}}
-	e.addFields(reflect.TypeOf(stats), reflect.ValueOf(stats), metricField{})
+	e.addFields(v.Type(), v, metricField{})
 	e.addSample("info", "gauge", "What "+prefix+" says of itself.", e.infoLabels, 1)
 	var out bytes.Buffer
 	for _, name := range slices.Sorted(maps.Keys(e.families)) {
@@ -31,6 +40,7 @@ type metricsEncoder struct {
 	prefix     string
 	families   map[string]*metricFamily
 	infoLabels []string
+	enclosing  []reflect.Type // the structs that are being walked
 }
 
 type metricFamily struct {
@@ -48,6 +58,11 @@ type metricField struct {
 
 // addFields also walks a struct that is nil, as an invalid v: its strings are labels all the same.
 func (e *metricsEncoder) addFields(t reflect.Type, v reflect.Value, outer metricField) {
+	if slices.Contains(e.enclosing, t) {
+		return
+	}
+	e.enclosing = append(e.enclosing, t)
+	defer func() { e.enclosing = e.enclosing[:len(e.enclosing)-1] }()
 	for f := range t.Fields() {
 		field := metricField{name: outer.name, goName: f.Name, tag: strings.Split(f.Tag.Get("prom"), ","), labels: outer.labels}
 		if !f.IsExported() || slices.Contains(field.tag, "-") || slices.Contains(outer.tag, "omit="+f.Name) {
