@@ -196,7 +196,7 @@ func andMoreSuffix(n int) string {
 // Service.
 func (o Object) isForeignKind() bool {
 	group, _, _ := strings.Cut(o.APIVersion, "/")
-	return strings.Contains(group, ".") && group != "discovery.k8s.io"
+	return strings.Contains(group, ".") && !slices.Contains([]string{"discovery.k8s.io", "networking.k8s.io", "gateway.networking.k8s.io"}, group)
 }
 
 // rejectedObjectKey returns the kind and key of the object that err is about, and whether the name itself may be wrong.

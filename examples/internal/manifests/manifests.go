@@ -29,8 +29,10 @@ type Object struct {
 
 // Decode unmarshals the object into a value such as a *clusterparts.Service. Each of the joined errors is prefixed with
 // Source.
-func (o Object) Decode(into any) error {
-	err := json.Unmarshal(o.Data, into)
+func (o Object) Decode(into any) error { return o.LocateFaults(json.Unmarshal(o.Data, into)) }
+
+// LocateFaults prefixes each of the errors that err joins with Source. It returns nil for nil.
+func (o Object) LocateFaults(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -155,7 +157,7 @@ func Parse(name string, text []byte) iter.Seq2[Object, error] {
 	}
 }
 
-// knownKinds lists all kinds of the API versions that the programs read, as of Kubernetes 1.37.
+// knownKinds lists all kinds of the API versions that the programs read, as of Kubernetes 1.37 and Gateway API 1.6.
 var knownKinds = map[string][]string{
 	"v1": {
 		"Binding", "ComponentStatus", "ConfigMap", "Endpoints", "Event", "LimitRange", "Namespace", "Node", "PersistentVolume", "PersistentVolumeClaim",
@@ -167,6 +169,9 @@ var knownKinds = map[string][]string{
 	"networking.k8s.io/v1": {"IPAddress", "Ingress", "IngressClass", "NetworkPolicy", "ServiceCIDR"},
 	"policy/v1":            {"Eviction", "PodDisruptionBudget"},
 	"storage.k8s.io/v1":    {"CSIDriver", "CSINode", "CSIStorageCapacity", "StorageClass", "VolumeAttachment", "VolumeAttributesClass"},
+	"gateway.networking.k8s.io/v1": {
+		"BackendTLSPolicy", "GRPCRoute", "Gateway", "GatewayClass", "HTTPRoute", "ListenerSet", "ReferenceGrant", "TCPRoute", "TLSRoute", "UDPRoute",
+	},
 }
 
 // checkKind returns why a kind is invalid, or "". Programs skip kinds that they do not use, so a typo would otherwise go
