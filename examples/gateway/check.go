@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"text/tabwriter"
+)
+
+var errNothingToServe = errors.New("nothing to serve: no Gateway has a usable listener, and there is none for Ingresses")
+
+// checkManifests prints the conditions on standard output, and the problems on standard error.
+func checkManifests(ctx context.Context, in *input, opt options, stdout io.Writer) error {
+	translation, r, err := in.translateManifests(ctx, opt)
+	if err != nil {
+		return err
+	}
+	if opt.json {
+		err = json.NewEncoder(stdout).Encode(r)
+	} else {
+		err = printConditions(stdout, r)
+	}
+	problems := r.listProblems()
+	for _, p := range problems {
+		in.Say("%s", p)
+	}
+	switch {
+	case err != nil:
+		return err
+	case len(problems) > 0 || in.Faults() > 0:
+		return errAnswerIsNo
+	case len(translation.Spec.Listeners) == 0:
+		return errNothingToServe
+	}
+	return nil
+}
+
+func printConditions(stdout io.Writer, r report) error {
+	table := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "OBJECT\tFOR\tCONDITIONS")
+	for _, o := range r.Objects {
+		var groups []conditionGroup
+		if o.Status != nil {
+			groups = groupConditions(*o.Status)
+		}
+		for _, group := range groups {
+			var words []string
+			for _, c := range group.conditions {
+				if c.Status == "True" {
+					words = append(words, c.Type)
+				} else if isProblem(c) {
+					words = append(words, fmt.Sprintf("%s=False (%s)", c.Type, c.Reason))
+				}
+			}
+			fmt.Fprintf(table, "%s\t%s\t%s\n", o.Object, group.scope, strings.Join(words, ", "))
+		}
+		switch {
+		case len(groups) > 0: // the others have no conditions, such as an Ingress
+		case len(o.Faults) > 0:
+			fmt.Fprintf(table, "%s\t\tinvalid\n", o.Object)
+		case len(o.Problems) > 0:
+			fmt.Fprintf(table, "%s\t\tnot served as written\n", o.Object)
+		default:
+			fmt.Fprintf(table, "%s\t\tserved\n", o.Object)
+		}
+	}
+	return table.Flush()
+}

@@ -1,0 +1,175 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/kube"
+)
+
+type options struct {
+	paths []string
+	kube  kube.Options
+	json  bool
+
+	// For serve.
+	gateway            gateway.Config
+	accessLog, metrics string
+	grace              time.Duration
+	verbose            bool
+
+	request *http.Request // for explain
+}
+
+var usages = map[string]string{
+	"serve": `usage: gateway [serve] [flags] [manifest…]
+       gateway check [flags] [manifest…]
+       gateway explain [flags] URL [manifest…]
+
+Serves Gateways with their routes, and Ingresses, until it is interrupted. Backends are Services with EndpointSlices or Pods.
+Reads files, folders, or standard input as - (the default), and again when files change.
+`,
+	"check": `usage: gateway check [flags] [manifest…]
+
+Prints the conditions of each object, without listening. The exit status is 1 if anything would not be served as it is written.
+`,
+	"explain": `usage: gateway explain [flags] URL [manifest…]
+
+Prints which route would take a request and why the others would not, without sending it. The exit status is 1 if none would.
+`,
+}
+
+func parseFlags(command string, args []string, stderr io.Writer) (options, error) {
+	var opt options
+	f := flag.NewFlagSet("gateway "+command, flag.ContinueOnError)
+	f.SetOutput(stderr)
+	f.Usage = func() {
+		fmt.Fprintln(f.Output(), usages[command])
+		f.PrintDefaults()
+	}
+	finishKubeOptions := declareKubeFlags(f, &opt.kube)
+	method, header := http.MethodGet, http.Header{}
+	switch command {
+	case "serve":
+		declareServeFlags(f, &opt)
+	case "check":
+		cli.OutputFlag(f, &opt.json, "one object with each status as Kubernetes has it")
+	case "explain":
+		cli.OutputFlag(f, &opt.json, "one object with all routes")
+		f.StringVar(&method, "X", method, "the request's `method`")
+		f.Func("H", "a `header` of the request, as \"Name: value\"; may be given several times", func(s string) error {
+			name, value, ok := strings.Cut(s, ":")
+			if !ok || name == "" || strings.ContainsAny(name, " \t") {
+				return errors.New(`must be "Name: value"`)
+			}
+			header.Add(name, strings.TrimSpace(value))
+			return nil
+		})
+	}
+	if err := cli.Parse(f, args); err != nil {
+		return opt, err
+	}
+	if opt.paths = f.Args(); opt.grace < 0 {
+		return opt, errors.New("-grace must not be negative")
+	}
+	if command == "explain" {
+		if len(opt.paths) == 0 {
+			return opt, errors.New("explain needs a URL")
+		}
+		var err error
+		if opt.request, err = newRequest(method, opt.paths[0], header); err != nil {
+			return opt, err
+		}
+		opt.paths = opt.paths[1:]
+	}
+	finishKubeOptions()
+	_, err := kube.Translate(kube.Snapshot{}, opt.kube) // checks the options
+	return opt, err
+}
+
+// declareKubeFlags declares the flags that decide what manifests mean. Call finish after parsing.
+func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
+	f.StringVar(&o.ClassName, "class", "clusterparts", "`name` of a GatewayClass and IngressClass that is served without a manifest")
+	f.StringVar(&o.ControllerName, "controller", kube.DefaultControllerName, "`name` of the controller whose classes are served")
+	address := netip.AddrFrom4([4]byte{127, 0, 0, 1})
+	f.TextVar(&address, "address", address, "`IP` to listen on, unless a Gateway has addresses; 0.0.0.0 or :: for all of this machine")
+	ports := map[uint16]uint16{}
+	f.Func("port", "listen on another port than the manifests say, as `80=8080`; 0 takes a free one; may be given several times", func(s string) error {
+		left, right, _ := strings.Cut(s, "=")
+		from, errFrom := strconv.ParseUint(left, 10, 16)
+		to, errTo := strconv.ParseUint(right, 10, 16)
+		if errFrom != nil || errTo != nil || from == 0 {
+			return errors.New("must be two ports, such as 80=8080")
+		}
+		ports[uint16(from)] = uint16(to)
+		return nil
+	})
+	hasIngress := f.Bool("ingress", false, "serve Ingresses, on the ports 80 and 443 (see -port)")
+
+	return func() {
+		o.ListenPort = func(port uint16) uint16 {
+			if to, ok := ports[port]; ok {
+				return to
+			}
+			return port
+		}
+		if !address.IsUnspecified() {
+			o.Addresses = func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{address}, nil }
+		}
+		if !*hasIngress {
+			return
+		}
+		for _, l := range []gateway.Listener{
+			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80}, {Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443},
+		} {
+			if l.Addr = fmt.Sprint(":", o.ListenPort(l.PublicPort)); !address.IsUnspecified() {
+				l.Addr = netip.AddrPortFrom(address, o.ListenPort(l.PublicPort)).String()
+			}
+			o.IngressListeners = append(o.IngressListeners, l)
+		}
+	}
+}
+
+func declareServeFlags(f *flag.FlagSet, opt *options) {
+	cli.OutputFlag(f, &opt.json, "the listeners and the access log, which is otherwise in the combined format")
+	f.StringVar(&opt.accessLog, "access-log", "-", "`file` to append the access log to; - is standard output, and off is none")
+	f.StringVar(&opt.metrics, "metrics", "", "`address` for metrics, endpoints, status and health, such as 127.0.0.1:9090 (default: none)")
+	f.DurationVar(&opt.grace, "grace", 10*time.Second, "`time` for requests to finish after an interrupt")
+	f.StringVar(&opt.gateway.Node, "node", "", "`name` of this node, for topology hints")
+	f.StringVar(&opt.gateway.Zone, "zone", "", "`name` of this node's zone")
+	f.Func("trusted-proxy", "`prefix` of proxies whose X-Forwarded-* headers are believed; may be given several times", func(s string) error {
+		p, err := netip.ParsePrefix(s)
+		opt.gateway.TrustedProxies = append(opt.gateway.TrustedProxies, p)
+		return err
+	})
+	f.BoolVar(&opt.verbose, "v", false, "log more to standard error")
+}
+
+func newRequest(method, url string, header http.Header) (*http.Request, error) {
+	r, err := http.NewRequest(method, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.Contains([]string{"http", "https"}, r.URL.Scheme) || r.Host == "" {
+		return nil, fmt.Errorf("%q is not a URL such as http://shop.example.com/cart", url)
+	}
+	if r.URL.Path == "" {
+		r.URL.Path = "/"
+	}
+	if host := header.Get("Host"); host != "" {
+		r.Host = host
+		header.Del("Host")
+	}
+	r.Header = header
+	return r, nil
+}
