@@ -48,7 +48,7 @@ func newRequestBody(x *exchange) *requestBody {
 	if len(r.Trailer) > 0 {
 		b.trailerNames = r.Trailer.Clone()
 		dropHeaders(b.trailerNames, func(name string) bool {
-			return isGatewayHeader(name) || isDisguised(name, isGatewayHeader) || name == "Host"
+			return isGatewayHeader(name) || isDisguised(name, isGatewayHeader) || name == "Host" || !isToken(name)
 		})
 		b.length = -1 // only chunks can be followed by trailers
 	}

@@ -73,6 +73,9 @@ func (c *clientConn) setIdle(isIdle bool) {
 	c.idleSince.Store(since)
 }
 
+// rapidResetTime tells a flood from the usual end of an event stream or a gRPC watch, which is also a cancellation.
+const rapidResetTime = time.Second
+
 // countRequest closes a connection that mostly cancels its requests. Each of those costs a backend work and a connection, and the
 // client next to nothing (CVE-2023-44487).
 func (c *clientConn) countRequest(isCancelled bool, maxStreams int) {

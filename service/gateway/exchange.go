@@ -62,7 +62,7 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 	x.answerRequest()
 	x.endEncoders()
 	x.body.closeBody()
-	x.watchdog.stopWatching(g.limits.Idle, x.hasUnreadBody())
+	x.finishResponse()
 	if x.tunnel != nil {
 		x.handOverToTunnel()
 		return
@@ -90,6 +90,21 @@ func (x *exchange) endEncoders() {
 	}
 }
 
+// finishResponse ends the timeouts. The server then still sends what it has buffered and skips an unread body, for which it has no
+// timeouts of its own. Deadlines bound that, except in HTTP/2: there one that is set as the stream ends outlives it, and resets it
+// when it passes.
+func (x *exchange) finishResponse() {
+	if x.request.ProtoMajor != 2 {
+		x.watchdog.setLastDeadlines(x.gateway.limits.Idle, x.hasUnreadBody())
+	} else if x.response.written > 0 && !x.isBroken { // only a body waits for the client's window
+		if x.route == nil {
+			x.watchdog.setTimeouts(Timeouts{}, &x.gateway.limits)
+		}
+		x.response.Flush()
+	}
+	x.watchdog.stopWatching()
+}
+
 func (x *exchange) failRequest(r *refusal) {
 	if x.response.status == 0 {
 		x.sendRefusal(r)
@@ -106,6 +121,9 @@ func (x *exchange) recoverFromPanic() {
 		x.reason, x.isBroken = "aborted by the handler", true
 	default:
 		x.gateway.log.Error("panic in a request", "panic", p, "stack", string(debug.Stack()))
+		if x.response.status == 0 {
+			clear(x.out.Header()) // they were meant for another response
+		}
 		x.failRequest(errPanic)
 	}
 }
@@ -115,8 +133,8 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	r := x.request
 	x.host = normalizeHost(r.Host)
 	x.cleanHeaders()
-	if r.Method == http.MethodConnect {
-		return errConnect
+	if refused = x.checkRequestLine(); refused != nil {
+		return refused
 	}
 	if x.listener, refused = x.findListener(); refused != nil {
 		return refused
@@ -300,6 +318,6 @@ func (x *exchange) recordExchange() {
 		x.logRequest(o)
 	}
 	if x.conn != nil {
-		x.conn.countRequest(x.reason == errClientGone.reason, g.limits.Streams)
+		x.conn.countRequest(x.reason == errClientGone.reason && o.duration < rapidResetTime, g.limits.Streams)
 	}
 }

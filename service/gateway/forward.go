@@ -24,11 +24,12 @@ func (x *exchange) forwardRequest() *refusal {
 		return errNoBackend
 	}
 	c := x.newCall(b, x.request.Header)
-	c.preferred, x.backend = session, c.upstream
+	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
 	if !c.expectsContinue() && x.body.readAhead() != nil {
 		return refusalOfContext(x.ctx)
 	}
-	if x.body == nil && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
+	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written meanwhile.
+	if !c.expectsContinue() && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
 		c.interim = x.sendInterimResponse
 	}
 	a, refused := c.sendWithRetries(x.ctx)
@@ -74,6 +75,7 @@ func (x *exchange) newCall(b *backend, header http.Header) *call {
 
 // sendInterimResponse passes on a response such as 103 Early Hints.
 func (x *exchange) sendInterimResponse(response *http.Response) {
+	x.watchdog.noteProgress()
 	dropHeaders(response.Header, isFramingHeader)
 	h := x.response.Header()
 	maps.Copy(h, response.Header)
@@ -85,10 +87,14 @@ func (x *exchange) sendInterimResponse(response *http.Response) {
 
 // relayAnswer sends a backend's response to the client. One of unknown length may be a stream, so each piece is sent at once.
 func (x *exchange) relayAnswer(a *answer) *refusal {
-	if limit := x.route.maxResponseBody; limit > 0 && a.ContentLength > limit && x.request.Method != http.MethodHead {
+	if limit := x.route.maxResponseBody; limit > 0 && a.ContentLength > limit && a.Body != http.NoBody {
 		return errResponseTooLarge
 	}
 	dropHeaders(a.Header, isHopByHopHeader)
+	// HTTP/2 lets invalid lengths through, and has trailers after a body of known length, which HTTP/1.1 has not.
+	if a.Body != http.NoBody && (a.ContentLength < 0 || len(a.Trailer) > 0 && x.request.ProtoMajor == 1) {
+		delete(a.Header, "Content-Length")
+	}
 	h := x.out.Header()
 	maps.Copy(h, a.Header)
 	if h["Content-Type"] == nil {
@@ -120,7 +126,7 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 		}
 	}
 	for name, values := range a.Trailer {
-		if len(values) > 0 {
+		if len(values) > 0 && !isFramingHeader(name) {
 			h[http.TrailerPrefix+name] = values
 		}
 	}

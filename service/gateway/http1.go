@@ -43,11 +43,24 @@ func (c *http1Conn) closeSocket() { c.socket.Close() }
 
 // isQuietForAMoment serves where a socket cannot be read without waiting.
 func (c *http1Conn) isQuietForAMoment() bool {
-	if c.conn.SetReadDeadline(time.Now().Add(50*time.Microsecond)) != nil {
+	return c.isQuietUntil(time.Now().Add(50 * time.Microsecond))
+}
+
+func (c *http1Conn) isQuietUntil(deadline time.Time) bool {
+	if c.conn.SetReadDeadline(deadline) != nil {
 		return false
 	}
 	_, err := c.reader.Peek(1)
 	return errors.Is(err, os.ErrDeadlineExceeded) && c.conn.SetReadDeadline(time.Time{}) == nil
+}
+
+// hasReadAhead reports whether bytes have been taken from the socket and not been used. TLS gives those that it holds even when
+// the deadline has passed.
+func (c *http1Conn) hasReadAhead() bool {
+	if c.conn == c.socket {
+		return c.reader.Buffered() > 0
+	}
+	return !c.isQuietUntil(longAgo)
 }
 
 // roundTrip closes the connection or returns it to the pool, at the latest when the response's body is closed. For a response 101
@@ -99,6 +112,8 @@ func signalContinue(mayContinue chan bool, may bool) {
 // maxInterimResponses ends a backend that sends nothing else.
 const maxInterimResponses = 8
 
+var errTooManyInterims = errBadResponse.withCause(errors.New("too many interim responses"))
+
 var headRequest = &http.Request{Method: http.MethodHead}
 
 func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Response, delivery, error) {
@@ -133,7 +148,7 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 			req.interim(response)
 		}
 	}
-	return nil, sent, errBadResponse.withCause(errors.New("too many interim responses"))
+	return nil, sent, errTooManyInterims
 }
 
 var requestWriters = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
@@ -263,7 +278,7 @@ func (b *http1Body) releaseConn(isComplete bool) {
 		return
 	}
 	b.conn = nil
-	if b.stopAbort() && isComplete && !b.isBroken && c.reader.Buffered() == 0 && b.isRequestWritten() {
+	if b.stopAbort() && isComplete && !b.isBroken && b.isRequestWritten() && !c.hasReadAhead() {
 		c.pool.putIdleConn(c)
 	} else {
 		c.closeSocket()

@@ -2,14 +2,18 @@ package gateway
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"maps"
 	"net"
 	"net/http"
 	"net/http/httptrace"
+	"net/textproto"
 	"net/url"
 	"strings"
 	"sync"
@@ -24,6 +28,8 @@ type http2Pool struct {
 	transport *http.Transport
 	ctx       context.Context // ends the dials and closes the sockets
 	cancel    context.CancelFunc
+
+	protocolErrors atomic.Uint64 // streams that the endpoint has reset with that code
 }
 
 func newHTTP2Pool(e *endpoint) *http2Pool {
@@ -49,7 +55,7 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 		socket.Close()
 		return nil, errors.New("the endpoint does not offer HTTP/2")
 	}
-	s := &http2Socket{Conn: conn, socket: socket, stopClose: context.AfterFunc(p.ctx, func() { socket.Close() })}
+	s := &http2Socket{Conn: conn, socket: socket, pool: p, stopClose: context.AfterFunc(p.ctx, func() { socket.Close() })}
 	s.reader = bufio.NewReaderSize(conn, 16)
 	s.awaitPreface = sync.OnceValue(func() error {
 		timer := time.AfterFunc(p.endpoint.upstream.gateway.limits.Connect, func() { socket.Close() })
@@ -72,6 +78,8 @@ type http2Socket struct {
 	stopClose    func() bool
 	reader       *bufio.Reader
 	awaitPreface func() error
+	pool         *http2Pool
+	frames       frameScanner
 }
 
 func (s *http2Socket) Write(p []byte) (int, error) {
@@ -82,12 +90,22 @@ func (s *http2Socket) Write(p []byte) (int, error) {
 	return n, s.awaitPreface()
 }
 
+// Read counts the resets with PROTOCOL_ERROR, which the transport does not tell.
 func (s *http2Socket) Read(p []byte) (int, error) {
+	const headerSize, resetStream, protocolError = 9, 3, 1 // RFC 9113 sections 4.1, 6.4 and 7
 	if err := s.awaitPreface(); err != nil {
 		return 0, err
 	}
-	return s.reader.Read(p)
+	n, err := s.reader.Read(p)
+	s.frames.scanFrames(p[:n], headerSize, http2PayloadSize, func(last byte) {
+		if s.frames.header[3] == resetStream && last == protocolError {
+			s.pool.protocolErrors.Add(1)
+		}
+	})
+	return n, err
 }
+
+func http2PayloadSize(header []byte) int64 { return int64(binary.BigEndian.Uint32(header) >> 8) }
 
 func (s *http2Socket) Close() error {
 	s.stopClose()
@@ -99,36 +117,119 @@ func (p *http2Pool) closeSockets() {
 	p.cancel()
 }
 
-// errNotProcessed stops the transport from sending a request again, which it does when HTTP/2 guarantees that it had no effect.
-var errNotProcessed = errors.New("the endpoint has refused the stream")
+// errNotRepeated stops the transport from sending a request again by itself.
+var errNotRepeated = errors.New("the endpoint has refused or reset the stream")
 
 func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
-	var isSent atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: func() { isSent.Store(true) }})
-	target := &url.URL{Scheme: "http", Host: p.endpoint.addr, RawQuery: escapeSpaces(req.query), ForceQuery: req.hasQuery}
-	if setRawPath(target, req.path); !strings.HasPrefix(req.path, "//") {
-		target.Opaque = req.path // byte for byte; with two slashes it would be taken for a host
+	t := &http2Try{pool: p, protocolErrors: p.protocolErrors.Load(), interim: req.interim}
+	response, err := p.transport.RoundTrip(p.newRequest(t.traceRequest(ctx), req))
+	if t.interims.closeAndWait(); err != nil {
+		if t.isStopped {
+			err = errNotRepeated
+		}
+		return nil, t.deliveryAfter(ctx, err), err
+	}
+	switch status := response.StatusCode; {
+	case status < 200 || status > 999:
+		response.Body.Close()
+		return nil, sent, errBadResponse.withCause(fmt.Errorf("unexpected status %d", status))
+	case req.method == http.MethodHead || status == http.StatusNoContent || status == http.StatusNotModified:
+		response.Body.Close() // it would miss the bytes of a Content-Length
+		response.Body = http.NoBody
+	}
+	return response, sent, nil
+}
+
+func (p *http2Pool) newRequest(ctx context.Context, req *outbound) *http.Request {
+	// Opaque is sent byte for byte. The transport takes the scheme and the host off again, and without them it would take a path
+	// that begins with two slashes for a host.
+	host := cmp.Or(req.host, p.endpoint.addr)
+	target := &url.URL{Scheme: "http", Host: p.endpoint.addr, Opaque: req.path, RawQuery: escapeSpaces(req.query), ForceQuery: req.hasQuery}
+	if strings.HasPrefix(req.path, "//") {
+		target.Opaque = "//" + host + req.path
 	}
 	// The transport may read the header after it has returned, and adds a User-Agent where the key is missing.
-	r := (&http.Request{Method: req.method, URL: target, Host: req.host, Header: maps.Clone(req.header)}).WithContext(ctx)
+	r := (&http.Request{Method: req.method, URL: target, Host: host, Header: maps.Clone(req.header)}).WithContext(ctx)
 	if r.Header["User-Agent"] == nil {
 		r.Header["User-Agent"] = nil
 	}
 	if req.body != nil {
 		r.Body, r.ContentLength = newHTTP2Body(req.body, r, &p.endpoint.upstream.gateway.work), req.body.length
-		r.GetBody = func() (io.ReadCloser, error) { return nil, errNotProcessed }
+		r.GetBody = func() (io.ReadCloser, error) { return nil, errNotRepeated }
 	}
-	response, err := p.transport.RoundTrip(r)
-	switch {
-	case err != nil && (!isSent.Load() || errors.Is(err, errNotProcessed)):
-		return nil, notSent, err
-	case err != nil:
-		return nil, sent, err
-	case response.StatusCode < 200:
-		response.Body.Close()
-		return nil, sent, errBadResponse
+	return r
+}
+
+// http2Try follows one request through the transport.
+type http2Try struct {
+	pool           *http2Pool
+	protocolErrors uint64 // the pool's, at the start
+
+	hasConn, isReused, isStopped bool
+	isSent                       atomic.Bool
+
+	interim      func(*http.Response)
+	interims     workGroup
+	interimCount int
+	lastInterim  chan struct{} // closed once it has been passed on
+}
+
+// traceRequest returns a context that ends if the transport turns to a connection for a second time, as it does for a request
+// without a body, without a limit. ctx must end after the response.
+func (t *http2Try) traceRequest(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stopRepeat := func(string) {
+		if t.isStopped = t.isSent.Load(); t.isStopped {
+			cancel(errNotRepeated)
+		}
 	}
-	return response, sent, nil
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GetConn: stopRepeat,
+		GotConn: func(info httptrace.GotConnInfo) {
+			t.hasConn, t.isReused = true, info.Reused
+			stopRepeat("")
+		},
+		WroteHeaders:   func() { t.isSent.Store(true) },
+		Got1xxResponse: t.queueInterim,
+	})
+}
+
+// queueInterim is called by the goroutine that reads the connection for all its streams, which must not wait for one client.
+func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
+	if t.interimCount++; t.interimCount >= maxInterimResponses {
+		return errTooManyInterims
+	}
+	if t.interim == nil || status <= http.StatusSwitchingProtocols {
+		return nil
+	}
+	previous, done := t.lastInterim, make(chan struct{})
+	t.lastInterim = done
+	t.interims.tryGo(func() {
+		defer close(done)
+		if previous != nil {
+			<-previous
+		}
+		t.interim(&http.Response{StatusCode: status, Header: http.Header(header)})
+	})
+	return nil
+}
+
+// deliveryAfter judges a failure. The transport wants to repeat a request after GOAWAY and REFUSED_STREAM, which guarantee that it
+// had no effect, and after PROTOCOL_ERROR, which does not.
+func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
+	switch isSent := t.isSent.Load(); {
+	case !t.hasConn:
+		return notSent
+	case ctx.Err() != nil: // the headers may be on their way
+		return sent
+	case !isSent && !t.isReused:
+		return notSent
+	case !isSent, errors.Is(err, errNotRepeated) && t.pool.protocolErrors.Load() == t.protocolErrors:
+		return declined
+	case t.isReused && isConnectionError(err):
+		return sentOnOldConn
+	}
+	return sent
 }
 
 // http2Body is a request's body as the transport needs it: Close ends a Read that waits for the client, and the trailers are set

@@ -1,12 +1,14 @@
 package gateway_test
 
 import (
+	"context"
 	"io"
 	"net"
 	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/clusterparts/clusterparts/internal/leak"
 	"github.com/clusterparts/clusterparts/internal/memnet"
@@ -29,7 +31,10 @@ func inLab(t *testing.T, test func(l *lab)) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &lab{T: t, net: memnet.New(memnet.Config{})}
 		l.net.Host("gateway")
-		t.Cleanup(func() { l.net.Close() })
+		t.Cleanup(func() {
+			l.net.Close()
+			time.Sleep(time.Second) // a backend's http.Server sleeps before it closes a connection with an unread body
+		})
 		l.client = l.newClient("client")
 		test(l)
 	})
@@ -100,10 +105,11 @@ func (l *lab) dial(from, port string) (net.Conn, error) {
 
 // newClient returns an HTTP/1.1 client on a host. It neither follows redirects nor decompresses.
 func (l *lab) newClient(host string) *http.Client {
-	transport := &http.Transport{DisableCompression: true, MaxIdleConnsPerHost: 100, Dial: func(_, addr string) (net.Conn, error) {
+	transport := &http.Transport{DisableCompression: true, MaxIdleConnsPerHost: 100}
+	transport.DialContext = func(_ context.Context, _, addr string) (net.Conn, error) {
 		_, port, _ := net.SplitHostPort(addr)
 		return l.dial(host, port)
-	}}
+	}
 	l.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }

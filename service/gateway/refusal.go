@@ -26,6 +26,8 @@ const statusClientGone = 499
 
 var (
 	errNotAPath         = &refusal{http.StatusBadRequest, "the target is not a path"}
+	errBadMethod        = &refusal{http.StatusBadRequest, "the method is not a token"}
+	errBadHost          = &refusal{http.StatusBadRequest, "the host is invalid or ambiguous"}
 	errDotSegment       = &refusal{http.StatusBadRequest, "the path has a dot segment or NUL"}
 	errAmbiguousPath    = &refusal{http.StatusBadRequest, "the path leads to different routes, depending on how it is read"}
 	errBadUpload        = &refusal{http.StatusBadRequest, "reading the request's body"}

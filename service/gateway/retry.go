@@ -90,12 +90,15 @@ type call struct {
 	retry     *Retry        // nil: the default
 	timeout   time.Duration // of each try; 0: none
 	key       uint64        // for ConsistentHash
-	preferred *endpoint     // for the first try; nil: any
+	preferred *endpoint     // as long as it has not failed; nil: any
+	watchdog  *watchdog     // nil: no client waits for just this call
 
-	tried   []*endpoint
-	last    *endpoint
-	tries   int
-	retries int // those that count against Retry.Attempts
+	tried    []*endpoint
+	stale    []*endpoint // where an old connection has failed
+	declines int
+	last     *endpoint
+	tries    int
+	retries  int // those that count against Retry.Attempts
 }
 
 func (c *call) isIdempotent() bool {
@@ -115,7 +118,7 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 	if c.retry != nil {
 		c.upstream.budget.depositShare(c.retry.Budget)
 	}
-	e, refused := c.acquireFirstEndpoint()
+	e, refused := c.acquireUntriedEndpoint()
 	if refused != nil {
 		return nil, refused
 	}
@@ -136,18 +139,18 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		if result.answer != nil {
 			result.answer.Close()
 		}
-		if result.delivery != notSent && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.backoffTime()) {
+		if result.delivery.mayBeApplied() && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.backoffTime()) {
 			e.releaseEndpoint()
 			return nil, refusalOfContext(ctx)
 		}
 	}
 }
 
-func (c *call) acquireFirstEndpoint() (*endpoint, *refusal) {
-	if c.preferred != nil && c.preferred.tryAcquire() {
+func (c *call) acquireUntriedEndpoint() (*endpoint, *refusal) {
+	if c.preferred != nil && !slices.Contains(c.tried, c.preferred) && c.preferred.tryAcquire() {
 		return c.preferred, nil
 	}
-	return c.upstream.acquireEndpoint(c.key, nil)
+	return c.upstream.acquireEndpoint(c.key, c.tried)
 }
 
 func (c *call) countTry(e *endpoint) {
@@ -166,17 +169,25 @@ func (c *call) backoffTime() time.Duration {
 	return wait + rand.N(wait/2+1)
 }
 
+// maxDeclines is high enough for a burst to a backend with few streams, whose limit each new connection first has to learn.
+const maxDeclines = 10
+
 // acquireRetryEndpoint returns where to send the request after a failure, or nil if it must not be sent again.
 func (c *call) acquireRetryEndpoint(failed tryResult) *endpoint {
-	if !c.body.canReplay() || failed.delivery != notSent && !c.isIdempotent() {
+	if !c.body.canReplay() || failed.delivery.mayBeApplied() && !c.isIdempotent() {
 		return nil
 	}
-	// A connection that was closed while it was idle says nothing of its endpoint. The pool has dropped the others by now.
-	if failed.delivery != sentOnOldConn || c.tries > 1 {
+	// The end of a connection says nothing of its endpoint, unless it happens again and again.
+	switch {
+	case failed.delivery == declined && c.declines < maxDeclines:
+		c.declines++
+	case failed.delivery == sentOnOldConn && !slices.Contains(c.stale, failed.endpoint):
+		c.stale = append(c.stale, failed.endpoint)
+	default:
 		c.tried = append(c.tried, failed.endpoint)
 	}
-	if failed.delivery == notSent || c.retry == nil {
-		e, _ := c.upstream.acquireEndpoint(c.key, c.tried)
+	if !failed.delivery.mayBeApplied() || c.retry == nil {
+		e, _ := c.acquireUntriedEndpoint()
 		return e
 	}
 	return c.acquireWithinBudget()
@@ -193,7 +204,7 @@ func (c *call) acquireWithinBudget() *endpoint {
 		return nil
 	}
 	c.retries++
-	e, _ := u.acquireEndpoint(c.key, c.tried)
+	e, _ := c.acquireUntriedEndpoint()
 	if e == nil {
 		e, _ = u.acquireEndpoint(c.key, nil)
 	}

@@ -29,9 +29,12 @@ type delivery uint8
 
 const (
 	notSent       delivery = iota // it has not
+	declined                      // nor has it, and the cause is an HTTP/2 connection that is full or being replaced
 	sentOnOldConn                 // the connection had been idle, and ended without a byte of an answer
 	sent
 )
+
+func (d delivery) mayBeApplied() bool { return d >= sentOnOldConn }
 
 // tryResult has an answer or a refusal.
 type tryResult struct {
@@ -61,8 +64,8 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
 	// A backend that dies early in a short response can still be replaced. A long one is not held back, and neither is one that
 	// may be waiting for more of the request.
-	if a.Response = response; err == nil && a.ContentLength > 0 && c.method != http.MethodHead && c.body.isComplete() {
-		err = a.readAheadInBody()
+	if a.Response = response; err == nil && a.ContentLength > 0 && a.Body != http.NoBody && c.body.isComplete() {
+		err = a.readAheadInBody(c.watchdog)
 	}
 	if err == nil {
 		if a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout {
@@ -73,7 +76,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		return tryResult{endpoint: e, answer: a, delivery: sent}
 	}
 	refused := refusalOfTry(a.ctx, err)
-	if delivered != sentOnOldConn {
+	if delivered == notSent || delivered == sent {
 		a.blameEndpoint(refused)
 	}
 	a.Close()
@@ -111,13 +114,17 @@ func isConnectionError(err error) bool {
 	return isNetError || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
 }
 
-func (a *answer) readAheadInBody() error {
+func (a *answer) readAheadInBody(watchdog *watchdog) error {
 	a.buffer = copyBuffers.Get().(*copyBuffer)
-	n, err := io.ReadFull(a.Body, a.buffer[:min(a.ContentLength, int64(len(a.buffer)))])
-	if a.pending = a.buffer[:n]; a.Body == http.NoBody { // as for 304
-		return nil
+	a.pending = a.buffer[:min(a.ContentLength, int64(len(a.buffer)))]
+	for missing := a.pending; len(missing) > 0; {
+		watchdog.noteProgress()
+		n, err := io.ReadAtLeast(a.Body, missing, 1)
+		if missing = missing[n:]; err != nil {
+			return err
+		}
 	}
-	return err
+	return nil
 }
 
 // nextPiece returns more of the body, which is valid until the next call, and io.EOF at its end.

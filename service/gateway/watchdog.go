@@ -116,6 +116,15 @@ func (w *watchdog) setWriting(isWriting bool) {
 	w.isWriting, w.idleAt = isWriting, time.Since(w.start)+w.idle
 }
 
+// noteProgress is for what a backend has sent and the client does not get yet. It accepts nil.
+func (w *watchdog) noteProgress() {
+	if w != nil {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		w.idleAt = time.Since(w.start) + w.idle
+	}
+}
+
 // releaseClient ends the timeouts, because the connection has been taken over.
 func (w *watchdog) releaseClient() {
 	w.mu.Lock()
@@ -126,18 +135,22 @@ func (w *watchdog) releaseClient() {
 	}
 }
 
-// stopWatching ends the request's context. The server then still sends what it has buffered and skips an unread body, for which it
-// has no timeouts of its own.
-func (w *watchdog) stopWatching(idle time.Duration, hasUnreadBody bool) {
-	client := w.client // only this goroutine writes it
+// stopWatching ends the request's context.
+func (w *watchdog) stopWatching() {
 	w.releaseClient()
 	w.cancel(nil)
-	if client == nil {
+}
+
+// setLastDeadlines bounds what the server does after the handler has returned.
+func (w *watchdog) setLastDeadlines(idle time.Duration, hasUnreadBody bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.client == nil {
 		return
 	}
 	now := time.Now()
-	http.NewResponseController(client).SetWriteDeadline(now.Add(idle)) //nolint:errcheck // another server has its own timeouts
+	http.NewResponseController(w.client).SetWriteDeadline(now.Add(idle)) //nolint:errcheck // another server has its own timeouts
 	if hasUnreadBody {
-		http.NewResponseController(client).SetReadDeadline(now.Add(lingerTime)) //nolint:errcheck // as above
+		http.NewResponseController(w.client).SetReadDeadline(now.Add(lingerTime)) //nolint:errcheck // as above
 	}
 }

@@ -1,0 +1,137 @@
+package gateway_test
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net/http"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// serveFrameBackend opens the gateway with one HTTP/2 endpoint, which calls answer with the number of each request, from 1.
+func (l *lab) serveFrameBackend(answer func(f *frameWire, stream uint32, n int64)) *atomic.Int64 {
+	var count atomic.Int64
+	l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("frames", func(w *wire) {
+		f := acceptFrames(w)
+		for frame := range f.hearFrames {
+			if frame.kind == frameHeaders {
+				answer(f, frame.stream, count.Add(1))
+			}
+		}
+	})))
+	return &count
+}
+
+func TestRequestThatHTTP2HasNotProcessedIsSentAgain(t *testing.T) {
+	for name, decline := range map[string]func(*frameWire, uint32){
+		"REFUSED_STREAM": func(f *frameWire, stream uint32) { f.sendReset(stream, codeRefusedStream) },
+		"GOAWAY": func(f *frameWire, stream uint32) {
+			f.sendFrame(frameGoAway, 0, 0, binary.BigEndian.AppendUint64(nil, uint64(max(stream, 2)-2)<<32))
+		},
+	} {
+		for _, body := range []string{"", "body"} {
+			inLab(t, func(l *lab) {
+				count := l.serveFrameBackend(func(f *frameWire, stream uint32, n int64) {
+					if n == 1 || n == 3 {
+						f.sendHeaders(stream, flagEndStream, ":status", "200")
+					} else {
+						decline(f, stream)
+					}
+				})
+				l.get("/")
+				what := fmt.Sprintf(" of POST %q after %s", body, name)
+				expect(l, "status"+what, l.send("POST", "/", body).StatusCode, http.StatusOK)
+				expect(l, "retries and failures"+what, fmt.Sprint(l.gateway.Stats().Retries, l.gateway.Endpoints()[0].Failures), "1 0")
+				start := time.Now()
+				expect(l, "status if it goes on"+what, l.send("POST", "/", body).StatusCode, http.StatusServiceUnavailable)
+				l.expectElapsed("503"+what, start, 0)
+				expect(l, "counted tries"+what, int64(l.gateway.Endpoints()[0].Requests), count.Load())
+			})
+		}
+	}
+}
+
+// net/http would repeat it.
+func TestPOSTIsNotRepeatedAfterAProtocolError(t *testing.T) {
+	for _, body := range []string{"", "body"} {
+		inLab(t, func(l *lab) {
+			count := l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) { f.sendReset(stream, codeProtocolError) })
+			expect(l, "status", l.send("POST", "/", body).StatusCode, http.StatusServiceUnavailable)
+			expect(l, "tries", count.Load(), 1)
+		})
+	}
+}
+
+func TestHTTP2ConnectionThatBreaksIsReplaced(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) {
+			if stream > 1 {
+				f.Close()
+			}
+			f.sendHeaders(stream, flagEndStream, ":status", "200")
+		})
+		for range 3 {
+			expect(l, "GET", l.get("/").StatusCode, http.StatusOK)
+		}
+		expect(l, "POST", l.send("POST", "/", "").StatusCode, http.StatusServiceUnavailable)
+	})
+}
+
+func TestInvalidHTTP2ResponsesAreNotPassedOn(t *testing.T) {
+	for _, status := range []string{"99", "101", "2000", "-200", "ok", "103"} {
+		inLab(t, func(l *lab) {
+			l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) {
+				for range 100 {
+					if f.sendHeaders(stream, 0, ":status", status); status[0] != '1' {
+						return
+					}
+				}
+			})
+			w := l.dialWire("80").say(plainGet)
+			got := w.hearReply()
+			for got.StatusCode == http.StatusEarlyHints {
+				got = w.hearReply()
+			}
+			if got.StatusCode != http.StatusBadGateway && got.StatusCode != http.StatusServiceUnavailable {
+				l.Errorf("status %s gave %d", status, got.StatusCode)
+			}
+		})
+	}
+	inLab(t, func(l *lab) {
+		l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) {
+			f.sendHeaders(stream, 0, ":status", "200", "content-length", "1", "content-length", "2")
+			f.sendFrame(frameData, flagEndStream, stream, []byte("ok"))
+		})
+		expect(l, "two lengths", l.get("/").text, "ok")
+	})
+	inLab(t, func(l *lab) {
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("old", answerEach(plainOK))))
+		expect(l, "a backend without HTTP/2", l.get("/").StatusCode, http.StatusServiceUnavailable)
+	})
+}
+
+func TestMoreRequestsThanAnHTTP2BackendHasStreams(t *testing.T) {
+	inLab(t, func(l *lab) {
+		listener := must(l.net.Host("narrow").Listen(l.Context(), "tcp", ":8080"))
+		server := &http.Server{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 5}}
+		server.Protocols.SetUnencryptedHTTP2(true)
+		server.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			time.Sleep(time.Second)
+			echoRequestBody(w, r)
+		})
+		go server.Serve(listener)
+		defer server.Close()
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, listener.Addr().String()))
+		l.net.SetLink("narrow", "gateway", memnet.Link{Latency: time.Millisecond})
+		var clients sync.WaitGroup
+		for range 40 {
+			clients.Go(func() { expect(l, "answer", l.send("POST", "/", "body").text, "body") })
+		}
+		clients.Wait()
+	})
+}
