@@ -249,10 +249,7 @@ func clearInterfaceIndex(control []byte) {
 }
 
 func (s *mmsgSocket) Send(to ReturnPath, reply []byte) error {
-	if len(reply) == 0 {
-		return nil
-	}
-	iovec := unix.Iovec{Base: &reply[0]}
+	iovec := unix.Iovec{Base: unsafe.SliceData(reply)}
 	iovec.SetLen(len(reply))
 	h := unix.Msghdr{Name: &to.name[0], Namelen: uint32(to.nName), Iov: &iovec}
 	h.SetIovlen(1)
