@@ -53,15 +53,17 @@ type Limits struct {
 	// request, or else is closed. Default 20,000, which is about 1 GB if all are busy.
 	Connections int
 
-	// Handshake* is the time for the PROXY protocol and TLS together, and again for the headers of each request. Default 10 s:
-	// enough for several lost packets, and short for a client that sends slowly on purpose.
+	// Handshake* is the time for the PROXY protocol and TLS together, and again for the headers of each HTTP/1.1 request; for
+	// those of HTTP/2, KeepAlive applies. Default 10 s: enough for several lost packets, and short for a client that sends slowly
+	// on purpose.
 	Handshake time.Duration
 
 	// HeaderBytes bounds the headers of a request* and of a response. Default 64 KiB, which holds Kerberos tickets and many cookies.
 	HeaderBytes int
 
 	// Streams* is the number of concurrent requests on an HTTP/2 connection. Default 100, the least that RFC 9113 recommends. A
-	// connection is closed once it has cancelled 5 times as many, if that is more than half of its requests (rapid reset).
+	// connection is closed once it has cancelled 5 times as many, each in its first second, if that is more than half of its
+	// requests (rapid reset).
 	Streams int
 
 	// KeepAlive* is how long a connection may wait for its next request. Default 75 s, more than the 60 s of common load balancers,

@@ -13,6 +13,7 @@ import (
 // connPool holds the connections to one endpoint.
 type connPool struct {
 	endpoint *endpoint
+	isProbe  bool // the pool serves one health check
 
 	mu     sync.Mutex
 	idle   []*http1Conn // the most recently used last

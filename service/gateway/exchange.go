@@ -133,7 +133,7 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	r := x.request
 	x.host = normalizeHost(r.Host)
 	x.cleanHeaders()
-	if refused = x.checkRequestLine(); refused != nil {
+	if refused = checkRequestLine(r, x.path); refused != nil {
 		return refused
 	}
 	if x.listener, refused = x.findListener(); refused != nil {
@@ -170,9 +170,10 @@ func (x *exchange) findListener() (*listener, *refusal) {
 		return nil, errNoListener
 	case x.conn == nil || x.conn.tls == nil && l.protocol == HTTP:
 		return l, nil
-	case x.conn.tls == nil || l.protocol != HTTPS || p.listenerFor(x.conn.serverName) != l:
+	case x.conn.tls != nil && p.listenerFor(x.conn.serverName) != l:
 		return nil, errMisdirected
-	case l.tls.clientPolicy != x.conn.tls.clientPolicy: // the client was admitted by rules that have changed
+	case x.conn.tls == nil || l.protocol != HTTPS || l.tls.clientPolicy != x.conn.tls.clientPolicy:
+		// The client was admitted by rules that have changed.
 		x.out.Header().Set("Connection", "close")
 		return nil, errMisdirected
 	}
@@ -260,7 +261,7 @@ func (x *exchange) serveHandler() *refusal {
 	if x.body != nil {
 		r.Body = x.body.newReader()
 	}
-	x.route.handler.ServeHTTP(x.out, r)
+	x.route.handler.ServeHTTP(handlerWriter{x.out}, r)
 	if x.response.refused != nil {
 		return x.response.refused
 	}

@@ -74,18 +74,18 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 
 // explainRequest takes the steps of a request that is served. It needs only the trusted proxies of g.
 func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r *http.Request) Explanation {
-	if r.Method == http.MethodConnect {
-		return Explanation{Status: errConnect.status, Reason: errConnect.reason}
+	if r = r.Clone(r.Context()); r.Header == nil {
+		r.Header = http.Header{}
+	}
+	r.Method, r.Host = cmp.Or(r.Method, http.MethodGet), cmp.Or(r.Host, r.URL.Host)
+	if refused := checkRequestLine(r, rawPath(r.URL)); refused != nil {
+		return Explanation{Status: refused.status, Reason: refused.reason}
 	}
 	l := rs.findListenerOfURL(r, bound)
 	if l == nil {
 		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme, host and port"}
 	}
 	e := Explanation{Listener: l.name}
-	if r = r.Clone(r.Context()); r.Header == nil {
-		r.Header = http.Header{}
-	}
-	r.Method, r.Host = cmp.Or(r.Method, http.MethodGet), cmp.Or(r.Host, r.URL.Host)
 	x := &exchange{gateway: g, request: r, listener: l, host: normalizeHost(r.Host), path: rawPath(r.URL)}
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()

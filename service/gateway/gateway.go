@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -206,10 +207,11 @@ func (g *Gateway) Ready() bool {
 	return g.draining.Err() == nil && len(g.Routes().ports) > 0 && (g.synced || len(g.byService) == 0)
 }
 
-// Shutdown stops listening, waits for the requests in progress, gives upgraded connections and streams up to Limits.Drain, and then
-// closes the gateway. If ctx ends first, it closes it at once and returns ctx's error.
+// Shutdown stops listening, gives the requests in progress, upgraded connections and streams up to Limits.Drain, and then closes
+// the gateway. If ctx ends first, it closes it at once and returns ctx's error.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.stop)()
+	defer time.AfterFunc(g.limits.Drain, g.stop).Stop()
 	g.mu.Lock()
 	g.drain()
 	g.closeSockets()

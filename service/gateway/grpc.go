@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bufio"
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"io"
@@ -66,6 +67,9 @@ func maybeTranslateGRPCWeb(x *exchange) {
 	r.Header["Content-Type"], r.Header["Te"] = []string{grpcType + suffix}, []string{"trailers"}
 	x.request, x.out = &r, w
 	x.encoders = append(x.encoders, func() {
+		if !w.messages.isBetweenFrames() { // the trailers would be taken for the rest of the message
+			x.reason, x.isBroken = cmp.Or(x.reason, "the response ends within a message"), true
+		}
 		if !x.isBroken {
 			w.writeTrailers()
 		}
@@ -99,6 +103,11 @@ func (r *base64Reader) Read(p []byte) (n int, err error) {
 	return n, nil
 }
 
+// grpcPrefixSize is for the flags and the length before each message.
+const grpcPrefixSize = 5
+
+func grpcMessageSize(prefix []byte) int64 { return int64(binary.BigEndian.Uint32(prefix[1:])) }
+
 type grpcWebWriter struct {
 	http.ResponseWriter
 	mediaType string
@@ -106,6 +115,7 @@ type grpcWebWriter struct {
 	hasHeader bool
 	isGRPC    bool     // the response is; another one passes as it is
 	announced []string // trailers
+	messages  frameScanner
 }
 
 func (w *grpcWebWriter) WriteHeader(status int) {
@@ -122,7 +132,10 @@ func (w *grpcWebWriter) WriteHeader(status int) {
 }
 
 func (w *grpcWebWriter) Write(p []byte) (int, error) {
-	if w.WriteHeader(http.StatusOK); !w.isText || !w.isGRPC {
+	if w.WriteHeader(http.StatusOK); w.isGRPC {
+		w.messages.scanFrames(p, grpcPrefixSize, grpcMessageSize, nil)
+	}
+	if !w.isText || !w.isGRPC {
 		return w.ResponseWriter.Write(p)
 	}
 	if _, err := w.ResponseWriter.Write(base64.StdEncoding.AppendEncode(nil, p)); err != nil {
@@ -140,11 +153,11 @@ func (w *grpcWebWriter) Flush() {
 func (w *grpcWebWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
 func (w *grpcWebWriter) writeTrailers() {
-	const trailerFlag, prefixLength = 0x80, 5
+	const trailerFlag = 0x80
 	if !w.isGRPC {
 		return
 	}
-	h, frame := w.Header(), make([]byte, prefixLength)
+	h, frame := w.Header(), make([]byte, grpcPrefixSize)
 	for _, key := range slices.Sorted(maps.Keys(h)) {
 		name, isTrailer := strings.CutPrefix(key, http.TrailerPrefix)
 		if !isTrailer && !hasHeaderElement(w.announced, key) {
@@ -155,9 +168,9 @@ func (w *grpcWebWriter) writeTrailers() {
 		}
 		delete(h, key)
 	}
-	if len(frame) > prefixLength {
+	if len(frame) > grpcPrefixSize {
 		frame[0] = trailerFlag
-		binary.BigEndian.PutUint32(frame[1:], uint32(len(frame)-prefixLength))
+		binary.BigEndian.PutUint32(frame[1:], uint32(len(frame)-grpcPrefixSize))
 		w.Write(frame) //nolint:errcheck // the client has gone
 	}
 }

@@ -82,6 +82,7 @@ func (c *clientConn) readProxyHeader() error {
 		return errors.New("the peer is not in Config.TrustedProxies")
 	}
 	reader := bufio.NewReaderSize(c.Conn, 512)
+	awaitProxyLine(reader)
 	header, err := proxyproto.Read(reader)
 	if err != nil {
 		return err
@@ -91,6 +92,16 @@ func (c *clientConn) readProxyHeader() error {
 		c.remote, c.local = source, destination
 	}
 	return nil
+}
+
+// awaitProxyLine reads until a header of version 1 is whole, because proxyproto refuses one that comes in pieces. Errors show there.
+func awaitProxyLine(r *bufio.Reader) {
+	const longestLine = 107
+	for n := 1; n <= longestLine; n++ {
+		if seen, err := r.Peek(n); err != nil || seen[0] != 'P' || seen[n-1] == '\n' {
+			return
+		}
+	}
 }
 
 // bufferedBytes returns a copy of what a reader has read ahead.

@@ -189,7 +189,7 @@ func (e *endpoint) checkHealth() error {
 	if u.isUDP { // its check is over TCP all the same
 		probe.upstream = &upstream{upstreamSpec: &upstreamSpec{}, gateway: u.gateway}
 	}
-	probe.conns.endpoint = probe
+	probe.conns.endpoint, probe.conns.isProbe = probe, true
 	defer probe.conns.closeUnused()
 	path, query, hasQuery := strings.Cut(u.check.Path, "?")
 	response, _, err := probe.conns.roundTrip(ctx, &outbound{

@@ -39,9 +39,12 @@ func newHTTP2Pool(e *endpoint) *http2Pool {
 	protocols.SetUnencryptedHTTP2(true) // dialSocket adds TLS where it is wanted
 	p.transport = &http.Transport{
 		Protocols: &protocols, DialContext: p.dialSocket, DisableCompression: true, ExpectContinueTimeout: continueTimeout,
-		MaxResponseHeaderBytes: int64(e.upstream.gateway.limits.HeaderBytes), IdleConnTimeout: 90 * time.Second,
-		// gRPC servers hang up on more than one ping in 5 minutes.
-		HTTP2: &http.HTTP2Config{SendPingTimeout: 6 * time.Minute},
+		MaxResponseHeaderBytes: int64(e.upstream.gateway.limits.HeaderBytes),
+	}
+	// The transport does not stop these timers, so they keep a closed connection in memory until they run out.
+	if !e.conns.isProbe {
+		p.transport.IdleConnTimeout = 90 * time.Second
+		p.transport.HTTP2 = &http.HTTP2Config{SendPingTimeout: 6 * time.Minute} // gRPC servers hang up on more than one in 5 minutes
 	}
 	return p
 }

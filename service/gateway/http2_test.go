@@ -135,3 +135,17 @@ func TestMoreRequestsThanAnHTTP2BackendHasStreams(t *testing.T) {
 		clients.Wait()
 	})
 }
+
+func TestHealthChecksOverHTTP2DoNotPileUp(t *testing.T) {
+	inLab(t, func(l *lab) {
+		all := routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startNamed("a")...)
+		all.Backends[0].Check = &gateway.HealthCheck{Path: "/", Interval: time.Second}
+		l.serve(all)
+		time.Sleep(10 * time.Second)
+		before := heapInUse()
+		time.Sleep(100 * time.Second)
+		if grown := heapInUse() - before; grown > 500<<10 {
+			l.Errorf("100 checks have left %d bytes", grown)
+		}
+	})
+}

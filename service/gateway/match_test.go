@@ -102,7 +102,7 @@ func TestHostsChooseListenerAndRoute(t *testing.T) {
 	}))}))
 	defer g.Close()
 	for target, want := range map[string]string{
-		"a.shop.test/only": "exact", "A.SHOP.test.:81/only": "exact", "a.shop.test..:1:2/only": "exact", "a.shop.test/other": "wildcard",
+		"a.shop.test/only": "exact", "A.SHOP.test.:81/only": "exact", "a.shop.test../only": "exact", "a.shop.test:1:2/only": "Bad Request\n", "a.shop.test/other": "wildcard",
 		"a.b.shop.test/": "wildcard", "shop.test/": "any", "ashop.test/": "any", "a.one.test/": "one label", "a.b.one.test/": "any",
 		"10.0.0.1:80/": "address", "[FD00::1]/": "address", "[fd00::1]:80/": "address", "/": "any",
 		"a.inner.test/": "inner", "b.inner.test/": "Not Found\n", "outer.test/": "any",

@@ -7,9 +7,8 @@ import (
 )
 
 // checkRequestLine refuses what net/http lets through and a backend could read in another way than the routes do. Its HTTP/2 server
-// takes any text for a method or an authority, and keeps a Host header beside the latter.
-func (x *exchange) checkRequestLine() *refusal {
-	r := x.request
+// takes any text for a method or an authority, and keeps a Host header beside the latter, which is removed here.
+func checkRequestLine(r *http.Request, path string) *refusal {
 	for _, host := range r.Header["Host"] {
 		if !strings.EqualFold(host, r.Host) {
 			return errBadHost
@@ -23,7 +22,7 @@ func (x *exchange) checkRequestLine() *refusal {
 		return errBadMethod
 	case !isRequestHost(r.Host):
 		return errBadHost
-	case r.URL.Opaque != "" || strings.Contains(x.path, "#") || strings.Contains(r.URL.RawQuery, "#"):
+	case r.URL.Opaque != "" || strings.Contains(path, "#") || strings.Contains(r.URL.RawQuery, "#"):
 		return errNotAPath
 	}
 	return nil

@@ -115,6 +115,17 @@ func (w *responseWriter) loggedStatus() int {
 	return w.status
 }
 
+// handlerWriter is what a Handler of the application gets. It has these methods whatever encodes the response, since many handlers
+// assert them instead of using http.ResponseController.
+type handlerWriter struct{ http.ResponseWriter }
+
+func (w handlerWriter) Flush()                      { flushResponse(w.ResponseWriter) }
+func (w handlerWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+func (w handlerWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
+	return http.NewResponseController(w.ResponseWriter).Hijack()
+}
+
 // flushResponse sends what w has buffered. All writers of this package can.
 func flushResponse(w http.ResponseWriter) { w.(http.Flusher).Flush() }
 

@@ -67,12 +67,12 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 // idleBufferSize is what a direction holds while it waits. Most tunnels are idle most of the time.
 const idleBufferSize = 1 << 10
 
-// copyDirection returns nil when from has ended. It borrows a large buffer only as long as reads fill the small one.
+// copyDirection returns nil when from has ended. It borrows a large buffer only as long as reads fill what they are given.
 func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) error {
 	small := make([]byte, idleBufferSize)
 	var large *copyBuffer
 	var readErr error
-	piece := from.unread
+	piece, isBusy := from.unread, false
 	for from.unread = nil; ; {
 		if len(piece) > 0 {
 			n, err := to.Write(piece)
@@ -81,7 +81,7 @@ func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) erro
 			}
 			t.lastActive.Store(int64(time.Since(t.start)))
 		}
-		if isBusy := len(piece) >= idleBufferSize; isBusy && large == nil {
+		if isBusy && large == nil {
 			large = copyBuffers.Get().(*copyBuffer)
 		} else if !isBusy && large != nil {
 			copyBuffers.Put(large)
@@ -97,7 +97,7 @@ func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) erro
 		}
 		var n int
 		n, readErr = from.Read(piece)
-		piece = piece[:n]
+		piece, isBusy = piece[:n], n == len(piece)
 	}
 }
 
