@@ -101,7 +101,8 @@ func gatewayRows() []row {
 		func(f *proxyFigures) float64 { return f.addedAtOwnHalf })
 
 	const large = "10,000 hosts × 10 routes: "
-	alone(large+"match, in random order", "ns", 300, medianOfTurns("match"))
+	alone(large+"match, 100 routes in use", "ns", 300, medianOfTurns("match-few"))
+	alone(large+"match, all in use in random order", "ns", 300, medianOfTurns("match"))
 	alone(large+"allocations of a match", "allocations", 0, medianOfTurns("match-allocations"))
 	alone(large+"replace all routes, one core", "ms", 100, medianOfTurns("reload"))
 	reloads := &sharedRounds[reloadLatency]{measure: measureReloadLatency}

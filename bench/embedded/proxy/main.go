@@ -41,7 +41,8 @@ func main() {
 	runtime.GOMAXPROCS(1)
 	contender.Main(map[string]contender.Work{
 		"ours": withSettings(serveOurs), "reload": withSettings(serveAndReload), "bare": withSettings(serveBare),
-		"match": withSettings(timeMatches), "match-allocations": withSettings(countMatchAllocations),
+		"match":     withSettings(func(s settings) error { return timeMatches(s, s.hosts*routesPerHost) }),
+		"match-few": withSettings(func(s settings) error { return timeMatches(s, 100) }), "match-allocations": withSettings(countMatchAllocations),
 	})
 }
 
@@ -78,6 +79,7 @@ func releaseGarbage() (float64, error) {
 // newSpec returns routes that each have a rate limit by client address, which never refuses. No two versions have a route in common.
 func newSpec(s settings, version int) gateway.Spec {
 	spec := gateway.Spec{Listeners: []gateway.Listener{{Name: "http", Addr: s.addr}}}
+	spec.Routes = make([]gateway.Route, 0, s.hosts*routesPerHost)
 	for host := range s.hosts {
 		for path := range routesPerHost {
 			spec.Routes = append(spec.Routes, gateway.Route{
@@ -130,9 +132,9 @@ func serveAndReload(s settings) error {
 	})
 }
 
-// newMatchPass returns a function that matches a request for each route, in random order, so that the table is not in the
-// processor's nearest caches. The request itself is, as in a server that has just parsed it.
-func newMatchPass(s settings) (pass func() error, matches float64, err error) {
+// newMatchPass returns a function that matches as many requests as there are routes, for so many distinct routes in random order. With
+// all of them, the table is not in the processor's nearest caches. The request itself is, as in a server that has just parsed it.
+func newMatchPass(s settings, distinct int) (pass func() error, matches float64, err error) {
 	spec := newSpec(s, 0)
 	routes, err := gateway.NewRoutes(spec)
 	if err != nil {
@@ -140,8 +142,9 @@ func newMatchPass(s settings) (pass func() error, matches float64, err error) {
 	}
 	type question struct{ host, path, route string }
 	var questions []question
-	for _, i := range rand.Perm(len(spec.Routes)) {
-		r := spec.Routes[i]
+	order := rand.Perm(len(spec.Routes))
+	for i := range order {
+		r := spec.Routes[order[i%distinct]]
 		questions = append(questions, question{strings.Clone(r.Hosts[0]), r.Matches[0].Prefix + "items/42", r.Name})
 	}
 	request := &http.Request{Method: http.MethodGet, URL: &url.URL{}, Header: http.Header{}}
@@ -157,8 +160,8 @@ func newMatchPass(s settings) (pass func() error, matches float64, err error) {
 }
 
 // timeMatches has the nanoseconds of a match as its figure.
-func timeMatches(s settings) error {
-	pass, matches, err := newMatchPass(s)
+func timeMatches(s settings, distinct int) error {
+	pass, matches, err := newMatchPass(s, distinct)
 	if err != nil {
 		return err
 	}
@@ -171,7 +174,7 @@ func timeMatches(s settings) error {
 }
 
 func countMatchAllocations(s settings) error {
-	pass, matches, err := newMatchPass(s)
+	pass, matches, err := newMatchPass(s, s.hosts*routesPerHost)
 	if err != nil {
 		return err
 	}
