@@ -103,9 +103,15 @@ func TestGetCertificateServesOtherNamesAndACME(t *testing.T) {
 			expect(l, "certificate for "+asked, l.servedName(asked), want)
 		}
 		expect(l, "challenge", l.servedName("own.test", "acme-tls/1"), "challenge.test")
-		w := l.dialTLSWire(&tls.Config{ServerName: "own.test", InsecureSkipVerify: true, NextProtos: []string{"acme-tls/1"}})
+		challenge := &tls.Config{ServerName: "own.test", InsecureSkipVerify: true, NextProtos: []string{"acme-tls/1"}}
+		w := l.dialTLSWire(challenge)
 		expect(l, "protocol", w.tlsState().NegotiatedProtocol, "acme-tls/1")
 		expect(l, "a request that uses the challenge to get past mutual TLS", w.askHost("own.test").StatusCode, 0)
+		l.setSpec(gateway.Spec{
+			Listeners: []gateway.Listener{{Addr: ":443", Protocol: gateway.TLS, TLS: guarded}},
+			Streams:   []gateway.StreamRoute{{Name: "db", Backends: routes[0].Backends}},
+		})
+		expect(l, "a stream that does so", l.dialTLSWire(challenge).askHost("own.test").StatusCode, 0)
 
 		l.setSpec(gateway.Spec{Listeners: []gateway.Listener{httpsOn443("", &gateway.ServerTLS{})}, Routes: routes})
 		expect(l, "without own certificates", l.servedName("new.test")+","+l.servedName("unknown.test"), "managed.test,")
