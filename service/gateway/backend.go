@@ -6,6 +6,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"unique"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -85,9 +86,14 @@ type servicePort struct {
 	port              uint16
 }
 
-// upstreamKey is equal for backends that share their endpoints.
+// upstreamKey is equal for backends that share their endpoints. It is small, since a reload hashes one for each backend.
 type upstreamKey struct {
 	servicePort
+	settings unique.Handle[comparableSettings]
+}
+
+// comparableSettings is the rest of what a Backend says of its endpoints, with defaults.
+type comparableSettings struct {
 	addrs    string // joined by spaces
 	invalid  string
 	isUDP    bool
@@ -98,14 +104,21 @@ type upstreamKey struct {
 	ejection Ejection
 }
 
-// upstreamSpec is a backend's settings, with defaults.
-type upstreamSpec struct {
-	upstreamKey
-	name string      // for logs and statistics
-	tls  *backendTLS // nil: plain text
+// upstreamSettings is shared by all plain backends.
+type upstreamSettings struct {
+	comparableSettings
+	tls    *backendTLS // nil: plain text
+	handle unique.Handle[comparableSettings]
 }
 
-func (s *upstreamKey) describeBackend() string {
+// upstreamSpec is a compiled Backend without what may differ from route to route.
+type upstreamSpec struct {
+	upstreamKey
+	*upstreamSettings
+	name string // for logs and statistics
+}
+
+func (s *upstreamSpec) describeBackend() string {
 	switch {
 	case s.invalid != "":
 		return "an invalid backend"
@@ -184,17 +197,12 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 	if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil {
 		b.changes = new(c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, matches))
 	}
-	key := servicePort{spec.Service, spec.PortName, spec.Port}
-	isPlain := spec.isPlain() && !isUDP
-	if index, known := c.plainIndex[key]; known && isPlain {
-		b.upstream = index
-		return b
+	c.checkBackendTarget(spec)
+	settings := c.plainSettings
+	if !spec.isPlain() || isUDP {
+		settings = c.compileSettings(spec, isUDP)
 	}
-	faults := len(c.Faults)
-	b.upstream = c.compileUpstream(spec, isUDP)
-	if isPlain && len(c.Faults) == faults {
-		c.plainIndex[key] = b.upstream
-	}
+	b.upstream = c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port}, settings)
 	return b
 }
 
@@ -203,27 +211,39 @@ func (b *Backend) isPlain() bool {
 	return b.Addrs == nil && b.Invalid == "" && b.Protocol == "" && b.TLS == nil && b.Balance == nil && b.Check == nil && b.Ejection == nil
 }
 
-func (c *compiler) compileUpstream(spec *Backend, isUDP bool) int32 {
-	c.checkBackendTarget(spec)
+func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings {
 	if spec.Protocol != "" && spec.Protocol != HTTP1 && spec.Protocol != HTTP2 {
 		c.Addf("Protocol", "must be %q or %q", HTTP1, HTTP2)
 	}
-	u := upstreamSpec{
-		upstreamKey: upstreamKey{
-			servicePort: servicePort{spec.Service, spec.PortName, spec.Port},
-			addrs:       strings.Join(spec.Addrs, " "), invalid: spec.Invalid, isUDP: isUDP, protocol: spec.Protocol,
+	s := &upstreamSettings{
+		comparableSettings: comparableSettings{
+			addrs: strings.Join(spec.Addrs, " "), invalid: spec.Invalid, isUDP: isUDP, protocol: spec.Protocol,
 			balance: c.compileBalance(spec.Balance), check: c.compileHealthCheck(spec.Check), ejection: c.compileEjection(spec.Ejection),
 		},
 		tls: c.compileBackendTLS(spec.TLS),
 	}
-	if u.tls != nil {
-		u.tlsID = u.tls.id
+	if s.tls != nil {
+		s.tlsID = s.tls.id
 	}
-	index, known := c.upstreamIndex[u.upstreamKey]
+	if len(c.Faults) == 0 { // a NaN would never be found again, and so never be freed
+		s.handle = unique.Make(s.comparableSettings)
+	}
+	return s
+}
+
+// numberUpstream returns the index in Routes.upstreams, and adds the upstream if it is new.
+func (c *compiler) numberUpstream(target servicePort, settings *upstreamSettings) int32 {
+	key, all := upstreamKey{target, settings.handle}, c.routes.upstreams
+	if len(all) > 0 && all[c.lastUpstream].upstreamKey == key { // the routes of a service mostly stand together
+		return c.lastUpstream
+	}
+	index, known := c.upstreamIndex[key]
 	if !known {
-		index, u.name = int32(len(c.routes.upstreams)), u.describeBackend()
-		c.upstreamIndex[u.upstreamKey], c.routes.upstreams = index, append(c.routes.upstreams, new(u))
+		u := &upstreamSpec{upstreamKey: key, upstreamSettings: settings}
+		index, u.name = int32(len(all)), u.describeBackend()
+		c.upstreamIndex[key], c.routes.upstreams = index, append(all, u)
 	}
+	c.lastUpstream = index
 	return index
 }
 

@@ -65,7 +65,7 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 	if l == nil || l.isStream() {
 		return "", false
 	}
-	m, refused := l.table.routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)), rawPath(r.URL))
+	m, refused := l.table.routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)))
 	if refused != nil {
 		return "", false
 	}
@@ -174,18 +174,21 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 			old.level, old.reason = level, reason
 		}
 	}
-	for paths := range l.table.byHost.allValues() {
-		for i := range paths.matchers {
-			note(&paths.matchers[i], missesHost, "the host is not among its hosts")
-		}
+	for m := range matchersIn(l.table.slots) {
+		note(m, missesHost, "the host is not among its hosts")
 	}
+	var candidates []*matcher
 	for paths, severalLabels := range l.table.byHost.lookUp(host) {
-		for i := range paths.matchers {
-			if m := &paths.matchers[i]; !severalLabels || !m.oneLabel {
-				level, reason := m.explainMiss(r, path)
-				note(m, level, cmp.Or(reason, "it matches too, but "+winner+" has precedence"))
+		for m := range matchersIn(l.table.slots[paths.from:paths.to]) {
+			if !severalLabels || !m.oneLabel {
+				candidates = append(candidates, m)
 			}
 		}
+	}
+	slices.SortStableFunc(candidates, func(a, b *matcher) int { return cmp.Compare(a.path, b.path) }) // the slots' order is random
+	for _, m := range candidates {
+		level, reason := m.explainMiss(r, path)
+		note(m, level, cmp.Or(reason, "it matches too, but "+winner+" has precedence"))
 	}
 	slices.SortStableFunc(misses, func(a, b miss) int { return cmp.Compare(b.level, a.level) })
 	for _, m := range misses {

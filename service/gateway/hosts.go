@@ -2,9 +2,7 @@ package gateway
 
 import (
 	"iter"
-	"maps"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -12,9 +10,9 @@ import (
 
 // hostIndex maps host patterns to values. A pattern is a name, "*." and a name, or empty for any host. The zero value is empty.
 type hostIndex[T any] struct {
-	exact         map[string]T
-	wildcards     map[string]T // by what follows the asterisk
-	longestSuffix int          // among wildcards; it bounds the work for a host with very many labels
+	exact         textMap[T]
+	wildcards     textMap[T] // by what follows the asterisk
+	longestSuffix int        // among wildcards; it bounds the work for a host with very many labels
 	anyHost       T
 	hasAny        bool
 }
@@ -24,15 +22,10 @@ func (x *hostIndex[T]) put(pattern string, v T) {
 	case pattern == "":
 		x.anyHost, x.hasAny = v, true
 	case pattern[0] == '*':
-		if x.wildcards == nil {
-			x.wildcards = map[string]T{}
-		}
-		x.wildcards[pattern[1:]], x.longestSuffix = v, max(x.longestSuffix, len(pattern)-1)
+		x.wildcards.put(pattern[1:], v)
+		x.longestSuffix = max(x.longestSuffix, len(pattern)-1)
 	default:
-		if x.exact == nil {
-			x.exact = map[string]T{}
-		}
-		x.exact[pattern] = v
+		x.exact.put(pattern, v)
 	}
 }
 
@@ -42,25 +35,23 @@ func (x *hostIndex[T]) get(pattern string) (v T, ok bool) {
 	case pattern == "":
 		return x.anyHost, x.hasAny
 	case pattern[0] == '*':
-		v, ok = x.wildcards[pattern[1:]]
-	default:
-		v, ok = x.exact[pattern]
+		return x.wildcards.get(pattern[1:])
 	}
-	return v, ok
+	return x.exact.get(pattern)
 }
 
 // lookUp yields the values whose patterns cover a normalized host, from the most specific. With each it tells whether an asterisk
 // stands for several labels.
 func (x *hostIndex[T]) lookUp(host string) iter.Seq2[T, bool] {
 	return func(yield func(T, bool) bool) {
-		if v, ok := x.exact[host]; ok && !yield(v, false) {
+		if v, ok := x.exact.get(host); ok && !yield(v, false) {
 			return
 		}
 		for i := max(1, len(host)-x.longestSuffix); i < len(host); i++ {
 			if host[i] != '.' {
 				continue
 			}
-			if v, ok := x.wildcards[host[i:]]; ok && !yield(v, strings.IndexByte(host, '.') < i) {
+			if v, ok := x.wildcards.get(host[i:]); ok && !yield(v, strings.IndexByte(host, '.') < i) {
 				return
 			}
 		}
@@ -70,17 +61,12 @@ func (x *hostIndex[T]) lookUp(host string) iter.Seq2[T, bool] {
 	}
 }
 
-func (x *hostIndex[T]) allValues() iter.Seq[T] {
-	all := slices.AppendSeq(slices.Collect(maps.Values(x.exact)), maps.Values(x.wildcards))
-	if x.hasAny {
-		all = append(all, x.anyHost)
-	}
-	return slices.Values(all)
-}
-
 // normalizeHost returns a Host header or server name in lower case, without port, brackets and final dots. It ends a name at the
 // first colon, as servers do, so that "a:1:2" cannot pass the routes of host a by.
 func normalizeHost(host string) string {
+	if isNormalHost(host) {
+		return host
+	}
 	end := byte(':')
 	if strings.HasPrefix(host, "[") {
 		host, end = host[1:], ']'
@@ -91,6 +77,27 @@ func normalizeHost(host string) string {
 	return strings.ToLower(strings.TrimRight(host, "."))
 }
 
+// isNormalHost is true for most hosts that are normal, and quicker than the steps that make them so.
+func isNormalHost(host string) bool {
+	isOdd := byte(0)
+	for i := range len(host) {
+		isOdd |= oddInHost[host[i]]
+	}
+	return isOdd == 0 && !strings.HasSuffix(host, ".")
+}
+
+var oddInHost = markBytesExcept("abcdefghijklmnopqrstuvwxyz0123456789-.")
+
+// markBytesExcept returns 0 for the usual bytes, and 1 for all others.
+func markBytesExcept(usual string) (marks [256]byte) {
+	for b := range marks {
+		if strings.IndexByte(usual, byte(b)) < 0 {
+			marks[b] = 1
+		}
+	}
+	return marks
+}
+
 // checkHostPattern returns the normal form of a host or wildcard.
 func (c *compiler) checkHostPattern(field string, index int, pattern string) string {
 	defer c.prefixFaults(len(c.Faults), field, index)
@@ -99,6 +106,35 @@ func (c *compiler) checkHostPattern(field string, index int, pattern string) str
 		c.Addf("", `%q must be a host name without a port, which may begin with "*."`, pattern)
 	}
 	return pattern
+}
+
+// hostList numbers the host patterns of all routes. Number 0 is any host.
+type hostList struct {
+	patterns []string       // normal
+	numbers  textMap[int32] // by pattern
+	last     int32
+}
+
+// numberHost checks a route's pattern when it first occurs.
+func (c *compiler) numberHost(index int, pattern string) int32 {
+	all := &c.hosts
+	if pattern == all.patterns[all.last] && all.last != 0 { // the routes of a host mostly stand together
+		return all.last
+	}
+	number, known := all.numbers.get(pattern)
+	if !known {
+		faults := len(c.Faults)
+		normal := c.checkHostPattern("Hosts", index, pattern)
+		if len(c.Faults) > faults {
+			return 0
+		}
+		if number, known = all.numbers.get(normal); !known {
+			number, all.patterns = int32(len(all.patterns)), append(all.patterns, normal)
+			all.numbers.put(normal, number)
+		}
+	}
+	all.last = number
+	return number
 }
 
 // isHostName reports whether s is a domain name in lower case or an IP address.

@@ -40,17 +40,15 @@ type ValueMatch struct {
 	Regexp string // RE2 syntax; it must match the whole value
 }
 
-// routeMatchers is what selects a route, until the tables are built.
-type routeMatchers struct {
-	hosts    []string
-	matchers []matcher
-}
+// routeSpan says where a route's hosts and matchers end in the compiler's lists. They begin where those of the route before end.
+type routeSpan struct{ hosts, matchers int32 }
 
 type pathKind uint8
 
 // The kinds of paths, in the order of precedence. The prefix "/" matches anything, so it has a kind of its own.
 const (
-	exactPath pathKind = iota
+	noMatcher pathKind = iota // a free slot
+	exactPath
 	prefixPath
 	regexpPath
 	anyPath
@@ -60,10 +58,12 @@ const (
 type matcher struct {
 	path       string      // normal; a prefix has no final slash
 	conditions *conditions // nil: none
+	next       *matcher    // with the same host and path, and less precedence
 	route      int32
 	kind       pathKind
 	finalSlash bool // the prefix was written with one, which makes it the longer of two that are otherwise equal
 	oneLabel   bool
+	tag        uint8 // of the path's hash, so that a probe need not read the paths of other slots
 }
 
 // conditions is what a matcher asks besides the path by which it is found.
@@ -90,22 +90,26 @@ type valueCondition struct {
 	parameters  map[string]string // of a media type
 }
 
+// compileMatchers must be called for each route, in their order.
 func (c *compiler) compileMatchers(r *route, hosts []string, oneLabel bool, matches []Match) {
-	if c.matchers == nil {
-		c.matchers = make([]routeMatchers, len(c.routes.routes))
-	}
-	m := &c.matchers[r.index]
-	m.hosts = c.hostSlab.allocate(max(1, len(hosts)))
 	for i, host := range hosts {
-		m.hosts[i] = c.checkHostPattern("Hosts", i, host)
+		c.hostNumbers = append(c.hostNumbers, c.numberHost(i, host))
 	}
-	m.matchers = c.matcherSlab.allocate(max(1, len(matches)))
-	for i := range m.matchers {
-		m.matchers[i] = matcher{route: r.index, kind: anyPath, oneLabel: oneLabel}
-		if i < len(matches) {
-			c.compileMatch(i, &matches[i], &m.matchers[i])
+	if len(hosts) == 0 {
+		c.hostNumbers = append(c.hostNumbers, 0)
+	}
+	for i := range max(1, len(matches)) {
+		if c.matchers = append(c.matchers, matcher{route: r.index, kind: anyPath, oneLabel: oneLabel}); i < len(matches) {
+			c.compileMatch(i, &matches[i], &c.matchers[len(c.matchers)-1])
 		}
 	}
+	c.spans = append(c.spans, routeSpan{int32(len(c.hostNumbers)), int32(len(c.matchers))})
+}
+
+// selectorsOf returns the numbers of a route's hosts, and its matchers.
+func (c *compiler) selectorsOf(route int32) ([]int32, []matcher) {
+	from, to := c.spans[route], c.spans[route+1]
+	return c.hostNumbers[from.hosts:to.hosts], c.matchers[from.matchers:to.matchers]
 }
 
 func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
@@ -178,8 +182,8 @@ func (c *compiler) compileRegexp(field, expr string) *regexp.Regexp {
 	return re
 }
 
-// comparePrecedence orders the matchers of a host that can match the same request, from the one that wins.
-func comparePrecedence(a, b *matcher) int {
+// comparePrecedence orders matchers with the same host and path, from the one that wins.
+func comparePrecedence(a, b matcher) int {
 	if order := cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(b.writtenLength(), a.writtenLength())); order != 0 {
 		return order
 	}

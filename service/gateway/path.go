@@ -31,32 +31,20 @@ func setRawPath(u *url.URL, raw string) {
 	}
 }
 
-// The classes of bytes in a path.
-const (
-	mustEscape = iota // not allowed as it is
-	unreserved        // has no meaning of its own
-	delimiter         // "/", and ";", which starts parameters for some servers
-)
-
-var pathByteClass = func() (class [256]byte) {
-	for _, b := range []byte("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~!$&'()*+,=:@") {
-		class[b] = unreserved
-	}
-	class['/'], class[';'] = delimiter, delimiter
-	return class
-}()
+// oddInPath marks the bytes that have a meaning of their own, or are not allowed as they are. "/" is not among them; ";" is, since it
+// starts parameters for some servers.
+var oddInPath = markBytesExcept("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~!$&'()*+,=:@/")
 
 // isPlainPath reports whether all forms of the path are the same, and none has a dot segment. Most paths are plain.
 func isPlainPath(path string) bool {
-	previous := byte(0)
+	isOdd, lastTwo := byte(0), uint16(0)
 	for i := range len(path) {
-		b := path[i]
-		if pathByteClass[b] != unreserved && b != '/' || previous == '/' && (b == '/' || b == '.') {
+		isOdd |= oddInPath[path[i]]
+		if lastTwo = lastTwo<<8 | uint16(path[i]); lastTwo|1 == '/'<<8|'/' { // "//" or "/."
 			return false
 		}
-		previous = b
 	}
-	return true
+	return isOdd == 0
 }
 
 // decodePathByte returns the byte that raw begins with, and the length of its notation.
@@ -82,7 +70,7 @@ func normalizePath(raw string) string {
 	normal.Grow(len(raw))
 	for raw != "" {
 		b, length := decodePathByte(raw)
-		if class := pathByteClass[b]; class == unreserved || class == delimiter && length == 1 {
+		if isDelimiter := b == '/' || b == ';'; isDelimiter && length == 1 || !isDelimiter && oddInPath[b] == 0 {
 			normal.WriteByte(b)
 		} else {
 			const digits = "0123456789ABCDEF"

@@ -247,7 +247,7 @@ func TestCounterThatFailsRefusesUnlessTheQuotaFailsOpen(t *testing.T) {
 			start := time.Now()
 			expect(l, "answers", l.get("/").verdict()+" "+l.listVerdicts(2, "/lenient"), "503 ok ok")
 			expect(l, "time", time.Since(start), 3*wait)
-			expect(l, "CounterErrors", l.gateway.Stats().CounterErrors, 3)
+			expect(l, "QuotaErrors", l.gateway.Stats().QuotaErrors, 3)
 		})
 	}
 }
@@ -269,7 +269,7 @@ func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
 			expect(t, "keys", countKeys(), window+1)
 		}
 		for _, g := range gateways {
-			expect(t, "CounterErrors", g.Stats().CounterErrors, 0)
+			expect(t, "QuotaErrors", g.Stats().QuotaErrors, 0)
 		}
 		time.Sleep(2*time.Minute + 5*time.Second)
 		expect(t, "keys after their windows", countKeys(), 0)

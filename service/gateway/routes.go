@@ -16,11 +16,35 @@ type Routes struct {
 	ports     []*port // in the order of their first listeners
 	portByKey map[portKey]*port
 
-	routes    []route // Spec.Routes, then Spec.Streams
-	byName    map[string]int32
+	routes    []route         // Spec.Routes, then Spec.Streams
+	names     []nameSlot      // a hash table of routes
 	upstreams []*upstreamSpec // each distinct backend once
 	consumers consumerIndex
 	keySets   map[keySetSource]bool // the JWKS that are fetched
+}
+
+// nameSlot is a third of the size of a textSlot, and has no pointer for the collector to follow.
+type nameSlot struct {
+	hash  uint32 // 0: the slot is free
+	route int32
+}
+
+// findName returns the slot of the route with that name, or else the free one where it belongs.
+func (rs *Routes) findName(name string) (*nameSlot, uint32) {
+	hash := hashForSlot(name)
+	for i := firstSlot(hash, len(rs.names)); ; i = nextSlot(i, len(rs.names)) {
+		if s := &rs.names[i]; s.hash == 0 || s.hash == hash && rs.routes[s.route].name == name {
+			return s, hash
+		}
+	}
+}
+
+func (rs *Routes) hasRoute(name string) bool {
+	if len(rs.routes) == 0 {
+		return false
+	}
+	slot, _ := rs.findName(name)
+	return slot.hash != 0
 }
 
 // route is a compiled Route or StreamRoute. It is small, because there may be very many.
@@ -62,12 +86,16 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	count := len(spec.Routes) + len(spec.Streams)
 	c := &compiler{
 		FieldErrors:   validation.FieldErrors{Object: "gateway.Spec"},
-		routes:        &Routes{routes: make([]route, count), byName: make(map[string]int32, count), keySets: map[keySetSource]bool{}},
+		routes:        &Routes{routes: make([]route, count), names: make([]nameSlot, count+count/2+1), keySets: map[keySetSource]bool{}},
+		hosts:         hostList{patterns: []string{""}},
+		hostNumbers:   make([]int32, 0, count),
+		matchers:      make([]matcher, 0, count),
+		spans:         make([]routeSpan, 1, count+1),
 		upstreamIndex: map[upstreamKey]int32{},
-		plainIndex:    map[servicePort]int32{},
 		namedLimits:   map[string]limit{},
 		plainPolicy:   &policy{},
 	}
+	c.plainSettings = c.compileSettings(&Backend{}, false)
 	c.compileListeners(spec.Listeners)
 	c.compileConsumers(spec.Consumers)
 	for i := range spec.Routes {
@@ -91,16 +119,20 @@ type compiler struct {
 	httpListeners, streamListeners []*listener
 	attached                       map[*listener][]int32 // the routes that name a listener
 	unattached                     [2][]int32            // the HTTP routes and the stream routes that name none
-	matchers                       []routeMatchers       // by route
+
+	// What selects the routes, until the tables are built.
+	hosts       hostList
+	hostNumbers []int32
+	matchers    []matcher
+	spans       []routeSpan // the first is zero
+	pathTables  []pathTable // by the number of the host, while one routeTable is built
 
 	upstreamIndex map[upstreamKey]int32
-	plainIndex    map[servicePort]int32 // the same for backends without settings, by a key that is quicker to hash
+	lastUpstream  int32
+	plainSettings *upstreamSettings
 	namedLimits   map[string]limit
 	plainPolicy   *policy
-
-	backendSlab slab[backend]
-	matcherSlab slab[matcher]
-	hostSlab    slab[string]
+	backendSlab   slab[backend]
 }
 
 // slab hands out many small slices from few allocations.
@@ -151,13 +183,13 @@ func (c *compiler) checkShare(path string, share float64) float64 {
 func (c *compiler) newRoute(index int, name string) *route {
 	r := &c.routes.routes[index]
 	r.name, r.index = name, int32(index)
-	known := len(c.routes.byName)
-	c.routes.byName[name] = r.index
+	slot, hash := c.routes.findName(name)
 	if name == "" {
 		c.Add("Name", "is required")
-	} else if len(c.routes.byName) == known {
+	} else if slot.hash != 0 {
 		c.Addf("Name", "another route is called %q", name)
 	}
+	*slot = nameSlot{hash, r.index}
 	return r
 }
 

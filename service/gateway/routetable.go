@@ -1,77 +1,97 @@
 package gateway
 
 import (
-	"cmp"
 	"encoding/binary"
-	"hash/maphash"
+	"iter"
 	"net/http"
 	"slices"
 	"strings"
 )
 
-// routeTable finds the route for a request among those of a listener. It costs a map lookup for each label of the host and a
-// binary search for each segment of the path. Only matchers with the same host and path, and a host's regular expressions, are
-// tried one by one.
+// routeTable finds the route for a request among those of a listener. It costs at most one lookup by hash for each label of the host
+// and each segment of the path. Only matchers with the same host and path, and a host's regular expressions, are tried one by one.
+//
+// Large tables do not fit a cache, so the layout keeps down the reads that wait for each other: the host's slot, then the matcher's.
 type routeTable struct {
-	seed   maphash.Seed
-	byHost hostIndex[*pathTable]
+	byHost  hostIndex[pathTable]
+	slots   []matcher // of all hosts
+	longest int       // length of the longest path
 }
 
-// pathTable holds the matchers of one host pattern in two flat slices, so that a lookup touches few cache lines.
+// pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
+// Regular expressions and the prefix "/" are under the empty path.
 type pathTable struct {
-	hashes   []uint32  // of the paths of the first matchers, ascending
-	matchers []matcher // exact paths and prefixes by hash, then the others; equals by precedence
-	longest  int       // length of the longest path
+	from, to uint32
+	lengths  uint32 // has bit n%32 if a path has n bytes, which spares most lookups of prefixes that are not there
 }
 
 // findRoute returns the matcher that takes a request with that normal host and path, or nil. Stream routes need no request.
 func (t *routeTable) findRoute(r *http.Request, host, path string) *matcher {
 	for paths, severalLabels := range t.byHost.lookUp(host) {
-		if m := paths.findMatcher(t.seed, r, path, severalLabels); m != nil {
+		if m := t.findMatcher(paths, r, path, severalLabels); m != nil {
 			return m
 		}
 	}
 	return nil
 }
 
-func (t *pathTable) findMatcher(seed maphash.Seed, r *http.Request, path string, severalLabels bool) *matcher {
+func (t *routeTable) findMatcher(paths pathTable, r *http.Request, path string, severalLabels bool) *matcher {
 	end := len(path)
 	if end > t.longest {
 		end = strings.LastIndexByte(path[:t.longest+1], '/')
 	}
-	for ; end > 0; end = strings.LastIndexByte(path[:end], '/') {
-		prefix := path[:end]
-		hash := uint32(maphash.String(seed, prefix))
-		for i, _ := slices.BinarySearch(t.hashes, hash); i < len(t.hashes) && t.hashes[i] == hash; i++ {
-			m := &t.matchers[i]
-			if m.path == prefix && (m.kind == prefixPath || end == len(path)) && m.admits(r, path, severalLabels) {
+	for ; end >= 0; end = strings.LastIndexByte(path[:end], '/') {
+		if paths.lengths&(1<<(uint(end)%32)) == 0 {
+			continue
+		}
+		for m := t.findSlot(paths, path[:end], hashForSlot(path[:end])); m != nil && m.kind != noMatcher; m = m.next {
+			if (m.kind != exactPath || end == len(path)) && m.admits(r, path, severalLabels) {
 				return m
 			}
 		}
 	}
-	for i := len(t.hashes); i < len(t.matchers); i++ {
-		if m := &t.matchers[i]; m.admits(r, path, severalLabels) {
+	return nil
+}
+
+// findSlot returns the first matcher with that path, or else the free slot where it belongs.
+func (t *routeTable) findSlot(paths pathTable, path string, hash uint32) *matcher {
+	slots := t.slots[paths.from:paths.to]
+	for i := firstSlot(hash, len(slots)); ; i = nextSlot(i, len(slots)) {
+		if m := &slots[i]; m.kind == noMatcher || m.tag == uint8(hash>>1) && m.path == path {
 			return m
 		}
 	}
-	return nil
+}
+
+// matchersIn yields all matchers of some slots.
+func matchersIn(slots []matcher) iter.Seq[*matcher] {
+	return func(yield func(*matcher) bool) {
+		for i := range slots {
+			for m := &slots[i]; m != nil && m.kind != noMatcher; m = m.next {
+				if !yield(m) {
+					return
+				}
+			}
+		}
+	}
 }
 
 func (m *matcher) admits(r *http.Request, path string, severalLabels bool) bool {
 	return !(severalLabels && m.oneLabel) && m.conditions.holdFor(r, path)
 }
 
-// routeRequest is findRoute for a raw path. It refuses a path whose meaning depends on the server that reads it, since a route's
-// checks could otherwise be bypassed through another route to the same server.
-func (t *routeTable) routeRequest(r *http.Request, host, raw string) (*matcher, *refusal) {
-	if raw[0] != '/' {
-		return nil, errNotAPath
-	}
-	path, isPlain := raw, isPlainPath(raw)
+// routeRequest is findRoute for the request's own path. It refuses a path whose meaning depends on the server that reads it, since a
+// route's checks could otherwise be bypassed through another route to the same server.
+func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refusal) {
+	path := r.URL.Path
+	isPlain := r.URL.RawPath == "" && path != "" && isPlainPath(path)
 	if !isPlain {
-		if path = normalizePath(raw); isUnsafePath(path) {
+		if path = normalizePath(rawPath(r.URL)); isUnsafePath(path) {
 			return nil, errDotSegment
 		}
+	}
+	if path[0] != '/' {
+		return nil, errNotAPath
 	}
 	m := t.findRoute(r, host, path)
 	if m == nil {
@@ -89,6 +109,7 @@ func (t *routeTable) routeRequest(r *http.Request, host, raw string) (*matcher, 
 
 // buildRouteTables gives each listener its table. Listeners with the same routes share one.
 func (c *compiler) buildRouteTables() {
+	c.pathTables = make([]pathTable, len(c.hosts.patterns))
 	for kind, listeners := range [][]*listener{c.httpListeners, c.streamListeners} {
 		tables := map[string]*routeTable{}
 		for _, l := range listeners {
@@ -105,65 +126,66 @@ func (c *compiler) buildRouteTables() {
 }
 
 func (c *compiler) buildRouteTable(routes []int32) *routeTable {
-	type hostRoutes struct {
-		table  pathTable
-		routes []int32
-	}
-	t := &routeTable{seed: maphash.MakeSeed()}
-	byHost, total := map[string]*hostRoutes{}, 0
-	for _, index := range routes {
-		for _, host := range c.matchers[index].hosts {
-			h := byHost[host]
-			if h == nil {
-				h = &hostRoutes{}
-				byHost[host] = h
+	t, byHost := &routeTable{}, c.pathTables
+	usedHosts := c.sizePathTables(t, routes)
+	rivals := map[*matcher][]matcher{} // by slot: the others with its host and path
+	var recent [1 << 10]string         // paths by hash: hosts often have the same, and then share one that stays in the cache
+	for _, route := range routes {
+		hosts, matchers := c.selectorsOf(route)
+		for _, m := range matchers {
+			hash := hashForSlot(m.path)
+			shared := &recent[firstSlot(hash, len(recent))]
+			if *shared != m.path {
+				*shared = m.path
 			}
-			h.routes = append(h.routes, index)
-			total += len(c.matchers[index].matchers)
-		}
-	}
-	hashes, matchers := make([]uint32, 0, total), make([]matcher, 0, total)
-	var sorted []hashedMatcher
-	for host, h := range byHost {
-		sorted = c.sortMatchers(sorted[:0], t.seed, h.routes)
-		for _, m := range sorted {
-			if matchers = append(matchers, *m.matcher); m.hash != noHash {
-				hashes = append(hashes, uint32(m.hash))
-				h.table.longest = max(h.table.longest, len(m.path))
+			m.path, m.tag, t.longest = *shared, uint8(hash>>1), max(t.longest, len(m.path))
+			for _, host := range hosts {
+				byHost[host].lengths |= 1 << (uint(len(m.path)) % 32)
+				if slot := t.findSlot(byHost[host], m.path, hash); slot.kind == noMatcher {
+					*slot = m
+				} else {
+					rivals[slot] = append(rivals[slot], m)
+				}
 			}
 		}
-		h.table.hashes, hashes = hashes, hashes[len(hashes):]
-		h.table.matchers, matchers = matchers, matchers[len(matchers):]
-		h.routes = nil
-		t.byHost.put(host, &h.table)
+	}
+	for slot, others := range rivals {
+		chainByPrecedence(slot, append(others, *slot))
+	}
+	t.byHost.exact.reserveRoom(len(usedHosts))
+	for _, host := range usedHosts {
+		t.byHost.put(strings.Clone(c.hosts.patterns[host]), byHost[host]) // the copies lie together in memory
+		byHost[host] = pathTable{}
 	}
 	return t
 }
 
-type hashedMatcher struct {
-	*matcher
-	hash uint64
-}
-
-// noHash sorts matchers that are not found by their path after all others.
-const noHash = 1 << 32
-
-// sortMatchers appends the matchers of the routes in the order of pathTable.matchers.
-func (c *compiler) sortMatchers(sorted []hashedMatcher, seed maphash.Seed, routes []int32) []hashedMatcher {
-	for _, index := range routes {
-		for i := range c.matchers[index].matchers {
-			m := hashedMatcher{&c.matchers[index].matchers[i], noHash}
-			if m.kind <= prefixPath {
-				m.hash = uint64(uint32(maphash.String(seed, m.path)))
+// sizePathTables gives the hosts of the routes their slots, and returns their numbers.
+func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []int32) {
+	for _, route := range routes {
+		hosts, matchers := c.selectorsOf(route)
+		for _, host := range hosts {
+			if c.pathTables[host].to == 0 {
+				usedHosts = append(usedHosts, host)
 			}
-			sorted = append(sorted, m)
+			c.pathTables[host].to += uint32(len(matchers))
 		}
 	}
-	slices.SortFunc(sorted, func(a, b hashedMatcher) int {
-		if a.hash != b.hash {
-			return cmp.Compare(a.hash, b.hash)
-		}
-		return comparePrecedence(a.matcher, b.matcher)
-	})
-	return sorted
+	total := uint32(0)
+	for _, host := range usedHosts {
+		count := c.pathTables[host].to
+		c.pathTables[host] = pathTable{from: total, to: total + count + count/3 + 1}
+		total = c.pathTables[host].to
+	}
+	t.slots = make([]matcher, total)
+	return usedHosts
+}
+
+// chainByPrecedence puts the best of all matchers into the slot, with the others behind it.
+func chainByPrecedence(slot *matcher, all []matcher) {
+	slices.SortStableFunc(all, comparePrecedence)
+	for i := range len(all) - 1 {
+		all[i].next = &all[i+1]
+	}
+	*slot = all[0]
 }

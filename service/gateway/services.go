@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 )
@@ -58,20 +59,38 @@ func (g *Gateway) Sync(uint64) error {
 }
 
 // adoptUpstreams fills next.upstreams, with those that exist where the settings are the same. It returns the ones left over.
-func (g *Gateway) adoptUpstreams(next *snapshot) (unused map[upstreamKey]*upstream) {
-	specs := next.Routes.upstreams
-	unused, next.upstreams = g.upstreams, make([]*upstream, len(specs))
-	g.upstreams, g.byService = make(map[upstreamKey]*upstream, len(specs)), make(map[string][]*upstream, len(specs))
-	for i, spec := range specs {
-		u := unused[spec.upstreamKey]
+func (g *Gateway) adoptUpstreams(next *snapshot) (unused []*upstream) {
+	if g.upstreams == nil {
+		g.upstreams, g.byService = map[upstreamKey]*upstream{}, map[string][]*upstream{}
+	}
+	next.upstreams = make([]*upstream, len(next.Routes.upstreams))
+	for i, spec := range next.Routes.upstreams {
+		u := g.upstreams[spec.upstreamKey]
 		if u == nil {
 			u = g.newUpstream(spec)
+			if g.upstreams[spec.upstreamKey] = u; spec.service != "" && spec.invalid == "" {
+				g.byService[spec.service] = append(g.byService[spec.service], u)
+			}
 		}
-		delete(unused, spec.upstreamKey)
-		next.upstreams[i], g.upstreams[spec.upstreamKey] = u, u
-		if spec.service != "" && spec.invalid == "" {
-			g.byService[spec.service] = append(g.byService[spec.service], u)
+		next.upstreams[i], u.isAdopted = u, true
+	}
+	for _, u := range g.snapshot.Load().upstreams {
+		if !u.isAdopted {
+			unused = append(unused, u)
+			g.forgetUpstream(u)
 		}
 	}
+	for _, u := range next.upstreams {
+		u.isAdopted = false
+	}
 	return unused
+}
+
+func (g *Gateway) forgetUpstream(u *upstream) {
+	delete(g.upstreams, u.upstreamKey)
+	if others := slices.DeleteFunc(g.byService[u.service], func(other *upstream) bool { return other == u }); len(others) > 0 {
+		g.byService[u.service] = others
+	} else {
+		delete(g.byService, u.service)
+	}
 }

@@ -15,7 +15,7 @@ import (
 type Stats struct {
 	Ready               bool
 	Listeners, Backends int
-	RouteCount          int
+	ConfiguredRoutes    int
 	Services            int
 	RefusedServices     int
 	Reloads             uint64 // successful calls of SetRoutes
@@ -34,7 +34,7 @@ type Stats struct {
 	Ejections      uint64
 	Mirrored       uint64
 	MirrorsDropped uint64 // for Limits.Mirrors or Limits.ReplayBytes
-	CounterErrors  uint64
+	QuotaErrors    uint64 // calls of Config.Counter that have failed
 
 	// Routes has the current routes that have been used, by name.
 	Routes map[string]RouteStats `prom:"label=route"`
@@ -64,11 +64,11 @@ type counters struct {
 func (g *Gateway) Stats() Stats {
 	c, routes := &g.counters, g.Routes()
 	s := Stats{
-		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: len(routes.upstreams), RouteCount: len(routes.routes), Reloads: c.reloads.Load(),
+		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: len(routes.upstreams), ConfiguredRoutes: len(routes.routes), Reloads: c.reloads.Load(),
 		Connections: g.clients.countOpen(), Accepted: g.clients.accepted.Load(), Dropped: g.clients.dropped.Load(),
 		HandshakesFailed: c.handshakesFailed.Load(), InFlight: int(c.inFlight.Load()), Tunnels: int(c.tunnels.Load()), Unmatched: c.unmatched.Load(),
 		Retries: c.retries.Load(), RetriesDenied: c.retriesDenied.Load(), Ejections: c.ejections.Load(),
-		Mirrored: c.mirrored.Load(), MirrorsDropped: c.mirrorsDropped.Load(), CounterErrors: c.counterErrors.Load(),
+		Mirrored: c.mirrored.Load(), MirrorsDropped: c.mirrorsDropped.Load(), QuotaErrors: c.counterErrors.Load(),
 		Routes: map[string]RouteStats{},
 	}
 	g.mu.Lock()
@@ -123,7 +123,7 @@ func (g *Gateway) stateOfRoute(routes *snapshot, r *route) *routeState {
 	if state == nil {
 		state = &routeState{name: r.name}
 		state.gone, state.remove = context.WithCancel(context.Background())
-		if _, exists := g.Routes().byName[r.name]; !exists {
+		if !g.Routes().hasRoute(r.name) {
 			state.remove()
 			return state
 		}
@@ -140,7 +140,7 @@ func (all *routeStates) retainRoutes(current *Routes) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	for name, state := range all.byName {
-		if _, exists := current.byName[name]; !exists {
+		if !current.hasRoute(name) {
 			state.remove()
 			delete(all.byName, name)
 		}

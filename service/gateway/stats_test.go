@@ -29,7 +29,7 @@ func TestRouteHasItsStatisticsAsLongAsItsNameLasts(t *testing.T) {
 		synctest.Wait()
 
 		stats := l.gateway.Stats()
-		expect(l, "used, all, in flight", fmt.Sprint(len(stats.Routes), stats.RouteCount, stats.InFlight), "2 2 0")
+		expect(l, "used, all, in flight", fmt.Sprint(len(stats.Routes), stats.ConfiguredRoutes, stats.InFlight), "2 2 0")
 		got := stats.Routes["api"]
 		for bound, want := range map[string]uint64{"0.005": 0, "0.01": 1, "0.025": 2, "60": 2, "+Inf": 3} {
 			if n, ok := got.DurationBucket[bound]; !ok || n != want {

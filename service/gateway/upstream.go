@@ -23,6 +23,7 @@ type upstream struct {
 	inFlight   atomic.Int64 // over all endpoints
 	turn       atomic.Uint64
 	budget     retryBudget
+	isAdopted  bool // only within adoptUpstreams
 
 	mu        sync.Mutex // also guards the health of the endpoints
 	endpoints map[string]*endpoint
