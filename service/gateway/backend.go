@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"unique"
@@ -197,13 +198,25 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 	if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil {
 		b.changes = new(c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, matches))
 	}
-	c.checkBackendTarget(spec)
-	settings := c.plainSettings
-	if !spec.isPlain() || isUDP {
-		settings = c.compileSettings(spec, isUDP)
+	if len(c.Faults) > 0 || isUDP || c.lastBackend == nil || !spec.hasSameUpstream(c.lastBackend) {
+		c.checkBackendTarget(spec)
+		settings := c.plainSettings
+		if !spec.isPlain() || isUDP {
+			settings = c.compileSettings(spec, isUDP)
+		}
+		c.lastBackend, c.lastUpstream = spec, c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port}, settings)
+		if isUDP {
+			c.lastBackend = nil
+		}
 	}
-	b.upstream = c.numberUpstream(servicePort{spec.Service, spec.PortName, spec.Port}, settings)
+	b.upstream = c.lastUpstream
 	return b
+}
+
+// hasSameUpstream may miss that two backends are equal, as it compares pointers.
+func (b *Backend) hasSameUpstream(o *Backend) bool {
+	return b.Service == o.Service && b.Port == o.Port && b.PortName == o.PortName && slices.Equal(b.Addrs, o.Addrs) && b.Invalid == o.Invalid &&
+		b.Protocol == o.Protocol && b.TLS == o.TLS && b.Balance == o.Balance && b.Check == o.Check && b.Ejection == o.Ejection
 }
 
 // isPlain reports whether its service and port alone say which upstream a backend has.
@@ -234,16 +247,12 @@ func (c *compiler) compileSettings(spec *Backend, isUDP bool) *upstreamSettings 
 // numberUpstream returns the index in Routes.upstreams, and adds the upstream if it is new.
 func (c *compiler) numberUpstream(target servicePort, settings *upstreamSettings) int32 {
 	key, all := upstreamKey{target, settings.handle}, c.routes.upstreams
-	if len(all) > 0 && all[c.lastUpstream].upstreamKey == key { // the routes of a service mostly stand together
-		return c.lastUpstream
-	}
 	index, known := c.upstreamIndex[key]
 	if !known {
 		u := &upstreamSpec{upstreamKey: key, upstreamSettings: settings}
 		index, u.name = int32(len(all)), u.describeBackend()
 		c.upstreamIndex[key], c.routes.upstreams = index, append(all, u)
 	}
-	c.lastUpstream = index
 	return index
 }
 

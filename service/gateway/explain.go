@@ -69,7 +69,7 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 	if refused != nil {
 		return "", false
 	}
-	return rs.routes[m.route].name, true
+	return m.routeName, true
 }
 
 // explainRequest takes the steps of a request that is served. It needs only the trusted proxies of g.
@@ -174,12 +174,12 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 			old.level, old.reason = level, reason
 		}
 	}
-	for m := range matchersIn(l.table.slots) {
+	for m := range l.table.matchersIn(l.table.slots) {
 		note(m, missesHost, "the host is not among its hosts")
 	}
 	var candidates []*matcher
 	for paths, severalLabels := range l.table.byHost.lookUp(host) {
-		for m := range matchersIn(l.table.slots[paths.from:paths.to]) {
+		for m := range l.table.matchersIn(l.table.slots[paths.from:paths.to]) {
 			if !severalLabels || !m.oneLabel {
 				candidates = append(candidates, m)
 			}

@@ -47,8 +47,7 @@ type pathKind uint8
 
 // The kinds of paths, in the order of precedence. The prefix "/" matches anything, so it has a kind of its own.
 const (
-	noMatcher pathKind = iota // a free slot
-	exactPath
+	exactPath pathKind = iota
 	prefixPath
 	regexpPath
 	anyPath
@@ -59,11 +58,11 @@ type matcher struct {
 	path       string      // normal; a prefix has no final slash
 	conditions *conditions // nil: none
 	next       *matcher    // with the same host and path, and less precedence
+	routeName  string      // so that a match needs no second place in memory
 	route      int32
 	kind       pathKind
 	finalSlash bool // the prefix was written with one, which makes it the longer of two that are otherwise equal
 	oneLabel   bool
-	tag        uint8 // of the path's hash, so that a probe need not read the paths of other slots
 }
 
 // conditions is what a matcher asks besides the path by which it is found.
@@ -99,17 +98,24 @@ func (c *compiler) compileMatchers(r *route, hosts []string, oneLabel bool, matc
 		c.hostNumbers = append(c.hostNumbers, 0)
 	}
 	for i := range max(1, len(matches)) {
-		if c.matchers = append(c.matchers, matcher{route: r.index, kind: anyPath, oneLabel: oneLabel}); i < len(matches) {
+		if c.matchers = append(c.matchers, matcher{routeName: r.name, route: r.index, kind: anyPath, oneLabel: oneLabel}); i < len(matches) {
 			c.compileMatch(i, &matches[i], &c.matchers[len(c.matchers)-1])
 		}
 	}
 	c.spans = append(c.spans, routeSpan{int32(len(c.hostNumbers)), int32(len(c.matchers))})
 }
 
-// selectorsOf returns the numbers of a route's hosts, and its matchers.
-func (c *compiler) selectorsOf(route int32) ([]int32, []matcher) {
-	from, to := c.spans[route], c.spans[route+1]
-	return c.hostNumbers[from.hosts:to.hosts], c.matchers[from.matchers:to.matchers]
+func (c *compiler) hostsOf(route int32) []int32 {
+	return c.hostNumbers[c.spans[route].hosts:c.spans[route+1].hosts]
+}
+
+// sharePath returns an equal string. Hosts often have the same paths, and a single copy of those stays in the cache.
+func (c *compiler) sharePath(path string) string {
+	recent := &c.recentPaths[firstSlot(hashForSlot(path), len(c.recentPaths))]
+	if *recent != path {
+		*recent = path
+	}
+	return *recent
 }
 
 func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
@@ -126,6 +132,7 @@ func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
 			m.kind, m.finalSlash = prefixPath, strings.HasSuffix(spec.Prefix, "/")
 		}
 	}
+	m.path = c.sharePath(m.path)
 	if spec.Regexp == "" && spec.Method == "" && spec.MediaType == "" && len(spec.Headers)+len(spec.Query)+len(spec.Cookies) == 0 {
 		return
 	}

@@ -116,9 +116,9 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 		period = "month"
 	}
 	if name == "" {
-		l.id = fmt.Sprintf("%s/%s/%s/%s", kind, owner.name, l.by, period)
+		l.id = kind + "/" + owner.name + "/" + l.by.String() + "/" + period
 	} else {
-		l.id = fmt.Sprintf("%s/name %s/%s/%s", kind, name, l.by, period)
+		l.id = kind + "/name " + name + "/" + l.by.String() + "/" + period
 		if other, known := c.namedLimits[kind+name]; known && other != l {
 			c.Addf("Name", "another limit called %q differs from this one", name)
 		}

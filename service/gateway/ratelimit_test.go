@@ -275,3 +275,18 @@ func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
 		expect(t, "keys after their windows", countKeys(), 0)
 	})
 }
+
+func TestEqualLimitsWithoutANameCountApart(t *testing.T) {
+	inLab(t, func(l *lab) {
+		backends, rates, quotas := to(l.startNamed("web")...), hourly(1, gateway.RequestKey{}), []gateway.Quota{{Requests: 1, Monthly: true}}
+		l.serve(
+			gateway.Route{Name: "a", Matches: under("/a"), Backends: backends, RateLimits: rates},
+			gateway.Route{Name: "b", Matches: under("/b"), Backends: backends, RateLimits: rates},
+			gateway.Route{Name: "c", Matches: under("/c"), Backends: backends, Quotas: quotas},
+			gateway.Route{Name: "d", Matches: under("/d"), Backends: backends, Quotas: quotas},
+		)
+		for _, path := range []string{"/a", "/b", "/c", "/d"} {
+			expect(l, path, l.listVerdicts(2, path), "web 429")
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -16,35 +17,11 @@ type Routes struct {
 	ports     []*port // in the order of their first listeners
 	portByKey map[portKey]*port
 
-	routes    []route         // Spec.Routes, then Spec.Streams
-	names     []nameSlot      // a hash table of routes
+	routes    []route // Spec.Routes, then Spec.Streams
+	names     routeNames
 	upstreams []*upstreamSpec // each distinct backend once
 	consumers consumerIndex
 	keySets   map[keySetSource]bool // the JWKS that are fetched
-}
-
-// nameSlot is a third of the size of a textSlot, and has no pointer for the collector to follow.
-type nameSlot struct {
-	hash  uint32 // 0: the slot is free
-	route int32
-}
-
-// findName returns the slot of the route with that name, or else the free one where it belongs.
-func (rs *Routes) findName(name string) (*nameSlot, uint32) {
-	hash := hashForSlot(name)
-	for i := firstSlot(hash, len(rs.names)); ; i = nextSlot(i, len(rs.names)) {
-		if s := &rs.names[i]; s.hash == 0 || s.hash == hash && rs.routes[s.route].name == name {
-			return s, hash
-		}
-	}
-}
-
-func (rs *Routes) hasRoute(name string) bool {
-	if len(rs.routes) == 0 {
-		return false
-	}
-	slot, _ := rs.findName(name)
-	return slot.hash != 0
 }
 
 // route is a compiled Route or StreamRoute. It is small, because there may be very many.
@@ -86,11 +63,13 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	count := len(spec.Routes) + len(spec.Streams)
 	c := &compiler{
 		FieldErrors:   validation.FieldErrors{Object: "gateway.Spec"},
-		routes:        &Routes{routes: make([]route, count), names: make([]nameSlot, count+count/2+1), keySets: map[keySetSource]bool{}},
+		routes:        &Routes{routes: make([]route, count), keySets: map[keySetSource]bool{}},
+		nameHashes:    make([]uint32, 0, count),
+		unattached:    [2][]int32{make([]int32, 0, len(spec.Routes))},
 		hosts:         hostList{patterns: []string{""}},
 		hostNumbers:   make([]int32, 0, count),
-		matchers:      make([]matcher, 0, count),
-		spans:         make([]routeSpan, 1, count+1),
+		matchers:      make([]matcher, 1, count+1),
+		spans:         append(make([]routeSpan, 0, count+1), routeSpan{matchers: 1}),
 		upstreamIndex: map[upstreamKey]int32{},
 		namedLimits:   map[string]limit{},
 		plainPolicy:   &policy{},
@@ -104,6 +83,7 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	for i := range spec.Streams {
 		c.compileStreamRoute(i, len(spec.Routes)+i, &spec.Streams[i])
 	}
+	c.indexRouteNames(len(spec.Routes))
 	if err := c.Err(); err != nil {
 		return nil, err
 	}
@@ -114,7 +94,8 @@ func NewRoutes(spec Spec) (*Routes, error) {
 // compiler is the state of one NewRoutes. Each of its methods reports faults relative to the value that it compiles.
 type compiler struct {
 	validation.FieldErrors
-	routes *Routes
+	routes     *Routes
+	nameHashes []uint32 // by route
 
 	httpListeners, streamListeners []*listener
 	attached                       map[*listener][]int32 // the routes that name a listener
@@ -124,15 +105,22 @@ type compiler struct {
 	hosts       hostList
 	hostNumbers []int32
 	matchers    []matcher
-	spans       []routeSpan // the first is zero
+	spans       []routeSpan // one more than there are routes
+	recentPaths [256]string // by hash
 	pathTables  []pathTable // by the number of the host, while one routeTable is built
 
 	upstreamIndex map[upstreamKey]int32
-	lastUpstream  int32
 	plainSettings *upstreamSettings
 	namedLimits   map[string]limit
 	plainPolicy   *policy
-	backendSlab   slab[backend]
+
+	// Routes that stand together often have the same backend and policy, which are then compiled once.
+	lastBackend  *Backend
+	lastUpstream int32
+	lastRoute    *Route
+	lastPolicy   *policy
+
+	backendSlab slab[backend]
 }
 
 // slab hands out many small slices from few allocations.
@@ -183,13 +171,9 @@ func (c *compiler) checkShare(path string, share float64) float64 {
 func (c *compiler) newRoute(index int, name string) *route {
 	r := &c.routes.routes[index]
 	r.name, r.index = name, int32(index)
-	slot, hash := c.routes.findName(name)
-	if name == "" {
+	if c.nameHashes = append(c.nameHashes, hashForSlot(name)); name == "" {
 		c.Add("Name", "is required")
-	} else if slot.hash != 0 {
-		c.Addf("Name", "another route is called %q", name)
 	}
-	*slot = nameSlot{hash, r.index}
 	return r
 }
 
@@ -199,10 +183,31 @@ func (c *compiler) compileRoute(i int, spec *Route) {
 	c.attachRoute(r, spec.Listeners)
 	c.compileMatchers(r, spec.Hosts, spec.OneLabelWildcards, spec.Matches)
 	r.backends = c.compileBackends(spec.Backends, spec.Matches)
-	r.policy = c.plainPolicy
-	if spec.hasPolicy() {
+	switch {
+	case !spec.hasPolicy():
+		r.policy = c.plainPolicy
+	case len(c.Faults) == 0 && c.lastRoute != nil && spec.canSharePolicy(c.lastRoute):
+		r.policy = c.lastPolicy
+	default:
 		r.policy = c.compilePolicy(spec)
+		c.lastRoute, c.lastPolicy = spec, r.policy
 	}
+}
+
+// canSharePolicy reports whether two routes certainly compile to the same policy.
+func (r *Route) canSharePolicy(o *Route) bool {
+	return r.RequestHeaders == o.RequestHeaders && r.ResponseHeaders == o.ResponseHeaders && r.Fault == o.Fault && r.CORS == o.CORS &&
+		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb && r.Auth == o.Auth &&
+		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky && r.MaxRequestBody == o.MaxRequestBody &&
+		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) && slices.Equal(r.Quotas, o.Quotas) &&
+		!r.needsOwnPolicy() && !o.needsOwnPolicy()
+}
+
+// needsOwnPolicy reports whether the policy depends on the route's name, matches or backends, or cannot be compared.
+func (r *Route) needsOwnPolicy() bool {
+	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.Rewrite != nil || r.Mirrors != nil ||
+		slices.ContainsFunc(r.RateLimits, func(l RateLimit) bool { return l.Name == "" }) ||
+		slices.ContainsFunc(r.Quotas, func(q Quota) bool { return q.Name == "" })
 }
 
 func (r *Route) hasPolicy() bool {

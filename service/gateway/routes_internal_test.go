@@ -42,6 +42,8 @@ func setNonZero(t *testing.T, v reflect.Value) {
 		v.SetString("x")
 	case reflect.Int, reflect.Int64:
 		v.SetInt(1)
+	case reflect.Uint16:
+		v.SetUint(1)
 	default:
 		t.Fatalf("the test cannot set a %s", v.Type())
 	}
@@ -52,14 +54,16 @@ func TestShortcutForPlainRoutesForgetsNoField(t *testing.T) {
 		if !r.hasPolicy() {
 			t.Errorf("a route with only %s would be compiled without it", field)
 		}
+		if r.canSharePolicy(&Route{}) || (&Route{}).canSharePolicy(r) {
+			t.Errorf("a route with %s would share its policy with one without it", field)
+		}
 	})
 }
 
 func TestShortcutForPlainBackendsForgetsNoField(t *testing.T) {
-	others := []string{"Service", "Port", "PortName", "Weight", "RequestHeaders", "ResponseHeaders", "Rewrite"}
-	forEachSetting(t, others, func(field string, b *Backend) {
-		if b.isPlain() {
-			t.Errorf("a backend with %s would be taken for the same service without it", field)
+	forEachSetting(t, []string{"Weight", "RequestHeaders", "ResponseHeaders", "Rewrite"}, func(field string, b *Backend) {
+		if b.hasSameUpstream(&Backend{}) || b.isPlain() && !slices.Contains([]string{"Service", "Port", "PortName"}, field) {
+			t.Errorf("a backend with %s would be taken for one without it", field)
 		}
 	})
 }

@@ -3,6 +3,7 @@ package gateway
 import (
 	"encoding/binary"
 	"iter"
+	"math/bits"
 	"net/http"
 	"slices"
 	"strings"
@@ -11,11 +12,13 @@ import (
 // routeTable finds the route for a request among those of a listener. It costs at most one lookup by hash for each label of the host
 // and each segment of the path. Only matchers with the same host and path, and a host's regular expressions, are tried one by one.
 //
-// Large tables do not fit a cache, so the layout keeps down the reads that wait for each other: the host's slot, then the matcher's.
+// The matchers of a large table do not fit a cache. All that leads to them is kept small, so that a lookup waits for memory once.
 type routeTable struct {
-	byHost  hostIndex[pathTable]
-	slots   []matcher // of all hosts
-	longest int       // length of the longest path
+	byHost    hostIndex[pathTable]
+	slots     []uint32 // of all hosts. 0: free; else an index of matchers within indexMask, and above it a tag from the path's hash
+	indexMask uint32
+	matchers  []matcher // of all tables; the first is not used
+	longest   int       // length of the longest path
 }
 
 // pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
@@ -44,7 +47,8 @@ func (t *routeTable) findMatcher(paths pathTable, r *http.Request, path string, 
 		if paths.lengths&(1<<(uint(end)%32)) == 0 {
 			continue
 		}
-		for m := t.findSlot(paths, path[:end], hashForSlot(path[:end])); m != nil && m.kind != noMatcher; m = m.next {
+		slot, _ := t.findSlot(paths, path[:end])
+		for m := t.matcherAt(*slot); m != nil; m = m.next {
 			if (m.kind != exactPath || end == len(path)) && m.admits(r, path, severalLabels) {
 				return m
 			}
@@ -53,21 +57,29 @@ func (t *routeTable) findMatcher(paths pathTable, r *http.Request, path string, 
 	return nil
 }
 
-// findSlot returns the first matcher with that path, or else the free slot where it belongs.
-func (t *routeTable) findSlot(paths pathTable, path string, hash uint32) *matcher {
-	slots := t.slots[paths.from:paths.to]
+// findSlot returns the slot that has a path, or else the free one where it belongs, and the path's tag.
+func (t *routeTable) findSlot(paths pathTable, path string) (slot *uint32, tag uint32) {
+	slots, hash := t.slots[paths.from:paths.to], hashForSlot(path)
+	tag = bits.ReverseBytes32(hash) &^ t.indexMask // the high bits choose the slot
 	for i := firstSlot(hash, len(slots)); ; i = nextSlot(i, len(slots)) {
-		if m := &slots[i]; m.kind == noMatcher || m.tag == uint8(hash>>1) && m.path == path {
-			return m
+		if s := slots[i]; s == 0 || s&^t.indexMask == tag && t.matchers[s&t.indexMask].path == path {
+			return &slots[i], tag
 		}
 	}
 }
 
+func (t *routeTable) matcherAt(slot uint32) *matcher {
+	if slot == 0 {
+		return nil
+	}
+	return &t.matchers[slot&t.indexMask]
+}
+
 // matchersIn yields all matchers of some slots.
-func matchersIn(slots []matcher) iter.Seq[*matcher] {
+func (t *routeTable) matchersIn(slots []uint32) iter.Seq[*matcher] {
 	return func(yield func(*matcher) bool) {
-		for i := range slots {
-			for m := &slots[i]; m != nil && m.kind != noMatcher; m = m.next {
+		for _, slot := range slots {
+			for m := t.matcherAt(slot); m != nil; m = m.next {
 				if !yield(m) {
 					return
 				}
@@ -123,34 +135,33 @@ func (c *compiler) buildRouteTables() {
 			}
 		}
 	}
+	for _, l := range c.routes.listeners {
+		l.table.matchers = c.matchers // it has grown meanwhile
+	}
 }
 
 func (c *compiler) buildRouteTable(routes []int32) *routeTable {
-	t, byHost := &routeTable{}, c.pathTables
+	t, byHost := &routeTable{matchers: c.matchers}, c.pathTables
 	usedHosts := c.sizePathTables(t, routes)
-	rivals := map[*matcher][]matcher{} // by slot: the others with its host and path
-	var recent [1 << 10]string         // paths by hash: hosts often have the same, and then share one that stays in the cache
+	rivals := map[*uint32][]matcher{} // by slot: the others with its host and path
 	for _, route := range routes {
-		hosts, matchers := c.selectorsOf(route)
-		for _, m := range matchers {
-			hash := hashForSlot(m.path)
-			shared := &recent[firstSlot(hash, len(recent))]
-			if *shared != m.path {
-				*shared = m.path
-			}
-			m.path, m.tag, t.longest = *shared, uint8(hash>>1), max(t.longest, len(m.path))
-			for _, host := range hosts {
-				byHost[host].lengths |= 1 << (uint(len(m.path)) % 32)
-				if slot := t.findSlot(byHost[host], m.path, hash); slot.kind == noMatcher {
-					*slot = m
+		for i := c.spans[route].matchers; i < c.spans[route+1].matchers; i++ {
+			path := c.matchers[i].path
+			t.longest = max(t.longest, len(path))
+			for _, host := range c.hostsOf(route) {
+				byHost[host].lengths |= 1 << (uint(len(path)) % 32)
+				if slot, tag := t.findSlot(byHost[host], path); *slot == 0 {
+					*slot = tag | uint32(i)
 				} else {
-					rivals[slot] = append(rivals[slot], m)
+					rivals[slot] = append(rivals[slot], c.matchers[i])
 				}
 			}
 		}
 	}
+	c.matchers = slices.Grow(c.matchers, len(rivals))
 	for slot, others := range rivals {
-		chainByPrecedence(slot, append(others, *slot))
+		c.matchers = append(c.matchers, chainByPrecedence(append(others, *t.matcherAt(*slot))))
+		*slot = *slot&^t.indexMask | uint32(len(c.matchers)-1)
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
 	for _, host := range usedHosts {
@@ -163,12 +174,11 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 // sizePathTables gives the hosts of the routes their slots, and returns their numbers.
 func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []int32) {
 	for _, route := range routes {
-		hosts, matchers := c.selectorsOf(route)
-		for _, host := range hosts {
+		for _, host := range c.hostsOf(route) {
 			if c.pathTables[host].to == 0 {
 				usedHosts = append(usedHosts, host)
 			}
-			c.pathTables[host].to += uint32(len(matchers))
+			c.pathTables[host].to += uint32(c.spans[route+1].matchers - c.spans[route].matchers)
 		}
 	}
 	total := uint32(0)
@@ -177,15 +187,16 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 		c.pathTables[host] = pathTable{from: total, to: total + count + count/3 + 1}
 		total = c.pathTables[host].to
 	}
-	t.slots = make([]matcher, total)
+	t.slots = make([]uint32, total)
+	t.indexMask = 1<<bits.Len32(uint32(len(c.matchers))+total) - 1 // each slot may need a chain of its own
 	return usedHosts
 }
 
-// chainByPrecedence puts the best of all matchers into the slot, with the others behind it.
-func chainByPrecedence(slot *matcher, all []matcher) {
+// chainByPrecedence returns the best of all matchers, with the others behind it.
+func chainByPrecedence(all []matcher) matcher {
 	slices.SortStableFunc(all, comparePrecedence)
 	for i := range len(all) - 1 {
 		all[i].next = &all[i+1]
 	}
-	*slot = all[0]
+	return all[0]
 }

@@ -1,0 +1,38 @@
+package gateway
+
+// routeNames is a hash table of the routes of a Routes. Unlike a textMap it has no pointers, and a third of the size.
+type routeNames []nameSlot
+
+type nameSlot struct {
+	hash  uint32 // 0: the slot is free
+	route int32
+}
+
+// findName returns the slot of the route with that name, or else the free one where it belongs.
+func (rs *Routes) findName(name string, hash uint32) *nameSlot {
+	for i := firstSlot(hash, len(rs.names)); ; i = nextSlot(i, len(rs.names)) {
+		if s := &rs.names[i]; s.hash == 0 || s.hash == hash && rs.routes[s.route].name == name {
+			return s
+		}
+	}
+}
+
+func (rs *Routes) hasRoute(name string) bool {
+	return len(rs.routes) > 0 && rs.findName(name, hashForSlot(name)).hash != 0
+}
+
+// indexRouteNames has a loop of its own, in which the table stays in the cache. The routes from firstStream on are streams.
+func (c *compiler) indexRouteNames(firstStream int) {
+	rs := c.routes
+	rs.names = make(routeNames, 2*len(rs.routes))
+	for i, hash := range c.nameHashes {
+		name := rs.routes[i].name
+		if slot := rs.findName(name, hash); slot.hash == 0 {
+			*slot = nameSlot{hash, int32(i)}
+		} else if name != "" && i < firstStream {
+			c.Addf(element("Routes", i)+".Name", "another route is called %q", name)
+		} else if name != "" {
+			c.Addf(element("Streams", i-firstStream)+".Name", "another route is called %q", name)
+		}
+	}
+}
