@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 	"github.com/clusterparts/clusterparts/service/announce"
+	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
@@ -36,6 +37,7 @@ func TestParts(t *testing.T) {
 		"scheduler":       prom.Collector("scheduler", zero[scheduler.Stats]),
 		"announce":        prom.Collector("announce", zero[announce.Stats]),
 		"proxy":           prom.Collector("proxy", zero[proxy.Stats]),
+		"gateway":         prom.Collector("gateway", zero[gateway.Stats]),
 		"dns":             prom.Collector("dns", zero[dns.Stats]),
 		"dns_zone":        prom.Collector("dns_zone", zero[dns.ZoneStats]),
 		"dns_forwarder":   prom.Collector("dns_forwarder", forwarder),
