@@ -49,8 +49,8 @@ func (g *Gateway) writeAccessLog(start time.Time, message string, attrs logAttrs
 
 func (x *exchange) logRequest(o outcome) {
 	r, target, query := x.request, x.path, x.request.URL.RawQuery
-	if x.route != nil { // a request that was refused still has its API key
-		query = x.route.auth.queryWithoutKey(query)
+	if x.snapshot != nil { // a request that was refused, or has missed its route, still has its API key
+		query = queryWithout(query, x.snapshot.keyParameters...)
 	}
 	if query != "" {
 		target += "?" + query

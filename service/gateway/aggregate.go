@@ -17,7 +17,8 @@ import (
 )
 
 // Aggregate sends a request to several backends at once, and answers with their JSON in one object. The route's Retry and Timeouts
-// apply to each part. A request's body must fit Limits.ReplayBytes.
+// apply to each part. Each gets the request's method and body, which must fit Limits.ReplayBytes; set Match.Method to allow only
+// GET. No header of a part's response is passed on, and the result says that it must not be cached, since a part might.
 type Aggregate struct {
 	Parts    []Part
 	MaxBytes int64 // of each part's response; default 1 MiB
@@ -32,8 +33,8 @@ type Part struct {
 	Backend Backend       // its Rewrite says which path is asked for
 	Timeout time.Duration // with all retries; default: none
 
-	// Optional lets the request succeed without this part. Its member is then null, [HeaderFailedParts] names it, and the result is
-	// not cached. If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else one of 500 to 504.
+	// Optional lets the request succeed without this part. Its member is then null, and [HeaderFailedParts] names it.
+	// If a required part fails, or all do, the client gets that part's status if it is 400 to 499, else one of 500 to 504.
 	Optional bool
 }
 
@@ -107,7 +108,9 @@ func (a *aggregate) serveAggregate(x *exchange) *refusal {
 			}
 		})
 	}
-	running.Wait()
+	if running.Wait(); refusalOfContext(x.ctx) == errClientGone && x.ctx.Err() != nil {
+		return errClientGone
+	}
 	return a.sendMerged(x, results, failures)
 }
 
@@ -195,8 +198,8 @@ func (a *aggregate) sendMerged(x *exchange, results []jsonObject, failures []*re
 	}
 	h := x.out.Header()
 	h["Content-Type"], h["Content-Length"] = []string{"application/json"}, []string{strconv.Itoa(text.Len())}
-	if len(missing) > 0 {
-		h[HeaderFailedParts], h["Cache-Control"] = missing, []string{"no-store"}
+	if h["Cache-Control"] = []string{"no-store"}; len(missing) > 0 {
+		h[HeaderFailedParts] = missing
 	}
 	if _, err := x.out.Write(text.Bytes()); err != nil {
 		return refusalOfContext(x.ctx)

@@ -63,7 +63,7 @@ func TestAggregateFollowsItsPolicyForPartialFailure(t *testing.T) {
 			got := l.get("/")
 			failed := got.Header.Values(gateway.HeaderFailedParts)
 			expect(l, "result", fmt.Sprint(strings.TrimSpace(got.verdict()), " ", failed, " ", time.Since(start).Round(time.Second)), c.want)
-			expect(l, "no-store for "+c.want, got.Header.Get("Cache-Control") == "no-store", len(failed) > 0)
+			expect(l, "no-store for "+c.want, got.Header.Get("Cache-Control") == "no-store", got.StatusCode == http.StatusOK)
 			expect(l, "in flight after "+c.want, l.endpointAt(good.Backend.Addrs[0]).InFlight, 0)
 		}
 		expect(l, "failures that the endpoint is blamed for: its timeouts", l.endpointAt(good.Backend.Addrs[0]).Failures, 2)

@@ -14,8 +14,11 @@ import (
 
 // Auth says who may use a route. A request must prove who it is in one of the ways that are set, or gets 401; it must then satisfy
 // all requirements, or gets 403. The backend gets the consumer's name in [HeaderConsumer], and no API key or password.
+//
+// Access is checked once for each request, so an upgraded connection outlives its credentials. A valid JWT needs no [Consumer]: to
+// revoke one before it expires, use Consumers or Authorize, and to limit all subjects, a limit of the route by consumer.
 type Auth struct {
-	// The ways. At least one of them or Authorize is required.
+	// The ways. At least one of them or Authorize is required. Of several that a request has, the first in this order decides.
 	JWT               *JWT   // a bearer token
 	Basic             bool   // the name and password of a [Consumer]
 	APIKeyHeader      string // the header that holds a consumer's key, such as "X-Api-Key"
@@ -44,10 +47,14 @@ type Identity struct {
 
 // Decision is the answer of Auth.Authorize. The zero value denies.
 type Decision struct {
-	Allow    bool
-	Status   int         // of a denial, 300 to 599; default 403
-	Header   http.Header // set in the request if it is allowed, and else in the response
-	Consumer string      // whom an allowed request is limited and metered as; default: Identity.Consumer
+	Allow  bool
+	Status int // of a denial, 300 to 599; default 403
+
+	// Header is set in the request if it is allowed, and else in the response. Name each header that backends trust, if need be
+	// without values: one that is not named stays as the client has sent it.
+	Header http.Header
+
+	Consumer string // whom an allowed request is limited and metered as; default: Identity.Consumer
 }
 
 type identityKey struct{}
@@ -90,6 +97,9 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 	if a.APIKeyHeader != "" {
 		a.APIKeyHeader = c.checkChangeableHeader("APIKeyHeader", a.APIKeyHeader)
 	}
+	if a.APIKeyQuery != "" && !slices.Contains(c.routes.keyParameters, a.APIKeyQuery) {
+		c.routes.keyParameters = append(c.routes.keyParameters, a.APIKeyQuery)
+	}
 	if !isHeaderValue(a.Realm) {
 		c.Add("Realm", "must not contain control characters")
 	}
@@ -112,7 +122,10 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 			if x.ctx.Err() != nil {
 				return nil, refusalOfContext(x.ctx)
 			}
-			for _, challenge := range a.challenges {
+			for i, challenge := range a.challenges {
+				if i == 0 && a.jwt != nil && hasBearerToken(x.request) { // RFC 6750 section 3.1; clients then get a new one
+					challenge += `, error="invalid_token"`
+				}
 				x.response.addHeader("Www-Authenticate", challenge)
 			}
 			return nil, refused
@@ -134,9 +147,18 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 		x.request.Header[HeaderConsumer] = []string{who.Consumer}
 	}
 	if known := x.snapshot.consumers.byName[who.Consumer]; known != nil {
+		x.isListed = true
 		return known.limits, nil
 	}
 	return nil, nil
+}
+
+const bearer = "Bearer"
+
+// hasBearerToken is true whatever follows the word, so that no backend finds a token that has not been verified.
+func hasBearerToken(r *http.Request) bool {
+	value := firstValue(r.Header, "Authorization")
+	return strings.EqualFold(value[:min(len(value), len(bearer))], bearer)
 }
 
 // authenticateClient fills in who. The first credential that is present decides.
@@ -145,9 +167,8 @@ func (a *auth) authenticateClient(x *exchange, who *Identity) *refusal {
 	if len(r.Header["Authorization"]) > 1 { // the backend might read another one than was checked
 		return &refusal{http.StatusUnauthorized, "several Authorization headers"}
 	}
-	const bearer = "Bearer" // whatever follows it, so that no backend finds a token that has not been verified
-	if value := firstValue(r.Header, "Authorization"); a.jwt != nil && strings.EqualFold(value[:min(len(value), len(bearer))], bearer) {
-		return a.jwt.verifyToken(x, strings.TrimSpace(value[len(bearer):]), who)
+	if a.jwt != nil && hasBearerToken(r) {
+		return a.jwt.verifyToken(x, strings.TrimSpace(firstValue(r.Header, "Authorization")[len(bearer):]), who)
 	}
 	var known *consumer
 	refused := errNoCredentials
@@ -188,22 +209,28 @@ func (a *auth) removeCredentials(r *http.Request) {
 	if _, _, ok := r.BasicAuth(); ok && a.Basic {
 		delete(r.Header, "Authorization")
 	}
-	r.URL.RawQuery = a.queryWithoutKey(r.URL.RawQuery)
+	if a.APIKeyQuery != "" {
+		r.URL.RawQuery = queryWithout(r.URL.RawQuery, a.APIKeyQuery)
+	}
 }
 
-// queryWithoutKey accepts a nil receiver, as do setsHeader and removesHeader.
-func (a *auth) queryWithoutKey(query string) string {
-	if a == nil || a.APIKeyQuery == "" {
+func queryWithout(query string, names ...string) string {
+	if query == "" || len(names) == 0 {
 		return query
 	}
 	return strings.Join(slices.DeleteFunc(strings.Split(query, "&"), func(pair string) bool {
 		name, _, _ := strings.Cut(pair, "=")
-		return unescapeQuery(name) == a.APIKeyQuery
+		return slices.Contains(names, unescapeQuery(name))
 	}), "&")
 }
 
+// setsHeader accepts a nil receiver, as does removesHeader.
 func (a *auth) setsHeader(name string) bool {
-	return a != nil && (name == HeaderConsumer || a.jwt != nil && a.jwt.claimOfHeader[name] != "")
+	return a != nil && (name == HeaderConsumer || a.jwt != nil && a.jwt.claimOfHeader[name] != "" || a.mayBeDecided(name))
+}
+
+func (a *auth) mayBeDecided(name string) bool {
+	return a.Authorize != nil && name != "" && !a.removesHeader(name)
 }
 
 func (a *auth) removesHeader(name string) bool {

@@ -262,8 +262,8 @@ func (c *compiler) checkBackendTarget(spec *Backend) {
 	case spec.Invalid != "":
 	case hasService == hasAddrs:
 		c.Add("", "must have either Service or Addrs")
-	case hasService && (namespace == "" || name == ""):
-		c.Add("Service", `must be "namespace/name"`)
+	case hasService && (namespace == "" || name == "" || strings.ContainsAny(name, ":/")):
+		c.Add("Service", `must be "namespace/name"; the port is a field of its own`)
 	case hasAddrs && (spec.Port != 0 || spec.PortName != ""):
 		c.Add("Port", "is for a Service; each of Addrs has its own")
 	}

@@ -159,7 +159,7 @@ func (u *upstream) acquireEndpoint(key uint64, tried []*endpoint) (*endpoint, *r
 	case u.invalid != "":
 		return nil, &refusal{errNoBackend.status, "invalid backend: " + u.invalid}
 	case len(set.tiers) == 0:
-		return nil, errNoEndpoint
+		return nil, cmp.Or(u.whyEmpty.Load(), errNoEndpoint)
 	}
 	return nil, errEndpointsFull
 }

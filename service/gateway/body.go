@@ -40,7 +40,7 @@ func newRequestBody(x *exchange) *requestBody {
 	}
 	b := &requestBody{
 		source: r.Body, length: r.ContentLength, limit: x.route.maxRequestBody, capacity: x.gateway.limits.ReplayBytes,
-		isPaced: !isGRPC(firstValue(r.Header, "Content-Type")), trailer: r.Trailer, watchdog: &x.watchdog,
+		isPaced: !x.isGRPC, trailer: r.Trailer, watchdog: &x.watchdog,
 	}
 	if b.length > int64(b.capacity) {
 		b.capacity = 0

@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -26,6 +27,7 @@ type clientConn struct {
 
 	idleSince           atomic.Int64 // in Unix nanoseconds; 0: it is busy
 	requests, cancelled atomic.Int64
+	tunnel              atomic.Pointer[tunnel] // nil: it is none
 
 	verifyOnce  sync.Once
 	certificate *x509.Certificate // the client's, if it is valid
@@ -103,16 +105,16 @@ const evictionSample = 16
 
 // admitClient makes room if it must. Connections that have sent no complete request are the idle ones of a slow attack, so they
 // make way for new clients instead of locking them out.
-func (s *clientSet) admitClient(c *clientConn, limit int) bool {
+func (s *clientSet) admitClient(c *clientConn, limits *Limits) bool {
 	c.setIdle(true)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.isClosed {
 		return false
 	}
-	if len(s.open) >= limit {
+	if len(s.open) >= limits.Connections {
 		s.dropped.Add(1)
-		victim := s.findLongIdle()
+		victim := s.findLongIdle(limits.Idle)
 		if victim == nil {
 			return false
 		}
@@ -127,19 +129,23 @@ func (s *clientSet) admitClient(c *clientConn, limit int) bool {
 	return true
 }
 
-func (s *clientSet) findLongIdle() (oldest *clientConn) {
+// findLongIdle takes a tunnel only as a last resort, since its client loses more than a connection.
+func (s *clientSet) findLongIdle(tunnelSilence time.Duration) *clientConn {
+	var oldest, silentTunnel *clientConn
 	oldestSince, idle, seen := int64(0), 0, 0
 	for c := range s.open {
 		if since := c.idleSince.Load(); since != 0 {
 			if idle++; oldest == nil || since < oldestSince {
 				oldest, oldestSince = c, since
 			}
+		} else if t := c.tunnel.Load(); t != nil && t.silentFor() >= tunnelSilence {
+			silentTunnel, tunnelSilence = c, t.silentFor()
 		}
 		if seen++; idle == evictionSample || seen == evictionSample*evictionSample {
 			break
 		}
 	}
-	return oldest
+	return cmp.Or(oldest, silentTunnel)
 }
 
 func (s *clientSet) forgetClient(c *clientConn) {

@@ -22,7 +22,7 @@ type Config struct {
 	TrustedProxies []netip.Prefix
 
 	// GetCertificate is asked for server names that no certificate of the listener covers, and for the TLS-ALPN challenges of ACME.
-	// The method of that name of certmagic or autocert fits. It is called concurrently. Default: none.
+	// The method of that name of certmagic or autocert fits; conformance/acme has an example. It is called concurrently. Default: none.
 	GetCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 
 	// Counter counts for each [Quota]. Gateways that have the same one share their quotas. Default: in this gateway's memory.
@@ -50,8 +50,12 @@ type Config struct {
 // [Gateway.ServeHTTP], where the application's server has its own.
 type Limits struct {
 	// Connections* is the number of clients' TCP connections. Beyond it a new one replaces one that has long waited without a
-	// request, or else is closed. Default 20,000, which is about 1 GB if all are busy.
+	// request, or a tunnel that has been silent for Idle, or else is closed. Default 20,000, which is about 1 GB if all are busy.
 	Connections int
+
+	// Requests is the number of requests in flight, upgraded ones included; more get 503. Default: twice Connections, which only
+	// HTTP/2 can exceed.
+	Requests int
 
 	// Handshake* is the time for the PROXY protocol and TLS together, and again for the headers of each HTTP/1.1 request; for
 	// those of HTTP/2, KeepAlive applies. Default 10 s: enough for several lost packets, and short for a client that sends slowly
@@ -126,6 +130,7 @@ func checkConfig(cfg *Config) (Limits, error) {
 	}
 	l := cfg.Limits
 	defaultLimit(faults, "Connections", &l.Connections, 20_000)
+	defaultLimit(faults, "Requests", &l.Requests, 2*min(max(l.Connections, 1), 1<<29))
 	defaultLimit(faults, "Handshake", &l.Handshake, 10*time.Second)
 	defaultLimit(faults, "HeaderBytes", &l.HeaderBytes, 64<<10)
 	defaultLimit(faults, "Streams", &l.Streams, 100)

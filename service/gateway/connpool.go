@@ -21,11 +21,13 @@ type connPool struct {
 	http2  *http2Pool   // nil until it is needed
 }
 
+func (u *upstream) usesHTTP2(req *outbound) bool {
+	return req.upgrade == "" && (u.protocol == HTTP2 || u.protocol == "" && (u.wantsHTTP2.Load() || req.isGRPC))
+}
+
 // roundTrip sends a request once. The caller closes the response's body.
 func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
-	u := p.endpoint.upstream
-	isHTTP2 := u.protocol == HTTP2 || u.protocol == "" && (u.wantsHTTP2.Load() || isGRPC(firstValue(req.header, "Content-Type")))
-	if isHTTP2 && req.upgrade == "" {
+	if p.endpoint.upstream.usesHTTP2(req) {
 		return p.poolForHTTP2().roundTrip(ctx, req)
 	}
 	conn := p.takeIdleConn()

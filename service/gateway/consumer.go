@@ -65,7 +65,7 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 	index.byName[spec.Name] = who
 	for i, key := range spec.APIKeys {
 		if hash, ok := hashOfAPIKey(key); !ok {
-			c.Add(element("APIKeys", i), `must be a key, or "sha256:" and 64 hex digits`)
+			c.Add(element("APIKeys", i), `must be a key without spaces around it, or "sha256:" and 64 hex digits`)
 		} else if other := index.byKey[hash]; other != nil {
 			c.Addf(element("APIKeys", i), "is also a key of %q", other.name)
 		} else {
@@ -95,7 +95,7 @@ func isConsumerName(name string) bool {
 func hashOfAPIKey(key string) (hash [sha256.Size]byte, ok bool) {
 	digits, isHashed := strings.CutPrefix(key, "sha256:")
 	if !isHashed {
-		return sha256.Sum256([]byte(key)), key != ""
+		return sha256.Sum256([]byte(key)), key != "" && isHeaderValue(key) && strings.TrimSpace(key) == key
 	}
 	decoded, err := hex.DecodeString(digits)
 	return hash, err == nil && len(decoded) == len(hash) && copy(hash[:], decoded) > 0

@@ -43,7 +43,7 @@
 // Method, Host, path and query arrive byte for byte, unless the route rewrites them. The body is streamed, with framing of the
 // gateway's own. Hop-by-hop headers are removed. X-Forwarded-For, -Proto, -Host and -Port, [HeaderClientCert] and [HeaderConsumer] are
 // the gateway's word: a client's are dropped, as are Forwarded and X-Real-IP. Only Config.TrustedProxies may pass on their own, except
-// for HeaderConsumer. A valid W3C traceparent and its tracestate are passed on unchanged.
+// for HeaderClientCert and HeaderConsumer. A valid W3C traceparent and its tracestate are passed on unchanged.
 //
 // # The gateway's own answers
 //
@@ -62,8 +62,8 @@
 //	503  no usable endpoint, or all connections failed
 //	504  a timeout
 //
-// Paths are compared by case, so a route with Auth does not protect "/ADMIN" on a backend that ignores case. Put Auth on the route that
-// takes the rest, and list what is public.
+// Paths are compared by case, so a route with Auth does not protect "/ADMIN" on a backend that ignores case, and one for GET does not
+// protect HEAD. Put Auth on the route that takes the rest, and list what is public.
 //
 // HTTP/3, WebSocket over HTTP/2 and caching are not included. DESIGN.md explains the implementation and the rejected alternatives.
 package gateway

@@ -14,14 +14,16 @@ import (
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
-// storeCounter counts in a replicated store. A key's version is the number of its puts, so no increment reads first, and none
-// conflicts with another.
+// storeCounter counts in a replicated store. A key's version is the number of its puts, so a count is the version of one key less
+// that of another. No call reads first, and none conflicts with another.
 type storeCounter struct{ store *raftstore.Store }
 
-func (c storeCounter) Increment(ctx context.Context, key string, expires time.Time) (int64, error) {
-	// All keys of a window share a lease, whose ID every gateway knows without asking. Nobody renews it.
-	key, lease := "quotas/"+key, raftstore.LeaseID(expires.UnixMilli())
-	count := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: key, Lease: lease}, {Kind: raftstore.GetKey, Key: key}}}
+func (c storeCounter) Add(ctx context.Context, key string, delta int64, expires time.Time) (int64, error) {
+	keys := map[int64]string{1: "quotas/taken/" + key, -1: "quotas/returned/" + key}
+	lease := raftstore.LeaseID(expires.UnixMilli()) // one for each window, whose ID every gateway knows without asking
+	count := raftstore.Txn{Then: []raftstore.Op{
+		{Kind: raftstore.PutKey, Key: keys[delta], Lease: lease}, {Kind: raftstore.GetKey, Key: keys[1]}, {Kind: raftstore.GetKey, Key: keys[-1]},
+	}}
 	result, err := c.store.Txn(ctx, count)
 	if errors.Is(err, raftstore.ErrNoLease) { // nothing was counted
 		const margin = time.Minute // for gateways whose clocks are behind
@@ -33,7 +35,14 @@ func (c storeCounter) Increment(ctx context.Context, key string, expires time.Ti
 	if err != nil {
 		return 0, err
 	}
-	return int64(result.Results[1].KVs[0].Version), nil
+	return versionOf(result.Results[1]) - versionOf(result.Results[2]), nil
+}
+
+func versionOf(read raftstore.OpResult) int64 {
+	if len(read.KVs) == 0 {
+		return 0
+	}
+	return int64(read.KVs[0].Version)
 }
 
 // Two gateways share a quota through raftstore. In a cluster, each would use the store's node in its own process. Every request,

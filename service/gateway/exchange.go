@@ -24,13 +24,16 @@ type exchange struct {
 	isPeerProxy  bool       // the peer is a trusted proxy
 	scheme, host string     // as the client asked; host is normalized
 	path         string     // raw
-	upgrade      string     // the protocols that the client asks for; empty: none
+	isGRPC       bool
+	upgrade      string // the protocols that the client asks for; empty: none
 
 	listener *listener
 	matcher  *matcher
 	route    *route
 	state    *routeState
 	identity *Identity // nil without Auth
+	isListed bool      // its consumer is among Spec.Consumers
+	charges  []quotaCharge
 
 	body     *requestBody        // nil: none
 	out      http.ResponseWriter // response, with encoders before it
@@ -80,6 +83,9 @@ func (x *exchange) answerRequest() {
 		refused = x.serveRoute()
 	}
 	if refused != nil {
+		if x.response.status == 0 {
+			x.maybeRefundQuotas(refused.status)
+		}
 		x.failRequest(refused)
 	}
 }
@@ -132,6 +138,7 @@ func (x *exchange) recoverFromPanic() {
 func (x *exchange) matchRoute() (refused *refusal) {
 	r := x.request
 	x.host = normalizeHost(r.Host)
+	x.isGRPC = r.ProtoMajor == 2 && r.Method == http.MethodPost && isGRPCType(firstValue(r.Header, "Content-Type"))
 	x.cleanHeaders()
 	if refused = checkRequestLine(r, x.path); refused != nil {
 		return refused
@@ -184,6 +191,9 @@ func (x *exchange) findListener() (*listener, *refusal) {
 func (x *exchange) serveRoute() *refusal {
 	r, route := x.request, x.route
 	x.watchdog.setTimeouts(route.timeouts, &x.gateway.limits)
+	if x.gateway.counters.inFlight.Load() > int64(x.gateway.limits.Requests) {
+		return errOverloaded
+	}
 	if route.cors != nil {
 		if x.response.origin = firstValue(r.Header, "Origin"); isPreflight(r) {
 			x.response.preflight = r.Header
@@ -313,7 +323,7 @@ func (x *exchange) recordExchange() {
 		x.state.countOutcome(o)
 	}
 	if x.identity != nil && x.identity.Consumer != "" {
-		g.usage.meterRequest(x.identity.Consumer, x.state.name, o, x.response.refusedWith != 0)
+		g.usage.meterRequest(usageKey{x.identity.Consumer, x.state.name}, x.isListed, o, x.response.refusedWith != 0)
 	}
 	if g.accessLog != nil {
 		x.logRequest(o)

@@ -364,7 +364,7 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 		expect(l, "from a client", l.get("/", claims...).text,
 			"map[X-Forwarded-For:["+client+"] X-Forwarded-Host:[shop.test] X-Forwarded-Port:[80] X-Forwarded-Proto:[http]]")
 		l.client = l.newClient("proxy")
-		expect(l, "from a proxy", l.get("/", claims...).text, "map[Client-Cert:[:AA==:] Forwarded:[for=x] X-Forwarded-For:["+chain+", "+
+		expect(l, "from a proxy", l.get("/", claims...).text, "map[Forwarded:[for=x] X-Forwarded-For:["+chain+", "+
 			proxy.String()+"] X-Forwarded-Host:[b] X-Forwarded-Port:[443] X-Forwarded-Prefix:[/x] X-Forwarded-Proto:[https] X-Real-Ip:[x]]")
 		l.settledStats()
 		expectSubstring(l, "log", log.String(), "client="+client)

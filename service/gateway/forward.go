@@ -5,6 +5,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"slices"
 	"sync"
 )
 
@@ -23,18 +24,14 @@ func (x *exchange) forwardRequest() *refusal {
 	if b = cmp.Or(b, x.route.backends.pickByWeight()); b == nil {
 		return errNoBackend
 	}
-	c := x.newCall(b, x.request.Header)
-	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
-	if !c.expectsContinue() && x.body.readAhead() != nil {
-		return refusalOfContext(x.ctx)
-	}
-	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written meanwhile.
-	if !c.expectsContinue() && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
-		c.interim = x.sendInterimResponse
-	}
-	a, refused := c.sendWithRetries(x.ctx)
-	if x.tries = c.tries; c.last != nil {
-		x.endpoint = c.last.addr
+	a, mayRepeat, refused := x.callBackend(b, session)
+	for others := x.route.backends; x.route.failover && mayRepeat && refused.status == http.StatusServiceUnavailable; {
+		failed := b.upstream
+		others = slices.DeleteFunc(slices.Clone(others), func(other backend) bool { return other.upstream == failed })
+		if b = others.pickByWeight(); b == nil {
+			break
+		}
+		a, mayRepeat, refused = x.callBackend(b, nil)
 	}
 	if refused != nil {
 		return refused
@@ -52,13 +49,35 @@ func (x *exchange) forwardRequest() *refusal {
 	return x.relayAnswer(a)
 }
 
+// callBackend returns an answer, or a refusal and whether the request may still go elsewhere.
+func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRepeat bool, refused *refusal) {
+	header := x.request.Header
+	if x.route.failover && b.changes != nil {
+		header = header.Clone()
+	}
+	c := x.newCall(b, header)
+	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
+	if !c.expectsContinue() && x.body.readAhead() != nil {
+		return nil, false, refusalOfContext(x.ctx)
+	}
+	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written meanwhile.
+	if !c.expectsContinue() && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
+		c.interim = x.sendInterimResponse
+	}
+	a, refused = c.sendWithRetries(x.ctx)
+	if x.tries += c.tries; c.last != nil {
+		x.endpoint = c.last.addr
+	}
+	return a, refused != nil && x.ctx.Err() == nil && c.body.canReplay() && (c.isIdempotent() || !c.mayBeApplied), refused
+}
+
 // newCall prepares the request for a backend. It may change header.
 func (x *exchange) newCall(b *backend, header http.Header) *call {
 	r, rewrite := x.request, x.route.changes.rewrite
 	c := &call{
 		outbound: outbound{
 			method: r.Method, host: r.Host, path: x.path, query: r.URL.RawQuery, hasQuery: r.URL.RawQuery != "" || r.URL.ForceQuery,
-			header: header, body: x.body, upgrade: x.upgrade,
+			header: header, body: x.body, upgrade: x.upgrade, isGRPC: x.isGRPC,
 		},
 		upstream: x.snapshot.upstreams[b.upstream], retry: x.route.retry, timeout: x.route.timeouts.Backend,
 	}
@@ -78,11 +97,11 @@ func (x *exchange) sendInterimResponse(response *http.Response) {
 	x.watchdog.noteProgress()
 	dropHeaders(response.Header, isFramingHeader)
 	h := x.response.Header()
-	maps.Copy(h, response.Header)
+	final := maps.Clone(h)
+	appendHeaders(h, response.Header)
 	x.response.WriteHeader(response.StatusCode)
-	for name := range response.Header {
-		delete(h, name)
-	}
+	clear(h)
+	maps.Copy(h, final)
 }
 
 // relayAnswer sends a backend's response to the client. One of unknown length may be a stream, so each piece is sent at once.
@@ -96,7 +115,7 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 		delete(a.Header, "Content-Length")
 	}
 	h := x.out.Header()
-	maps.Copy(h, a.Header)
+	appendHeaders(h, a.Header)
 	if h["Content-Type"] == nil {
 		h["Content-Type"] = nil // or the server would guess one
 	}
@@ -137,7 +156,7 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 // breakResponseOff ends a response that has begun. A gRPC client is told by trailers, which it can act on.
 func (x *exchange) breakResponseOff(why *refusal) *refusal {
 	h := x.out.Header()
-	if why == errClientGone || !isGRPC(firstValue(x.request.Header, "Content-Type")) {
+	if why == errClientGone || !x.isGRPC {
 		return why
 	}
 	x.reason, x.response.grpcStatus = why.reason, grpcCodeOf(why.status)

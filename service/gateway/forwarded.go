@@ -21,7 +21,7 @@ const (
 // isProxyHeader reports whether backends take a header for a proxy's word about the client.
 func isProxyHeader(name string) bool {
 	switch name {
-	case "Forwarded", "X-Real-Ip", HeaderClientCert, "Client-Cert-Chain":
+	case "Forwarded", "X-Real-Ip":
 		return true
 	}
 	return strings.HasPrefix(name, "X-Forwarded-")
@@ -32,8 +32,13 @@ func isDisguised(name string, isProtected func(string) bool) bool {
 	return strings.IndexByte(name, '_') >= 0 && isProtected(http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")))
 }
 
+// isIdentityHeader is true for what not even a trusted proxy may pass on: most pass on whatever they do not know.
+func isIdentityHeader(name string) bool {
+	return name == HeaderConsumer || name == HeaderClientCert || name == "Client-Cert-Chain"
+}
+
 func isGatewayHeader(name string) bool {
-	return name == HeaderConsumer || isProxyHeader(name) || isFramingHeader(name)
+	return isIdentityHeader(name) || isProxyHeader(name) || isFramingHeader(name)
 }
 
 func (g *Gateway) isTrustedProxy(addr netip.Addr) bool {
@@ -62,7 +67,7 @@ func (x *exchange) cleanHeaders() {
 		x.believeProxy()
 	}
 	dropHeaders(r.Header, func(name string) bool {
-		return isFramingHeader(name) || name == HeaderConsumer || !x.isPeerProxy && isProxyHeader(name) || isDisguised(name, isGatewayHeader)
+		return isFramingHeader(name) || isIdentityHeader(name) || !x.isPeerProxy && isProxyHeader(name) || isDisguised(name, isGatewayHeader)
 	})
 	if wantsTrailers { // gRPC servers insist on it
 		r.Header["Te"] = []string{"trailers"}
@@ -124,7 +129,7 @@ func (x *exchange) addForwardedHeaders() {
 			r.Header[name] = values[i : i+1 : i+1]
 		}
 	}
-	if cert := x.clientCertificate(); cert != nil && r.Header[HeaderClientCert] == nil {
+	if cert := x.clientCertificate(); cert != nil {
 		r.Header[HeaderClientCert] = []string{":" + base64.StdEncoding.EncodeToString(cert.Raw) + ":"}
 	}
 }

@@ -95,6 +95,7 @@ func Open(cfg Config) (*Gateway, error) {
 	}
 	g.tlsConfig = &tls.Config{GetConfigForClient: g.configForClient}
 	g.rejected = validation.NewRejections(g.log, "service refused")
+	g.usage.maxEntries = limits.LimitKeys
 	g.passwords = newPasswordChecker()
 	ctx, cancel := context.WithCancelCause(context.Background())
 	g.ctx, g.stop = ctx, func() { cancel(errShuttingDown) }

@@ -20,7 +20,7 @@ func cutMediaType(contentType, name string) (suffix string, ok bool) {
 	return suffix, ok && (suffix == "" || suffix[0] == '+' || suffix[0] == ';')
 }
 
-func isGRPC(contentType string) bool {
+func isGRPCType(contentType string) bool {
 	_, ok := cutMediaType(contentType, grpcType)
 	return ok
 }
@@ -52,6 +52,9 @@ func isGRPCServerError(code string) bool {
 // maybeTranslateGRPCWeb turns a gRPC-Web request into a gRPC request, and its response back. Browsers cannot read trailers, so they
 // get them as a last message; the text form is the same in base64.
 func maybeTranslateGRPCWeb(x *exchange) {
+	if x.request.Method != http.MethodPost {
+		return
+	}
 	r := *x.request // the server still looks at the body of its own
 	w := &grpcWebWriter{ResponseWriter: x.out, mediaType: grpcType + "-web"}
 	suffix, ok := cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType)
@@ -65,7 +68,7 @@ func maybeTranslateGRPCWeb(x *exchange) {
 		}
 	}
 	r.Header["Content-Type"], r.Header["Te"] = []string{grpcType + suffix}, []string{"trailers"}
-	x.request, x.out = &r, w
+	x.request, x.out, x.isGRPC = &r, w, true
 	x.encoders = append(x.encoders, func() {
 		if !w.messages.isBetweenFrames() { // the trailers would be taken for the rest of the message
 			x.reason, x.isBroken = cmp.Or(x.reason, "the response ends within a message"), true

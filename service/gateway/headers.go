@@ -121,6 +121,16 @@ func firstValue(h http.Header, name string) string {
 	return ""
 }
 
+// appendHeaders keeps the values that h has, such as those from middleware around Gateway.ServeHTTP.
+func appendHeaders(h, more http.Header) {
+	for name, values := range more {
+		if earlier := h[name]; len(earlier) > 0 {
+			values = slices.Concat(earlier, values)
+		}
+		h[name] = values
+	}
+}
+
 // addVary tells caches that a response depends on a header of the request.
 func addVary(h http.Header, name string) {
 	if !hasHeaderElement(h["Vary"], name) {

@@ -85,7 +85,7 @@ func TestTokensMustBeValidAndMeantForTheRoute(t *testing.T) {
 		time.Sleep(62 * time.Minute)
 		got := l.get("/", header)
 		expect(l, "the same token later", got.text, "Unauthorized\n")
-		expectHeaders(l, got.Header, `Www-Authenticate: Bearer realm="restricted"`)
+		expectHeaders(l, got.Header, `Www-Authenticate: Bearer realm="restricted", error="invalid_token"`)
 	})
 }
 

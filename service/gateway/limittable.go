@@ -65,8 +65,8 @@ func (t *limitTable) takeToken(l *limit, key string, maxKeys int) allowance {
 	return allowance{limit: l.requests, remaining: int64((capacity - used) / interval), reset: used}
 }
 
-// countInWindow counts a request in the window that ends then, by the time of day.
-func (t *limitTable) countInWindow(key string, end time.Time, maxKeys int) int64 {
+// countInWindow adds to the count of the window that ends then, by the time of day.
+func (t *limitTable) countInWindow(key string, delta int64, end time.Time, maxKeys int) int64 {
 	hash, until := maphash.String(t.seed, key), end.Sub(t.epoch)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -74,7 +74,7 @@ func (t *limitTable) countInWindow(key string, end time.Time, maxKeys int) int64
 	if entry.until < until {
 		entry = limitEntry{until: until}
 	}
-	entry.count++
+	entry.count = max(0, entry.count+delta)
 	t.storeEntry(hash, entry, time.Now().Round(0).Sub(t.epoch), maxKeys)
 	return entry.count
 }

@@ -18,7 +18,7 @@ import (
 //
 // Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts.
 type Match struct {
-	// At most one of these is set.
+	// At most one of these is set. Only Regexp has wildcards; "*" and "{id}" in the others are literal.
 	Prefix string // by whole segments: "/api" and "/api/" both match "/api" and "/api/users", but not "/apis"
 	Path   string // exactly
 	Regexp string // RE2 syntax; it must match the whole path
@@ -165,7 +165,7 @@ func (c *compiler) compileValueMatches(into *conditions, field string, source va
 			c.Add("Regexp", "cannot be combined with Value")
 		}
 		if source == inHeader {
-			if v.name = http.CanonicalHeaderKey(v.name); v.name == HeaderConsumer || isFramingHeader(v.name) && v.name != "Upgrade" {
+			if v.name = http.CanonicalHeaderKey(v.name); isIdentityHeader(v.name) || isFramingHeader(v.name) && v.name != "Upgrade" {
 				c.Addf("Name", "the header %s is removed before routes are matched", v.name)
 			}
 		}

@@ -26,7 +26,8 @@ type RateLimit struct {
 }
 
 // Quota limits the requests in fixed windows of time. Config.Counter counts them, so several gateways can share it; with a short
-// window it is a rate limit for the whole cluster. It answers as a [RateLimit] does, and counts only requests that have passed those.
+// window it is a rate limit for the whole cluster. It answers as a [RateLimit] does. A request that the gateway itself answers with
+// 429, 500 or 503 does not count. Counts stay when Requests changes; a quota with another Name starts afresh.
 type Quota struct {
 	Name string // as in [RateLimit]
 	By   RequestKey
@@ -40,9 +41,9 @@ type Quota struct {
 
 // Counter counts the requests of each [Quota].
 type Counter interface {
-	// Increment adds one to the number under key, which starts at 0, and returns the sum. The key is not used after expires. It is
-	// called concurrently, for each request, and ctx ends after 2 s.
-	Increment(ctx context.Context, key string, expires time.Time) (int64, error)
+	// Add adds delta to the number under key, which starts at 0, and returns the sum. The key is not used after expires. It is called
+	// concurrently: with 1 for each request, and with -1 for one that turns out not to count. ctx ends after 2 s.
+	Add(ctx context.Context, key string, delta int64, expires time.Time) (int64, error)
 }
 
 // counterTimeout keeps a Counter that hangs from holding all requests.
@@ -196,23 +197,51 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 	return refused
 }
 
+// quotaCharge is a request's part in one window of a quota.
+type quotaCharge struct {
+	limit *limit
+	key   string
+	end   time.Time
+}
+
+func (g *Gateway) addToQuota(ctx context.Context, c quotaCharge, delta int64) (int64, error) {
+	l, key := c.limit, c.key
+	if g.counter == nil {
+		return g.limitTables.tableOf(l).countInWindow(key, delta, c.end, g.limits.LimitKeys), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, counterTimeout)
+	defer cancel()
+	if l.by.Header != "" || l.by.Cookie != "" || len(key) > 256 || key != "" && key[0] == '\n' { // a secret, or unwieldy
+		key = fmt.Sprintf("%.16x", sha256.Sum256([]byte(key)))
+	}
+	return g.counter.Add(ctx, l.id+"/"+strconv.FormatInt(c.end.UnixMilli(), 10)+"/"+key, delta, c.end)
+}
+
+// maybeRefundQuotas takes a request back that has got nothing. Timeouts count, or expensive requests would be free.
+func (x *exchange) maybeRefundQuotas(status int) {
+	if status != http.StatusTooManyRequests && status != http.StatusInternalServerError && status != http.StatusServiceUnavailable {
+		return
+	}
+	for _, charge := range x.charges {
+		if !time.Now().Before(charge.end) {
+			continue
+		}
+		if _, err := x.gateway.addToQuota(x.gateway.ctx, charge, -1); err != nil {
+			x.gateway.counters.counterErrors.Add(1)
+		}
+	}
+}
+
 func (x *exchange) countForQuota(l *limit, key string) (left allowance, err error) {
-	g, now := x.gateway, time.Now()
+	now := time.Now()
 	end := now.Truncate(l.per).Add(l.per)
 	if l.isMonthly {
 		year, month, _ := now.UTC().Date()
 		end = time.Date(year, month+1, 1, 0, 0, 0, 0, time.UTC)
 	}
-	var count int64
-	if g.counter == nil {
-		count = g.limitTables.tableOf(l).countInWindow(key, end, g.limits.LimitKeys)
-	} else {
-		ctx, cancel := context.WithTimeout(x.ctx, counterTimeout)
-		defer cancel()
-		if l.by.Header != "" || l.by.Cookie != "" || len(key) > 256 || key != "" && key[0] == '\n' { // a secret, or unwieldy
-			key = fmt.Sprintf("%.16x", sha256.Sum256([]byte(key)))
-		}
-		count, err = g.counter.Increment(ctx, l.id+"/"+strconv.FormatInt(end.UnixMilli(), 10)+"/"+key, end)
+	count, err := x.gateway.addToQuota(x.ctx, quotaCharge{l, key, end}, 1)
+	if err == nil {
+		x.charges = append(x.charges, quotaCharge{l, key, end})
 	}
 	if left = (allowance{limit: l.requests, remaining: max(0, l.requests-count), reset: end.Sub(now)}); count > l.requests {
 		left.retryAfter = left.reset

@@ -187,10 +187,10 @@ func TestFloodOfKeysDoesNotFreeAHeavyUser(t *testing.T) {
 	}
 }
 
-type counterFunc func(ctx context.Context, key string, expires time.Time) (int64, error)
+type counterFunc func(ctx context.Context, key string, delta int64, expires time.Time) (int64, error)
 
-func (f counterFunc) Increment(ctx context.Context, key string, expires time.Time) (int64, error) {
-	return f(ctx, key, expires)
+func (f counterFunc) Add(ctx context.Context, key string, delta int64, expires time.Time) (int64, error) {
+	return f(ctx, key, delta, expires)
 }
 
 // countPassed sends n requests at once, to the gateways in turn.
@@ -212,11 +212,11 @@ func countPassed(n int, header string, gateways ...*gateway.Gateway) int64 {
 func TestLimitsAreExactUnderConcurrencyAndSharedByACounter(t *testing.T) {
 	inLab(t, func(l *lab) {
 		var counts sync.Map
-		shared := counterFunc(func(_ context.Context, key string, expires time.Time) (int64, error) {
+		shared := counterFunc(func(_ context.Context, key string, delta int64, expires time.Time) (int64, error) {
 			expect(l, "the secret is in "+key, strings.Contains(key, "secret"), false)
 			expect(l, "expiry", time.Until(expires), time.Hour)
 			count, _ := counts.LoadOrStore(key, new(atomic.Int64))
-			return count.(*atomic.Int64).Add(1), nil
+			return count.(*atomic.Int64).Add(delta), nil
 		})
 		openWith := func(counter gateway.Counter, route gateway.Route) *gateway.Gateway {
 			g := must(gateway.Open(gateway.Config{Counter: counter, Routes: must(gateway.NewRoutes(gateway.Spec{Routes: []gateway.Route{route}}))}))
@@ -237,8 +237,11 @@ func TestLimitsAreExactUnderConcurrencyAndSharedByACounter(t *testing.T) {
 
 func TestCounterThatFailsRefusesUnlessTheQuotaFailsOpen(t *testing.T) {
 	for wait, counter := range map[time.Duration]counterFunc{
-		0:               func(context.Context, string, time.Time) (int64, error) { return 0, errors.New("down") },
-		2 * time.Second: func(ctx context.Context, _ string, _ time.Time) (int64, error) { <-ctx.Done(); return 0, ctx.Err() },
+		0: func(context.Context, string, int64, time.Time) (int64, error) { return 0, errors.New("down") },
+		2 * time.Second: func(ctx context.Context, _ string, _ int64, _ time.Time) (int64, error) {
+			<-ctx.Done()
+			return 0, ctx.Err()
+		},
 	} {
 		inLab(t, func(l *lab) {
 			lenient := limitedBy(nil, gateway.Quota{Requests: 1, Monthly: true, FailOpen: true})
@@ -266,7 +269,7 @@ func TestExamplesCounterIsExactUnderContentionAndLeavesNoKeys(t *testing.T) {
 		for window := range 2 {
 			time.Sleep(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
 			expect(t, "passed", countPassed(150, "A: b", gateways...), 50)
-			expect(t, "keys", countKeys(), window+1)
+			expect(t, "keys", countKeys(), 2*(window+1))
 		}
 		for _, g := range gateways {
 			expect(t, "QuotaErrors", g.Stats().QuotaErrors, 0)

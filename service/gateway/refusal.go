@@ -42,8 +42,11 @@ var (
 	errPanic            = &refusal{http.StatusInternalServerError, "panic"}
 	errBadResponse      = &refusal{http.StatusBadGateway, "invalid response"}
 	errResponseTooLarge = &refusal{http.StatusBadGateway, "the response exceeds MaxResponseBody"}
+	errNoService        = &refusal{http.StatusServiceUnavailable, "the gateway has not been given the service"}
+	errNoPort           = &refusal{http.StatusServiceUnavailable, "the service has no such port, or several and the backend names none"}
 	errNoEndpoint       = &refusal{http.StatusServiceUnavailable, "no usable endpoint"}
 	errEndpointsFull    = &refusal{http.StatusServiceUnavailable, "all endpoints are at MaxInFlight"}
+	errOverloaded       = &refusal{http.StatusServiceUnavailable, "Limits.Requests is reached"}
 	errUnreachable      = &refusal{http.StatusServiceUnavailable, "the connection to the endpoint failed"}
 	errShuttingDown     = &refusal{http.StatusServiceUnavailable, "the gateway is closing"}
 	errRequestTimeout   = &refusal{http.StatusGatewayTimeout, "Timeouts.Request has passed"}
@@ -63,7 +66,8 @@ func refusalOfContext(ctx context.Context) *refusal {
 func (x *exchange) sendRefusal(r *refusal) {
 	x.reason, x.response.refusedWith = r.reason, r.status
 	h, text := x.out.Header(), http.StatusText(r.status)
-	if contentType := firstValue(x.request.Header, "Content-Type"); isGRPC(contentType) {
+	if x.isGRPC {
+		contentType := firstValue(x.request.Header, "Content-Type")
 		h["Content-Type"], h["Grpc-Status"], h["Grpc-Message"] = []string{contentType}, []string{grpcCodeOf(r.status)}, []string{text}
 		x.out.WriteHeader(http.StatusOK)
 		return

@@ -18,7 +18,7 @@ func checkRequestLine(r *http.Request, path string) *refusal {
 	switch {
 	case r.Method == http.MethodConnect:
 		return errConnect
-	case !isToken(r.Method):
+	case !isToken(r.Method) || r.Method != strings.ToUpper(r.Method): // some servers take "get" for GET
 		return errBadMethod
 	case !isRequestHost(r.Host):
 		return errBadHost

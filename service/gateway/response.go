@@ -36,9 +36,7 @@ func (w *responseWriter) addHeader(name, value string) {
 
 // completeHeader applies the route to the header of its final response.
 func (w *responseWriter) completeHeader(h http.Header) {
-	for name, values := range w.extra {
-		h[name] = append(slices.Clip(h[name]), values...)
-	}
+	appendHeaders(h, w.extra)
 	w.allowance.setLimitHeaders(h)
 	route := w.exchange.route
 	if route == nil {

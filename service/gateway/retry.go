@@ -15,10 +15,11 @@ import (
 // Retry says when a request is sent again.
 //
 // With or without it, a request that certainly did not reach an endpoint goes to the next one. Without it, an idempotent request
-// (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also does so when its connection breaks or its try times out, once for each endpoint.
+// (GET, HEAD, OPTIONS, TRACE, PUT, DELETE) also does so when its connection breaks or Timeouts.Backend passes, once for each
+// endpoint. Without Timeouts.Backend, the first endpoint that stays silent for the idle timeout is given up in the same way.
 // A request is never sent again once its response has begun for the client, or when its body exceeds Limits.ReplayBytes.
 type Retry struct {
-	// Attempts is the number of tries after the first: for broken connections, Timeouts.Backend, Statuses and Hedge. Each prefers an
+	// Attempts is the number of tries after the first: for broken connections, timeouts, Statuses and Hedge. Each prefers an
 	// endpoint not yet tried. The last answer is passed on. Default 2; -1: none.
 	Attempts int
 
@@ -99,6 +100,8 @@ type call struct {
 	last     *endpoint
 	tries    int
 	retries  int // those that count against Retry.Attempts
+
+	mayBeApplied bool // by some try
 }
 
 func (c *call) isIdempotent() bool {
@@ -129,7 +132,7 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		} else {
 			result = c.tryEndpoint(ctx, e)
 		}
-		c.last = result.endpoint
+		c.last, c.mayBeApplied = result.endpoint, c.mayBeApplied || result.delivery.mayBeApplied()
 		if !c.isFailure(result) || ctx.Err() != nil {
 			return result.answer, result.refused
 		}

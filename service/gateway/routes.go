@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -21,7 +22,9 @@ type Routes struct {
 	names     routeNames
 	upstreams []*upstreamSpec // each distinct backend once
 	consumers consumerIndex
-	keySets   map[keySetSource]bool // the JWKS that are fetched
+
+	keyParameters []string              // hold API keys in some route
+	keySets       map[keySetSource]bool // the JWKS that are fetched
 }
 
 // route is a compiled Route or StreamRoute. It is small, because there may be very many.
@@ -50,6 +53,7 @@ type policy struct {
 	auth                      *auth
 	clientLimits, laterLimits []limit // before and after auth
 
+	failover                        bool
 	timeouts                        Timeouts
 	retry                           *Retry
 	sticky                          *StickyCookie
@@ -157,6 +161,8 @@ func element(field string, index int) string { return field + "[" + strconv.Itoa
 func checkNotNegative[T ~int | ~int64](c *compiler, path string, v T) {
 	if v < 0 {
 		c.Add(path, "must not be negative")
+	} else if d, ok := any(v).(time.Duration); ok && d > 0 && d < 10*time.Microsecond {
+		c.Addf(path, "is %v; its unit is missing, such as time.Second", d)
 	}
 }
 
@@ -200,7 +206,7 @@ func (r *Route) canSharePolicy(o *Route) bool {
 		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb && r.Auth == o.Auth &&
 		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky && r.MaxRequestBody == o.MaxRequestBody &&
 		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) && slices.Equal(r.Quotas, o.Quotas) &&
-		!r.needsOwnPolicy() && !o.needsOwnPolicy()
+		r.Failover == o.Failover && !r.needsOwnPolicy() && !o.needsOwnPolicy()
 }
 
 // needsOwnPolicy reports whether the policy depends on the route's name, matches or backends, or cannot be compared.
@@ -213,7 +219,7 @@ func (r *Route) needsOwnPolicy() bool {
 func (r *Route) hasPolicy() bool {
 	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
 		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil || r.Deprecation != nil ||
-		r.GRPCWeb || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
+		r.GRPCWeb || r.Failover || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
 		r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0
 }
 
@@ -236,6 +242,7 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 		deprecation: c.compileDeprecation(spec.Deprecation),
 		grpcWeb:     spec.GRPCWeb,
 		auth:        c.compileAuth(spec.Auth),
+		failover:    spec.Failover,
 		timeouts:    spec.Timeouts,
 		retry:       c.compileRetry(spec.Retry),
 		sticky:      c.compileSticky(spec.Sticky),

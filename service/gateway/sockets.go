@@ -211,7 +211,7 @@ func (s *socket) acceptClients() {
 			continue
 		}
 		c := &clientConn{Conn: conn, socket: s, remote: conn.RemoteAddr(), local: conn.LocalAddr()}
-		if !g.clients.admitClient(c, g.limits.Connections) {
+		if !g.clients.admitClient(c, &g.limits) {
 			conn.Close()
 			continue
 		}

@@ -94,6 +94,10 @@ type Route struct {
 	RateLimits []RateLimit
 	Quotas     []Quota
 
+	// Failover passes a request to another of the Backends, by their weights, if the chosen one has no usable endpoint or if the
+	// connections to all of them fail. By default such a backend's share gets 503, so that a dead canary shows.
+	Failover bool
+
 	Timeouts Timeouts
 	Retry    *Retry        // for Backends and Aggregate only; default: see [Retry]
 	Sticky   *StickyCookie // for Backends only

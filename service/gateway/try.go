@@ -17,6 +17,7 @@ type outbound struct {
 	header       http.Header // without the headers that frame it; not changed while tries run
 	body         *requestBody
 	upgrade      string
+	isGRPC       bool
 	interim      func(*http.Response) // gets the responses 102 to 199; nil: they are dropped
 }
 
@@ -60,7 +61,13 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	a := &answer{endpoint: e, ctx: ctx}
 	if c.timeout > 0 {
 		a.ctx, a.cancel = context.WithTimeoutCause(ctx, c.timeout, errBackendTimeout)
+	} else if c.mayReplaceSilentEndpoint() {
+		var giveUp context.CancelCauseFunc
+		a.ctx, giveUp = context.WithCancelCause(ctx)
+		c.watchdog.setTryToGiveUp(giveUp)
+		defer c.watchdog.setTryToGiveUp(nil)
 	}
+	isUsualProtocol := c.upstream.usesHTTP2(&c.outbound) == c.upstream.usesHTTP2(&outbound{})
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
 	// A backend that dies early in a short response can still be replaced. A long one is not held back, and neither is one that
 	// may be waiting for more of the request.
@@ -68,6 +75,9 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		err = a.readAheadInBody(c.watchdog)
 	}
 	if err == nil {
+		if !isUsualProtocol {
+			e.speaksBoth.Store(true)
+		}
 		if a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout {
 			e.recordFailure("status " + strconv.Itoa(a.StatusCode))
 		} else {
@@ -76,11 +86,27 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		return tryResult{endpoint: e, answer: a, delivery: sent}
 	}
 	refused := refusalOfTry(a.ctx, err)
-	if delivered == notSent || delivered == sent {
+	// Clients must not be able to eject endpoints: by stalling an upload, or by asking for a protocol that these never had.
+	isClientsFault := refused.status == http.StatusGatewayTimeout && !c.body.isComplete() ||
+		!isUsualProtocol && !e.speaksBoth.Load() && !isDialError(err)
+	if (delivered == notSent || delivered == sent) && !isClientsFault {
 		a.blameEndpoint(refused)
 	}
 	a.Close()
 	return tryResult{endpoint: e, refused: refused, delivery: delivered}
+}
+
+// mayReplaceSilentEndpoint reports whether the idle timeout ends only the try. That is granted once, because a request that is slow
+// everywhere would otherwise keep every endpoint busy in turn.
+func (c *call) mayReplaceSilentEndpoint() bool {
+	tiers := c.upstream.usable.Load().tiers
+	hasOthers := len(tiers) > 1 || len(tiers) == 1 && len(tiers[0].members) > 1
+	return hasOthers && c.watchdog != nil && c.isIdempotent() && !c.isHedged() && c.body.isBuffered()
+}
+
+func isDialError(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && op.Op == "dial"
 }
 
 func refusalOfTry(ctx context.Context, err error) *refusal {

@@ -45,6 +45,9 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.start, t.idleTimer = time.Now(), time.AfterFunc(t.idle, t.closeIfIdle)
+	if c, ok := t.client.socket.(*clientConn); ok {
+		c.tunnel.Store(t)
+	}
 	t.stops = append(t.stops, context.AfterFunc(g.ctx, func() { t.closeTunnel(errShuttingDown.reason) }))
 	for _, owner := range append(owners, t.endpoint.gone, g.draining) {
 		t.stops = append(t.stops, context.AfterFunc(owner, func() { t.closeAfterDrain(g.limits.Drain) }))
@@ -101,9 +104,13 @@ func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) erro
 	}
 }
 
+func (t *tunnel) silentFor() time.Duration {
+	return time.Since(t.start) - time.Duration(t.lastActive.Load())
+}
+
 func (t *tunnel) closeIfIdle() {
 	t.mu.Lock()
-	left := t.idle - (time.Since(t.start) - time.Duration(t.lastActive.Load()))
+	left := t.idle - t.silentFor()
 	if left > 0 && !t.isClosed {
 		t.idleTimer.Reset(left)
 	}

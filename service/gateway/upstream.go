@@ -19,8 +19,9 @@ type upstream struct {
 	*upstreamSpec
 	gateway    *Gateway
 	usable     atomic.Pointer[endpointSet]
-	wantsHTTP2 atomic.Bool  // by the service port's AppProtocol
-	inFlight   atomic.Int64 // over all endpoints
+	whyEmpty   atomic.Pointer[refusal] // nil: the service and its port exist
+	wantsHTTP2 atomic.Bool             // by the service port's AppProtocol
+	inFlight   atomic.Int64            // over all endpoints
 	turn       atomic.Uint64
 	budget     retryBudget
 	isAdopted  bool // only within adoptUpstreams
@@ -40,6 +41,7 @@ type endpoint struct {
 
 	inFlight         atomic.Int64
 	requests, failed atomic.Uint64
+	speaksBoth       atomic.Bool // it has answered in the version of HTTP that its backend does not use by default
 	failuresInARow   atomic.Int64
 
 	// Guarded by upstream.mu.
@@ -78,6 +80,14 @@ func (u *upstream) applyService(s *clusterparts.Service) {
 	var port *clusterparts.ServicePort
 	if s != nil {
 		port = u.portOf(s)
+	}
+	switch {
+	case s == nil:
+		u.whyEmpty.Store(errNoService)
+	case port == nil:
+		u.whyEmpty.Store(errNoPort)
+	default:
+		u.whyEmpty.Store(nil)
 	}
 	if port == nil {
 		u.setEndpoints(nil, nil)

@@ -21,19 +21,24 @@ type usageKey struct{ consumer, route string }
 
 // usageTable belongs to the gateway and not to its routes, so no change of those loses a count.
 type usageTable struct {
+	maxEntries int // beyond it only listed consumers get their own
+
 	mu      sync.Mutex
 	entries map[usageKey]*Usage
 }
 
-func (t *usageTable) meterRequest(consumer, route string, o outcome, isRefused bool) {
+func (t *usageTable) meterRequest(key usageKey, isListed bool, o outcome, isRefused bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	u := t.entries[usageKey{consumer, route}]
+	if t.entries[key] == nil && !isListed && len(t.entries) >= t.maxEntries {
+		key.consumer = ""
+	}
+	u := t.entries[key]
 	if u == nil {
-		if u = (&Usage{Consumer: consumer, Route: route}); t.entries == nil {
+		if u = (&Usage{Consumer: key.consumer, Route: key.route}); t.entries == nil {
 			t.entries = map[usageKey]*Usage{}
 		}
-		t.entries[usageKey{consumer, route}] = u
+		t.entries[key] = u
 	}
 	switch {
 	case o.failed:
@@ -68,6 +73,6 @@ func (t *usageTable) listUsage(startAfresh bool) []Usage {
 func (g *Gateway) Usage() []Usage { return g.usage.listUsage(false) }
 
 // TakeUsage is [Gateway.Usage], and starts again at zero in the same step: each request is in the result of exactly one call. An
-// application that bills calls it regularly and once after Close, and stores what it gets. That also bounds the memory, which
-// otherwise grows by about 150 bytes for each pair of consumer and route.
+// application that bills calls it regularly and once after Close, and stores what it gets. Once there are Limits.LimitKeys
+// pairs of consumer and route, further consumers that are not in Spec.Consumers count together, under an empty name.
 func (g *Gateway) TakeUsage() []Usage { return g.usage.listUsage(true) }

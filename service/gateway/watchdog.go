@@ -23,6 +23,9 @@ type watchdog struct {
 	idleAt, endAt time.Duration // endAt 0: never
 
 	isReading, isWriting bool // the request waits for the client
+
+	giveUpTry  context.CancelCauseFunc // what the first idle timeout ends instead of the request; nil: there is no such try
+	hasGivenUp bool
 }
 
 // longAgo is a deadline that interrupts a read or write.
@@ -56,9 +59,19 @@ func (w *watchdog) checkDeadlines() {
 		w.abortLocked(errRequestTimeout)
 	case w.isReading:
 		w.abortLocked(errSlowUpload)
+	case w.giveUpTry != nil && !w.hasGivenUp && !w.isWriting:
+		w.giveUpTry(errIdle)
+		w.hasGivenUp, w.idleAt = true, now+w.idle
+		w.timer.Reset(w.nextDeadline() - now)
 	default:
 		w.abortLocked(errIdle)
 	}
+}
+
+func (w *watchdog) setTryToGiveUp(giveUp context.CancelCauseFunc) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.giveUpTry = giveUp
 }
 
 func (w *watchdog) abortRequest(why *refusal) {

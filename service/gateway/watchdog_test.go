@@ -21,8 +21,8 @@ func TestTimeoutsEndABackendThatHangs(t *testing.T) {
 			after    time.Duration
 			reason   string
 		}{
-			{"GET", gateway.Timeouts{}, time.Minute, "idle timeout"},
-			{"GET", gateway.Timeouts{Idle: time.Hour}, time.Hour, "idle timeout"},
+			{"GET", gateway.Timeouts{}, 2 * time.Minute, "idle timeout"},
+			{"POST", gateway.Timeouts{Idle: time.Hour}, time.Hour, "idle timeout"},
 			{"GET", gateway.Timeouts{Request: 3 * time.Second}, 3 * time.Second, "Timeouts.Request"},
 			{"GET", gateway.Timeouts{Backend: 2 * time.Second}, 4 * time.Second, "Timeouts.Backend"},
 			{"POST", gateway.Timeouts{Backend: 2 * time.Second}, 2 * time.Second, "Timeouts.Backend"},

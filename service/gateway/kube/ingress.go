@@ -155,6 +155,9 @@ func (t *translator) warnOfAnnotations(o *object) {
 func (t *translator) addIngressPaths(o *object, listeners []string) {
 	for i, rule := range o.body.(*ingressSpec).Rules {
 		if rule.HTTP == nil {
+			if o.body.(*ingressSpec).DefaultBackend == nil { // as a dash too many before http leaves it
+				t.warn(o, indexPath("spec.rules", i), "has no paths, and the Ingress has no defaultBackend")
+			}
 			continue
 		}
 		for j, p := range rule.HTTP.Paths {

@@ -128,3 +128,11 @@ func TestIngressThatAnotherControllerWouldGuardIsNotServed(t *testing.T) {
 	}
 	b.expectAnswers("http://open/ => a", "http://login/ => 500", "http://office/ => 500")
 }
+
+func TestRuleThatADashHasCutInTwoIsNamed(t *testing.T) {
+	b := newIngressTestbed(t)
+	b.apply(document("Ingress i", "rules: [{host: one}, {http: {paths: [{pathType: Prefix, path: /, backend: "+serviceBackend("a")+"}]}}]"))
+	if warnings := b.Warnings(); len(warnings) != 1 || warnings[0].Path != "spec.rules[0]" {
+		t.Errorf("warnings: %v", warnings)
+	}
+}

@@ -151,7 +151,9 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 		case matchExact:
 			match.Path = string(m.Path.Value)
 		case matchPrefix:
-			match.Prefix = string(m.Path.Value)
+			if match.Prefix = string(m.Path.Value); strings.HasSuffix(match.Prefix, "*") {
+				b.warn(b.route.object, indexPath(indexPath("spec.rules", index)+".matches", i)+".path", "is taken as a prefix, not as a pattern")
+			}
 		default:
 			match.Regexp = string(m.Path.Value)
 		}
@@ -228,6 +230,9 @@ func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *ruleAct
 		if backend.Weight > 0 { // the gateway takes weights that are all 0 as equal
 			route.Backends = append(route.Backends, backend)
 		}
+	}
+	if len(rule.BackendRefs)+len(rule.Filters) == 0 { // as a dash too many before backendRefs leaves it
+		b.warn(b.route.object, path, "has no backendRefs, and answers 500")
 	}
 	if rule.SessionPersistence != nil {
 		route.Sticky = b.buildStickyCookie(route.Name, path+".sessionPersistence", rule.SessionPersistence)
