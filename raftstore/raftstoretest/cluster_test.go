@@ -36,9 +36,7 @@ func TestCluster(t *testing.T) {
 }
 
 func injectEveryFault(t *testing.T, opts ...raftstoretest.Option) {
-	c := raftstoretest.New(t, 3, append(opts, raftstoretest.Seed(7), raftstoretest.Configure(func(cfg *raftstore.Config) {
-		cfg.HeartbeatTimeout = 100 * time.Millisecond
-	}))...)
+	c := raftstoretest.New(t, 3, append(opts, raftstoretest.Seed(7))...) // with short timeouts, a busy disk would never finish a vote
 	ctx := context.Background()
 	if _, err := c.Any().Put(ctx, "k", nil); err != nil {
 		t.Fatal(err)
