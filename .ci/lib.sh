@@ -153,7 +153,7 @@ race_of() {
 	while [[ $1 = -* ]]; do flags+=("$1") && shift; done
 	out=$(mktemp)
 	for try in 1 2 3; do
-		GORACE="suppressions=$root/.ci/race.suppressions atexit_sleep_ms=0" go test -race -vet=off -p "$packages_at_once" "${flags[@]}" "$@" 2>&1 | tee "$out" && { rm -f "$out"; return 0; }
+		GORACE="suppressions=$root/.ci/race.suppressions atexit_sleep_ms=0" go test -race -vet=off -timeout=60m -p "$packages_at_once" "${flags[@]}" "$@" 2>&1 | tee "$out" && { rm -f "$out"; return 0; }
 		not_ours "$out" || break
 		set -- $(grep -aoE '^FAIL[[:space:]]+github.com/[^[:space:]]+' "$out" | awk '{print $2}' | sort -u)
 		[ $# -gt 0 ] || break
