@@ -57,6 +57,9 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	}
 	c := x.newCall(b, header)
 	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
+	if x.isGRPC {
+		c.deadline = grpcDeadline(header, x.start)
+	}
 	if !c.expectsContinue() && x.body.readAhead() != nil {
 		return nil, false, refusalOfContext(x.ctx)
 	}

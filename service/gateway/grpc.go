@@ -7,9 +7,12 @@ import (
 	"encoding/binary"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 )
 
 const grpcType = "application/grpc"
@@ -42,6 +45,21 @@ func grpcCodeOf(status int) string {
 		return "8" // ResourceExhausted
 	}
 	return "14" // Unavailable
+}
+
+// grpcDeadline returns when a call that began at start ends by its Grpc-Timeout header, or the zero time.
+func grpcDeadline(h http.Header, start time.Time) time.Time {
+	timeout := firstValue(h, "Grpc-Timeout")
+	if timeout == "" {
+		return time.Time{}
+	}
+	units := [...]time.Duration{time.Hour, time.Minute, time.Second, time.Millisecond, time.Microsecond, time.Nanosecond}
+	unit := strings.IndexByte("HMSmun", timeout[len(timeout)-1])
+	count, err := strconv.ParseUint(timeout[:len(timeout)-1], 10, 63)
+	if unit < 0 || err != nil || time.Duration(count) > math.MaxInt64/units[unit] {
+		return time.Time{}
+	}
+	return start.Add(time.Duration(count) * units[unit])
 }
 
 // isGRPCServerError is true for Unknown, DeadlineExceeded, Internal, Unavailable and DataLoss.

@@ -104,3 +104,26 @@ func TestGRPCWebIsTranslated(t *testing.T) {
 		}
 	}
 }
+
+func TestGRPCCallThatIsResetAtItsDeadlineHasExceededIt(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.useH2C()
+		l.serve(gateway.Route{Name: "echo", Backends: to(l.startBackend("strict", func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/stream" {
+				w.(http.Flusher).Flush()
+			}
+			time.Sleep(2 * time.Second)
+			panic(http.ErrAbortHandler)
+		}))})
+		for timeout, want := range map[string]string{"2S": "4", "1999m": "4", "2001m": "14", "99999999H": "14", "S": "14", "2": "14"} {
+			for _, path := range []string{"/unary", "/stream"} {
+				failures := l.gateway.Endpoints()[0].Failures
+				got := l.send("POST", path, grpcFrame(0, "hi"), "Content-Type: application/grpc", "Grpc-Timeout: "+timeout)
+				expect(l, path+" with "+timeout, got.Header.Get("Grpc-Status")+got.Trailer.Get("Grpc-Status"), want)
+				if want == "4" {
+					expect(l, "failures of the endpoint", l.gateway.Endpoints()[0].Failures, failures)
+				}
+			}
+		}
+	})
+}

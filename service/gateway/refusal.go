@@ -35,6 +35,7 @@ var (
 	errNoRoute          = &refusal{http.StatusNotFound, "no route"}
 	errConnect          = &refusal{http.StatusMethodNotAllowed, "CONNECT is not passed on"}
 	errSlowUpload       = &refusal{http.StatusRequestTimeout, "the upload is below Limits.UploadRate"}
+	errGRPCDeadline     = &refusal{http.StatusRequestTimeout, "the client's Grpc-Timeout has passed"}
 	errRequestTooLarge  = &refusal{http.StatusRequestEntityTooLarge, "the body exceeds MaxRequestBody"}
 	errMisdirected      = &refusal{http.StatusMisdirectedRequest, "the connection was made for another listener"}
 	errClientGone       = &refusal{statusClientGone, "the client has gone"}

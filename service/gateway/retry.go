@@ -90,6 +90,7 @@ type call struct {
 	upstream  *upstream
 	retry     *Retry        // nil: the default
 	timeout   time.Duration // of each try; 0: none
+	deadline  time.Time     // that a gRPC client has set; zero: none
 	key       uint64        // for ConsistentHash
 	preferred *endpoint     // as long as it has not failed; nil: any
 	watchdog  *watchdog     // nil: no client waits for just this call

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"strconv"
+	"time"
 )
 
 // outbound is a request as it goes to a backend.
@@ -51,6 +52,7 @@ type answer struct {
 	endpoint *endpoint
 	ctx      context.Context // of the try
 	cancel   context.CancelFunc
+	deadline time.Time // of the call
 
 	buffer  *copyBuffer
 	pending []byte // read ahead, in buffer
@@ -58,7 +60,7 @@ type answer struct {
 
 // tryEndpoint sends the request once, to an endpoint that has been acquired for it. Several may run at once.
 func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
-	a := &answer{endpoint: e, ctx: ctx}
+	a := &answer{endpoint: e, ctx: ctx, deadline: c.deadline}
 	if c.timeout > 0 {
 		a.ctx, a.cancel = context.WithTimeoutCause(ctx, c.timeout, errBackendTimeout)
 	} else if c.mayReplaceSilentEndpoint() {
@@ -85,7 +87,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		}
 		return tryResult{endpoint: e, answer: a, delivery: sent}
 	}
-	refused := refusalOfTry(a.ctx, err)
+	refused := a.refusalOfError(err)
 	// Clients must not be able to eject endpoints: by stalling an upload, or by asking for a protocol that these never had.
 	isClientsFault := refused.status == http.StatusGatewayTimeout && !c.body.isComplete() ||
 		!isUsualProtocol && !e.speaksBoth.Load() && !isDialError(err)
@@ -119,6 +121,14 @@ func refusalOfTry(ctx context.Context, err error) *refusal {
 	return errUnreachable.withCause(err)
 }
 
+// refusalOfError knows that a gRPC server resets a call at its deadline, which is no fault of the endpoint.
+func (a *answer) refusalOfError(err error) *refusal {
+	if a.ctx.Err() == nil && !a.deadline.IsZero() && !time.Now().Before(a.deadline) {
+		return errGRPCDeadline
+	}
+	return refusalOfTry(a.ctx, err)
+}
+
 // blameEndpoint counts a failure unless the client or the gateway has caused it.
 func (a *answer) blameEndpoint(refused *refusal) {
 	if refused.status >= http.StatusBadGateway && refused != errShuttingDown {
@@ -128,7 +138,7 @@ func (a *answer) blameEndpoint(refused *refusal) {
 
 // refusalOfBodyError is for a response that has begun. A timeout then may well be the fault of a client that does not read.
 func (a *answer) refusalOfBodyError(err error) *refusal {
-	refused := refusalOfTry(a.ctx, err)
+	refused := a.refusalOfError(err)
 	if a.ctx.Err() == nil {
 		a.blameEndpoint(refused)
 	}
