@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -50,7 +51,7 @@ func TestCompressesOnlyWhatMayBeCompressed(t *testing.T) {
 			expect(l, fmt.Sprint(c, " arrives whole"), got.text == page, true)
 		}
 		expectHeaders(l, l.get("/").Header, "Vary: Accept-Encoding")
-		for range 130 { // more than may be compressed at once
+		for range scale.ForRace(130, 2) { // more than may be compressed at once
 			expectHeaders(l, l.get("/images", "Accept-Encoding: gzip", "Answer: Content-Type: image/bmp").Header, "Content-Encoding: gzip")
 		}
 	})

@@ -160,12 +160,13 @@ func ExampleAuth() {
 // Which route takes a request, and why the others do not.
 func ExampleRoutes_Explain() {
 	stable, canary := []gateway.Backend{{Service: "shop/api"}}, []gateway.Backend{{Service: "shop/api-canary"}}
+	optedIn := []gateway.ValueMatch{{Name: "canary", Value: "yes"}}
 	routes, err := gateway.NewRoutes(gateway.Spec{
 		Listeners: []gateway.Listener{{Name: "web", Addr: ":80"}},
 		Routes: []gateway.Route{
 			{Name: "blog", Hosts: []string{"blog.example.com"}, Backends: []gateway.Backend{{Service: "shop/blog"}}},
 			{Name: "api", Matches: []gateway.Match{{Prefix: "/api"}}, Backends: stable},
-			{Name: "canary", Matches: []gateway.Match{{Prefix: "/api", Cookies: []gateway.ValueMatch{{Name: "canary", Value: "yes"}}}}, Backends: canary},
+			{Name: "canary", Matches: []gateway.Match{{Prefix: "/api", Cookies: optedIn}}, Backends: canary},
 		},
 	})
 	if err != nil {

@@ -27,7 +27,7 @@ func TestExplainAgreesWithWhatIsServed(t *testing.T) {
 			},
 		})
 		innerPort, verdicts := fmt.Sprint(":", l.gateway.Addrs()["inner"].Port()), map[string]bool{}
-		for _, host := range []string{"shop.test", "other.test", "shop.test" + innerPort, "other.test" + innerPort} {
+		for _, host := range []string{"shop.test", "other.test", "odd!.test", "shop.test" + innerPort, "other.test" + innerPort} {
 			for _, request := range []string{
 				"GET /", "GET /api/x", "GET /api/%61dmin", "GET /api//admin", "GET /api/..", "PUT /", "CONNECT /", "GET /\nCanary: 1",
 				"GET /\nCanary: 1\nConnection: Canary", "GET /\nX-Forwarded-Proto: https", "GET /\nUpgrade: websocket",

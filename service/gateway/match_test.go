@@ -266,7 +266,7 @@ func compareWithNaiveMatcher(t *testing.T, roll routeDice, requests int) {
 }
 
 func TestMatchAndExplainAgreeWithANaiveMatcher(t *testing.T) {
-	for seed := range scale.Seeds(t, 1500) {
+	for seed := range scale.Seeds(t, scale.ForRace(1500, 100)) {
 		compareWithNaiveMatcher(t, rand.New(rand.NewPCG(seed, 0)).IntN, 30)
 	}
 }

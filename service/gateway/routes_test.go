@@ -220,7 +220,7 @@ func fillAtRandom(r *rand.Rand, v reflect.Value, share float64) {
 }
 
 func TestNewRoutesNeverPanics(t *testing.T) {
-	for seed := range scale.Seeds(t, 20_000) {
+	for seed := range scale.Seeds(t, scale.ForRace(20_000, 3000)) {
 		r := rand.New(rand.NewPCG(seed, 0))
 		var spec gateway.Spec
 		fillAtRandom(r, reflect.ValueOf(&spec).Elem(), 0.2+0.8*r.Float64())
@@ -237,7 +237,7 @@ func TestEachAcceptedRouteCanBeServed(t *testing.T) {
 		var log logBook
 		l.open(gateway.Config{Logger: log.newLogger()}, gateway.Spec{})
 		backends, served := to(l.startNamed("a", "b")...), 0
-		for seed := range scale.Seeds(t, 20_000) {
+		for seed := range scale.Seeds(t, scale.ForRace(20_000, 3000)) {
 			r, route := rand.New(rand.NewPCG(seed, 0)), gateway.Route{}
 			fillAtRandom(r, reflect.ValueOf(&route).Elem(), 0.3)
 			fillAtRandom(r, reflect.ValueOf(&backends[0].Balance).Elem(), 0.2)
@@ -314,7 +314,7 @@ func TestRoutesOutlastChangesOfTheirSpec(t *testing.T) {
 		got := l.get("/api/x?q", key.bearer(tokenClaims{"scope": "read", "role": "x"}), "Origin: https://app.test", "Gone: 1")
 		expect(l, "answer", fmt.Sprint(got.verdict(), " after ", time.Since(start)), "web after 1s")
 		expectHeaders(l, got.Header, "Out: 1|2", "Access-Control-Expose-Headers: Out", "Vary: Accept-Encoding|Origin", "Deprecation: @7", "Ratelimit-Limit: 5")
-		expect(l, "cookie", got.Cookies()[0].Name, "s")
+		expect(l, "cookie", strings.HasPrefix(sessionOf(l, got), "Cookie: s="), true)
 		expectHeaders(l, web.last(l).Header, "In: 1|2", "Backend: 1|2", "Gone: ", "Role: x")
 		expect(l, "target of the copy", copies.last(l).RequestURI, "/v2/x?q")
 		expectHeaders(l, l.get("/api", "Key: k").Header, "Location: http://new.test/api")
