@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -30,19 +31,20 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 	if p.endpoint.upstream.usesHTTP2(req) {
 		return p.poolForHTTP2().roundTrip(ctx, req)
 	}
-	conn := p.takeIdleConn()
-	if conn == nil {
-		socket, secured, err := p.endpoint.dialEndpoint(ctx, nil, "http/1.1")
-		if err != nil {
-			return nil, notSent, err
+	for conn := p.takeIdleConn(); conn != nil; conn = p.takeIdleConn() {
+		response, delivered, err := conn.roundTrip(ctx, req)
+		if delivered == sentOnOldConn {
+			p.closeIdleConns(time.Now())
 		}
-		conn = newHTTP1Conn(p, socket, secured)
+		if !errors.Is(err, errStaleConn) || ctx.Err() != nil {
+			return response, delivered, err
+		}
 	}
-	response, delivered, err := conn.roundTrip(ctx, req)
-	if delivered == sentOnOldConn {
-		p.closeIdleConns(time.Now())
+	socket, secured, err := p.endpoint.dialEndpoint(ctx, nil, "http/1.1")
+	if err != nil {
+		return nil, notSent, err
 	}
-	return response, delivered, err
+	return newHTTP1Conn(p, socket, secured).roundTrip(ctx, req)
 }
 
 // dialEndpoint returns a connection, and the same with TLS if the backend has it. greeting is sent before anything else, and
@@ -75,20 +77,14 @@ func (e *endpoint) dialEndpoint(ctx context.Context, greeting []byte, protocols 
 	return socket, client, nil
 }
 
-// takeIdleConn returns nil if there is no connection that is still open.
-func (p *connPool) takeIdleConn() *http1Conn {
-	for {
-		var conn *http1Conn
-		p.mu.Lock()
-		if last := len(p.idle) - 1; last >= 0 {
-			conn, p.idle[last], p.idle = p.idle[last], nil, p.idle[:last]
-		}
-		p.mu.Unlock()
-		if conn == nil || conn.isQuiet() {
-			return conn
-		}
-		conn.closeSocket()
+// takeIdleConn returns nil if there is none.
+func (p *connPool) takeIdleConn() (conn *http1Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if last := len(p.idle) - 1; last >= 0 {
+		conn, p.idle[last], p.idle = p.idle[last], nil, p.idle[:last]
 	}
+	return conn
 }
 
 func (p *connPool) putIdleConn(conn *http1Conn) {

@@ -6,13 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"sync"
 )
-
-// copyBuffer is the unit in which bodies and streams are copied.
-type copyBuffer [32 << 10]byte
-
-var copyBuffers = sync.Pool{New: func() any { return new(copyBuffer) }}
 
 // forwardRequest sends the request to a backend of the route, and its answer to the client.
 func (x *exchange) forwardRequest() *refusal {

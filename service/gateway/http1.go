@@ -25,25 +25,33 @@ type http1Conn struct {
 	conn      net.Conn         // socket, or TLS on it
 	limited   io.LimitedReader // bounds the headers of a response
 	reader    *bufio.Reader
-	isQuiet   func() bool // reports whether the idle connection is open and has nothing to read
-	idleSince time.Time   // zero: never used before
+	peeker    *socketPeeker // nil: the socket cannot be read without waiting
+	idleSince time.Time     // zero: never used before
 }
 
 func newHTTP1Conn(p *connPool, socket, conn net.Conn) *http1Conn {
-	c := &http1Conn{pool: p, socket: socket, conn: conn, limited: io.LimitedReader{R: conn}}
+	c := &http1Conn{pool: p, socket: socket, conn: conn, limited: io.LimitedReader{R: conn}, peeker: newSocketPeeker(socket)}
 	c.reader = bufio.NewReader(&c.limited)
-	if c.isQuiet = newSocketPeeker(socket); c.isQuiet == nil {
-		c.isQuiet = c.isQuietForAMoment
-	}
 	return c
 }
 
 // closeSocket does not wait to end TLS in order, as a backend that does not read would block that.
 func (c *http1Conn) closeSocket() { c.socket.Close() }
 
-// isQuietForAMoment serves where a socket cannot be read without waiting.
-func (c *http1Conn) isQuietForAMoment() bool {
-	return c.isQuietUntil(time.Now().Add(50 * time.Microsecond))
+// errStaleConn means that the backend has closed an idle connection, or has sent something on it. The request was not sent.
+var errStaleConn = errors.New("the idle connection is no longer usable")
+
+// sendUnlessStale reports whether it has called send, which returns whether nothing can be done until the answer comes.
+func (c *http1Conn) sendUnlessStale(send func() bool) bool {
+	isNew := c.idleSince.IsZero()
+	if !isNew && c.peeker != nil {
+		return c.peeker.sendIfQuiet(send)
+	}
+	if !isNew && !c.isQuietUntil(time.Now().Add(50*time.Microsecond)) {
+		return false
+	}
+	send()
+	return true
 }
 
 func (c *http1Conn) isQuietUntil(deadline time.Time) bool {
@@ -68,21 +76,12 @@ func (c *http1Conn) hasReadAhead() bool {
 func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
 	body := &http1Body{conn: c, stopAbort: context.AfterFunc(ctx, c.closeSocket)}
 	var mayContinue chan bool
-	if req.body.isBuffered() {
-		// After an error the backend may still have answered, which the read shows.
-		body.isBroken = c.writeRequest(req, nil) != nil
-	} else {
-		if req.expectsContinue() {
-			mayContinue = make(chan bool, 1)
-		}
-		written := make(chan error, 1)
-		body.written = written
-		c.pool.endpoint.upstream.gateway.work.Go(func() {
-			err := c.writeRequest(req, mayContinue)
-			if written <- err; errors.Is(err, errBodyNotKept) {
-				c.closeSocket()
-			}
-		})
+	if req.expectsContinue() && !req.body.isBuffered() {
+		mayContinue = make(chan bool, 1)
+	}
+	if !c.sendUnlessStale(func() bool { return c.beginRequest(req, body, mayContinue) }) {
+		body.Close()
+		return nil, notSent, errStaleConn
 	}
 	response, delivered, err := c.readResponse(req, mayContinue)
 	signalContinue(mayContinue, false)
@@ -100,6 +99,24 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 		response.Body = body
 	}
 	return response, sent, nil
+}
+
+// beginRequest writes a request that is in memory, and starts a goroutine for any other. It is false after an error, although the
+// backend may still have answered.
+func (c *http1Conn) beginRequest(req *outbound, response *http1Body, mayContinue chan bool) bool {
+	if mayContinue == nil && req.body.isBuffered() {
+		response.isBroken = c.writeRequest(req, nil) != nil
+		return !response.isBroken
+	}
+	written := make(chan error, 1)
+	response.written = written
+	c.pool.endpoint.upstream.gateway.work.Go(func() {
+		err := c.writeRequest(req, mayContinue)
+		if written <- err; errors.Is(err, errBodyNotKept) {
+			c.closeSocket()
+		}
+	})
+	return true
 }
 
 func signalContinue(mayContinue chan bool, may bool) {

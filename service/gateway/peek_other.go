@@ -4,4 +4,8 @@ package gateway
 
 import "net"
 
-func newSocketPeeker(net.Conn) func() bool { return nil }
+type socketPeeker struct{}
+
+func newSocketPeeker(net.Conn) *socketPeeker { return nil }
+
+func (*socketPeeker) sendIfQuiet(func() bool) bool { return false }

@@ -7,19 +7,30 @@ import (
 	"syscall"
 )
 
-// newSocketPeeker returns a function that reports without waiting whether a socket is open and has nothing to read. It returns nil
-// for a connection that is not the system's.
-func newSocketPeeker(conn net.Conn) func() bool {
-	socket, ok := conn.(syscall.Conn)
-	if !ok {
-		return nil
+// socketPeeker looks into a socket without waiting, and without taking anything out.
+type socketPeeker struct{ raw syscall.RawConn }
+
+// newSocketPeeker returns nil for a connection that is not the system's.
+func newSocketPeeker(conn net.Conn) *socketPeeker {
+	if socket, ok := conn.(syscall.Conn); ok {
+		if raw, err := socket.SyscallConn(); err == nil {
+			return &socketPeeker{raw}
+		}
 	}
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return nil
-	}
-	var buffer [1]byte
-	var peekErr error
-	peek := func(fd uintptr) { _, _, peekErr = syscall.Recvfrom(int(fd), buffer[:], syscall.MSG_PEEK) } // Go's sockets do not block
-	return func() bool { return raw.Control(peek) == nil && peekErr == syscall.EAGAIN }                 //nolint:errorlint // a bare Errno
+	return nil
+}
+
+// sendIfQuiet calls send if the socket is open and has nothing to read, and reports whether it has. If send returns true, it then
+// waits until there is something. The peek thus takes the place of the read in vain that would otherwise follow the write.
+func (p *socketPeeker) sendIfQuiet(send func() (awaitAnswer bool)) (isSent bool) {
+	p.raw.Read(func(fd uintptr) (isDone bool) { //nolint:errcheck // the next read fails too
+		if isSent {
+			return true
+		}
+		var buffer [1]byte
+		_, _, err := syscall.Recvfrom(int(fd), buffer[:], syscall.MSG_PEEK) // Go's sockets do not block
+		isSent = err == syscall.EAGAIN                                      //nolint:errorlint // a bare Errno
+		return !isSent || !send()
+	})
+	return isSent
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/http"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -83,6 +84,7 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	c.compileConsumers(spec.Consumers)
 	for i := range spec.Routes {
 		c.compileRoute(i, &spec.Routes[i])
+		yieldNowAndThen(i)
 	}
 	for i := range spec.Streams {
 		c.compileStreamRoute(i, len(spec.Routes)+i, &spec.Streams[i])
@@ -93,6 +95,13 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	}
 	c.buildRouteTables()
 	return c.routes, nil
+}
+
+// yieldNowAndThen lets requests run during a long loop. On one core they would otherwise wait 10 ms at a time.
+func yieldNowAndThen(round int) {
+	if round%256 == 255 {
+		runtime.Gosched()
+	}
 }
 
 // compiler is the state of one NewRoutes. Each of its methods reports faults relative to the value that it compiles.

@@ -144,7 +144,8 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	t, byHost := &routeTable{matchers: c.matchers}, c.pathTables
 	usedHosts := c.sizePathTables(t, routes)
 	rivals := map[*uint32][]matcher{} // by slot: the others with its host and path
-	for _, route := range routes {
+	for round, route := range routes {
+		yieldNowAndThen(round)
 		for i := c.spans[route].matchers; i < c.spans[route+1].matchers; i++ {
 			path := c.matchers[i].path
 			t.longest = max(t.longest, len(path))

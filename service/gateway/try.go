@@ -54,7 +54,7 @@ type answer struct {
 	cancel   context.CancelFunc
 	deadline time.Time // of the call
 
-	buffer  *copyBuffer
+	buffer  []byte // borrowed
 	pending []byte // read ahead, in buffer
 }
 
@@ -151,12 +151,11 @@ func isConnectionError(err error) bool {
 }
 
 func (a *answer) readAheadInBody(watchdog *watchdog) error {
-	a.buffer = copyBuffers.Get().(*copyBuffer)
-	a.pending = a.buffer[:min(a.ContentLength, int64(len(a.buffer)))]
-	for missing := a.pending; len(missing) > 0; {
+	a.buffer = borrowBuffer(a.ContentLength)
+	for int64(len(a.pending)) < min(a.ContentLength, int64(len(copyBuffer{}))) {
 		watchdog.noteProgress()
-		n, err := io.ReadAtLeast(a.Body, missing, 1)
-		if missing = missing[n:]; err != nil {
+		n, err := io.ReadAtLeast(a.Body, a.buffer[len(a.pending):], 1)
+		if a.pending = a.buffer[:len(a.pending)+n]; err != nil {
 			return err
 		}
 	}
@@ -173,9 +172,9 @@ func (a *answer) nextPiece() (piece []byte, err error) {
 		return nil, io.EOF
 	}
 	if a.buffer == nil {
-		a.buffer = copyBuffers.Get().(*copyBuffer)
+		a.buffer = borrowBuffer(a.ContentLength)
 	}
-	n, err := a.Body.Read(a.buffer[:])
+	n, err := a.Body.Read(a.buffer)
 	return a.buffer[:n], err
 }
 
@@ -195,7 +194,7 @@ func (a *answer) Close() {
 		a.Body.Close()
 	}
 	if a.buffer != nil {
-		copyBuffers.Put(a.buffer)
+		returnBuffer(a.buffer)
 	}
 	if a.cancel != nil {
 		a.cancel()
