@@ -2,8 +2,11 @@ package cluster_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
@@ -16,20 +19,33 @@ import (
 func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 	nodes := min(max(scale.N(2), 3), 100)
 	pods := min(max(scale.N(200), 300), 10_000)
-	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Failover: 30 * time.Second}}, func(s *simulation) {
+	// Every node is a full replica in this one process. To fit in memory, the stores keep little history, and only the voters track
+	// endpoints and policies.
+	slimNode := func(cfg *cluster.Config) {
+		isWorker := cfg.Learner
+		cfg.Tune = func(p *cluster.Parts) {
+			if p.Store.HistoryBytes = 16 << 20; isWorker {
+				p.Endpoints, p.Policy = nil, nil
+			}
+		}
+	}
+	simulate(t, cluster.LocalConfig{Nodes: nodes, Node: cluster.Config{Failover: 30 * time.Second}, Configure: slimNode}, func(s *simulation) {
 		n := s.Node("n1")
 		must(n.Services.Put(s.ctx, "default/web", webService()))(t)
 		s.rollOut(n, "default/web", webSet(pods, "1"))
 		from, began := n.Store.Revision(), time.Now()
+		var seen atomic.Int64
+		go func() { // it ends with the store
+			for batch, err := range n.Store.History(s.ctx, raftstore.Range{Prefix: n.Pods.Prefix(), KeysOnly: true}, from+1) {
+				if seen.Add(int64(len(batch.Changes))); errors.As(err, new(*raftstore.CompactedError)) {
+					t.Error(err)
+				}
+			}
+		}()
 		s.rollOut(n, "default/web", webSet(pods, "2"))
 		s.within(time.Minute, "the old pods are gone", func() bool { return n.Stats().Pods == pods })
-		to, versions := n.Store.Revision(), 0
-		for batch, err := range n.Store.History(s.ctx, raftstore.Range{Prefix: n.Pods.Prefix(), KeysOnly: true}, from+1) {
-			check(t, err)
-			if versions += len(batch.Changes); batch.Revision >= to {
-				break
-			}
-		}
+		synctest.Wait()
+		to, versions := n.Store.Revision(), int(seen.Load())
 		writes := float64(to-from) / float64(pods)
 		t.Logf("%d pods on %d nodes in %v: %.2f transactions and %.2f versions of its row a pod", pods, nodes, time.Since(began), writes, float64(versions)/float64(pods))
 		if runs := s.runs(); writes > 6 || versions > 6*pods || len(runs) != pods || runs[0].Image != "2" {
