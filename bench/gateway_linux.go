@@ -145,6 +145,7 @@ func measureProxies(ctx context.Context) (_ proxyRound, err error) {
 			return nil, err
 		}
 	}
+	time.Sleep(300 * time.Millisecond) // for the logs that are buffered
 	for name, p := range lab.proxies {
 		peak, err := p.readMemory("VmHWM")
 		if err == nil && name != bareProxy {

@@ -95,7 +95,7 @@ master_process off;
 pid nginx.pid;
 events { worker_connections 2048; }
 http {
-	access_log %s;
+	access_log %s combined buffer=64k flush=100ms;
 	client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
 	keepalive_requests 1000000;
 	proxy_http_version 1.1;

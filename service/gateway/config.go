@@ -35,7 +35,7 @@ type Config struct {
 	Limits Limits
 
 	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes. It is
-	// called by the request's goroutine, so it should not block. Default: none.
+	// called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap. Default: none.
 	AccessLog *slog.Logger
 
 	// Logger is told of listeners, endpoints that fail or recover, refused services, and a sample of the requests that match no

@@ -94,7 +94,7 @@ func newSpec(s settings, version int) gateway.Spec {
 	return spec
 }
 
-// withGateway serves with an access log in JSON, which is written at once for each request.
+// withGateway serves with an access log in JSON, which is buffered as that of nginx is. Caddy and HAProxy have no such setting.
 func withGateway(s settings, use func(*gateway.Gateway) error) error {
 	routes, err := gateway.NewRoutes(newSpec(s, 0))
 	if err != nil {
@@ -105,7 +105,7 @@ func withGateway(s settings, use func(*gateway.Gateway) error) error {
 		return err
 	}
 	defer log.Close()
-	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(slog.NewJSONHandler(log, nil))})
+	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(slog.NewJSONHandler(gateway.NewLogBuffer(log), nil))})
 	if err != nil {
 		return err
 	}
