@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -19,13 +20,14 @@ import (
 func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 	nodes := min(max(scale.N(2), 3), 100)
 	pods := min(max(scale.N(200), 300), 10_000)
-	// Every node is a full replica in this one process. To fit in memory, the stores keep little history, and only the voters track
-	// endpoints and policies.
+	// Every node is a full replica in this one process. To fit in memory, the stores keep little history, only the voters track
+	// endpoints and policies, and the others have their logs on the real disk.
+	dir := t.TempDir()
 	slimNode := func(cfg *cluster.Config) {
 		isWorker := cfg.Learner
 		cfg.Tune = func(p *cluster.Parts) {
 			if p.Store.HistoryBytes = 16 << 20; isWorker {
-				p.Endpoints, p.Policy = nil, nil
+				p.Endpoints, p.Policy, p.Store.FS, p.Store.Dir = nil, nil, nil, filepath.Join(dir, p.Store.Name)
 			}
 		}
 	}
