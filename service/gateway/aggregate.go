@@ -108,7 +108,7 @@ func (a *aggregate) serveAggregate(x *exchange) *refusal {
 			}
 		})
 	}
-	if running.Wait(); refusalOfContext(x.ctx) == errClientGone && x.ctx.Err() != nil {
+	if running.Wait(); x.ctx.Err() != nil && refusalOfContext(x.ctx) == errClientGone {
 		return errClientGone
 	}
 	return a.sendMerged(x, results, failures)

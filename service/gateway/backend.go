@@ -215,7 +215,8 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 
 // hasSameUpstream may miss that two backends are equal, as it compares pointers.
 func (b *Backend) hasSameUpstream(o *Backend) bool {
-	return b.Service == o.Service && b.Port == o.Port && b.PortName == o.PortName && slices.Equal(b.Addrs, o.Addrs) && b.Invalid == o.Invalid &&
+	return b.Service == o.Service && b.Port == o.Port && b.PortName == o.PortName && slices.Equal(b.Addrs, o.Addrs) &&
+		b.Invalid == o.Invalid &&
 		b.Protocol == o.Protocol && b.TLS == o.TLS && b.Balance == o.Balance && b.Check == o.Check && b.Ejection == o.Ejection
 }
 

@@ -53,7 +53,10 @@ func (c *compression) coversType(contentType string) bool {
 		return slices.Contains(c.Types, major+"/"+minor) || slices.Contains(c.Types, major+"/*")
 	}
 	format := minor[strings.LastIndexByte(minor, '+')+1:]
-	return major == "text" && minor != "event-stream" || !strings.HasPrefix(minor, "grpc") && slices.Contains([]string{"json", "xml", "javascript", "wasm"}, format)
+	if major == "text" {
+		return minor != "event-stream"
+	}
+	return !strings.HasPrefix(minor, "grpc") && slices.Contains([]string{"json", "xml", "javascript", "wasm"}, format)
 }
 
 func acceptsGzip(h http.Header) bool {

@@ -49,7 +49,9 @@ type consumerIndex struct {
 }
 
 func (c *compiler) compileConsumers(specs []Consumer) {
-	c.routes.consumers = consumerIndex{byName: map[string]*consumer{}, byCertificate: map[string]*consumer{}, byKey: map[[sha256.Size]byte]*consumer{}}
+	c.routes.consumers = consumerIndex{
+		byName: map[string]*consumer{}, byCertificate: map[string]*consumer{}, byKey: map[[sha256.Size]byte]*consumer{},
+	}
 	for i := range specs {
 		c.compileConsumer(i, &specs[i])
 	}
@@ -128,7 +130,8 @@ type passwordChecker struct {
 const maxAcceptedPasswords = 100_000
 
 func newPasswordChecker() *passwordChecker {
-	return &passwordChecker{salt: rand.Text(), slots: make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2)), accepted: map[[sha256.Size]byte]bool{}}
+	slots := make(chan struct{}, max(1, runtime.GOMAXPROCS(0)/2))
+	return &passwordChecker{salt: rand.Text(), slots: slots, accepted: map[[sha256.Size]byte]bool{}}
 }
 
 // isPasswordOf is false too if ctx ends first. Since user is part of what is remembered, a decoy is never answered from memory.

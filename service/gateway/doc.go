@@ -30,7 +30,7 @@
 //	release a canary, switch blue and green         Backend.Weight, StickyCookie; a second Route with Match.Headers or Cookies
 //	try something out                               Mirror, Fault
 //	spread the load                                 Balance
-//	survive failing endpoints                       HealthCheck, Ejection, Retry, Timeouts
+//	survive failing endpoints                       HealthCheck, Ejection, Retry, Timeouts, Route.Failover
 //	secure the way to a backend                     BackendTLS
 //	admit only known clients                        Auth, Consumer, JWT
 //	limit them, and bill them                       RateLimit, Quota, Counter, Gateway.TakeUsage

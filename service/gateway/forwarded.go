@@ -141,7 +141,8 @@ func traceID(parent string) string {
 		return ""
 	}
 	for i := range length {
-		if isDash := i == 2 || i == 35 || i == 52; isDash != (parent[i] == '-') || !isDash && strings.IndexByte("0123456789abcdef", parent[i]) < 0 {
+		isDash := i == 2 || i == 35 || i == 52
+		if isDash != (parent[i] == '-') || !isDash && strings.IndexByte("0123456789abcdef", parent[i]) < 0 {
 			return ""
 		}
 	}

@@ -131,7 +131,8 @@ func (c *clientConn) peekServerName() error {
 		c.unread = append(seen.Bytes(), c.unread...)
 		return nil
 	}
-	if header, ok := errors.AsType[tls.RecordHeaderError](err); ok && header.Conn != nil && 'A' <= header.RecordHeader[0] && header.RecordHeader[0] <= 'Z' {
+	header, isNotTLS := errors.AsType[tls.RecordHeaderError](err)
+	if first := header.RecordHeader[0]; isNotTLS && header.Conn != nil && 'A' <= first && first <= 'Z' { // of an HTTP method
 		io.WriteString(c, "HTTP/1.0 400 Bad Request\r\n\r\nThis port expects TLS.\n") //nolint:errcheck // a courtesy
 	}
 	return err

@@ -84,7 +84,8 @@ func (c *headerChanges) applyTo(h http.Header) {
 
 // isToken reports whether s can be the name of a header, cookie or method (RFC 9110 section 5.6.2).
 func isToken(s string) bool {
-	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || strings.ContainsRune(`"(),/:;<=>?@[\]{}`, r) })
+	const separators = `"(),/:;<=>?@[\]{}`
+	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || strings.ContainsRune(separators, r) })
 }
 
 func isHeaderValue(s string) bool {

@@ -64,9 +64,10 @@ type counters struct {
 func (g *Gateway) Stats() Stats {
 	c, routes := &g.counters, g.Routes()
 	s := Stats{
-		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: len(routes.upstreams), ConfiguredRoutes: len(routes.routes), Reloads: c.reloads.Load(),
+		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: len(routes.upstreams), ConfiguredRoutes: len(routes.routes),
+		Reloads: c.reloads.Load(), Unmatched: c.unmatched.Load(),
 		Connections: g.clients.countOpen(), Accepted: g.clients.accepted.Load(), Dropped: g.clients.dropped.Load(),
-		HandshakesFailed: c.handshakesFailed.Load(), InFlight: int(c.inFlight.Load()), Tunnels: int(c.tunnels.Load()), Unmatched: c.unmatched.Load(),
+		HandshakesFailed: c.handshakesFailed.Load(), InFlight: int(c.inFlight.Load()), Tunnels: int(c.tunnels.Load()),
 		Retries: c.retries.Load(), RetriesDenied: c.retriesDenied.Load(), Ejections: c.ejections.Load(),
 		Mirrored: c.mirrored.Load(), MirrorsDropped: c.mirrorsDropped.Load(), QuotaErrors: c.counterErrors.Load(),
 		Routes: map[string]RouteStats{},

@@ -66,7 +66,9 @@ func (g *Gateway) relayStream(routes *snapshot, l *listener, c *clientConn, conn
 		c.Close()
 		return
 	}
-	s := &stream{gateway: g, protocol: l.protocol, listener: l.name, client: parseAddr(c.remote.String()), serverName: c.serverName, start: time.Now()}
+	s := &stream{
+		gateway: g, protocol: l.protocol, listener: l.name, client: parseAddr(c.remote.String()), serverName: c.serverName, start: time.Now(),
+	}
 	r, e, backend, refused := s.connectStream(routes, l, func(r *route) []byte { return formatProxyHeader(r.proxyProtocol, c) })
 	if refused != nil {
 		c.Close()
@@ -87,7 +89,8 @@ func formatProxyHeader(version int, client net.Conn) []byte {
 	if version == 0 {
 		return nil
 	}
-	header, _ := proxyproto.HeaderProxyFromAddrs(byte(version), client.RemoteAddr(), client.LocalAddr()).Format() // unknown addresses give a valid header
+	// Even unknown addresses give a valid header.
+	header, _ := proxyproto.HeaderProxyFromAddrs(byte(version), client.RemoteAddr(), client.LocalAddr()).Format()
 	return header
 }
 

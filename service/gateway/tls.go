@@ -135,7 +135,8 @@ func (s *serverTLS) verifiedClient(state *tls.ConnectionState) *x509.Certificate
 	if len(state.PeerCertificates) == 0 || s.config.ClientCAs == nil {
 		return nil
 	}
-	if s.config.ClientAuth == tls.RequestClientCert && verifyChain(state.PeerCertificates, s.config.ClientCAs, x509.ExtKeyUsageClientAuth) != nil {
+	isVerified := s.config.ClientAuth != tls.RequestClientCert // by the handshake
+	if !isVerified && verifyChain(state.PeerCertificates, s.config.ClientCAs, x509.ExtKeyUsageClientAuth) != nil {
 		return nil
 	}
 	return state.PeerCertificates[0]

@@ -68,7 +68,9 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	}
 	routes, p := s.currentRoutes()
 	l := p.listeners[0]
-	session := &udpSession{stream: stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()}, replyTo: m.ReturnPath()}
+	session := &udpSession{
+		stream: stream{gateway: g, protocol: UDP, listener: l.name, client: client.Addr(), start: time.Now()}, replyTo: m.ReturnPath(),
+	}
 	session.ctx, session.end = context.WithCancel(s.closed)
 	all.byClient[client] = session
 	g.work.Go(func() {

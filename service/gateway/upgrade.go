@@ -14,7 +14,8 @@ import (
 // requestedUpgrade returns the protocols that a request asks for and may get. Not among them are those that would carry further
 // requests past the routes' checks: other versions of HTTP, and TLS. A request with a body is served as a plain one.
 func requestedUpgrade(r *http.Request) string {
-	if r.Header["Upgrade"] == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 || r.ContentLength != 0 || !hasHeaderElement(r.Header["Connection"], "upgrade") {
+	if r.Header["Upgrade"] == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 || r.ContentLength != 0 ||
+		!hasHeaderElement(r.Header["Connection"], "upgrade") {
 		return ""
 	}
 	return strings.Join(slices.DeleteFunc(slices.Collect(headerElements(r.Header["Upgrade"])), func(protocol string) bool {
