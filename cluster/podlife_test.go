@@ -235,7 +235,8 @@ func TestPodsStartWhenAllNodesKnowThem(t *testing.T) {
 		checked.Add(1)
 		return nil
 	}
-	cfg := cluster.LocalConfig{Nodes: 5, Node: cluster.Config{Run: run, PodNetwork: cluster.PodNetwork{NodeBits: 3}}}
+	// With a shorter Failover, the slow node would now and then count as lagging, and not be waited for.
+	cfg := cluster.LocalConfig{Nodes: 5, Node: cluster.Config{Run: run, Failover: 30 * time.Second, PodNetwork: cluster.PodNetwork{NodeBits: 3}}}
 	cfg.Configure = func(c *cluster.Config) {
 		if c.Name != "n4" {
 			c.Run = nil
