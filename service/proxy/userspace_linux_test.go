@@ -29,7 +29,7 @@ func TestUserspaceClientResets(t *testing.T) {
 		c.(*net.TCPConn).SetLinger(0)
 		c.Close()
 	}
-	for end := time.Now().Add(40 * dialTimeout / 4); p.Stats().Connections > 0 || p.Stats().Accepted < 20; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(40 * dialTimeout / 4); p.Stats().Accepted < 20 || p.Stats().Connections > 0; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("%d connections are still open", p.Stats().Connections)
 		}

@@ -32,6 +32,7 @@ func (u *userspacePlane) acceptClients(e *listener, l net.Listener) {
 			c.Close()
 			return
 		}
+		u.connections.Add(1) // first, so that no connection looks finished before its goroutine has run
 		e.accepted.Add(1)
 		u.accepted.Add(1)
 		u.wg.Go(func() { u.relayTCP(e, c) })
@@ -40,7 +41,6 @@ func (u *userspacePlane) acceptClients(e *listener, l net.Listener) {
 
 // relayTCP serves one client connection.
 func (u *userspacePlane) relayTCP(e *listener, client net.Conn) {
-	u.connections.Add(1)
 	defer u.connections.Add(-1)
 	defer u.closeTracked(client)
 	from := unmappedAddrPort(client.RemoteAddr())
