@@ -20,7 +20,7 @@ func (b *Bootstrapper) TryFormCluster() error {
 			return b.joinCluster(c.Cluster) // a cluster already exists
 		}
 	}
-	if isProposalOrphaned(i, self, recent) {
+	if isProposalOrphaned(i, self, recent, b.answersNow) {
 		return b.Identity.Update(func(now *datadir.Identity) {
 			if now.Cluster.IsZero() && now.Proposal == i.Proposal {
 				now.Proposal = nil
@@ -175,4 +175,19 @@ func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 		b.OnChange()
 	}
 	return err
+}
+
+// answersNow reports whether a node with exactly this ID is running.
+func (b *Bootstrapper) answersNow(id datadir.NodeID) bool {
+	answer := make(chan error, 1)
+	b.RPC.ClientFor(id).Call(rpc.KindTerm, nil, func(_ []byte, err error) { answer <- err })
+	timeout := time.NewTimer(b.Timeout)
+	defer timeout.Stop()
+	select {
+	case err := <-answer:
+		return err == nil
+	case <-timeout.C:
+	case <-b.Stop:
+	}
+	return false
 }

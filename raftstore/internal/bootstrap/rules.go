@@ -170,7 +170,8 @@ func refusalReason(i datadir.Identity, p *datadir.Proposal, self autopilot.PeerS
 }
 
 // isProposalOrphaned reports whether the accepted proposal can never be committed, because its proposer lost its directory.
-func isProposalOrphaned(i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus) bool {
+// answersNow asks a node directly. A status alone proves nothing: it may be a late one from the proposer's predecessor.
+func isProposalOrphaned(i datadir.Identity, self autopilot.PeerStatus, recent []autopilot.PeerStatus, answersNow func(datadir.NodeID) bool) bool {
 	p := i.Proposal
 	if p == nil || !i.Cluster.IsZero() || p.Members[0].ID == self.ID {
 		return false
@@ -188,5 +189,5 @@ func isProposalOrphaned(i datadir.Identity, self autopilot.PeerStatus, recent []
 	return !slices.ContainsFunc(p.Members[1:], func(m datadir.Member) bool {
 		c, ok := by[m.ID.Name()]
 		return m.ID != self.ID && (!ok || !c.Cluster.IsZero())
-	})
+	}) && answersNow(proposer.ID)
 }

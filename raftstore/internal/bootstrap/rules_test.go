@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"fmt"
 	"math/rand"
+	"slices"
 	"testing"
 	"time"
 
@@ -60,6 +61,7 @@ func TestFormNeverForks(t *testing.T) {
 			}
 			return out
 		}
+		isRunning := func(id datadir.NodeID) bool { return slices.ContainsFunc(ps, func(p *peer) bool { return p.ID == id }) }
 		for step := range 400 {
 			now = now.Add(time.Second)
 			i := rng.Intn(len(ps))
@@ -73,7 +75,7 @@ func TestFormNeverForks(t *testing.T) {
 					}
 				}
 			case k < 50 && me.Cluster.IsZero():
-				if isProposalOrphaned(me.Identity, me.self, heard(i)) {
+				if isProposalOrphaned(me.Identity, me.self, heard(i), isRunning) {
 					me.Proposal = nil
 				}
 				p, made := nextProposal(me.Identity, me.self, heard(i))
@@ -216,6 +218,18 @@ func TestWaitingReasons(t *testing.T) {
 		}
 		if got := waitingReason(x.i, x.self, x.fresh); got != x.waits {
 			t.Errorf("%s: waits %q, want %q", x.self.ID, got, x.waits)
+		}
+	}
+}
+
+func TestLateStatusOfAPredecessorOrphansNoProposal(t *testing.T) {
+	const proposer, other, self = datadir.NodeID("a#0000000000000001"), datadir.NodeID("a#0000000000000002"), datadir.NodeID("b#0000000000000003")
+	accepted := datadir.Identity{ID: self, Proposal: &datadir.Proposal{Members: []datadir.Member{{ID: proposer}, {ID: self}}}}
+	recent := []autopilot.PeerStatus{{ID: proposer}, {ID: other, ReceivedAt: time.Unix(1, 0)}}
+	for _, running := range []datadir.NodeID{proposer, other} {
+		got := isProposalOrphaned(accepted, autopilot.PeerStatus{ID: self}, recent, func(id datadir.NodeID) bool { return id == running })
+		if got != (running == other) {
+			t.Errorf("while %s runs: orphaned is %v", running, got)
 		}
 	}
 }
