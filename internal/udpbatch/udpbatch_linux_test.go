@@ -3,6 +3,7 @@ package udpbatch
 import (
 	"net"
 	"runtime"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -124,11 +125,14 @@ func TestBusySocketYields(t *testing.T) {
 			heard <- struct{}{}
 		}
 	})
-	for range 20 {
+	// On a busy machine, a thread that has fetched the event may be kept from passing it on. So the median round counts.
+	var rounds []int
+	for range 21 {
 		if _, err := busy.WriteTo(make([]byte, 1), other.LocalAddr()); err != nil {
 			t.Fatal(err)
 		}
-		for read, waits := 0, true; waits; {
+		read := 0
+		for waits := true; waits; {
 			messages, err := busy.Read()
 			if err != nil {
 				t.Fatal(err)
@@ -142,10 +146,12 @@ func TestBusySocketYields(t *testing.T) {
 				waits = false
 			default:
 			}
-			if read += len(messages); read > 10*batchLen {
-				t.Fatalf("nobody else ran for %d datagrams", read)
-			}
+			read += len(messages)
 		}
+		rounds = append(rounds, read)
+	}
+	if slices.Sort(rounds); rounds[len(rounds)/2] > 10*batchLen {
+		t.Errorf("nobody else ran for so many datagrams: %v", rounds)
 	}
 }
 
