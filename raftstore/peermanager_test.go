@@ -30,6 +30,25 @@ func startDiscovery(t *testing.T, ctx context.Context, hints []raftstore.Peer, s
 }
 
 // Forget works on any node, for lost and running peers, but never removes the majority.
+// The node may stop before or after it sees its own removal.
+func TestNodeForgetsItself(t *testing.T) {
+	for _, delay := range []time.Duration{0, 100 * time.Millisecond} {
+		inVirtualTime(t, func(t *testing.T, ctx context.Context) {
+			c := raftstoretest.New(t, 3)
+			leader, leaving := c.Leader(), c.Follower()
+			name := leaving.Stats().Name
+			c.Delay(leader.Stats().Name, name, delay)
+			if err := leaving.Forget(ctx, name); err != nil {
+				t.Error(err)
+			}
+			c.Until("it has stopped", func() bool { return errors.Is(leaving.Err(), raftstore.ErrRemoved) })
+			if got := voterNames(leader); slices.Contains(got, name) {
+				t.Errorf("voters: %v", got)
+			}
+		})
+	}
+}
+
 func TestForget(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, ctx context.Context) {
 		c := raftstoretest.New(t, 5)

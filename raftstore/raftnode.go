@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/clusterparts/clusterparts/internal/notify"
+	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore/internal/acl"
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
@@ -27,7 +27,7 @@ type raftNode struct {
 	cfg             Config
 	log             *slog.Logger
 	life            *lifecycle
-	notices         *notify.Notifier[Notice] // calls Config.Notify
+	notices         *watch.Notifier[Notice] // calls Config.Notify
 	acl             acl.Rules
 	maxEntryVersion uint16 // the highest version of log entries that this node supports
 
@@ -46,7 +46,7 @@ type raftNode struct {
 
 func newRaftNode(cfg Config, life *lifecycle) *raftNode {
 	n := &raftNode{
-		cfg: cfg, log: life.log, life: life, notices: notify.New(cfg.Notify, 64), acl: cfg.Permissions.compileRules(),
+		cfg: cfg, log: life.log, life: life, notices: watch.NewNotifier(cfg.Notify, 64), acl: cfg.Permissions.compileRules(),
 		maxEntryVersion: maxEntryVersionOf(cfg.Name), peerTable: autopilot.NewPeerTable(),
 	}
 	n.leadership.Store(&leadership{})

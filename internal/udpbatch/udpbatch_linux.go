@@ -3,7 +3,6 @@ package udpbatch
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -11,6 +10,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/netpoll"
 )
 
 // mmsghdr is the kernel's struct mmsghdr.
@@ -40,7 +41,7 @@ type mmsgSocket struct {
 
 	read, write func(fd uintptr) bool // method values, stored because creating them allocates
 	got, sent   int
-	yielder     *netpollYielder
+	yielder     *netpoll.Yielder
 	sinceYield  int // datagrams read since the goroutine last yielded
 	readErr     error
 }
@@ -133,11 +134,14 @@ func newMmsgSocket(pc *net.UDPConn, dataLen, room int) (*mmsgSocket, error) {
 		s.out[i].SetIovlen(1)
 		s.in[i].Name = &s.names[i][0]
 	}
-	s.yielder, err = newNetpollYielder()
-	return s, err
+	s.yielder = netpoll.NewYielder()
+	return s, nil
 }
 
-func (s *mmsgSocket) Close() error { return errors.Join(s.UDPConn.Close(), s.yielder.Close()) }
+func (s *mmsgSocket) Close() error {
+	s.yielder.Close()
+	return s.UDPConn.Close()
+}
 
 func (s *mmsgSocket) Read() ([]Message, error) {
 	for i := range s.in {
@@ -149,7 +153,7 @@ func (s *mmsgSocket) Read() ([]Message, error) {
 	}
 	if s.sinceYield >= batchLen {
 		s.sinceYield = 0
-		s.yielder.yieldProcessor()
+		s.yielder.Yield()
 	}
 	s.got, s.readErr = 0, nil
 	if err := s.raw.Read(s.read); err != nil {

@@ -1,4 +1,5 @@
 // Package watch has the building blocks of the watch contract: [Set] for producers and [Revision] for consumers.
+// [Notifier] is for events that are not state, and go to a callback.
 //
 // A Set keeps all keys in one list, ordered by their last change. Each watcher has a cursor in the same list and has yet to
 // see the keys after it. A change moves its key to the end. The cost of a change is therefore independent of the number of

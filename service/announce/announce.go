@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/notify"
 	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/internal/watch"
 )
 
 var errClosed = fmt.Errorf("announce: %w", clusterparts.ErrClosed)
@@ -127,7 +127,7 @@ func startAnnouncer(cfg Config, src transport) (*Announcer, error) {
 	if log == nil {
 		log = slog.New(slog.DiscardHandler)
 	}
-	notices := notify.New(cfg.Notify, 64)
+	notices := watch.NewNotifier(cfg.Notify, 64)
 	s := &speaker{
 		linkLayer: src, interfaces: slices.Clone(cfg.Interfaces), log: log, notify: notices.Send,
 		groups: map[linkAddr]bool{}, lastConflict: map[netip.Addr]time.Time{},

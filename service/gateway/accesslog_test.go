@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -43,6 +44,42 @@ func TestAccessLogTellsWhoAskedWhatAndWhoAnswered(t *testing.T) {
 			refusals = append(refusals, []any{r["status"], r["route"], r["error"]})
 		}
 		expect(l, "refusals", fmt.Sprint(refusals), "[[500 broken invalid backend: no grant] [401 api no credentials] [404 <nil> no route]]")
+	})
+}
+
+func TestAccessLogNeverHasAPIKeys(t *testing.T) {
+	inLab(t, func(l *lab) {
+		var log logBook
+		l.open(gateway.Config{AccessLog: log.newLogger()}, gateway.Spec{Consumers: withKeys("ann"), Routes: []gateway.Route{
+			{Name: "api", Matches: under("/api"), Handler: http.NotFoundHandler(), Auth: &gateway.Auth{APIKeyQuery: "key"}},
+		}})
+		for _, target := range []string{"/api?key=ann&q", "/api?key=wrong&q", "/misspelt?key=ann&q"} {
+			l.get(target)
+			synctest.Wait()
+		}
+		var targets []any
+		for _, r := range log.recordsOf("request") {
+			targets = append(targets, r["target"])
+		}
+		expect(l, "targets", fmt.Sprint(targets), "[/api?q /api?q /misspelt?q]")
+	})
+}
+
+func TestAccessLogTellsWhyAServiceHasNoEndpoint(t *testing.T) {
+	inLab(t, func(l *lab) {
+		var log logBook
+		l.open(gateway.Config{AccessLog: log.newLogger()}, gateway.Spec{Routes: []gateway.Route{
+			{Name: "r", Backends: []gateway.Backend{{Service: "shop/web", Port: 81}}},
+		}})
+		l.get("/")
+		synctest.Wait()
+		l.followTracker(clusterparts.Service{Ports: []clusterparts.ServicePort{{Port: 80, TargetPort: 8080}}}).Sync(1)
+		synctest.Wait()
+		l.get("/")
+		synctest.Wait()
+		records := log.recordsOf("request")
+		expect(l, "without the service", records[0]["error"], any("the gateway has not been given the service"))
+		expect(l, "without the port", records[1]["error"], any("the service has no such port, or several and the backend names none"))
 	})
 }
 

@@ -58,7 +58,7 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Aggregate", noIndex)
-	checkNotNegative(c, "MaxBytes", spec.MaxBytes)
+	checkQuantity(c, "MaxBytes", spec.MaxBytes)
 	if len(spec.Parts) == 0 {
 		c.Add("Parts", "must not be empty")
 	}
@@ -70,7 +70,7 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 			c.Add("ResponseHeaders", "has no effect: the headers of a part's response are not passed on")
 		}
 		c.prefixFaults(faults, "Backend", noIndex)
-		checkNotNegative(c, "Timeout", p.Timeout)
+		checkQuantity(c, "Timeout", p.Timeout)
 		if p.Key != "" && (keys[p.Key] || !isToken(p.Key)) {
 			c.Add("Key", "must be unique, and without spaces and separators")
 		}

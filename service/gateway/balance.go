@@ -61,8 +61,8 @@ func (c *compiler) compileBalance(spec *Balance) Balance {
 	if !(b.HashLoad >= 1) {
 		c.Add("HashLoad", "must be at least 1")
 	}
-	checkNotNegative(c, "SlowStart", b.SlowStart)
-	checkNotNegative(c, "MaxInFlight", b.MaxInFlight)
+	checkQuantity(c, "SlowStart", b.SlowStart)
+	checkQuantity(c, "MaxInFlight", b.MaxInFlight)
 	return b
 }
 

@@ -33,7 +33,7 @@ func (c *compiler) compileCompression(spec *Compression) *compression {
 	}
 	defer c.prefixFaults(len(c.Faults), "Compression", noIndex)
 	all := &compression{MinBytes: cmp.Or(spec.MinBytes, 1024), Level: cmp.Or(spec.Level, 4)}
-	checkNotNegative(c, "MinBytes", all.MinBytes)
+	checkQuantity(c, "MinBytes", all.MinBytes)
 	if all.Level < gzip.BestSpeed || all.Level > gzip.BestCompression {
 		c.Add("Level", "must be 1 to 9")
 	}

@@ -48,7 +48,7 @@ func (c *compiler) compileCORS(spec *CORS) *cors {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "CORS", noIndex)
-	checkNotNegative(c, "MaxAge", spec.MaxAge)
+	checkQuantity(c, "MaxAge", spec.MaxAge)
 	all := &cors{
 		methods: c.joinTokens("Methods", spec.Methods), headers: c.joinTokens("Headers", spec.Headers),
 		expose: c.joinTokens("ExposeHeaders", spec.ExposeHeaders), credentials: spec.Credentials,

@@ -20,7 +20,7 @@ func (c *compiler) compileFault(spec *Fault) *Fault {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "Fault", noIndex)
-	checkNotNegative(c, "Delay", spec.Delay)
+	checkQuantity(c, "Delay", spec.Delay)
 	if spec.AbortStatus != 0 && (spec.AbortStatus < 400 || spec.AbortStatus > 599) {
 		c.Add("AbortStatus", "must be 400 to 599")
 	}

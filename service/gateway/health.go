@@ -52,10 +52,10 @@ func (c *compiler) compileHealthCheck(spec *HealthCheck) HealthCheck {
 	if h.Host != "" && (!isAuthority(h.Host) || h.Path == "") {
 		c.Add("Host", `must be "host" or "host:port", and needs a Path`)
 	}
-	checkNotNegative(c, "Interval", h.Interval)
-	checkNotNegative(c, "Timeout", h.Timeout)
-	checkNotNegative(c, "Failures", h.Failures)
-	checkNotNegative(c, "Successes", h.Successes)
+	checkQuantity(c, "Interval", h.Interval)
+	checkQuantity(c, "Timeout", h.Timeout)
+	checkQuantity(c, "Failures", h.Failures)
+	checkQuantity(c, "Successes", h.Successes)
 	h.Interval, h.Timeout = cmp.Or(h.Interval, 5*time.Second), cmp.Or(h.Timeout, 2*time.Second)
 	h.Failures, h.Successes = cmp.Or(h.Failures, 2), cmp.Or(h.Successes, 2)
 	return h
@@ -77,7 +77,7 @@ func (c *compiler) compileEjection(spec *Ejection) Ejection {
 	if spec.Failures < -1 {
 		c.Add("Failures", "must be at least -1")
 	}
-	checkNotNegative(c, "Duration", spec.Duration)
+	checkQuantity(c, "Duration", spec.Duration)
 	return Ejection{cmp.Or(spec.Failures, 5), cmp.Or(spec.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(spec.MaxShare, 0.5))}
 }
 

@@ -74,7 +74,7 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	if len(spec.Audiences) == 0 || slices.Contains(spec.Audiences, "") {
 		c.Add("Audiences", "is required, and none may be empty")
 	}
-	checkNotNegative(c, "Leeway", spec.Leeway)
+	checkQuantity(c, "Leeway", spec.Leeway)
 	for _, claim := range slices.Sorted(maps.Keys(spec.ClaimHeaders)) {
 		path := "ClaimHeaders[" + claim + "]"
 		name := c.checkChangeableHeader(path, spec.ClaimHeaders[claim])

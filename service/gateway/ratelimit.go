@@ -72,8 +72,8 @@ func (c *compiler) compileLimits(owner limitOwner, rates []RateLimit, quotas []Q
 	for i, spec := range rates {
 		faults := len(c.Faults)
 		l := limit{by: spec.By, requests: spec.Requests, per: cmp.Or(spec.Per, time.Second), burst: cmp.Or(spec.Burst, spec.Requests)}
-		checkNotNegative(c, "Per", spec.Per)
-		checkNotNegative(c, "Burst", spec.Burst)
+		checkQuantity(c, "Per", spec.Per)
+		checkQuantity(c, "Burst", spec.Burst)
 		if float64(l.burst)*float64(l.per) > float64(l.requests)*float64(maxLimitPeriod) && l.requests > 0 {
 			c.Add("", "the bucket must fill within ten years")
 		}

@@ -52,8 +52,8 @@ func (c *compiler) compileRetry(spec *Retry) *Retry {
 			c.Add(element("Statuses", i), "must be 400 to 599")
 		}
 	}
-	checkNotNegative(c, "Backoff", r.Backoff)
-	checkNotNegative(c, "Hedge", r.Hedge)
+	checkQuantity(c, "Backoff", r.Backoff)
+	checkQuantity(c, "Hedge", r.Hedge)
 	return &r
 }
 

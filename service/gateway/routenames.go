@@ -26,6 +26,7 @@ func (c *compiler) indexRouteNames(firstStream int) {
 	rs := c.routes
 	rs.names = make(routeNames, 2*len(rs.routes))
 	for i, hash := range c.nameHashes {
+		c.stepAndMaybePause()
 		name := rs.routes[i].name
 		if slot := rs.findName(name, hash); slot.hash == 0 {
 			*slot = nameSlot{hash, int32(i)}

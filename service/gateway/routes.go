@@ -2,9 +2,7 @@ package gateway
 
 import (
 	"cmp"
-	"fmt"
 	"net/http"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -78,13 +76,14 @@ func NewRoutes(spec Spec) (*Routes, error) {
 		upstreamIndex: map[upstreamKey]int32{},
 		namedLimits:   map[string]limit{},
 		plainPolicy:   &policy{},
+		pacer:         pacer{resumed: time.Now()},
 	}
+	defer c.stopPacing()
 	c.plainSettings = c.compileSettings(&Backend{}, false)
 	c.compileListeners(spec.Listeners)
 	c.compileConsumers(spec.Consumers)
 	for i := range spec.Routes {
 		c.compileRoute(i, &spec.Routes[i])
-		yieldNowAndThen(i)
 	}
 	for i := range spec.Streams {
 		c.compileStreamRoute(i, len(spec.Routes)+i, &spec.Streams[i])
@@ -97,16 +96,10 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	return c.routes, nil
 }
 
-// yieldNowAndThen lets requests run during a long loop. On one core they would otherwise wait 10 ms at a time.
-func yieldNowAndThen(round int) {
-	if round%256 == 255 {
-		runtime.Gosched()
-	}
-}
-
 // compiler is the state of one NewRoutes. Each of its methods reports faults relative to the value that it compiles.
 type compiler struct {
 	validation.FieldErrors
+	pacer
 	routes     *Routes
 	nameHashes []uint32 // by route
 
@@ -167,7 +160,8 @@ func (c *compiler) prefixFaults(count int, field string, index int) {
 
 func element(field string, index int) string { return field + "[" + strconv.Itoa(index) + "]" }
 
-func checkNotNegative[T ~int | ~int64](c *compiler, path string, v T) {
+// checkQuantity refuses a negative number, and a duration so short that its author has forgotten the unit.
+func checkQuantity[T ~int | ~int64](c *compiler, path string, v T) {
 	if v < 0 {
 		c.Add(path, "must not be negative")
 	} else if d, ok := any(v).(time.Duration); ok && d > 0 && d < 10*time.Microsecond {
@@ -184,6 +178,7 @@ func (c *compiler) checkShare(path string, share float64) float64 {
 }
 
 func (c *compiler) newRoute(index int, name string) *route {
+	c.stepAndMaybePause()
 	r := &c.routes.routes[index]
 	r.name, r.index = name, int32(index)
 	if c.nameHashes = append(c.nameHashes, hashForSlot(name)); name == "" {
@@ -234,11 +229,11 @@ func (r *Route) hasPolicy() bool {
 
 func (c *compiler) compilePolicy(spec *Route) *policy {
 	c.checkOneAnswer(spec)
-	checkNotNegative(c, "Timeouts.Request", spec.Timeouts.Request)
-	checkNotNegative(c, "Timeouts.Backend", spec.Timeouts.Backend)
-	checkNotNegative(c, "Timeouts.Idle", spec.Timeouts.Idle)
-	checkNotNegative(c, "MaxRequestBody", spec.MaxRequestBody)
-	checkNotNegative(c, "MaxResponseBody", spec.MaxResponseBody)
+	checkQuantity(c, "Timeouts.Request", spec.Timeouts.Request)
+	checkQuantity(c, "Timeouts.Backend", spec.Timeouts.Backend)
+	checkQuantity(c, "Timeouts.Idle", spec.Timeouts.Idle)
+	checkQuantity(c, "MaxRequestBody", spec.MaxRequestBody)
+	checkQuantity(c, "MaxResponseBody", spec.MaxResponseBody)
 	p := &policy{
 		redirect:    c.compileRedirect(spec.Redirect, spec.Matches),
 		aggregate:   c.compileAggregate(spec.Aggregate, spec.Matches),
@@ -294,7 +289,7 @@ func (c *compiler) compileStreamRoute(i, index int, spec *StreamRoute) {
 	r := c.newRoute(index, spec.Name)
 	r.isStream = true
 	r.policy = &policy{timeouts: Timeouts{Idle: spec.Idle}, proxyProtocol: spec.ProxyProtocol}
-	checkNotNegative(c, "Idle", spec.Idle)
+	checkQuantity(c, "Idle", spec.Idle)
 	if spec.ProxyProtocol < 0 || spec.ProxyProtocol > 2 {
 		c.Add("ProxyProtocol", "must be 1 or 2")
 	}
@@ -330,7 +325,7 @@ func (c *compiler) attachRoute(r *route, names []string) (streamListeners []*lis
 	for i, name := range names {
 		l := c.routes.listeners[name]
 		if l == nil || l.isStream() != r.isStream {
-			c.Add(element("Listeners", i), fmt.Sprintf("there is no %s listener called %q", protocols, name))
+			c.Addf(element("Listeners", i), "there is no %s listener called %q", protocols, name)
 			continue
 		}
 		if others := c.attached[l]; len(others) == 0 || others[len(others)-1] != r.index {

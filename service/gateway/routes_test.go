@@ -129,6 +129,7 @@ func TestNewRoutesNamesEachBadFieldOfARoute(t *testing.T) {
 			Timeouts: gateway.Timeouts{Idle: -1}, MaxRequestBody: -1, Retry: &gateway.Retry{Statuses: []int{200}},
 			Sticky: &gateway.StickyCookie{Name: "a=b", Persistent: true},
 		}},
+		{"Timeouts.Request Backends[0].Service", gateway.Route{Timeouts: gateway.Timeouts{Request: 30}, Backends: []gateway.Backend{{Service: "a/b:80"}}}},
 		{"", gateway.Route{Auth: &gateway.Auth{JWT: token}, Hosts: []string{"A.Test", "*.test", "::1"}, Rewrite: &gateway.Rewrite{Host: "[::1]"}}},
 	} {
 		c.route.Name = "bad"
@@ -154,7 +155,7 @@ func TestNewRoutesChecksTheSpecAsAWhole(t *testing.T) {
 			{Name: "b", Listeners: []string{"tcp", "udp"}, Backends: []gateway.Backend{{Service: "a/b", Rewrite: &gateway.Rewrite{}}}},
 		},
 		Consumers: []gateway.Consumer{
-			{Name: "ann", APIKeys: []string{"k", "", "sha256:00"}, CertificateNames: []string{"c"}},
+			{Name: "ann", APIKeys: []string{"k", "", "sha256:00", "key\n"}, CertificateNames: []string{"c"}},
 			{Name: "ann", APIKeys: []string{"k"}, CertificateNames: []string{"c"}, PasswordHash: "plain"},
 			{Name: " bob", RateLimits: []gateway.RateLimit{{Requests: 1, By: gateway.RequestKey{Address: true}}}},
 		},
@@ -163,7 +164,7 @@ func TestNewRoutesChecksTheSpecAsAWhole(t *testing.T) {
 	expectFaults(t, err, "", `Listeners[1].Name Listeners[1].Addr Listeners[2].Protocol Listeners[3].Host Listeners[3].ProxyProtocol
 		Listeners[4].TLS Listeners[4].Addr Listeners[5].Protocol Routes[1].Name Routes[1].RateLimits[0].Name Routes[2].Name Routes[2].Listeners[0]
 		Streams[0].Name Streams[0].Hosts Streams[0].ProxyProtocol Streams[1].Listeners Streams[1].Backends[0]
-		Consumers[0].APIKeys[1] Consumers[0].APIKeys[2] Consumers[1].Name Consumers[1].APIKeys[0] Consumers[1].CertificateNames[0]
+		Consumers[0].APIKeys[1] Consumers[0].APIKeys[2] Consumers[0].APIKeys[3] Consumers[1].Name Consumers[1].APIKeys[0] Consumers[1].CertificateNames[0]
 		Consumers[1].PasswordHash Consumers[2].Name Consumers[2].RateLimits[0].By`)
 }
 

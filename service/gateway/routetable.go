@@ -144,8 +144,8 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	t, byHost := &routeTable{matchers: c.matchers}, c.pathTables
 	usedHosts := c.sizePathTables(t, routes)
 	rivals := map[*uint32][]matcher{} // by slot: the others with its host and path
-	for round, route := range routes {
-		yieldNowAndThen(round)
+	for _, route := range routes {
+		c.stepAndMaybePause()
 		for i := c.spans[route].matchers; i < c.spans[route+1].matchers; i++ {
 			path := c.matchers[i].path
 			t.longest = max(t.longest, len(path))
@@ -166,6 +166,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
 	for _, host := range usedHosts {
+		c.stepAndMaybePause()
 		t.byHost.put(strings.Clone(c.hosts.patterns[host]), byHost[host]) // the copies lie together in memory
 		byHost[host] = pathTable{}
 	}

@@ -28,7 +28,7 @@ func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
 	if s.Name = cmp.Or(s.Name, "gateway-session"); !isToken(s.Name) {
 		c.Add("Name", "must be the name of a cookie")
 	}
-	checkNotNegative(c, "Lifetime", s.Lifetime)
+	checkQuantity(c, "Lifetime", s.Lifetime)
 	if s.Persistent && s.Lifetime == 0 {
 		c.Add("Persistent", "needs a Lifetime")
 	}

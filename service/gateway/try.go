@@ -77,7 +77,7 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 		err = a.readAheadInBody(c.watchdog)
 	}
 	if err == nil {
-		if !isUsualProtocol {
+		if !isUsualProtocol && !e.speaksBoth.Load() { // a store would take the cache line from other cores each time
 			e.speaksBoth.Store(true)
 		}
 		if a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout {

@@ -136,3 +136,9 @@ func TestRuleThatADashHasCutInTwoIsNamed(t *testing.T) {
 		t.Errorf("warnings: %v", warnings)
 	}
 }
+
+func TestPathThatLooksLikeAPatternIsNamed(t *testing.T) {
+	b := newIngressTestbed(t)
+	b.apply(document("Ingress i", "rules: ["+hostRule("shop", "ImplementationSpecific /api/* a")+"]"))
+	b.expectFacts("warning Ingress default/i spec.rules[0].http.paths[0].path")
+}

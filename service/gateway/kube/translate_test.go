@@ -177,6 +177,8 @@ func TestRouteStatus(t *testing.T) {
 				"tcp>gw Accepted=False NotAllowedByListeners",
 				"port>gw Accepted=False NoMatchingParent", "warning HTTPRoute default/lost spec.parentRefs[0]", "!lost>",
 				"!route HTTPRoute/default/apex"}},
+		{name: "rule without an answer", manifests: plainGateway + routeDocument("HTTPRoute r", "rules: [{matches: [{path: {value: /a}}]}]"),
+			facts: []string{"r>gw Accepted=True Accepted", "warning HTTPRoute default/r spec.rules[0]"}},
 		{name: "counted once", manifests: plainGateway + document("HTTPRoute r",
 			"parentRefs: [{name: gw}, {name: gw, namespace: default}]"),
 			facts: []string{"gw.http routes=1"}},

@@ -1,18 +1,14 @@
-package notify
+package watch
 
 import (
 	"slices"
 	"testing"
-
-	"github.com/clusterparts/clusterparts/internal/leak"
 )
-
-func TestMain(m *testing.M) { leak.Main(m) }
 
 func TestNotifier(t *testing.T) {
 	var got []int
 	began, release := make(chan struct{}), make(chan struct{})
-	a := New(func(i int) {
+	a := NewNotifier(func(i int) {
 		if i == 0 {
 			close(began)
 			<-release
@@ -30,7 +26,7 @@ func TestNotifier(t *testing.T) {
 	if want := []int{0, 8, 9, 10}; !slices.Equal(got, want) {
 		t.Errorf("%v, want %v", got, want)
 	}
-	nobody := New[int](nil, 1)
+	nobody := NewNotifier[int](nil, 1)
 	nobody.Send(1)
 	nobody.Close()
 }

@@ -1,7 +1,7 @@
-// Package notify delivers events to a callback in order, without blocking the sender.
-package notify
+package watch
 
-// Notifier calls the callback on its own goroutine. A nil Notifier discards all events.
+// Notifier delivers events to a callback in order, on its own goroutine and without blocking the sender. A nil Notifier discards
+// all events.
 type Notifier[T any] struct {
 	call    func(T)
 	queue   chan T
@@ -9,8 +9,8 @@ type Notifier[T any] struct {
 	done    chan struct{} // closed after the last call
 }
 
-// New starts a Notifier that queues up to capacity events for f. It returns nil if f is nil.
-func New[T any](f func(T), capacity int) *Notifier[T] {
+// NewNotifier starts a Notifier that queues up to capacity events for f. It returns nil if f is nil.
+func NewNotifier[T any](f func(T), capacity int) *Notifier[T] {
 	if f == nil {
 		return nil
 	}
