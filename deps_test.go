@@ -41,6 +41,7 @@ var linked = map[string]int{
 	"netpolicy":            9,
 	"netpolicy/zones":      7,
 	"raftstore/table":      14,
+	"raftstore/client":     14,
 }
 
 const linkedTogether = 28

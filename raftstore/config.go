@@ -25,7 +25,7 @@ type Config struct {
 	// under the same name as a new peer, and does not vote until it has caught up.
 	Dir string
 
-	// Listen is the TCP address for all traffic between nodes. Default "127.0.0.1:0".
+	// Listen is the TCP address for all traffic between nodes, and for clients. Default "127.0.0.1:0".
 	Listen string
 	// Advertise is the address at which peers reach this node. Default: the bound address. Required if Listen is a wildcard.
 	// Port 0 stands for the bound port.
@@ -77,7 +77,7 @@ type Config struct {
 	// Default: plain TCP, which suits only loopback and fully trusted networks. Open logs a warning if the address is not
 	// loopback.
 	TLS *tls.Config
-	// Permissions restricts which keys each node may write: see [Permissions]. It requires TLS without ServerName. Use the
+	// Permissions restricts which keys each node may write, and each client may read and write: see [Permissions]. It requires TLS without ServerName. Use the
 	// same value on all nodes; changing it takes a rolling restart. Default: every node may write everything.
 	Permissions Permissions
 	// Network is where the node listens and dials. Default: the operating system's.
@@ -164,7 +164,10 @@ func (c *Config) setDefaults() error {
 		faults.Add("Permissions", "need TLS, with a certificate for each node's name")
 	}
 	if !c.Permissions.compileRules().CanWriteAll(c.Name) && !c.Learner {
-		faults.Add("Learner", "is required, as Permissions does not let this node write everything")
+		faults.Add("Learner", `is required, as Permissions does not let this node write everything; a voter needs Write [""]`)
+	}
+	if !c.Permissions.compileRules().MayBeNode([]string{c.Name}) {
+		faults.Add("Name", "is ClientOnly in Permissions")
 	}
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}

@@ -9,6 +9,8 @@
 //	rev, err := s.Put(ctx, "greeting", []byte("hello"))
 //	kv, err := s.Get(ctx, "greeting")
 //
+// Programs that are not nodes use package client, or etcd's API through package etcdapi.
+//
 // # Data model
 //
 // Keys are ordered strings and values are bytes. Each transaction that changes something gets the next revision, and each key
@@ -68,7 +70,7 @@
 // With [Config.TLS], both sides of each connection present a certificate for their node name. [LoadTLS] loads certificates from
 // files and reloads them when they change. Peers with a bad certificate, from another cluster or without a common version are
 // refused: [Store.WaitReady] returns [ErrCertificate], [ErrCluster] or [ErrVersion], and [Store.Stats] counts them. [Permissions]
-// restrict the keys that nodes may write, and a program can apply the same rules to its own clients.
+// restrict the keys that nodes may write, and that clients may read and write.
 //
 // # Limits
 //
@@ -82,7 +84,7 @@
 //	leader's queue          256 groups; further groups are retried after a pause
 //	history                 Config.HistoryBytes; the oldest is compacted
 //	store size              Config.Quota; ErrQuota until keys are deleted
-//	connections             4,096, of which 256 may be unidentified
+//	connections             4,096 of nodes, 65,536 of clients, and 256 that are unidentified
 //	watches, leases         unlimited; a watch costs a goroutine, a lease about 100 bytes on each node
 //	node and cluster name   63 bytes each
 //

@@ -11,12 +11,12 @@ import (
 
 // Campaign blocks until the caller wins the named election. It is Lock with a value that [Store.Observe] publishes.
 func (s *Store) Campaign(ctx context.Context, name string, value []byte, opts ...HoldOption) (*Held, error) {
-	return s.acquireLock(ctx, "Campaign", name, value, true, opts)
+	return acquireLock(ctx, s, "Campaign", name, value, true, opts)
 }
 
 // Proclaim changes the value that [Store.Observe] reports for this holder. Errors: ErrLost, and those of [Store.Put].
 func (h *Held) Proclaim(ctx context.Context, value []byte) error {
-	_, err := h.s.Put(ctx, h.contender.Key, value, If(h.Fence()), OnLease(h.lease.id))
+	_, err := h.putOwnKey(ctx, value, If(h.Fence()))
 	if errors.Is(err, ErrConflict) || errors.Is(err, ErrNoLease) {
 		return ErrLost
 	}
@@ -33,6 +33,10 @@ type Leader struct {
 // changes in the local replica. Brief intermediate states may be skipped, but never the latest. The zero Leader means that
 // there is none. Tokens never decrease. The last pair is an error: ctx's, or one of [Store.Watch].
 func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, error] {
+	return observeLeader(ctx, s, name)
+}
+
+func observeLeader(ctx context.Context, s host, name string) iter.Seq2[Leader, error] {
 	return func(yield func(Leader, error) bool) {
 		if name == "" {
 			yield(Leader{}, argumentError("Observe", "name", "is required"))
@@ -52,12 +56,17 @@ func (s *Store) Observe(ctx context.Context, name string) iter.Seq2[Leader, erro
 // Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge and ErrDenied. It retries after all others, including
 // ErrQuota, and logs a warning, which is not repeated until the error changes or the caller has led.
 func (s *Store) Lead(ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption) error {
+	return leadUntilDone(ctx, s, name, value, f, opts)
+}
+
+func leadUntilDone(ctx context.Context, s host, name string, value []byte, f func(context.Context, *Held) error, opts []HoldOption) error {
+	life := s.lifecycle()
 	if f == nil {
 		return argumentError("Lead", "f", "is nil")
 	}
 	logged := ""
 	for {
-		h, err := s.Campaign(ctx, name, value, opts...)
+		h, err := acquireLock(ctx, s, "Campaign", name, value, true, opts)
 		led := err == nil
 		if led {
 			logged = ""
@@ -66,17 +75,17 @@ func (s *Store) Lead(ctx context.Context, name string, value []byte, f func(cont
 		switch {
 		case ctx.Err() != nil:
 			return nil
-		case s.life.isStopping():
-			return s.life.stopReason()
+		case life.isStopping():
+			return life.stopReason()
 		case led && h.Err() != nil: // lost
 		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied):
 			return err
 		default: // transient: no leader, an expired lease, or the quota
 			if why := err.Error(); why != logged {
 				logged = why
-				s.node.log.Warn("cannot campaign; retrying", "name", name, "error", err)
+				life.log.Warn("cannot campaign; retrying", "name", name, "error", err)
 			}
-			_ = s.life.sleepUnlessStopped(ctx, s.node.cfg.HeartbeatTimeout)
+			_ = life.sleepUnlessStopped(ctx, s.retryPause())
 		}
 	}
 }
@@ -96,7 +105,7 @@ func (h *Held) runWhileHeld(ctx context.Context, f func(context.Context, *Held) 
 	defer func() { // also if f panics
 		cancel(nil)
 		<-watched
-		resign, done := context.WithTimeout(h.s.life.ctx, h.lease.ttl) // ctx has probably ended
+		resign, done := context.WithTimeout(h.lease.host.lifecycle().ctx, h.lease.ttl) // ctx has probably ended
 		defer done()
 		if h.Err() == nil {
 			_ = h.Release(resign) // on failure the lease expires

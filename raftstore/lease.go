@@ -15,12 +15,13 @@ import (
 // maxLeaseTTL is etcd's: 9,000,000,000 s, about 285 years.
 const maxLeaseTTL = 9_000_000_000 * time.Second
 
-// Lease is a lease that this node renews automatically. Its keys exist for as long as it does. Renewal ends with Revoke, or
-// when the store stops, and the lease then expires after its TTL. All methods are safe for concurrent use.
+// Lease is a lease that this node or client renews automatically. Its keys exist for as long as it does. Renewal ends with Revoke,
+// or when the store stops, and the lease then expires after its TTL. All methods are safe for concurrent use.
 type Lease struct {
-	s   *Store
-	id  LeaseID
-	ttl time.Duration
+	host    host
+	renewer *leaseRenewer
+	id      LeaseID
+	ttl     time.Duration
 
 	lifetime *lock.Lifetime
 }
@@ -37,17 +38,20 @@ func (l *Lease) TTL() time.Duration { return l.ttl }
 func (l *Lease) Done() <-chan struct{} { return l.lifetime.Done() }
 
 // Err is nil while the lease lives and after Revoke. Otherwise it is ErrLost or the reason why the store stopped.
-func (l *Lease) Err() error { return l.lifetime.Err() }
+func (l *Lease) Err() error { return l.lifetime.Reason() }
 
 // endLocally closes Done and stops the renewals.
 func (l *Lease) endLocally(err error) {
 	l.lifetime.End(err)
-	l.s.leases.stopRenewing(l.id)
+	l.renewer.stopRenewing(l.id)
 }
 
 // Revoke ends the lease and deletes its keys in one revision. It returns nil if the lease has already ended.
 func (l *Lease) Revoke(ctx context.Context) error {
-	err := l.s.Revoke(ctx, l.id)
+	err := l.host.Revoke(ctx, l.id)
+	for errors.Is(err, errServerLost) {
+		err = l.host.Revoke(ctx, l.id)
+	}
 	if errors.Is(err, ErrNoLease) {
 		err = nil
 	}
@@ -66,11 +70,7 @@ func (s *Store) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &Lease{s: s, id: i.ID, ttl: i.TTL, lifetime: lock.NewLifetime()}
-	if !s.leases.startRenewing(l, from) {
-		return nil, s.life.stopReason()
-	}
-	return l, nil
+	return s.leases.renewer.startRenewing(s, i, from)
 }
 
 // LeaseInfo describes a lease.
@@ -83,14 +83,25 @@ type LeaseInfo struct {
 // GrantLease creates a lease that the caller must renew with [Store.KeepAlive]. If id is 0 the store chooses one. ttl is as
 // for [Store.Grant]. Errors: ErrLeaseTaken, and those of [Store.Put].
 func (s *Store) GrantLease(ctx context.Context, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
+	return s.grantLeaseTo(ctx, s.node.cfg.Name, id, ttl)
+}
+
+func checkLeaseTTL(ttl time.Duration) error {
 	if ttl <= 0 || ttl > maxLeaseTTL {
-		return LeaseInfo{}, argumentError("Grant", "ttl", fmt.Sprintf("is %v; must be positive and at most 9,000,000,000 s", ttl))
+		return argumentError("Grant", "ttl", fmt.Sprintf("is %v; must be positive and at most 9,000,000,000 s", ttl))
+	}
+	return nil
+}
+
+func (s *Store) grantLeaseTo(ctx context.Context, owner string, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
+	if err := checkLeaseTTL(ttl); err != nil {
+		return LeaseInfo{}, err
 	}
 	ttl = max(ttl, 6*s.node.cfg.HeartbeatTimeout)
 	if id == 0 {
 		id = LeaseID(rand.Int64N(1<<62) + 1)
 	}
-	if _, err := s.writes.proposeAndWait(ctx, mvcc.EncodeGrant(int64(id), uint64(ttl), s.node.cfg.Name)); err != nil {
+	if _, err := s.writes.proposeAndWait(ctx, mvcc.EncodeGrant(int64(id), uint64(ttl), owner)); err != nil {
 		return LeaseInfo{}, err
 	}
 	return LeaseInfo{ID: id, TTL: ttl, Left: ttl}, nil
@@ -144,8 +155,11 @@ func (s *Store) Revoke(ctx context.Context, id LeaseID) error {
 // revokeInBackground gives up a lease. If the revocation fails, the lease expires.
 func (l *Lease) revokeInBackground() {
 	l.endLocally(ErrLost)
-	l.s.life.goUnlessStopping(func() {
-		ctx, cancel := context.WithTimeout(l.s.life.ctx, l.ttl)
+	life := l.host.lifecycle()
+	l.renewer.revoking.Add(1)
+	life.goUnlessStopping(func() {
+		defer l.renewer.revoking.Add(-1)
+		ctx, cancel := context.WithTimeout(life.ctx, l.ttl)
 		defer cancel()
 		_ = l.Revoke(ctx)
 	})

@@ -18,78 +18,19 @@ type leaseManager struct {
 	life  *lifecycle
 	queue *proposals.Queue
 
-	renewer    lease.Renewer[*Lease]
-	router     lease.Router
-	leaseAdded wakeup // for runRenewalLoop
-	expiryDue  wakeup // for runExpiryLoop
+	renewer   *leaseRenewer
+	router    lease.Router
+	expiryDue wakeup // for runExpiryLoop
 }
 
 func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *leaseManager {
-	m := &leaseManager{node: n, life: n.life, queue: queue, leaseAdded: newWakeup(), expiryDue: newWakeup()}
+	m := &leaseManager{node: n, life: n.life, queue: queue, expiryDue: newWakeup()}
 	m.router = lease.Router{
 		Leader:  lease.NewLeader(func() *mvcc.View { return n.fsm.View() }, n.cfg.HeartbeatTimeout/2),
 		Leading: m.leadingTerm, Confirm: reads.confirmLeadership, Kick: m.expiryDue.wakeLoop, Send: m.sendToRemoteLeader,
 	}
+	m.renewer = newLeaseRenewer(n.life, n.cfg.HeartbeatTimeout, m.router.SendBatch)
 	return m
-}
-
-// startRenewing takes over a lease that was requested at the given time. It returns false if the store has stopped.
-func (m *leaseManager) startRenewing(l *Lease, requested time.Time) bool {
-	if !m.renewer.Add(int64(l.id), l.ttl, requested, l) {
-		return false
-	}
-	m.leaseAdded.wakeLoop()
-	return true
-}
-
-func (m *leaseManager) stopRenewing(id LeaseID) { m.renewer.Remove(int64(id)) }
-
-// runRenewalLoop renews this node's leases, and ends those that may have expired.
-func (m *leaseManager) runRenewalLoop() {
-	tick := time.NewTicker(m.node.cfg.HeartbeatTimeout / 4)
-	defer tick.Stop()
-	end := time.NewTimer(0) // fires when the first lease expires
-	defer end.Stop()
-	for {
-		select {
-		case now := <-tick.C:
-			m.endOverdueLeases(end)
-			m.renewDueLeases(now)
-		case <-end.C:
-		case <-m.leaseAdded:
-		case <-m.life.stopping:
-			for _, l := range m.renewer.Close() {
-				l.endLocally(m.life.stopReason())
-			}
-			return
-		}
-		m.endOverdueLeases(end)
-	}
-}
-
-// endOverdueLeases ends this node's leases that were not renewed in time, and sets the timer for the next one.
-func (m *leaseManager) endOverdueLeases(next *time.Timer) {
-	now := time.Now()
-	over, at := m.renewer.TakeExpired(now)
-	for _, l := range over {
-		l.endLocally(ErrLost)
-	}
-	if !at.IsZero() {
-		next.Reset(at.Sub(now))
-	}
-}
-
-// renewDueLeases sends one request for all leases that have used a third of their TTL.
-func (m *leaseManager) renewDueLeases(now time.Time) {
-	requests := m.renewer.DueRenewals(now, m.node.cfg.HeartbeatTimeout/8)
-	if len(requests) == 0 {
-		return
-	}
-	m.router.SendBatch(requests, func(responses []lease.Response, err error) {
-		for _, l := range m.renewer.HandleResponses(now, requests, responses) {
-			l.endLocally(ErrLost)
-		}
-	})
 }
 
 // runExpiryLoop expires and checkpoints the cluster's leases while this node leads. With many leases that takes a while, so it

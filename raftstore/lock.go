@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync/atomic"
@@ -11,7 +12,6 @@ import (
 
 // Held is an acquired lock or leadership, valid until it is released or lost. All methods are safe for concurrent use.
 type Held struct {
-	s         *Store
 	lease     *Lease
 	contender lock.Contender
 	since     Revision
@@ -38,7 +38,7 @@ func (h *Held) Fence() Cond {
 func (h *Held) Done() <-chan struct{} { return h.lifetime.Done() }
 
 // Err is nil while the lock is held and after Release. Otherwise it is ErrLost or the reason why the store stopped.
-func (h *Held) Err() error { return h.lifetime.Err() }
+func (h *Held) Err() error { return h.lifetime.Reason() }
 
 func (h *Held) endOwnership(err error) {
 	if h.releasing.Load() && errors.Is(err, ErrLost) {
@@ -78,15 +78,15 @@ func HoldTTL(ttl time.Duration) HoldOption { return holdTTL(ttl) }
 // key holds the lock. Other keys with that prefix are ignored, so a lock's name may be a prefix of other keys or locks.
 // Deleting the key, or detaching it from its lease, releases the lock.
 func (s *Store) Lock(ctx context.Context, name string, opts ...HoldOption) (*Held, error) {
-	return s.acquireLock(ctx, "Lock", name, nil, true, opts)
+	return acquireLock(ctx, s, "Lock", name, nil, true, opts)
 }
 
 // TryLock is like Lock, but fails with ErrHeld if another caller holds the lock or is waiting for it.
 func (s *Store) TryLock(ctx context.Context, name string, opts ...HoldOption) (*Held, error) {
-	return s.acquireLock(ctx, "TryLock", name, nil, false, opts)
+	return acquireLock(ctx, s, "TryLock", name, nil, false, opts)
 }
 
-func (s *Store) acquireLock(ctx context.Context, call, name string, value []byte, wait bool, opts []HoldOption) (*Held, error) {
+func acquireLock(ctx context.Context, s host, call, name string, value []byte, wait bool, opts []HoldOption) (*Held, error) {
 	if bad := lock.CheckName(name); bad != "" {
 		return nil, argumentError(call, "name", bad)
 	}
@@ -98,9 +98,9 @@ func (s *Store) acquireLock(ctx context.Context, call, name string, value []byte
 		o.applyToLock(&ttl)
 	}
 	if !wait { // a read is enough to find that the lock is held
-		if v, err := s.reads.linearizableView(ctx); err != nil {
+		if isHeld, err := s.hasContenders(ctx, name); err != nil {
 			return nil, err
-		} else if len(lock.Predecessors(v, name, v.Rev+1)) > 0 {
+		} else if isHeld {
 			return nil, ErrHeld
 		}
 	}
@@ -108,9 +108,9 @@ func (s *Store) acquireLock(ctx context.Context, call, name string, value []byte
 	if err != nil {
 		return nil, err
 	}
-	h := &Held{s: s, lease: lease, lifetime: lock.NewLifetime()}
+	h := &Held{lease: lease, lifetime: lock.NewLifetime()}
 	h.contender = lock.Contender{Key: lock.Key(name, int64(lease.id)), Lease: int64(lease.id)}
-	h.contender.Token, err = s.Put(ctx, h.contender.Key, value, IfAbsent(), OnLease(lease.id))
+	h.contender.Token, err = h.joinQueue(ctx, value)
 	if err == nil {
 		err = h.awaitPredecessors(ctx, name, wait)
 	}
@@ -118,81 +118,52 @@ func (s *Store) acquireLock(ctx context.Context, call, name string, value []byte
 		lease.revokeInBackground()
 		return nil, err
 	}
-	if !s.life.goUnlessStopping(h.watchForLoss) {
-		return nil, s.life.stopReason()
+	if !s.lifecycle().goUnlessStopping(h.watchForLoss) {
+		return nil, s.lifecycle().stopReason()
 	}
 	return h, nil
 }
 
-// awaitPredecessors returns when no older contender is left. It watches only its own key and the youngest older one, so that
-// a release wakes a single waiter.
-func (h *Held) awaitPredecessors(ctx context.Context, name string, wait bool) error {
-	var older []lock.Contender
-	listed := false
-	own := h.s.node.fsm.Hub.NewKeyWaiter(h.contender.Key)
-	defer own.Close()
-	before, beforeKey := h.s.node.fsm.Hub.NewKeyWaiter(h.contender.Key), h.contender.Key
-	defer func() { before.Close() }()
-	for {
-		changed, gone := own.Changed(), before.Changed()
-		v := h.s.node.fsm.View()
-		if v.Rev >= h.contender.Token {
-			if !h.contender.ExistsIn(v) {
-				return ErrLost
+// joinQueue returns the token. Only this holder creates its key, so a client that has lost its server can ask again.
+func (h *Held) joinQueue(ctx context.Context, value []byte) (Revision, error) {
+	token, err := h.putOwnKey(ctx, value, IfAbsent())
+	for errors.Is(err, errServerLost) {
+		if token, err = h.putOwnKey(ctx, value, IfAbsent()); errors.Is(err, ErrConflict) {
+			own, err := h.lease.host.Get(ctx, h.contender.Key)
+			if errors.Is(err, ErrNotFound) {
+				err = ErrLost
 			}
-			if !listed {
-				older, listed = lock.Predecessors(v, name, h.contender.Token), true
-			}
-			if older = lock.TrimDeparted(v, older); len(older) == 0 {
-				h.since = v.Rev
-				return nil
-			}
-			if !wait {
-				return ErrHeld
-			}
-			if k := older[len(older)-1].Key; k != beforeKey {
-				before.Close()
-				before, beforeKey = h.s.node.fsm.Hub.NewKeyWaiter(k), k
-				continue
-			}
-		}
-		select {
-		case <-changed:
-		case <-gone:
-		case <-h.lease.Done():
-			if err := h.lease.Err(); err != nil {
-				return err
-			}
-			return ErrLost
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-h.s.life.stopping:
-			return h.s.life.stopReason()
+			return own.Create, err
 		}
 	}
+	return token, err
+}
+
+func (h *Held) putOwnKey(ctx context.Context, value []byte, condition WriteOption) (Revision, error) {
+	return writeSingleKey(ctx, h.lease.host, "Put", PutKey, h.contender.Key, value, []WriteOption{condition, OnLease(h.lease.id)})
+}
+
+// awaitPredecessors returns when no older contender is left, or the lease ends.
+func (h *Held) awaitPredecessors(ctx context.Context, name string, wait bool) (err error) {
+	whileLeased, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(h.lease.lifetime, cancel)()
+	h.since, err = h.lease.host.awaitTurn(whileLeased, name, h.contender, wait)
+	if err != nil && ctx.Err() == nil && whileLeased.Err() != nil {
+		return cmp.Or(h.lease.Err(), ErrLost)
+	}
+	return err
 }
 
 // watchForLoss ends the ownership when the key or its lease is gone.
 func (h *Held) watchForLoss() {
-	key := h.s.node.fsm.Hub.NewKeyWaiter(h.contender.Key)
-	defer key.Close()
-	for {
-		changed := key.Changed()
-		if !h.contender.ExistsIn(h.s.node.fsm.View()) {
-			h.endOwnership(ErrLost)
-			h.lease.revokeInBackground()
-			return
-		}
-		select {
-		case <-changed:
-		case <-h.Done():
-			return
-		case <-h.lease.Done():
-			h.endOwnership(h.lease.Err())
-			return
-		case <-h.s.life.stopping:
-			h.endOwnership(h.s.life.stopReason())
-			return
-		}
+	switch err := h.lease.host.awaitDeparture(h.lease.lifetime, h.contender); {
+	case h.lease.lifetime.Err() != nil:
+		h.endOwnership(h.lease.Err())
+	case err != nil && h.lease.host.lifecycle().isStopping():
+		h.endOwnership(err)
+	default:
+		h.endOwnership(ErrLost)
+		h.lease.revokeInBackground()
 	}
 }

@@ -12,6 +12,9 @@ type Permission struct {
 	Name  string // a certificate's common name, or one of its DNS names
 	Read  []string
 	Write []string
+	// ClientOnly keeps the name's certificates from being those of nodes. Without it their holder can join as a learner, and so
+	// read all keys.
+	ClientOnly bool
 }
 
 // Permissions is an access control list. A name without an entry may do nothing, and several entries for one name add up. A
@@ -23,6 +26,11 @@ type Permission struct {
 // keys (Write has "") can vote, lead, propose a cluster, report peers as gone, and compact; all other nodes must be
 // learners. Reads are not restricted, because every node has a full replica.
 //
+// Clients (package client) are checked by the node that serves them, also for what they read. Those that may write have
+// leases, and renew and revoke their own. All may list peers, statistics and the IDs of leases.
+// Backups, hashes, compaction and changes of membership need the permission to write all keys. Only nodes that have
+// it themselves serve clients.
+//
 // A program that serves its own clients calls [Permissions.Check] before it executes their requests.
 type Permissions []Permission
 
@@ -30,12 +38,16 @@ type Permissions []Permission
 // ErrDenied with the first violation, or a *clusterparts.FieldError if t is invalid. To check a read, pass a transaction
 // that only reads.
 func (p Permissions) Check(names []string, t Txn) error {
+	own := slices.DeleteFunc(slices.Clone(p), func(r Permission) bool { return !slices.Contains(names, r.Name) })
+	return checkPermission(own.compileRules(), names, &t)
+}
+
+func checkPermission(rules acl.Rules, names []string, t *Txn) error {
 	e, err := t.validateAndConvert()
-	if err != nil || p == nil {
+	if err != nil {
 		return err
 	}
-	own := slices.DeleteFunc(slices.Clone(p), func(r Permission) bool { return !slices.Contains(names, r.Name) })
-	if why := own.compileRules().CheckTxn(names, e, true); why != "" {
+	if why := rules.CheckTxn(names, e, true); why != "" {
 		return fmt.Errorf("%w: %s", ErrDenied, why)
 	}
 	return nil

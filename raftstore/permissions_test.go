@@ -241,3 +241,16 @@ func TestPermissionsCheck(t *testing.T) {
 		t.Errorf("a bad transaction: %v", err)
 	}
 }
+
+func TestManyOverlapsMakeAShortError(t *testing.T) {
+	var puts, deletions raftstore.Txn
+	for i := range 500 {
+		puts.Then = append(puts.Then, raftstore.Op{Kind: raftstore.PutKey, Key: fmt.Sprint(i)})
+		deletions.Then = append(deletions.Then, raftstore.Op{Kind: raftstore.DeleteKey, Range: &raftstore.Range{}})
+	}
+	both := raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.Nested, Txn: &puts}, {Kind: raftstore.Nested, Txn: &deletions}}}
+	want := `raftstore.Txn: Then[1].Txn: deletes key "0", which the transaction puts`
+	if err := raftstore.Permissions(nil).Check(nil, both); fmt.Sprint(err) != want {
+		t.Errorf("%.200v", err)
+	}
+}

@@ -73,12 +73,13 @@ func (n *raftNode) openDataDir() (err error) {
 	return nil
 }
 
-// listenForPeers binds the node's address. Neither function is called before rpc.Serve.
-func (n *raftNode) listenForPeers(handle func(rpc.Request, rpc.ReplyFunc), onRaftConnClosed func(datadir.NodeID)) (err error) {
+// listenForPeers binds the node's address. No function is called before rpc.Serve.
+func (n *raftNode) listenForPeers(handle func(rpc.Request, rpc.ReplyFunc), onRaftConnClosed func(datadir.NodeID), clients *clientServer) (err error) {
 	n.rpc, err = rpc.Listen(rpc.Config{
 		Network: n.cfg.Network, TLS: n.cfg.TLS, Listen: n.cfg.Listen, Advertise: n.cfg.Advertise, Cluster: n.cfg.Cluster,
 		Identity: n.dir.Identity.Get, Addresses: n.Addresses, MayVote: n.acl.CanWriteAll,
 		Handle: handle, OnRaftConnClosed: onRaftConnClosed,
+		MayBeNode: n.acl.MayBeNode, AdmitClient: clients.admitClient, ServeClient: clients.serveCall,
 		IsRaftStuck: func() bool { return n.logs.CurrentWriteDuration(time.Now()) > 15*n.rpcTimeout() },
 		Timeout:     n.rpcTimeout(), RedialDelay: n.cfg.HeartbeatTimeout / 5, Logger: n.log,
 	})

@@ -49,25 +49,37 @@ func readModeOption(m readMode, r Revision) ReadOption {
 	return readOption(func(o *readOptions) { o.mode, o.rev = m, r; o.n++ })
 }
 
-// viewForRead applies the options, and returns a view and the revision to read it at.
-func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View, Revision, error) {
+func collectReadOptions(opts []ReadOption) (readOptions, error) {
+	if len(opts) == 0 {
+		return readOptions{}, nil // without an allocation
+	}
 	var o readOptions
 	for _, f := range opts {
 		if f == nil {
-			return nil, 0, argumentError("ReadOption", "", "is nil")
+			return o, argumentError("ReadOption", "", "is nil")
 		}
 		f.applyToRead(&o)
 	}
 	switch {
 	case o.n > 1:
-		return nil, 0, argumentError("ReadOption", "", "Local, AtRevision and MinRevision exclude each other")
+		return o, argumentError("ReadOption", "", "Local, AtRevision and MinRevision exclude each other")
 	case o.mode == atRevision && o.rev == 0:
-		return nil, 0, argumentError("ReadOption", "AtRevision", "is 0; revisions begin at 1")
-	case s.life.isStopping():
+		return o, argumentError("ReadOption", "AtRevision", "is 0; revisions begin at 1")
+	}
+	return o, nil
+}
+
+// viewForRead applies the options, and returns a view and the revision to read it at.
+func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View, Revision, error) {
+	o, err := collectReadOptions(opts)
+	if err != nil {
+		return nil, 0, err
+	}
+	if s.life.isStopping() {
 		return nil, 0, s.life.stopReason()
 	}
 	v := s.node.fsm.View()
-	err := ctx.Err()
+	err = ctx.Err()
 	switch {
 	case o.mode == minRevision && err == nil:
 		v, err = s.node.fsm.WaitRevision(ctx, s.life.stopping, o.rev)
@@ -106,6 +118,10 @@ func (s *Store) Get(ctx context.Context, key string, opts ...ReadOption) (KV, er
 	if err != nil {
 		return KV{}, err
 	}
+	return getFromView(v, at, key, false)
+}
+
+func getFromView(v *mvcc.View, at Revision, key string, keysOnly bool) (KV, error) {
 	found := v.Get(key, at)
 	if err := checkNotCompacted(v, at); err != nil {
 		return KV{}, err
@@ -113,7 +129,7 @@ func (s *Store) Get(ctx context.Context, key string, opts ...ReadOption) (KV, er
 	if !found.Exists() {
 		return KV{}, &NotFoundError{key}
 	}
-	return copyKeyValue(found, false), nil
+	return copyKeyValue(found, keysOnly), nil
 }
 
 // Range yields the keys of a range in order, all at one revision. The last pair may be an error: *clusterparts.FieldError,
@@ -130,41 +146,54 @@ func (s *Store) Range(ctx context.Context, r Range, opts ...ReadOption) iter.Seq
 			yield(KV{}, err)
 			return
 		}
-		n, stopped := 0, false
-		v.Walk(r.toKeySpan(), at, r.Reverse, func(ver mvcc.Version) bool {
-			if err = checkNotCompacted(v, at); err != nil {
-				return false
-			}
-			n++
-			stopped = !yield(copyKeyValue(ver, r.KeysOnly), nil)
-			return !stopped && (r.Limit <= 0 || n < r.Limit)
-		})
-		if err == nil {
-			err = checkNotCompacted(v, at)
-		}
-		if err != nil && !stopped {
+		if err := walkView(v, at, r, func(kv KV) bool { return yield(kv, nil) }); err != nil {
 			yield(KV{}, err)
 		}
 	}
 }
 
+// walkView visits the keys of a range. Once visit has returned false there is no error.
+func walkView(v *mvcc.View, at Revision, r Range, visit func(KV) bool) (err error) {
+	n, stopped := 0, false
+	v.Walk(r.toKeySpan(), at, r.Reverse, func(ver mvcc.Version) bool {
+		if err = checkNotCompacted(v, at); err != nil {
+			return false
+		}
+		n++
+		stopped = !visit(copyKeyValue(ver, r.KeysOnly))
+		return !stopped && (r.Limit <= 0 || n < r.Limit)
+	})
+	if err == nil && !stopped {
+		err = checkNotCompacted(v, at)
+	}
+	return err
+}
+
 // Query reads a range as etcd does: see [Query]. Errors: those of [Store.Range].
 func (s *Store) Query(ctx context.Context, q Query, opts ...ReadOption) (Page, error) {
-	t := Txn{Then: []Op{{Kind: GetKey, Query: &q}}}
-	e, err := t.validateAndConvert()
+	a, rev, err := s.runQuery(ctx, &q, opts)
 	if err != nil {
 		return Page{}, err
 	}
-	v, at, err := s.viewForRead(ctx, opts)
-	if err != nil {
-		return Page{}, err
-	}
-	a := v.Query(e.Then[0].Span, at, q.Limit, q.Reverse, e.Then[0].Query)
-	p := Page{KVs: make([]KV, len(a.Read)), Count: a.Count, More: a.More, Revision: v.Rev}
+	p := Page{KVs: make([]KV, len(a.Read)), Count: a.Count, More: a.More, Revision: rev}
 	for i, ver := range a.Read {
 		p.KVs[i] = copyKeyValue(ver, q.KeysOnly)
 	}
-	return p, checkNotCompacted(v, at)
+	return p, nil
+}
+
+// runQuery leaves the result in the store's memory. It also returns the store's revision.
+func (s *Store) runQuery(ctx context.Context, q *Query, opts []ReadOption) (mvcc.QueryResult, Revision, error) {
+	t := Txn{Then: []Op{{Kind: GetKey, Query: q}}}
+	e, err := t.validateAndConvert()
+	if err != nil {
+		return mvcc.QueryResult{}, 0, err
+	}
+	v, at, err := s.viewForRead(ctx, opts)
+	if err != nil {
+		return mvcc.QueryResult{}, 0, err
+	}
+	return v.Query(e.Then[0].Span, at, q.Limit, q.Reverse, e.Then[0].Query), v.Rev, nil
 }
 
 // Count returns the number of keys in a range, ignoring Limit. Errors: those of [Store.Range].

@@ -44,8 +44,9 @@ type Stats struct {
 	LogBytes      int64  // applied since the last snapshot
 	QueuedOps     int    // operations that wait to be sent to the leader
 	LogBatches    uint64 // durable writes of the log
-	Connections   int
-	FreshContacts int // peers heard from within four heartbeat timeouts
+	Connections   int    // to and from nodes
+	Clients       int    // connected: see package client
+	FreshContacts int    // peers heard from within four heartbeat timeouts
 
 	PeersRefused uint64 // invalid peers that Discover ignored
 	Denied       uint64 // forwarded operations that this node, as leader, refused because of Config.Permissions
@@ -70,7 +71,7 @@ func (s *Store) Stats() Stats {
 		Leases: v.LeaseCount(), Watchers: n.fsm.Hub.Count(), Applied: v.Applied, Commit: n.raft.CommitIndex(),
 		Entries: m.Entries, Operations: m.Ops, Proposed: s.writes.proposed.Load(), Denied: s.writes.denied.Load(),
 		Snapshots: s.snapshots.taken.Load(), Restored: m.Restored, LogBytes: m.LogBytes, LogBatches: n.dir.Log.Stats().Batches,
-		Connections: n.rpc.Connections(), PeersRefused: s.peers.invalidHints.Load(),
+		Connections: n.rpc.Connections(), Clients: n.rpc.Sessions(), PeersRefused: s.peers.invalidHints.Load(),
 		RefusedCertificates: refusals.Certificate, RefusedClusters: refusals.Cluster, RefusedVersions: refusals.Version,
 	}
 	if c := n.dir.Identity.Get().Cluster; !c.IsZero() {

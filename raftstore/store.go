@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -61,7 +62,7 @@ func (s *Store) assembleParts() error {
 	if err := n.openDataDir(); err != nil {
 		return err
 	}
-	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed); err != nil {
+	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed, &clientServer{s}); err != nil {
 		return err
 	}
 	peerLoop := newWakeup()
@@ -85,7 +86,7 @@ func (s *Store) startPartLoops() {
 		n.transport.RunInbound,
 		n.transport.RunCommitPush,
 		s.peers.runPeerLoop,
-		s.leases.runRenewalLoop,
+		s.leases.renewer.runRenewalLoop,
 		s.leases.runExpiryLoop,
 		s.snapshots.runSnapshotLoop,
 		s.checker.Run,
@@ -135,9 +136,16 @@ func (s *Store) Close() error {
 	return nil
 }
 
-// Shutdown transfers leadership, if this node leads and there is another voter, and then closes the store. If ctx ends first
-// it closes immediately. The node remains a member and is expected to return.
+// Shutdown sends its clients to other nodes, transfers leadership if this node leads and there is another voter, and then closes
+// the store. If ctx ends first it closes immediately. The node remains a member and is expected to return.
 func (s *Store) Shutdown(ctx context.Context) error {
+	patience := s.node.rpcTimeout()
+	if deadline, ok := ctx.Deadline(); ok {
+		patience = min(patience, time.Until(deadline)/2) // a silent client must leave time for the transfer
+	}
+	dismissal, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	s.node.rpc.DismissClients(dismissal)
 	if _, isSelf := s.node.Leader(); isSelf && len(s.node.Voters()) > 1 {
 		_ = s.TransferLeadership(ctx, "") // on failure an election finds the next leader
 	}

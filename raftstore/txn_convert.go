@@ -121,16 +121,12 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 // convertResult copies the transaction's result out of the store's memory.
 func (t *Txn) convertResult(r *mvcc.Result) TxnResult {
 	out := TxnResult{Succeeded: r.Succeeded, Revision: r.Rev, Results: make([]OpResult, len(r.Ops))}
-	ops := t.Then
-	if !r.Succeeded {
-		ops = t.Else
-	}
+	ops := t.chosenBranch(r)
 	for i := range r.Ops {
 		o, from, to := &ops[i], &r.Ops[i], &out.Results[i]
 		to.Count, to.More = from.Count, from.More
-		keysOnly := o.Range != nil && o.Range.KeysOnly || o.Query != nil && o.Query.KeysOnly
 		for _, v := range from.Read {
-			to.KVs = append(to.KVs, copyKeyValue(v, keysOnly))
+			to.KVs = append(to.KVs, copyKeyValue(v, o.isKeysOnly()))
 		}
 		if from.Txn != nil {
 			inner := o.Txn.convertResult(from.Txn)
@@ -138,6 +134,17 @@ func (t *Txn) convertResult(r *mvcc.Result) TxnResult {
 		}
 	}
 	return out
+}
+
+func (t *Txn) chosenBranch(r *mvcc.Result) []Op {
+	if r.Succeeded {
+		return t.Then
+	}
+	return t.Else
+}
+
+func (o *Op) isKeysOnly() bool {
+	return o.Range != nil && o.Range.KeysOnly || o.Query != nil && o.Query.KeysOnly
 }
 
 func (q *Query) toMVCCQuery() *mvcc.Query {

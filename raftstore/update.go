@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -17,7 +18,7 @@ const updateTries = 32
 
 // Tx is the optimistic transaction that [Store.Update] passes to its function. It is not safe for concurrent use.
 type Tx struct {
-	view    *mvcc.View
+	reader  revisionReader
 	conds   []Cond             // true while nothing that was read has changed
 	readSet map[mvcc.Span]bool // the spans in conds; a single key has only Lo
 	fences  []Cond             // from the If options of Put
@@ -27,10 +28,10 @@ type Tx struct {
 }
 
 // Revision is the revision that the transaction reads at.
-func (t *Tx) Revision() Revision { return t.view.Rev }
+func (t *Tx) Revision() Revision { return t.reader.readRevision() }
 
 // Get returns a key as of the transaction's revision, or the transaction's own write, which has no revisions yet. Errors:
-// ErrNotFound, or *clusterparts.FieldError for an invalid key.
+// ErrNotFound, or *clusterparts.FieldError for an invalid key; in a client also those of [Store.Get].
 func (t *Tx) Get(key string) (KV, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return KV{}, argumentError("Tx", "key", bad)
@@ -41,13 +42,16 @@ func (t *Tx) Get(key string) (KV, error) {
 		}
 		return o.uncommittedKV(false), nil
 	}
-	found := t.view.Get(key, t.view.Rev)
-	if !found.Exists() {
+	found := t.reader.readKey(key, false)
+	if err := t.reader.readError(); err != nil {
+		return KV{}, err
+	}
+	if found.Key == "" {
 		t.addToReadSet(mvcc.Span{Lo: key}, Absent(key))
 		return KV{}, &NotFoundError{key}
 	}
-	t.addToReadSet(mvcc.Span{Lo: key}, Cond{Key: key, Number: found.Mod()})
-	return copyKeyValue(found, false), nil
+	t.addToReadSet(mvcc.Span{Lo: key}, Cond{Key: key, Number: found.Mod})
+	return found, nil
 }
 
 // addToReadSet adds the condition that guards a read. One per span is enough, because all reads use the same revision.
@@ -67,7 +71,7 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			return
 		}
 		sp := r.toKeySpan()
-		t.addToReadSet(sp, Cond{Range: &Range{From: sp.Lo, To: sp.Hi}, unchanged: true, Number: t.view.Rev})
+		t.addToReadSet(sp, Cond{Range: &Range{From: sp.Lo, To: sp.Hi}, unchanged: true, Number: t.Revision()})
 		order := strings.Compare
 		if r.Reverse {
 			order = func(a, b string) int { return strings.Compare(b, a) }
@@ -90,8 +94,8 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 			}
 			own = own[1:]
 		}
-		t.view.Walk(sp, t.view.Rev, r.Reverse, func(v mvcc.Version) bool {
-			was, hidden := copyKeyValue(v, r.KeysOnly), false
+		t.reader.walkRange(r, func(was KV) bool {
+			hidden := false
 			for more && len(own) > 0 && order(own[0].Key, was.Key) <= 0 {
 				hidden = own[0].Key == was.Key
 				giveOwn()
@@ -136,7 +140,7 @@ func (t *Tx) addConditionalWrite(op Op, opts []WriteOption) {
 	n := len(o.conds)
 	if err == nil && len(o.ifRevisions) == 1 {
 		n--
-		if found := t.view.Get(key, t.view.Rev); found.Exists() != (o.ifRevisions[0] != 0) || found.Exists() && found.Mod() != o.ifRevisions[0] {
+		if t.reader.readKey(key, true).Mod != o.ifRevisions[0] {
 			err = &ConflictError{o.conds[n]}
 		}
 	}
@@ -167,6 +171,10 @@ func (t *Tx) addToWriteSet(o Op) {
 // lease of their own. Other options are refused. Errors: those of [Store.Put]; ErrConflict joined with ctx's error if ctx
 // ends between two attempts.
 func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOption) (Revision, error) {
+	return runUpdate(ctx, s, f, opts)
+}
+
+func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOption) (Revision, error) {
 	o, err := collectWriteOptions("Update", "", true, opts)
 	if f == nil {
 		err = errors.Join(err, argumentError("Update", "f", "is nil"))
@@ -176,43 +184,76 @@ func (s *Store) Update(ctx context.Context, f func(*Tx) error, opts ...WriteOpti
 	}
 	var conflict error
 	for try := range updateTries {
-		v, err := s.reads.linearizableView(ctx)
-		if err != nil {
-			return 0, err
+		var rev Revision
+		if rev, conflict, err = tryUpdate(ctx, h, f, &o); conflict == nil {
+			return rev, err
 		}
-		tx := &Tx{view: v, writes: map[string]Op{}, readSet: map[mvcc.Span]bool{}}
-		if err := f(tx); err != nil {
-			return 0, err
-		}
-		if tx.err != nil {
-			return 0, tx.err
-		}
-		if len(tx.writes) == 0 && len(o.conds) == 0 {
-			return v.Rev, nil
-		}
-		// Nesting separates failed fences (outer, final) from a changed read set (inner, retried).
-		inner := Txn{If: tx.conds}
-		for _, k := range tx.order {
-			w := tx.writes[k]
-			if w.Kind == PutKey && w.Lease == 0 {
-				w.Lease = o.lease
-			}
-			inner.Then = append(inner.Then, w)
-		}
-		out, err := s.proposeTxn(ctx, &Txn{If: append(tx.fences, o.conds...), Then: []Op{{Kind: Nested, Txn: &inner}}})
-		if err != nil {
-			return out.Rev, err
-		}
-		if out.Res.Ops[0].Txn.Succeeded {
-			return out.Rev, nil
-		}
-		conflict = &ConflictError{inner.If[out.Res.Ops[0].Txn.FailedCond]}
-		switch err := s.life.sleepUnlessStopped(ctx, time.Duration(rand.Int64N(int64(time.Millisecond)<<min(try, 8)))); {
-		case err != nil && s.life.isStopping():
+		switch err := h.lifecycle().sleepUnlessStopped(ctx, time.Duration(rand.Int64N(int64(time.Millisecond)<<min(try, 8)))); {
+		case err != nil && h.lifecycle().isStopping():
 			return 0, err
 		case err != nil:
 			return 0, wrapErrors(conflict, err)
 		}
 	}
 	return 0, conflict
+}
+
+// tryUpdate runs f once. A conflict is worth another try, and an error is not.
+func tryUpdate(ctx context.Context, h host, f func(*Tx) error, o *writeOptions) (_ Revision, conflict, err error) {
+	reader, err := h.beginReads(ctx)
+	if err != nil {
+		return 0, nil, err
+	}
+	tx := &Tx{reader: reader, writes: map[string]Op{}, readSet: map[mvcc.Span]bool{}}
+	err = f(tx)
+	err = cmp.Or(err, tx.err)
+	var rev Revision
+	isReadOnly := len(tx.writes) == 0 && len(o.conds) == 0
+	if isReadOnly && err == nil {
+		rev = tx.Revision()
+	}
+	switch failed := reader.readError(); { // f may have taken a failed read for an empty one
+	case errors.As(failed, new(*CompactedError)):
+		return 0, wrapErrors(ErrConflict, failed), nil
+	case failed != nil:
+		return 0, nil, failed
+	case err != nil || isReadOnly:
+		return rev, nil, err
+	}
+	// Nesting separates failed fences (outer, final) from a changed read set (inner, retried).
+	inner := Txn{If: tx.conds}
+	for _, k := range tx.order {
+		w := tx.writes[k]
+		if w.Kind == PutKey && w.Lease == 0 {
+			w.Lease = o.lease
+		}
+		inner.Then = append(inner.Then, w)
+	}
+	out, err := h.commitWrite(ctx, &Txn{If: append(tx.fences, o.conds...), Then: []Op{{Kind: Nested, Txn: &inner}}})
+	if err == nil && out.failedCond > 0 && out.failedCond <= len(inner.If) {
+		return 0, &ConflictError{inner.If[out.failedCond-1]}, nil
+	}
+	return out.rev, nil, err
+}
+
+func (s *Store) beginReads(ctx context.Context) (revisionReader, error) {
+	v, err := s.reads.linearizableView(ctx)
+	return viewReader{v}, err
+}
+
+// viewReader reads the newest revision of a view, which compaction never takes away.
+type viewReader struct{ view *mvcc.View }
+
+func (r viewReader) readRevision() Revision { return r.view.Rev }
+func (r viewReader) readError() error       { return nil }
+
+func (r viewReader) readKey(key string, keysOnly bool) KV {
+	if found := r.view.Get(key, r.view.Rev); found.Exists() {
+		return copyKeyValue(found, keysOnly)
+	}
+	return KV{}
+}
+
+func (r viewReader) walkRange(keys Range, visit func(KV) bool) {
+	r.view.Walk(keys.toKeySpan(), r.view.Rev, keys.Reverse, func(v mvcc.Version) bool { return visit(copyKeyValue(v, keys.KeysOnly)) })
 }

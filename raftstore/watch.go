@@ -40,8 +40,8 @@ func NoPuts() WatchOption { return watchOption(func(o *watchOptions) { o.filter.
 // NoDeletes makes History leave out deletions.
 func NoDeletes() WatchOption { return watchOption(func(o *watchOptions) { o.filter.NoDeletes = true }) }
 
-// newSubscription validates the arguments of Watch or History.
-func (s *Store) newSubscription(call string, r Range, opts []WatchOption) (watch.Subscription, watchOptions, error) {
+// collectWatchOptions validates the arguments that Watch and History share.
+func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions, error) {
 	var o watchOptions
 	err := r.validateForCall(call)
 	for _, f := range opts {
@@ -54,9 +54,32 @@ func (s *Store) newSubscription(call string, r Range, opts []WatchOption) (watch
 	if r.Limit != 0 || r.Reverse {
 		err = errors.Join(err, argumentError(call, "Range", "a watch has no Limit and no Reverse"))
 	}
+	return o, err
+}
+
+func checkWatchArguments(r Range, opts []WatchOption) (watchOptions, error) {
+	o, err := collectWatchOptions("Watch", r, opts)
+	if o.filter != (watch.HistoryFilter{}) {
+		err = errors.Join(err, argumentError("Watch", "WatchOption", "Prev, NoPuts and NoDeletes are for History"))
+	}
+	return o, err
+}
+
+func checkHistoryArguments(r Range, from Revision, opts []WatchOption) (watchOptions, error) {
+	o, err := collectWatchOptions("History", r, opts)
+	if len(o.read) > 0 {
+		err = errors.Join(err, argumentError("History", "WatchOption", "a ReadOption is for Watch"))
+	}
+	if from == 0 {
+		err = errors.Join(err, argumentError("History", "from", "is 0; revisions begin at 1"))
+	}
+	return o, err
+}
+
+func (s *Store) newSubscription(r Range, o watchOptions) watch.Subscription {
 	return watch.Subscription{
 		Hub: s.node.fsm.Hub, View: s.node.fsm.View, Span: r.toKeySpan(), ProgressRequests: o.progressRequests, Err: s.life.errIfStopping,
-	}, o, err
+	}
 }
 
 // Watch follows a range. It sends a Put for each existing key, Synced, and then every change in order. Progress follows the
@@ -75,12 +98,9 @@ func (s *Store) newSubscription(call string, r Range, opts []WatchOption) (watch
 func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error] {
 	return func(yield func(clusterparts.Event[KV], error) bool) {
 		stopped := false
-		f, o, err := s.newSubscription("Watch", r, opts)
-		if o.filter != (watch.HistoryFilter{}) {
-			err = errors.Join(err, argumentError("Watch", "WatchOption", "Prev, NoPuts and NoDeletes are for History"))
-		}
+		o, err := checkWatchArguments(r, opts)
 		if err == nil {
-			err = watch.StreamEvents(ctx, f,
+			err = watch.StreamEvents(ctx, s.newSubscription(r, o),
 				func() (*mvcc.View, Revision, error) { return s.viewForRead(ctx, o.read) },
 				func(ver mvcc.Version) (KV, int) { out := copyKeyValue(ver, r.KeysOnly); return out, len(out.Value) },
 				func(ev clusterparts.Event[KV]) bool { stopped = !yield(ev, nil); return !stopped })
@@ -119,15 +139,9 @@ type Change struct {
 func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...WatchOption) iter.Seq2[Batch, error] {
 	return func(yield func(Batch, error) bool) {
 		stopped := false
-		f, o, err := s.newSubscription("History", r, opts)
-		if len(o.read) > 0 {
-			err = errors.Join(err, argumentError("History", "WatchOption", "a ReadOption is for Watch"))
-		}
-		if from == 0 {
-			err = errors.Join(err, argumentError("History", "from", "is 0; revisions begin at 1"))
-		}
+		o, err := checkHistoryArguments(r, from, opts)
 		if err == nil {
-			err = watch.StreamHistory(ctx, f, from, o.filter,
+			err = watch.StreamHistory(ctx, s.newSubscription(r, o), from, o.filter,
 				func(ver, prev mvcc.Version) (Change, int) { return copyChange(ver, prev, r.KeysOnly) },
 				func(rev Revision, cs []Change) bool { stopped = !yield(Batch{rev, cs}, nil); return !stopped })
 		}

@@ -69,17 +69,17 @@ func collectWriteOptions(call, key string, puts bool, opts []WriteOption) (write
 // Put sets a key and returns the new revision. Errors: ErrConflict, ErrNoLease, ErrTooLarge, ErrQuota, and those of
 // [Store.Txn].
 func (s *Store) Put(ctx context.Context, key string, value []byte, opts ...WriteOption) (Revision, error) {
-	return s.writeSingleKey(ctx, "Put", PutKey, key, value, opts)
+	return writeSingleKey(ctx, s, "Put", PutKey, key, value, opts)
 }
 
 // Delete deletes a key and returns the store's revision afterwards. Deleting a missing key changes nothing and is not an
 // error. Errors: those of [Store.Put].
 func (s *Store) Delete(ctx context.Context, key string, opts ...WriteOption) (Revision, error) {
-	return s.writeSingleKey(ctx, "Delete", DeleteKey, key, nil, opts)
+	return writeSingleKey(ctx, s, "Delete", DeleteKey, key, nil, opts)
 }
 
 // writeSingleKey implements Put and Delete. call is the method's name, for errors.
-func (s *Store) writeSingleKey(ctx context.Context, call string, kind Kind, key string, value []byte, opts []WriteOption) (Revision, error) {
+func writeSingleKey(ctx context.Context, h host, call string, kind Kind, key string, value []byte, opts []WriteOption) (Revision, error) {
 	if bad := mvcc.CheckKey(key); bad != "" {
 		return 0, argumentError(call, "key", bad)
 	}
@@ -87,22 +87,35 @@ func (s *Store) writeSingleKey(ctx context.Context, call string, kind Kind, key 
 	if err != nil {
 		return 0, err
 	}
-	out, err := s.proposeTxn(ctx, &Txn{If: o.conds, Then: []Op{{Kind: kind, Key: key, Value: value, Lease: o.lease}}})
-	return out.Rev, err
+	out, err := h.commitWrite(ctx, &Txn{If: o.conds, Then: []Op{{Kind: kind, Key: key, Value: value, Lease: o.lease}}})
+	return out.rev, err
 }
 
 // DeleteRange deletes the keys of a range in one revision and returns their number. It refuses a Limit, and all options
 // except If. Errors: those of [Store.Put].
 func (s *Store) DeleteRange(ctx context.Context, r Range, opts ...WriteOption) (int, Revision, error) {
+	return deleteRange(ctx, s, r, opts)
+}
+
+func deleteRange(ctx context.Context, h host, r Range, opts []WriteOption) (int, Revision, error) {
 	o, err := collectWriteOptions("DeleteRange", "", false, opts)
 	if err != nil {
 		return 0, 0, err
 	}
-	out, err := s.proposeTxn(ctx, &Txn{If: o.conds, Then: []Op{{Kind: DeleteKey, Range: &r}}})
-	if err != nil {
-		return 0, out.Rev, err
+	out, err := h.commitWrite(ctx, &Txn{If: o.conds, Then: []Op{{Kind: DeleteKey, Range: &r}}})
+	return out.deleted, out.rev, err
+}
+
+func (s *Store) commitWrite(ctx context.Context, t *Txn) (writeOutcome, error) {
+	out, err := s.proposeTxn(ctx, t)
+	w := writeOutcome{rev: out.Rev}
+	if err == nil {
+		only := &out.Res.Ops[0]
+		if w.deleted = only.Count; only.Txn != nil && !only.Txn.Succeeded {
+			w.failedCond = only.Txn.FailedCond + 1
+		}
 	}
-	return out.Res.Ops[0].Count, out.Rev, nil
+	return w, err
 }
 
 // Txn runs a transaction. A failed condition is reported in Succeeded, not as an error.

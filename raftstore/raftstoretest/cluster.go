@@ -178,6 +178,18 @@ func (c *Cluster) Stores() []*raftstore.Store {
 	return out
 }
 
+// Addr returns a node's address, for a client's Servers.
+func (c *Cluster) Addr(name string) string {
+	m := c.memberNamed(name)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return fmt.Sprintf("%s:%d", m.host.Addr(), m.port)
+}
+
+// Network returns the network of a host that is not a node, for a client. [Cluster.Partition], [Cluster.Cut] and [Cluster.Delay]
+// accept its name.
+func (c *Cluster) Network(name string) clusterparts.Network { return c.net.Host(name) }
+
 // Disk returns a node's disk, or nil with [OnDisk].
 func (c *Cluster) Disk(name string) *disk.Disk {
 	m := c.memberNamed(name)

@@ -12,7 +12,7 @@ import (
 // changing returns a table in a fake store for the conformance test to modify.
 func changing() (*fake, *Table[int], watchtest.Producing[int]) {
 	f := newFake()
-	tab := newTable[int](f, "/n/")
+	tab := NewOn[int](f, "/n/")
 	return f, tab, watchtest.Producing[int]{
 		N:      func(n int) int { return n },
 		Set:    func(i, n int) { f.Put(context.Background(), "/n/"+watchtest.Key(i), fmt.Append(nil, n)) },

@@ -178,7 +178,7 @@ func TestReconcileAlso(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			f := newFake()
-			pods, nodes := newTable[pod](f, "/pods/", byNode), newTable[string](f, "/nodes/")
+			pods, nodes := NewOn[pod](f, "/pods/", byNode), NewOn[string](f, "/nodes/")
 			c := must[*Cache[pod]](t)(OpenCache(t.Context(), pods))
 			defer c.Close()
 			ctx, cancel := context.WithCancel(t.Context())
@@ -255,7 +255,7 @@ func TestReconcileAlso(t *testing.T) {
 func TestMapped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
-		tab := newTable[string](f, "/t/")
+		tab := NewOn[string](f, "/t/")
 		var mu sync.Mutex
 		var due []string
 		ctx, cancel := context.WithCancel(t.Context())

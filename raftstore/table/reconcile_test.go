@@ -27,7 +27,7 @@ type reconcileRun struct {
 func reconcile(t *testing.T, cfg ReconcileConfig, f func(ctx context.Context, c *Cache[pod], key string) (time.Duration, error)) *reconcileRun {
 	t.Helper()
 	r := &reconcileRun{f: newFake(), done: make(chan error, 1)}
-	r.table = newTable(r.f, "/pods/", byNode)
+	r.table = NewOn(r.f, "/pods/", byNode)
 	r.cache = must[*Cache[pod]](t)(OpenCache(t.Context(), r.table))
 	ctx, cancel := context.WithCancel(t.Context())
 	r.cancel = cancel

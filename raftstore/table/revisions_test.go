@@ -136,7 +136,7 @@ func TestTx(t *testing.T) {
 // A panic in a codec is treated as a decoding error.
 func TestCodecPanics(t *testing.T) {
 	f := newFake()
-	tab := newTable[pod](f, "/pods/")
+	tab := NewOn[pod](f, "/pods/")
 	tab.Codec.Decode = func(b []byte, p *pod) error { p.Image = string(b[2]); return nil }
 	tab.Codec.Encode = func(p pod) ([]byte, error) { return []byte(p.Image), nil }
 	f.Put(t.Context(), "/pods/a", []byte("ab"))
@@ -159,7 +159,7 @@ func TestCodecPanics(t *testing.T) {
 func TestIndexPanics(t *testing.T) {
 	type room struct{ Owner *string }
 	f, ann := newFake(), "ann"
-	tab := newTable(f, "/rooms/",
+	tab := NewOn(f, "/rooms/",
 		Index[room]{"owner", func(r room) []string { return []string{*r.Owner} }}, Index[room]{"all", func(room) []string { return []string{""} }})
 	var log bytes.Buffer
 	tab.Logger = slog.New(slog.NewTextHandler(&log, nil))
@@ -177,7 +177,7 @@ func TestIndexPanics(t *testing.T) {
 
 // TestAlsoPanics checks that a panic in Also stops Reconcile and not the process.
 func TestAlsoPanics(t *testing.T) {
-	tab := newTable[string](newFake(), "/x/")
+	tab := NewOn[string](newFake(), "/x/")
 	tab.Put(t.Context(), "a", "")
 	c := must[*Cache[string]](t)(OpenCache(t.Context(), tab))
 	defer c.Close()

@@ -17,8 +17,8 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// store is what a table needs of a raftstore.Store.
-type store interface {
+// Store is what a table needs of a [raftstore.Store], or of a client in package client.
+type Store interface {
 	Get(ctx context.Context, key string, opts ...raftstore.ReadOption) (raftstore.KV, error)
 	Range(ctx context.Context, r raftstore.Range, opts ...raftstore.ReadOption) iter.Seq2[raftstore.KV, error]
 	Put(ctx context.Context, key string, value []byte, opts ...raftstore.WriteOption) (raftstore.Revision, error)
@@ -78,7 +78,7 @@ type Table[T any] struct {
 	// slices of v hold, since the caller owns them. With Admit, Put and Delete read the row first. Default: none.
 	Admit func(tx *raftstore.Tx, key string, old, v *T) error
 
-	store   store
+	store   Store
 	prefix  string
 	indexes []Index[T]
 	err     error // set if New's arguments were invalid
@@ -97,10 +97,11 @@ type Stats struct {
 // New returns the table of the keys that begin with prefix, which must end in "/". The indexes apply to its caches. If an
 // argument is invalid, every method returns a *clusterparts.FieldError.
 func New[T any](s *raftstore.Store, prefix string, indexes ...Index[T]) *Table[T] {
-	return newTable(s, prefix, indexes...)
+	return NewOn(s, prefix, indexes...)
 }
 
-func newTable[T any](s store, prefix string, indexes ...Index[T]) *Table[T] {
+// NewOn is [New] for any [Store], such as a client.
+func NewOn[T any](s Store, prefix string, indexes ...Index[T]) *Table[T] {
 	t := &Table[T]{store: s, prefix: prefix, indexes: indexes, undecodable: map[string]raftstore.Revision{}}
 	errs := validation.FieldErrors{Object: "table.New"}
 	if !strings.HasSuffix(prefix, "/") {

@@ -51,7 +51,7 @@ func TestTable(t *testing.T) {
 	f := newFake()
 	ctx := t.Context()
 	var logged bytes.Buffer
-	pods := newTable(f, "/pods/", byNode)
+	pods := NewOn(f, "/pods/", byNode)
 	pods.Logger = slog.New(slog.NewTextHandler(&logged, nil))
 	rev := must[raftstore.Revision](t)
 
@@ -110,7 +110,7 @@ func TestTable(t *testing.T) {
 func TestRefuses(t *testing.T) {
 	ctx := t.Context()
 	fe := (*clusterparts.FieldError)(nil)
-	bad := newTable(newFake(), "pods", Index[pod]{}, byNode, byNode)
+	bad := NewOn(newFake(), "pods", Index[pod]{}, byNode, byNode)
 	if _, err := bad.Get(ctx, "a"); !errors.As(err, &fe) {
 		t.Error(err)
 	}
@@ -132,7 +132,7 @@ func TestRefuses(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	good := newTable[func()](newFake(), "/x/")
+	good := NewOn[func()](newFake(), "/x/")
 	if _, err := good.Delete(ctx, ""); !errors.As(err, &fe) {
 		t.Error(err)
 	}
@@ -143,7 +143,7 @@ func TestRefuses(t *testing.T) {
 
 func TestCodec(t *testing.T) {
 	f := newFake()
-	n := newTable[int](f, "/n/")
+	n := NewOn[int](f, "/n/")
 	n.Codec = Codec[int]{
 		Encode: func(i int) ([]byte, error) { return strconv.AppendInt(nil, int64(i), 10), nil },
 		Decode: func(b []byte, i *int) (err error) { *i, err = strconv.Atoi(string(b)); return err },
@@ -198,7 +198,7 @@ func TestWatchKeepsTheLastGoodValue(t *testing.T) {
 		f := newFake()
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
-		pods := newTable[pod](f, "/pods/")
+		pods := NewOn[pod](f, "/pods/")
 		rev := must[raftstore.Revision](t)
 		rev(pods.Put(ctx, "a", pod{Image: "1"}))
 		rev(f.Put(ctx, "/pods/never", []byte("no")))
@@ -253,7 +253,7 @@ func TestCache(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFake()
 		ctx := t.Context()
-		pods := newTable(f, "/pods/", byNode, byTag)
+		pods := NewOn(f, "/pods/", byNode, byTag)
 		rev := must[raftstore.Revision](t)
 		rev(pods.Put(ctx, "b", pod{Node: "n1", Tags: []string{"x", "y", "x"}}))
 		rev(pods.Put(ctx, "a", pod{Node: "n1", Tags: []string{"y"}}))
@@ -334,7 +334,7 @@ func TestCache(t *testing.T) {
 
 func TestCacheOpenAndClose(t *testing.T) {
 	f := newFake()
-	pods := newTable[pod](f, "/pods/")
+	pods := NewOn[pod](f, "/pods/")
 	c := must[*Cache[pod]](t)(OpenCache(t.Context(), pods))
 	for range 2 {
 		if err := c.Close(); err != nil {
@@ -370,7 +370,7 @@ func TestCacheAgainstModel(t *testing.T) {
 			rng := rand.New(rand.NewSource(int64(seed)))
 			f := newFake()
 			ctx, cancel := context.WithCancel(t.Context())
-			pods := newTable(f, "/pods/", byNode, byTag)
+			pods := NewOn(f, "/pods/", byNode, byTag)
 			want := map[string]pod{}
 			c := must[*Cache[pod]](t)(OpenCache(ctx, pods))
 			w := newFollower[pod]()

@@ -16,11 +16,13 @@ import (
 type Rule struct {
 	Name        string
 	Read, Write []string
+	ClientOnly  bool
 }
 
 // Rules holds the permissions of all names. A name without a rule has no access. The zero value permits everything.
 type Rules struct {
-	byName map[string]access
+	byName     map[string]access
+	clientOnly map[string]bool
 }
 
 // access holds one name's permissions as sorted, disjoint spans.
@@ -31,8 +33,9 @@ func New(rules []Rule) Rules {
 	if rules == nil {
 		return Rules{}
 	}
-	by := map[string]access{}
+	by, clientOnly := map[string]access{}, map[string]bool{}
 	for _, r := range rules {
+		clientOnly[r.Name] = clientOnly[r.Name] || r.ClientOnly
 		a := by[r.Name]
 		for _, p := range r.Write {
 			a.write = append(a.write, mvcc.PrefixSpan(p))
@@ -46,7 +49,22 @@ func New(rules []Rule) Rules {
 	for name, a := range by {
 		by[name] = access{mergeSpans(a.read), mergeSpans(a.write)}
 	}
-	return Rules{by}
+	return Rules{by, clientOnly}
+}
+
+// MayBeNode reports whether a certificate with these names may be that of a node.
+func (r Rules) MayBeNode(names []string) bool {
+	return !slices.ContainsFunc(names, func(name string) bool { return r.clientOnly[name] })
+}
+
+// CanWriteAny reports whether one of the names may write some key.
+func (r Rules) CanWriteAny(names []string) bool {
+	return r.byName == nil || slices.ContainsFunc(names, func(name string) bool { return len(r.byName[name].write) > 0 })
+}
+
+// Knows reports whether there is a rule for one of the names, or no rules at all.
+func (r Rules) Knows(names []string) bool {
+	return r.byName == nil || slices.ContainsFunc(names, func(name string) bool { _, ok := r.byName[name]; return ok })
 }
 
 // mergeSpans joins overlapping and adjacent spans, so that a span covered by their union is covered by one of them.

@@ -139,13 +139,13 @@ func TestRules(t *testing.T) {
 				want = want && may(k, false)
 			}
 			if got := r.CheckTxn(names, x, false) == ""; got != want {
-				t.Fatalf("seed %d: rules %q, names %q, %+v: writing is permitted: %v, want %v", seed, rules, names, x, got, want)
+				t.Fatalf("seed %d: rules %+v, names %q, %+v: writing is permitted: %v, want %v", seed, rules, names, x, got, want)
 			}
 			for k := range read {
 				want = want && may(k, true)
 			}
 			if got := r.CheckTxn(names, x, true) == ""; got != want {
-				t.Fatalf("seed %d: rules %q, names %q, %+v: is permitted: %v, want %v", seed, rules, names, x, got, want)
+				t.Fatalf("seed %d: rules %+v, names %q, %+v: is permitted: %v, want %v", seed, rules, names, x, got, want)
 			}
 			if want {
 				granted++
@@ -156,7 +156,7 @@ func TestRules(t *testing.T) {
 		for _, name := range names {
 			all := slices.ContainsFunc(rules, func(r Rule) bool { return r.Name == name && slices.Contains(r.Write, "") })
 			if r.CanWriteAll(name) != all {
-				t.Fatalf("seed %d: rules %q: %q may write all: %v, want %v", seed, rules, name, r.CanWriteAll(name), all)
+				t.Fatalf("seed %d: rules %+v: %q may write all: %v, want %v", seed, rules, name, r.CanWriteAll(name), all)
 			}
 		}
 	}

@@ -477,7 +477,7 @@ func BenchmarkPromotion(b *testing.B) {
 func TestManyDueAtOnce(t *testing.T) {
 	var b Renewer[int]
 	now := time.Now()
-	const n = 3*maxRenewalsPerMessage + 1
+	const n = 3*MaxRenewalsPerMessage + 1
 	for i := range int64(n) {
 		b.Add(math.MaxInt64-i, time.Minute, now, 0)
 	}

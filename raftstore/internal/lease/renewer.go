@@ -67,17 +67,17 @@ func (b *Renewer[H]) TakeExpired(now time.Time) (expired []H, next time.Time) {
 	}
 }
 
-// maxRenewalsPerMessage bounds a message to the leader. After a time without a leader, all leases of a node are due at once.
-const maxRenewalsPerMessage = 1 << 16
+// MaxRenewalsPerMessage bounds a message to the leader. After a time without a leader, all leases of a node are due at once.
+const MaxRenewalsPerMessage = 1 << 16
 
 // DueRenewals returns keep-alive requests for the leases that have used up a third of their TTL. A lease is returned again
-// every retry until it is renewed. Leases beyond maxRenewalsPerMessage are left for the next call.
+// every retry until it is renewed. Leases beyond MaxRenewalsPerMessage are left for the next call.
 func (b *Renewer[H]) DueRenewals(now time.Time, retry time.Duration) (requests []Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for {
 		id, at, ok := b.renewals.First()
-		if !ok || now.Before(at) || len(requests) == maxRenewalsPerMessage {
+		if !ok || now.Before(at) || len(requests) == MaxRenewalsPerMessage {
 			return requests
 		}
 		b.renewals.Set(id, now.Add(max(retry, 1)))

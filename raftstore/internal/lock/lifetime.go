@@ -1,35 +1,36 @@
 package lock
 
-import "sync"
+import (
+	"context"
+	"errors"
+)
 
-// Lifetime records that a lock or lease has ended, and why. It is safe for concurrent use.
+// Lifetime records that a lock or lease has ended, and why. It is a context that ends then. It is safe for concurrent use.
 type Lifetime struct {
-	done chan struct{}
-	mu   sync.Mutex
-	err  error
+	context.Context
+	cancel context.CancelCauseFunc
 }
+
+var errEndedWell = errors.New("ended on purpose")
 
 // NewLifetime returns a Lifetime that has not ended.
-func NewLifetime() *Lifetime { return &Lifetime{done: make(chan struct{})} }
-
-// End ends the lifetime with err. Only the first call has an effect.
-func (e *Lifetime) End(err error) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	select {
-	case <-e.done:
-	default:
-		e.err = err
-		close(e.done)
-	}
+func NewLifetime() *Lifetime {
+	ctx, cancel := context.WithCancelCause(context.Background())
+	return &Lifetime{ctx, cancel}
 }
 
-// Done returns a channel that End closes.
-func (e *Lifetime) Done() <-chan struct{} { return e.done }
+// End ends the lifetime for a reason, which may be nil. Only the first call has an effect.
+func (l *Lifetime) End(reason error) {
+	if reason == nil {
+		reason = errEndedWell
+	}
+	l.cancel(reason)
+}
 
-// Err returns the error given to End, or nil before End.
-func (e *Lifetime) Err() error {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	return e.err
+// Reason returns what was given to End, or nil before End.
+func (l *Lifetime) Reason() error {
+	if reason := context.Cause(l); !errors.Is(reason, errEndedWell) {
+		return reason
+	}
+	return nil
 }

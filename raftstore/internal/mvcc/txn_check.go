@@ -1,6 +1,10 @@
 package mvcc
 
-import "strconv"
+import (
+	"fmt"
+	"slices"
+	"strconv"
+)
 
 // CheckKey returns why key is invalid, or "" if it is valid.
 func CheckKey(key string) string {
@@ -99,23 +103,33 @@ func checkOps(ops []Op, path string, parts *int, bad func(path, reason string)) 
 	return w
 }
 
-// reportOverlaps reports each key that both w and o write.
+// reportOverlaps reports the first key that both w and o write. Reporting all could take gigabytes for a request of 100 KB.
 func (w *writeSet) reportOverlaps(o writeSet, path string, bad func(path, reason string)) {
+	var first, format string
+	found := func(key, why string) {
+		if format == "" || key < first {
+			first, format = key, why
+		}
+	}
 	for k := range o.puts {
 		if w.puts[k] {
-			bad(path, "writes key "+strconv.Quote(k)+" a second time")
-		}
-		for _, d := range w.dels {
-			if d.Contains(k) {
-				bad(path, "puts key "+strconv.Quote(k)+", which the transaction deletes")
-			}
+			found(k, "writes key %.200q a second time")
+		} else if w.deletes(k) {
+			found(k, "puts key %.200q, which the transaction deletes")
 		}
 	}
-	for _, d := range o.dels {
+	if len(o.dels) > 0 {
 		for k := range w.puts {
-			if d.Contains(k) {
-				bad(path, "deletes key "+strconv.Quote(k)+", which the transaction puts")
+			if o.deletes(k) {
+				found(k, "deletes key %.200q, which the transaction puts")
 			}
 		}
 	}
+	if format != "" {
+		bad(path, fmt.Sprintf(format, first))
+	}
+}
+
+func (w *writeSet) deletes(key string) bool {
+	return slices.ContainsFunc(w.dels, func(s Span) bool { return s.Contains(key) })
 }

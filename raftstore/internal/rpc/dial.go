@@ -79,14 +79,8 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 		e.recordConnOutcome("to "+addr, err)
 		return nil, err
 	}
-	disableNagle(nc)
-	if e.cfg.TLS != nil {
-		cfg, err := certs.Dialling(e.cfg.TLS, nc, to.Name())
-		if err != nil {
-			_ = nc.Close()
-			return nil, fmt.Errorf("rpc: TLS configuration: %w", err)
-		}
-		nc = tls.Client(nc, cfg)
+	if nc, err = prepareOutbound(nc, e.cfg.TLS, to.Name()); err != nil {
+		return nil, err
 	}
 	c := e.registerConn(nc)
 	if c == nil {
@@ -106,6 +100,20 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 	e.SetPeerAddress(peer.id, peer.addr)
 	c.peer = peer.id
 	return c, nil
+}
+
+// prepareOutbound adds TLS, if there is a configuration, to a new connection. On error it closes the connection.
+func prepareOutbound(nc net.Conn, base *tls.Config, nodeName string) (net.Conn, error) {
+	disableNagle(nc)
+	if base == nil {
+		return nc, nil
+	}
+	cfg, err := certs.Dialling(base, nc, nodeName)
+	if err != nil {
+		_ = nc.Close()
+		return nil, fmt.Errorf("rpc: TLS configuration: %w", err)
+	}
+	return tls.Client(nc, cfg), nil
 }
 
 func disableNagle(nc net.Conn) {

@@ -1,5 +1,5 @@
-// Package rpc connects the nodes of a store. One port carries both Raft's connections and the store's own calls, and each
-// connection begins with a hello that identifies both nodes.
+// Package rpc connects the nodes of a store, and its clients. One port carries Raft's connections, the store's own calls and the
+// clients' sessions. Each connection begins with a hello that says which of them it is.
 package rpc
 
 import (
@@ -17,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// Config configures an Endpoint. TLS, Advertise, MayVote, IsRaftStuck and OnRaftConnClosed are optional.
+// Config configures an Endpoint. TLS, Advertise, MayVote, MayBeNode, IsRaftStuck and OnRaftConnClosed are optional.
 type Config struct {
 	Network   clusterparts.Network
 	TLS       *tls.Config
@@ -31,6 +31,11 @@ type Config struct {
 	IsRaftStuck      func() bool                      // while true, new inbound Raft connections are closed
 	OnRaftConnClosed func(datadir.NodeID)             // an inbound Raft connection from that node has ended
 	Handle           func(c Request, reply ReplyFunc) // must not block for long
+
+	MayBeNode   func(certificateNames []string) bool  // nil allows all
+	AdmitClient func(certificateNames []string) error // nil: there are no clients
+	// ServeClient runs on a goroutine of its own, and returns the last message of the reply.
+	ServeClient func(context.Context, *ServerCall) []byte
 
 	Timeout     time.Duration // for a dial including the hello; calls get twice as long
 	RedialDelay time.Duration // pause after a failed dial
@@ -57,6 +62,8 @@ type Endpoint struct {
 	unidentified  []*conn                   // inbound connections before their hello, oldest first
 	peerAddrs     map[datadir.NodeID]string // advertised addresses
 	clients       map[string]*Client
+	sessions      map[*serverSession]struct{}
+	isDismissing  bool
 	refused       Refusals
 	warnedAt      map[string]time.Time   // last warning, by reason, direction and host
 	backoffs      map[string]dialBackoff // by node ID and address
@@ -83,7 +90,7 @@ func Listen(cfg Config) (*Endpoint, error) {
 		cfg: cfg, stop: make(chan struct{}), open: map[*conn]struct{}{},
 		peerAddrs: map[datadir.NodeID]string{}, clients: map[string]*Client{},
 		warnedAt: map[string]time.Time{}, backoffs: map[string]dialBackoff{},
-		failures: map[string]connFailure{}, seeds: map[string]*resolvedSeed{},
+		failures: map[string]connFailure{}, seeds: map[string]*resolvedSeed{}, sessions: map[*serverSession]struct{}{},
 	}
 	e.raft = &StreamLayer{endpoint: e, accepted: make(chan *raftConn), closed: make(chan struct{})}
 	e.ctx, e.cancel = context.WithCancel(context.Background())
@@ -154,11 +161,11 @@ func (e *Endpoint) goUnlessDisconnected(f func()) bool {
 	return !e.disconnected
 }
 
-// Connections returns the number of open connections.
+// Connections returns the number of open connections, without those of clients.
 func (e *Endpoint) Connections() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return len(e.open)
+	return max(len(e.open)-len(e.sessions), 0) // a session outlasts its connection for a moment
 }
 
 // SetPeerAddress records the address that a node advertises.
@@ -183,7 +190,7 @@ func (e *Endpoint) PeerAddress(id datadir.NodeID) string {
 // conn is a connection that the Endpoint tracks until it is closed.
 type conn struct {
 	net.Conn
-	endpoint *Endpoint
+	endpoint *Endpoint      // nil in a client
 	peer     datadir.NodeID // set on outbound connections
 	once     sync.Once
 	err      error
@@ -191,9 +198,11 @@ type conn struct {
 
 func (c *conn) Close() error {
 	c.once.Do(func() {
-		c.endpoint.mu.Lock()
-		delete(c.endpoint.open, c)
-		c.endpoint.mu.Unlock()
+		if c.endpoint != nil {
+			c.endpoint.mu.Lock()
+			delete(c.endpoint.open, c)
+			c.endpoint.mu.Unlock()
+		}
 		c.err = c.Conn.Close()
 	})
 	return c.err

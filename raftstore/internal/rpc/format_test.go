@@ -31,7 +31,7 @@ func TestGolden(t *testing.T) {
 	if !bytes.Equal(got, want) {
 		t.Error("nodes talk in another way: raise the version, and keep talking this one")
 	}
-	if back, err := decodeHello(h.encodeBody()); err != nil || back != h {
+	if back, err := decodeHello(h.encodeBody(), true); err != nil || back != h {
 		t.Errorf("%+v, %v", back, err)
 	}
 	// The lower of the two versions is negotiated.

@@ -14,17 +14,18 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
-// The dialer sends a hello and receives a reply. After that the connection carries either Raft's protocol or calls.
+// The dialer sends a hello and receives a reply. After that the connection carries Raft's protocol, calls or a session.
 //
 //	byte purpose | magic | uint16 lowest, uint16 highest version | uint16 length | body
 //	byte code | uint16 version | uint16 length | body
 //
 // The hello's body has the cluster's name and ID, the sender's ID and address, and the ID that it expects to reach. The
 // reply's body has the same fields, or an error text if the code is not helloOK. If only one side uses TLS, the refusal is
-// sent in plain text, so that both sides can report the cause.
+// sent in plain text, so that both sides can report the cause. A client has only the cluster's name.
 const (
-	purposeRaft = 'R'
-	purposeCall = 'C'
+	purposeRaft   = 'R'
+	purposeCall   = 'C'
+	purposeClient = 'S'
 
 	magic      = "cpraft\r\n"
 	versionMin = 1
@@ -35,7 +36,7 @@ const (
 	helloCluster   = 2
 	helloWrongNode = 3 // the dialer expected another node
 	helloCert      = 4 // the certificate belongs to another node
-	helloDenied    = 5 // the dialer may not open Raft connections
+	helloDenied    = 5 // the dialer may not open such connections
 
 	helloTimeout = 5 * time.Second
 	maxHello     = 4096
@@ -86,12 +87,12 @@ func (h *hello) encodeBody() []byte {
 	return codec.AppendString(b, string(h.to))
 }
 
-func decodeHello(b []byte) (hello, error) {
+func decodeHello(b []byte, isFromNode bool) (hello, error) {
 	d := &codec.Decoder{B: b}
 	h := hello{clusterName: d.Text()}
 	copy(h.cluster[:], d.Bytes(16))
 	h.id, h.addr, h.to = datadir.NodeID(d.Text()), d.Text(), datadir.NodeID(d.Text())
-	if d.Err == nil && !h.id.Valid() {
+	if d.Err == nil && isFromNode && !h.id.Valid() {
 		d.Fail()
 	}
 	return h, d.End()
@@ -102,11 +103,23 @@ func (e *Endpoint) localHello(to datadir.NodeID) hello {
 	return hello{clusterName: e.cfg.Cluster, cluster: i.Cluster, id: i.ID, addr: e.cfg.Advertise, to: to}
 }
 
-func (e *Endpoint) sendHello(ctx context.Context, c *conn, purpose byte, to datadir.NodeID) (peer hello, err error) {
+func (e *Endpoint) sendHello(ctx context.Context, c *conn, purpose byte, to datadir.NodeID) (hello, error) {
+	peer, err := exchangeHellos(ctx, c, purpose, e.localHello(to), e.cfg.TLS)
+	if err == nil && !e.mayBeNode(c) {
+		err = fmt.Errorf("%w: %s may only be a client", ErrDenied, peer.id.Name())
+	}
+	return peer, err
+}
+
+func (e *Endpoint) mayBeNode(c *conn) bool {
+	return e.cfg.MayBeNode == nil || e.cfg.MayBeNode(c.certificateNames())
+}
+
+// exchangeHellos is the dialer's side. It returns the hello of the node that it has reached.
+func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *tls.Config) (peer hello, err error) {
 	if err := c.handshakeTLS(ctx); err != nil {
 		return peer, err
 	}
-	me := e.localHello(to)
 	body := me.encodeBody()
 	b := append([]byte{purpose}, magic...)
 	b = binary.LittleEndian.AppendUint16(b, versionMin)
@@ -130,13 +143,13 @@ func (e *Endpoint) sendHello(ctx context.Context, c *conn, purpose byte, to data
 	if head[0] != helloOK {
 		return peer, &RefusedError{head[0], string(body)}
 	}
-	if peer, err = decodeHello(body); err != nil {
+	if peer, err = decodeHello(body, true); err != nil {
 		return peer, err
 	}
-	if to != "" && peer.id != to {
-		return peer, fmt.Errorf("rpc: %s answers where %s was expected", peer.id, to)
+	if me.to != "" && peer.id != me.to {
+		return peer, fmt.Errorf("rpc: %s answers where %s was expected", peer.id, me.to)
 	}
-	return peer, e.verifyPeerName(c, peer.id)
+	return peer, c.verifyPeerName(cfg, peer.id)
 }
 
 func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
@@ -160,7 +173,7 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 		_, _ = c.Write(encodeHelloReply(helloCert, versionMax, "")) // the TLS client sees that this is not TLS
 		return 0, peer, fmt.Errorf("%w: the other side speaks TLS, which this node does not", ErrCertificate)
 	}
-	if string(head[1:1+len(magic)]) != magic || purpose != purposeRaft && purpose != purposeCall {
+	if string(head[1:1+len(magic)]) != magic || purpose != purposeRaft && purpose != purposeCall && (purpose != purposeClient || e.cfg.AdmitClient == nil) {
 		return 0, peer, errors.New("rpc: not a raftstore connection") // other protocols get no reply
 	}
 	rest := head[1+len(magic):]
@@ -184,14 +197,25 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	if high < versionMin || low > versionMax {
 		return refuse(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d", low, high, versionMin, versionMax)
 	}
-	if peer, err = decodeHello(body); err != nil {
+	if peer, err = decodeHello(body, purpose != purposeClient); err != nil {
 		return 0, peer, err
 	}
 	me := e.localHello(peer.id)
-	if err := e.verifyPeerName(c, peer.id); err != nil {
+	if purpose == purposeClient {
+		peer.id = ""
+	}
+	if err := c.verifyPeerName(e.cfg.TLS, peer.id); err != nil {
 		return refuse(helloCert, "%v", err)
 	}
 	switch {
+	case purpose == purposeClient && peer.clusterName != me.clusterName:
+		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q", peer.clusterName, me.id.Name(), me.clusterName)
+	case purpose == purposeClient:
+		if err := e.cfg.AdmitClient(c.certificateNames()); err != nil {
+			return refuse(helloDenied, "%v", err)
+		}
+	case !e.mayBeNode(c):
+		return refuse(helloDenied, "%s may only be a client", peer.id.Name())
 	case peer.clusterName != me.clusterName:
 		return refuse(helloCluster, "%s belongs to cluster %q, and %s to %q", peer.id.Name(), peer.clusterName, me.id.Name(), me.clusterName)
 	case purpose == purposeRaft && me.cluster.IsZero():

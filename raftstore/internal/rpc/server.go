@@ -63,7 +63,7 @@ func (e *Endpoint) untrackUnidentified(c *conn) {
 	e.mu.Unlock()
 }
 
-// handleInbound answers the hello, and then serves calls, passes the connection to Raft, or closes it.
+// handleInbound answers the hello, and then serves calls or a client, passes the connection to Raft, or closes it.
 func (e *Endpoint) handleInbound(c *conn) {
 	_ = c.SetDeadline(time.Now().Add(helloTimeout))
 	purpose, peer, err := e.receiveHello(c)
@@ -71,6 +71,10 @@ func (e *Endpoint) handleInbound(c *conn) {
 	if err != nil {
 		c.closeAbruptly()
 		e.recordFailedHello("in", c.RemoteAddr().String(), err)
+		return
+	}
+	if purpose == purposeClient {
+		e.serveSession(c)
 		return
 	}
 	if e.Connections() > maxOpen {

@@ -39,18 +39,19 @@ func (c *conn) certificateNames() []string {
 }
 
 // verifyPeerName checks that the peer's certificate has the node's name, or ServerName if all nodes share a certificate.
-func (e *Endpoint) verifyPeerName(c *conn, id datadir.NodeID) error {
+// A client has no ID, and is known by its certificate alone.
+func (c *conn) verifyPeerName(cfg *tls.Config, id datadir.NodeID) error {
 	t, ok := c.Conn.(*tls.Conn)
 	if !ok {
 		return nil
 	}
-	if all := e.cfg.TLS.ServerName; all != "" {
+	if all := cfg.ServerName; all != "" {
 		if err := t.ConnectionState().PeerCertificates[0].VerifyHostname(all); err != nil {
 			return fmt.Errorf("%w: %w", ErrCertificate, err)
 		}
 		return nil
 	}
-	if names := c.certificateNames(); !slices.Contains(names, id.Name()) {
+	if names := c.certificateNames(); id != "" && !slices.Contains(names, id.Name()) {
 		return fmt.Errorf("%w: %s presents the certificate of %q", ErrCertificate, id, names)
 	}
 	return nil

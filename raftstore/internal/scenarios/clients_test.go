@@ -26,6 +26,8 @@ type run struct {
 	c    *raftstoretest.Cluster
 	stop context.Context
 
+	outsiders map[string]store
+
 	leaseMu sync.Mutex
 	leaseNo map[raftstore.LeaseID]int
 	granted int
@@ -55,7 +57,7 @@ func keyNumber(key string) int {
 }
 
 // recordOperation runs f and adds its request and response to the history.
-func (r *run) recordOperation(client int, s *raftstore.Store, in request, f func(*request) (answer, error)) error {
+func (r *run) recordOperation(client int, s store, in request, f func(*request) (answer, error)) error {
 	in.Node = s.Stats().Name
 	call := r.clock.Add(1)
 	out, err := f(&in)
@@ -93,7 +95,7 @@ func (r *run) recordOperation(client int, s *raftstore.Store, in request, f func
 	return err
 }
 
-// client does random operations through random nodes until the run stops.
+// client does random operations through random nodes and outsiders until the run stops.
 type client struct {
 	*run
 	id    int
@@ -119,8 +121,7 @@ func (c *client) twoKeys() (int, int) {
 
 func (c *client) loop() {
 	for c.stop.Err() == nil {
-		names := c.c.Names()
-		s := c.c.Node(names[c.rng.Intn(len(names))])
+		s := c.pickStore(c.rng)
 		if s == nil {
 			time.Sleep(5 * time.Millisecond)
 			continue
@@ -136,7 +137,7 @@ func (c *client) loop() {
 	}
 }
 
-func (c *client) runRandomOperation(ctx context.Context, s *raftstore.Store) error {
+func (c *client) runRandomOperation(ctx context.Context, s store) error {
 	switch k := c.rng.Intn(100); {
 	case k < 20:
 		return c.get(ctx, s)
@@ -182,7 +183,7 @@ func (c *client) runRandomOperation(ctx context.Context, s *raftstore.Store) err
 }
 
 // compactHistory saves the states that it is about to discard, and compacts.
-func (c *client) compactHistory(ctx context.Context, s *raftstore.Store) error {
+func (c *client) compactHistory(ctx context.Context, s store) error {
 	if !c.compact.TryLock() { // blocking on a Mutex would stall virtual time
 		return c.get(ctx, s)
 	}
@@ -213,7 +214,7 @@ func deletes(a, b int) (out []write) {
 	return out
 }
 
-func (c *client) read(ctx context.Context, s *raftstore.Store, key int) (cell, error) {
+func (c *client) read(ctx context.Context, s store, key int) (cell, error) {
 	kv, err := s.Get(ctx, keyName(key))
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return cell{}, nil
@@ -224,7 +225,7 @@ func (c *client) read(ctx context.Context, s *raftstore.Store, key int) (cell, e
 	return c.cell(kv), nil
 }
 
-func (c *client) get(ctx context.Context, s *raftstore.Store) error {
+func (c *client) get(ctx context.Context, s store) error {
 	key := c.key()
 	return c.recordOperation(c.id, s, request{Kind: txn, Say: "Get", Read: []int{key}}, func(*request) (answer, error) {
 		have, err := c.read(ctx, s, key)
@@ -232,7 +233,7 @@ func (c *client) get(ctx context.Context, s *raftstore.Store) error {
 	})
 }
 
-func (c *client) put(ctx context.Context, s *raftstore.Store) error {
+func (c *client) put(ctx context.Context, s store) error {
 	w := write{Key: c.key(), Val: c.value()}
 	return c.recordOperation(c.id, s, request{Kind: txn, Say: "Put", Then: []write{w}}, func(*request) (answer, error) {
 		rev, err := s.Put(ctx, keyName(w.Key), []byte(strconv.Itoa(w.Val)))
@@ -244,7 +245,7 @@ func (c *client) put(ctx context.Context, s *raftstore.Store) error {
 }
 
 // cas reads a key and writes it if its value, or its revision, is unchanged.
-func (c *client) cas(ctx context.Context, s *raftstore.Store) error {
+func (c *client) cas(ctx context.Context, s store) error {
 	w := write{Key: c.key(), Val: c.value()}
 	have, err := c.read(ctx, s, w.Key)
 	if err != nil {
@@ -263,7 +264,7 @@ func (c *client) cas(ctx context.Context, s *raftstore.Store) error {
 }
 
 // txn reads two keys and writes them if one of them is unchanged.
-func (c *client) txn(ctx context.Context, s *raftstore.Store) error {
+func (c *client) txn(ctx context.Context, s store) error {
 	a, b := c.twoKeys()
 	have, err := c.read(ctx, s, a)
 	if err != nil {
@@ -303,7 +304,7 @@ func (c *client) txn(ctx context.Context, s *raftstore.Store) error {
 }
 
 // update reads two keys, or all, and writes one of them.
-func (c *client) update(ctx context.Context, s *raftstore.Store) error {
+func (c *client) update(ctx context.Context, s store) error {
 	a, b := c.twoKeys()
 	w := write{Key: b, Val: c.value()}
 	ranged := c.rng.Intn(3) == 0
@@ -340,7 +341,7 @@ func (c *client) update(ctx context.Context, s *raftstore.Store) error {
 	})
 }
 
-func (c *client) list(ctx context.Context, s *raftstore.Store) error {
+func (c *client) list(ctx context.Context, s store) error {
 	in := request{Kind: txn, Say: "Range", Read: []int{1, 2, 3, 4, 5}}
 	return c.recordOperation(c.id, s, in, func(*request) (answer, error) {
 		st, err := c.readAllKeys(ctx, s, all)
@@ -348,7 +349,7 @@ func (c *client) list(ctx context.Context, s *raftstore.Store) error {
 	})
 }
 
-func (r *run) readAllKeys(ctx context.Context, s *raftstore.Store, rg raftstore.Range, opts ...raftstore.ReadOption) (st [keys + 1]cell, err error) {
+func (r *run) readAllKeys(ctx context.Context, s store, rg raftstore.Range, opts ...raftstore.ReadOption) (st [keys + 1]cell, err error) {
 	for kv, err := range s.Range(ctx, rg, opts...) {
 		if err != nil {
 			return st, err
@@ -359,7 +360,7 @@ func (r *run) readAllKeys(ctx context.Context, s *raftstore.Store, rg raftstore.
 }
 
 // useLease does a lease operation: grant, attach a key, write fenced by that key, or revoke.
-func (c *client) useLease(ctx context.Context, s *raftstore.Store) error {
+func (c *client) useLease(ctx context.Context, s store) error {
 	if c.lease != nil {
 		select {
 		case <-c.lease.Done():
@@ -435,8 +436,7 @@ func (c *client) useLease(ctx context.Context, s *raftstore.Store) error {
 // locker acquires the lock, makes a fenced write and releases it. It checks mutual exclusion and that tokens increase.
 func (r *run) locker(rng *rand.Rand) {
 	for r.stop.Err() == nil {
-		names := r.c.Names()
-		s := r.c.Node(names[rng.Intn(len(names))])
+		s := r.pickStore(rng)
 		if s == nil {
 			time.Sleep(10 * time.Millisecond)
 			continue
@@ -451,7 +451,7 @@ func (r *run) locker(rng *rand.Rand) {
 	}
 }
 
-func (r *run) holdLock(ctx context.Context, h *raftstore.Held, s *raftstore.Store, rng *rand.Rand) {
+func (r *run) holdLock(ctx context.Context, h *raftstore.Held, s store, rng *rand.Rand) {
 	r.holdMu.Lock()
 	if r.holder != nil && !r.freed {
 		select {
@@ -491,7 +491,7 @@ func (r *run) holdLock(ctx context.Context, h *raftstore.Held, s *raftstore.Stor
 // watcher watches all keys on one node, again and again.
 func (r *run) watcher(name string, rng *rand.Rand) {
 	for r.stop.Err() == nil {
-		s := r.c.Node(name)
+		s := r.storeNamed(name)
 		if s == nil || s.Err() != nil {
 			time.Sleep(20 * time.Millisecond)
 			continue
@@ -599,9 +599,9 @@ func (r *run) followHistory(rng *rand.Rand) {
 // reader repeatedly reads all keys from one node's local replica.
 func (r *run) reader(name string) {
 	for r.stop.Err() == nil {
-		s := r.c.Node(name)
+		s := r.storeNamed(name)
 		l := localReads{Node: name}
-		for s != nil && s.Err() == nil && r.stop.Err() == nil && r.c.Node(name) == s {
+		for s != nil && s.Err() == nil && r.stop.Err() == nil && r.storeNamed(name) == s {
 			if st, err := r.readAllKeys(r.stop, s, all, raftstore.Local()); err == nil && (len(l.Reads) == 0 || l.Reads[len(l.Reads)-1] != st) {
 				l.Reads = append(l.Reads, st)
 			}

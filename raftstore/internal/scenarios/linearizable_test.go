@@ -252,7 +252,8 @@ func report(t *testing.T, all []verdict, n int) {
 		}
 	}
 	for _, k := range []string{"snapshots installed", "leases lost", "locks", "fenced writes", "fenced writes refused", "writes under a lock",
-		"learners promoted", "removed", "wiped nodes vote again", "compactions", "two leaders", "writes while there were two leaders", "resets", "transfers", "nodes that a disk stopped"} {
+		"learners promoted", "removed", "wiped nodes vote again", "compactions", "two leaders", "writes while there were two leaders", "resets", "transfers",
+		"moves of outsiders", "nodes that a disk stopped"} {
 		if extra[k] < n/50 {
 			t.Errorf("%q was met %d times only", k, extra[k])
 		}

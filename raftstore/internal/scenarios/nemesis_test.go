@@ -146,12 +146,12 @@ func (n *nemesis) split(string) {
 	names := n.c.Names()
 	n.rng.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 	k := 1 + n.rng.Intn(len(names)-1)
-	n.c.Partition(names[:k], names[k:])
+	n.partitionNodes(names[:k], names[k:])
 	n.sleepBetween(100, 1200)
 }
 
 func (n *nemesis) isolate(victim string) {
-	n.c.Partition([]string{victim}, n.others(victim))
+	n.partitionNodes([]string{victim}, n.others(victim))
 	n.sleepBetween(100, 1200)
 }
 
@@ -313,7 +313,7 @@ func (n *nemesis) allCrash(string) {
 // leftBehind isolates a node until the others have truncated the entries that it lacks, so that it needs a snapshot.
 func (n *nemesis) leftBehind(string) {
 	victim := n.c.Follower().Stats().Name
-	n.c.Partition([]string{victim}, n.others(victim))
+	n.partitionNodes([]string{victim}, n.others(victim))
 	pad := make([]byte, 500)
 	for range 60 {
 		ctx, cancel := context.WithTimeout(context.Background(), 500*time.Millisecond)

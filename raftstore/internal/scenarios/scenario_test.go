@@ -31,6 +31,7 @@ func runScenario(t *testing.T, seed int64, plan []fault) *history {
 		}))
 		ctx, cancel := context.WithCancel(context.Background())
 		r := &run{history: h, c: c, stop: ctx, leaseNo: map[raftstore.LeaseID]int{}}
+		defer r.openOutsiders(t)()
 		var wg sync.WaitGroup
 		over := func() { cancel(); wg.Wait() }
 		defer over() // if the cluster fails the test
@@ -38,10 +39,10 @@ func runScenario(t *testing.T, seed int64, plan []fault) *history {
 			cl := &client{run: r, id: id + 1, rng: rand.New(rand.NewSource(seed*100 + int64(id)))}
 			wg.Go(cl.loop)
 		}
-		for i, name := range c.Names() {
+		for i, name := range append(c.Names(), roamingOutsider) {
 			wg.Go(func() { r.watcher(name, rand.New(rand.NewSource(seed*100+50+int64(i)))) })
 		}
-		local := c.Names()[rng.Intn(nodes)]
+		local := append(c.Names(), roamingOutsider)[rng.Intn(nodes+1)]
 		wg.Go(func() { r.reader(local) })
 		wg.Go(func() { r.followHistory(rand.New(rand.NewSource(seed*100 + 80))) })
 		lock := rand.New(rand.NewSource(seed*100 + 90))

@@ -1,0 +1,106 @@
+package client
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+)
+
+// Config configures a client. Servers is required.
+type Config struct {
+	// Servers lists the host:port addresses of any nodes of the cluster: their raftstore.Config.Advertise. The client learns
+	// the others from them, and comes back to these whenever it looks for a server.
+	Servers []string
+	// OnlyServers keeps the client from using the addresses that it learns, for example behind a load balancer or a tunnel.
+	OnlyServers bool
+	// Cluster is the nodes' raftstore.Config.Cluster.
+	Cluster string
+
+	// TLS is required if the nodes have it. It needs RootCAs and a certificate for clients, whose names select the
+	// raftstore.Permissions. A node's certificate must have that node's name, or ServerName if it is set; addresses are not
+	// checked. [raftstore.LoadTLS] makes a configuration that follows its files. Default: plain TCP.
+	TLS *tls.Config
+	// Network is where the client dials. Default: the operating system's.
+	Network clusterparts.Network
+
+	// Timeout is how long a server may be silent, or without a leader, before the client moves to one that is not. It also
+	// limits a dial. Keep it below half of the shortest TTL of a lease or lock. 50 ms to 1 min, default 2 s.
+	Timeout time.Duration
+
+	// Logger is told when the client loses its server or changes it. Default: no logging.
+	Logger *slog.Logger
+}
+
+// Client is a connection to a cluster. Its calls are those of [raftstore.Remote]. All methods are safe for concurrent use.
+type Client struct {
+	*raftstore.Remote
+	servers *serverPicker
+}
+
+// Open returns at once, and connects in the background; calls wait for that. Its errors are joined *clusterparts.FieldErrors.
+func Open(cfg Config) (*Client, error) {
+	if err := cfg.setDefaults(); err != nil {
+		return nil, err
+	}
+	servers := startServerPicker(cfg)
+	return &Client{Remote: raftstore.NewRemote(servers, cfg.Logger), servers: servers}, nil
+}
+
+func (c *Config) setDefaults() error {
+	faults := validation.FieldErrors{Object: "client.Config"}
+	if len(c.Servers) == 0 {
+		faults.Add("Servers", "is required")
+	}
+	c.Servers = slices.Clone(c.Servers)
+	for i, addr := range c.Servers {
+		faults.Check(fmt.Sprintf("Servers[%d]", i), rpc.CheckHostPort(addr))
+	}
+	if len(c.Cluster) > 63 {
+		faults.Add("Cluster", "is longer than 63 bytes")
+	}
+	if t := c.TLS; t != nil && t.GetConfigForClient == nil {
+		if t.RootCAs == nil {
+			faults.Add("TLS", "has no RootCAs; the system's roots would admit any public certificate")
+		}
+		if len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetClientCertificate == nil {
+			faults.Add("TLS", "has no certificate")
+		}
+	}
+	if c.Timeout = cmp.Or(c.Timeout, 2*time.Second); c.Timeout < 50*time.Millisecond || c.Timeout > time.Minute {
+		faults.Addf("Timeout", "is %v; must be 50ms to 1m", c.Timeout)
+	}
+	if c.Network == nil {
+		c.Network = clusterparts.SystemNetwork{}
+	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	return faults.Err()
+}
+
+// Close ends all calls with clusterparts.ErrClosed, and returns when the client's connections and goroutines have ended. Its
+// leases and locks are not revoked: they expire, unless they were released before. The error is always nil.
+func (c *Client) Close() error {
+	defer c.servers.stopPicking()
+	return c.Remote.Close()
+}
+
+// Stats is a snapshot of a client's status and counters.
+type Stats struct {
+	Server    string        // the name of the node that serves the client; "" if there is none
+	Addr      string        // its address
+	Ready     bool          // it had a leader when it was last asked
+	RoundTrip time.Duration // to it, when it was chosen
+	Cluster   string        // the cluster's ID; "" before the first contact
+	Known     int           // addresses of servers
+	Moves     uint64        // changes of the server, or of the connection to it
+}
+
+// Stats returns the client's status and counters. [raftstore.Remote.ServerStats] has those of its server.
+func (c *Client) Stats() Stats { return c.servers.currentStats() }

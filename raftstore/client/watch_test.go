@@ -1,0 +1,125 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"strconv"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/watchtest"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+)
+
+func TestWatchContract(t *testing.T) {
+	watchtest.ProducerVirtual(t, func(t *testing.T) watchtest.Producing[raftstore.KV] {
+		l := &lab{t, raftstoretest.New(t, 1), context.Background()}
+		c := l.connectTo("n0")
+		// The suite counts goroutines at once, while those of a stream come and go with the network's delay. So one stream stays.
+		go func() {
+			for range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
+			}
+		}()
+		time.Sleep(time.Millisecond)
+		return watchtest.Producing[raftstore.KV]{
+			Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+				return c.Watch(ctx, raftstore.Range{Prefix: "k"})
+			},
+			N:      func(kv raftstore.KV) int { return must(strconv.Atoi(string(kv.Value))) },
+			Set:    func(i, n int) { must(l.Any().Put(l.ctx, watchtest.Key(i), []byte(strconv.Itoa(n)))) },
+			Delete: func(i int) { must(l.Any().Delete(l.ctx, watchtest.Key(i))) },
+			Close:  func() { c.Close() },
+		}
+	})
+}
+
+// Each watcher owns its values, and one that stalls for more than a feed retains misses nothing and delays nobody.
+func TestWatchersShareAStreamUntilOneFallsBehind(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		const watchers, writes = 10, 40
+		c, resume := l.connectTo("n0"), make(chan struct{})
+		var quick, slow sync.WaitGroup
+		follow := func(stalls bool) {
+			version := uint64(0)
+			for batch, err := range c.History(l.ctx, raftstore.Range{}, 2) {
+				for _, change := range batch.Changes {
+					if version++; change.KV.Version != version || change.KV.Value[0] != 0 {
+						l.Errorf("got version %d, want %d, or another watcher's value", change.KV.Version, version)
+					}
+					if change.KV.Value[0]++; stalls {
+						<-resume
+					}
+				}
+				if err != nil {
+					l.Error(err)
+				}
+				if version == writes {
+					return
+				}
+			}
+		}
+		slow.Go(func() { follow(true) })
+		for range watchers {
+			quick.Go(func() { follow(false) })
+		}
+		time.Sleep(time.Second)
+		if streams := l.Any().Stats().Watchers; streams != 1 {
+			l.Errorf("the node serves %d streams", streams)
+		}
+		for range writes {
+			must(c.Put(l.ctx, "k", make([]byte, 50_000)))
+		}
+		quick.Wait()
+		close(resume)
+		slow.Wait()
+		l.Until("the streams have ended", func() bool { return l.Any().Stats().Watchers == 0 })
+	})
+}
+
+func TestStalledWatchHoldsUpNoCallAndIsResetAfterCompaction(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		c := l.connectTo("n0")
+		next, stop := iter.Pull2(c.Watch(l.ctx, raftstore.Range{}))
+		defer stop()
+		next()
+		last := must(c.Put(l.ctx, "k", nil))
+		next()
+		for range 40 { // more than the client and the server buffer
+			last = must(c.Put(l.ctx, "k", make([]byte, 50_000)))
+		}
+		l.check(c.Compact(l.ctx, last))
+		var events []string
+		for event, err, _ := next(); event.Op != clusterparts.Synced; event, err, _ = next() {
+			if l.check(err); len(events) > 0 || event.Op == clusterparts.Reset {
+				events = append(events, fmt.Sprint(event.Op, event.Value.Version))
+			}
+		}
+		if fmt.Sprint(events) != "[Reset 0 Put 41]" {
+			l.Error(events)
+		}
+		for _, err := range c.History(l.ctx, raftstore.Range{}, 2) {
+			if compacted, ok := errors.AsType[*raftstore.CompactedError](err); !ok || compacted.Oldest != last {
+				l.Error(err)
+			}
+		}
+	})
+}
+
+func TestHistoryReportsProgressOnRequest(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		c, ask := l.connectTo("n0"), make(chan struct{}, 1)
+		now := must(c.Put(l.ctx, "k", nil))
+		ask <- struct{}{}
+		for batch, err := range c.History(l.within(50*time.Millisecond), raftstore.Range{}, now+10, raftstore.ProgressOn(ask)) {
+			if err != nil || batch.Revision != now || batch.Changes != nil {
+				l.Errorf("%+v, %v", batch, err)
+			}
+			break
+		}
+	})
+}

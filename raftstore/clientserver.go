@@ -1,0 +1,359 @@
+package raftstore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+)
+
+// clientServer serves the calls of clients by those of the store.
+type clientServer struct{ store *Store }
+
+func (s *clientServer) admitClient(names []string) error {
+	switch n := s.store.node; {
+	case !n.acl.CanWriteAll(n.cfg.Name):
+		return fmt.Errorf("%s serves no clients, because it may not write all keys", n.cfg.Name)
+	case !n.acl.Knows(names):
+		return fmt.Errorf("%q has no permissions", names)
+	}
+	return nil
+}
+
+// clientCall is one call. Its handler reads args, checks them with authorize…, and writes reply.
+type clientCall struct {
+	*rpc.ServerCall
+	store        *Store
+	args, reply  wire
+	isClientGone bool
+}
+
+func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) []byte {
+	c := &clientCall{ServerCall: request, store: s.store, args: *readWire(request.Body)}
+	if c.Kind == rpc.CallStatus {
+		return c.serveStatus(ctx)
+	}
+	c.reply.out = append(make([]byte, 0, 32), 0) // no error
+	err := c.dispatchCall(ctx)
+	if err == nil {
+		return c.reply.out
+	}
+	var failure wire
+	err = s.store.errorForClient(err)
+	failure.callError(&err)
+	return append(failure.out, c.reply.out[1:]...)
+}
+
+func (c *clientCall) dispatchCall(ctx context.Context) error {
+	switch c.Kind {
+	case callGet:
+		return c.serveGet(ctx)
+	case callRange:
+		return c.serveRange(ctx)
+	case callQuery:
+		return c.serveQuery(ctx)
+	case callCount:
+		return c.serveCount(ctx)
+	case callRevision:
+		return c.serveRevision(ctx)
+	case callWrite, callTxn:
+		return c.serveTxn(ctx)
+	case callHistory:
+		return c.serveHistory(ctx)
+	case callGrant:
+		return c.serveGrant(ctx)
+	case callLeaseRequests:
+		return c.serveLeaseRequests(ctx)
+	case callRevoke:
+		return c.serveRevoke(ctx)
+	case callLeases:
+		return c.serveLeases(ctx)
+	case callLeaseKeys:
+		return c.serveLeaseKeys(ctx)
+	case callHasContenders, callAwaitTurn, callAwaitDeparture:
+		return c.serveLockWait(ctx)
+	case callPeers:
+		return c.replyWithJSON(c.store.Peers())
+	case callStats:
+		return c.replyWithJSON(c.store.Stats())
+	case callCompact, callBackup, callHash, callForget, callTransfer:
+		return c.serveAdministration(ctx)
+	}
+	return fmt.Errorf("%w: %s does not know call %d", ErrVersion, c.store.node.cfg.Name, c.Kind)
+}
+
+// authorizeTxn ends the reading of arguments, and checks that the client may run t.
+func (c *clientCall) authorizeTxn(t *Txn) error {
+	if err := c.args.in.End(); err != nil {
+		return fmt.Errorf("raftstore: the arguments of call %d: %w", c.Kind, err)
+	}
+	if c.store.node.cfg.Permissions == nil {
+		return nil
+	}
+	return checkPermission(c.store.node.acl, c.Names, t)
+}
+
+func (c *clientCall) authorizeCall() error { return c.authorizeTxn(&Txn{}) }
+
+func (c *clientCall) authorizeRead(r Range) error {
+	if c.store.node.cfg.Permissions == nil {
+		return c.authorizeCall()
+	}
+	return c.authorizeTxn(&Txn{Then: []Op{{Kind: GetKey, Range: &r}}})
+}
+
+func (c *clientCall) authorizeKey(key string) error {
+	if c.store.node.cfg.Permissions == nil {
+		return c.authorizeCall()
+	}
+	return c.authorizeTxn(&Txn{Then: []Op{{Kind: GetKey, Key: key}}})
+}
+
+// authorizeAdministration needs the permission to write all keys.
+func (c *clientCall) authorizeAdministration() error {
+	err := c.authorizeTxn(&Txn{Then: []Op{{Kind: DeleteKey, Range: &Range{}}}})
+	if errors.Is(err, ErrDenied) {
+		return fmt.Errorf("%w: %q would need the permission to write all keys", ErrDenied, c.Names)
+	}
+	return err
+}
+
+func (c *clientCall) replyWithJSON(v any) error {
+	text, err := json.Marshal(v)
+	c.reply.bytes(&text)
+	return err
+}
+
+func (c *clientCall) serveStatus(ctx context.Context) []byte {
+	var wait time.Duration
+	wireNumber(&c.args, &wait)
+	ctx, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	n := c.store.node
+	_, err := c.store.reads.linearizableView(ctx)
+	leader, _ := n.Leader()
+	status := rpc.ServerStatus{IsReady: err == nil, Cluster: n.dir.Identity.Get().Cluster, Leader: leader.Name()}
+	for _, m := range n.raftServers() {
+		if n.acl.CanWriteAll(datadir.NodeID(m.ID).Name()) {
+			status.Addrs = append(status.Addrs, datadir.NetworkAddress(m.Address))
+		}
+	}
+	return status.AppendTo(nil)
+}
+
+// takeReadOptions reads the first argument of a read.
+func (c *clientCall) takeReadOptions() []ReadOption {
+	var o readOptions
+	if c.args.readOptions(&o); o.mode == linearizable {
+		return nil
+	}
+	return []ReadOption{readModeOption(o.mode, o.rev)}
+}
+
+// openView begins the reply with the revision that is read.
+func (c *clientCall) openView(ctx context.Context, opts []ReadOption) (v *mvcc.View, at Revision, err error) {
+	if v, at, err = c.store.viewForRead(ctx, opts); err == nil {
+		wireNumber(&c.reply, &at)
+	}
+	return v, at, err
+}
+
+func (c *clientCall) serveRevision(ctx context.Context) error {
+	opts := c.takeReadOptions()
+	err := c.authorizeCall()
+	if err == nil {
+		_, _, err = c.openView(ctx, opts)
+	}
+	return err
+}
+
+func (c *clientCall) serveGet(ctx context.Context) error {
+	var key string
+	var keysOnly bool
+	opts := c.takeReadOptions()
+	c.args.text(&key)
+	c.args.flag(&keysOnly)
+	if err := c.authorizeKey(key); err != nil {
+		return err
+	}
+	v, at, err := c.openView(ctx, opts)
+	if err != nil {
+		return err
+	}
+	kv, err := getFromView(v, at, key, keysOnly)
+	if err == nil {
+		c.reply.reserveRoom(len(kv.Key) + len(kv.Value))
+		c.reply.keyValue(&kv)
+	}
+	return err
+}
+
+// rangeMessageBytes is the size from which the keys of a range are sent.
+const rangeMessageBytes = 24 << 10
+
+func (c *clientCall) serveRange(ctx context.Context) error {
+	var r Range
+	opts := c.takeReadOptions()
+	c.args.keyRange(&r)
+	if err := errors.Join(c.authorizeRead(r), r.validateForCall("Range")); err != nil {
+		return err
+	}
+	v, at, err := c.openView(ctx, opts)
+	if err != nil {
+		return err
+	}
+	var sendErr error
+	head := len(c.reply.out)
+	err = walkView(v, at, r, func(kv KV) bool {
+		if c.reply.keyValue(&kv); len(c.reply.out) >= rangeMessageBytes {
+			sendErr = c.Send(c.reply.out[1:])
+			c.reply.out = c.reply.out[:head]
+		}
+		return sendErr == nil
+	})
+	return errors.Join(err, sendErr)
+}
+
+func (c *clientCall) serveQuery(ctx context.Context) error {
+	var q Query
+	opts := c.takeReadOptions()
+	c.args.query(&q)
+	if err := c.authorizeRead(q.Range); err != nil {
+		return err
+	}
+	result, rev, err := c.store.runQuery(ctx, &q, opts)
+	if err == nil {
+		c.sendKeys(result, q.KeysOnly)
+		wireNumber(&c.reply, &rev)
+	}
+	return err
+}
+
+// sendKeys writes the beginning of a Page or an OpResult. It sends as it copies, since a small request can ask for gigabytes. After
+// that the call cannot fail any more: the reply has begun with "no error".
+func (c *clientCall) sendKeys(result mvcc.QueryResult, keysOnly bool) {
+	wireNumber(&c.reply, new(len(result.Read)))
+	for _, v := range result.Read {
+		if c.isClientGone {
+			return
+		}
+		if c.reply.keyValue(new(copyKeyValue(v, keysOnly))); len(c.reply.out) >= rangeMessageBytes {
+			c.isClientGone, c.reply.out = c.SendPart(c.reply.out) != nil, c.reply.out[:0]
+		}
+	}
+	wireNumber(&c.reply, &result.Count)
+	c.reply.flag(&result.More)
+}
+
+// sendTxnResult writes what wire.txnResult reads.
+func (c *clientCall) sendTxnResult(t *Txn, result *mvcc.Result) {
+	c.reply.flag(&result.Succeeded)
+	wireNumber(&c.reply, &result.Rev)
+	wireNumber(&c.reply, new(len(result.Ops)))
+	for i, op := range t.chosenBranch(result) {
+		own := &result.Ops[i]
+		c.sendKeys(mvcc.QueryResult{Read: own.Read, Count: own.Count, More: own.More}, op.isKeysOnly())
+		if c.reply.flag(new(own.Txn != nil)); own.Txn != nil {
+			c.sendTxnResult(op.Txn, own.Txn)
+		}
+	}
+}
+
+func (c *clientCall) serveCount(ctx context.Context) error {
+	var r Range
+	opts := c.takeReadOptions()
+	c.args.keyRange(&r)
+	if err := c.authorizeRead(r); err != nil {
+		return err
+	}
+	n, err := c.store.Count(ctx, r, opts...)
+	wireNumber(&c.reply, &n)
+	wireNumber(&c.reply, new(c.store.Revision()))
+	return err
+}
+
+func (c *clientCall) serveTxn(ctx context.Context) error {
+	var t Txn
+	c.args.transaction(&t)
+	if err := c.authorizeTxn(&t); err != nil {
+		return err
+	}
+	if c.Kind == callTxn {
+		outcome, err := c.store.proposeTxn(ctx, &t)
+		if err != nil && !errors.Is(err, ErrConflict) {
+			return err
+		}
+		c.sendTxnResult(&t, outcome.Res)
+		return nil
+	}
+	if len(t.Then) != 1 {
+		return argumentError("Txn", "Then", "must have one operation")
+	}
+	outcome, err := c.store.commitWrite(ctx, &t)
+	c.reply.writeOutcome(&outcome)
+	return err
+}
+
+func (c *clientCall) serveHistory(ctx context.Context) error {
+	var h historyRequest
+	var from Revision
+	c.args.historyRequest(&h, &from)
+	if err := c.authorizeRead(h.keys); err != nil {
+		return err
+	}
+	options := watchOption(func(o *watchOptions) { o.progressRequests, o.filter = c.Nudges(), h.filter })
+	var message wire
+	for batch, err := range c.store.History(ctx, h.keys, from, options) {
+		if err != nil {
+			return err
+		}
+		message.batch(&batch)
+		if err := c.Send(message.out); err != nil {
+			return err
+		}
+		if message.out = message.out[:0]; cap(message.out) > 1<<10 {
+			message.out = nil // keeps idle watchers small
+		}
+	}
+	return nil
+}
+
+func (c *clientCall) serveAdministration(ctx context.Context) error {
+	var rev Revision
+	var name string
+	wireNumber(&c.args, &rev)
+	c.args.text(&name)
+	if err := c.authorizeAdministration(); err != nil {
+		return err
+	}
+	switch c.Kind {
+	case callCompact:
+		return c.store.Compact(ctx, rev)
+	case callForget:
+		return c.store.Forget(ctx, name)
+	case callTransfer:
+		return c.store.TransferLeadership(ctx, name)
+	case callHash:
+		hash, at, err := c.store.Hash(ctx, rev)
+		wireNumber(&c.reply, &hash)
+		wireNumber(&c.reply, &at)
+		return err
+	}
+	info, err := c.store.Backup(ctx, messageWriter{c.ServerCall})
+	return errors.Join(err, c.replyWithJSON(info))
+}
+
+// messageWriter sends each write as a message.
+type messageWriter struct{ call *rpc.ServerCall }
+
+func (w messageWriter) Write(p []byte) (int, error) {
+	if err := w.call.Send(p); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}

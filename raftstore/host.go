@@ -1,0 +1,53 @@
+package raftstore
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore/internal/lock"
+)
+
+// host is a [Store] or a [Remote]. Single writes, Update, leases, locks and elections are written once, on top of it.
+type host interface {
+	Get(ctx context.Context, key string, opts ...ReadOption) (KV, error)
+	Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Seq2[clusterparts.Event[KV], error]
+	Revoke(ctx context.Context, id LeaseID) error
+	Grant(ctx context.Context, ttl time.Duration) (*Lease, error)
+
+	lifecycle() *lifecycle
+	// retryPause is how long to wait before a failed call is tried again.
+	retryPause() time.Duration
+	// commitWrite runs a transaction whose Then has one operation. A failed condition is a ConflictError.
+	commitWrite(ctx context.Context, t *Txn) (writeOutcome, error)
+	// beginReads returns one revision to read at, which includes all writes that were acknowledged before the call.
+	beginReads(ctx context.Context) (revisionReader, error)
+
+	// hasContenders reports whether anyone holds a lock or waits for it.
+	hasContenders(ctx context.Context, name string) (bool, error)
+	// awaitTurn returns the revision at which a contender is the oldest. Errors: ErrLost, ErrHeld unless wait is set, ctx's.
+	awaitTurn(ctx context.Context, name string, c lock.Contender, wait bool) (Revision, error)
+	// awaitDeparture returns nil once a contender's key has gone.
+	awaitDeparture(ctx context.Context, c lock.Contender) error
+}
+
+// writeOutcome is all that the writes built on a transaction need of its result.
+type writeOutcome struct {
+	rev        Revision // also with a conflict
+	deleted    int
+	failedCond int // in a nested transaction, counted from 1; 0 if none has failed
+}
+
+// revisionReader reads one revision. After an error it reads nothing.
+type revisionReader interface {
+	readRevision() Revision
+	// readKey returns a KV without Key if there is none.
+	readKey(key string, keysOnly bool) KV
+	// walkRange ignores Limit.
+	walkRange(r Range, visit func(KV) bool)
+	readError() error
+}
+
+func (s *Store) lifecycle() *lifecycle     { return s.life }
+func (s *Store) retryPause() time.Duration { return s.node.cfg.HeartbeatTimeout }

@@ -1,0 +1,345 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
+	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
+)
+
+// ErrNotBegun means that a call had no effect, because its session takes no new calls or has too many.
+var ErrNotBegun = errors.New("rpc: the server has not begun the call")
+
+// SessionSource gives a client the sessions for its calls.
+type SessionSource interface {
+	// Current blocks until there is a session that takes calls. Its errors are fit for users.
+	Current(ctx context.Context) (*Session, error)
+	// DialLeader returns a new session with the leader, which the caller closes.
+	DialLeader(ctx context.Context) (*Session, error)
+}
+
+// Dialer opens sessions.
+type Dialer struct {
+	Network clusterparts.Network
+	TLS     *tls.Config // optional
+	Cluster string      // the cluster's name
+}
+
+// Session is a client's connection to one node. It is safe for concurrent use.
+type Session struct {
+	Server string // the node's name
+	Addr   string // as dialed
+
+	writer     *batchWriter
+	frames     atomic.Uint64 // received
+	retired    chan struct{}
+	ended      chan struct{}
+	goroutines sync.WaitGroup
+
+	mu        sync.Mutex
+	calls     map[uint64]*Call
+	load      sessionLoad
+	lastID    uint64
+	isRetired bool
+	hasEnded  bool
+}
+
+// Dial connects to a node. ctx does not limit the lifetime of the session.
+func (d *Dialer) Dial(ctx context.Context, addr string) (*Session, error) {
+	nc, err := d.Network.DialContext(ctx, "tcp", addr)
+	if err == nil {
+		nc, err = prepareOutbound(nc, d.TLS, "")
+	}
+	if err != nil {
+		return nil, err
+	}
+	c := &conn{Conn: nc}
+	stop := context.AfterFunc(ctx, c.closeAbruptly)
+	me := hello{clusterName: d.Cluster}
+	server, err := exchangeHellos(ctx, c, purposeClient, me, d.TLS)
+	if !stop() {
+		err = ctx.Err()
+	} else if errors.Is(err, io.EOF) || errors.Is(err, codec.ErrMalformed) {
+		err = fmt.Errorf("it is not the address of a store (Config.Listen), or the node is too old to serve clients: %w", err)
+	}
+	if err != nil {
+		c.closeAbruptly()
+		return nil, err
+	}
+	s := &Session{
+		Server: server.id.Name(), Addr: addr, retired: make(chan struct{}), ended: make(chan struct{}), calls: map[uint64]*Call{},
+	}
+	s.writer = newBatchWriter(c, s.goUnlessEnded)
+	s.goroutines.Go(func() { s.readReplies(c) })
+	return s, nil
+}
+
+func (s *Session) goUnlessEnded(f func()) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.hasEnded {
+		s.goroutines.Go(f)
+	}
+	return !s.hasEnded
+}
+
+// Close ends all calls with ErrConnectionLost, and waits for the session's goroutines.
+func (s *Session) Close() {
+	s.writer.closeConnection()
+	<-s.ended
+	s.goroutines.Wait()
+}
+
+// Retired is closed once the session takes no new calls: it has failed, the server is leaving, or Drain was called.
+func (s *Session) Retired() <-chan struct{} { return s.retired }
+
+// Frames counts what has come from the server.
+func (s *Session) Frames() uint64 { return s.frames.Load() }
+
+// Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at once. Writes get
+// half of patience to finish, and the other half to be canceled, by which the server tells whether they were proposed.
+func (s *Session) Drain(ctx context.Context, patience time.Duration) {
+	defer s.Close()
+	s.retireSession()
+	for range 2 {
+		timer := time.NewTimer(patience / 2)
+		select {
+		case <-s.ended:
+		case <-ctx.Done():
+		case <-timer.C:
+		}
+		timer.Stop()
+		for _, c := range s.runningCalls() {
+			c.Cancel()
+		}
+	}
+}
+
+func (s *Session) runningCalls() (calls []*Call) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.calls {
+		calls = append(calls, c)
+	}
+	return calls
+}
+
+// retireSession fails all calls but writes. The connection is closed when the last of these has its reply.
+func (s *Session) retireSession() {
+	s.mu.Lock()
+	if !s.isRetired {
+		s.isRetired = true
+		close(s.retired)
+	}
+	for _, c := range s.calls {
+		if !c.isWrite || s.hasEnded {
+			s.endCall(c, ErrConnectionLost)
+		}
+	}
+	isUnused := len(s.calls) == 0
+	s.mu.Unlock()
+	if isUnused {
+		s.writer.closeConnection()
+	}
+}
+
+// endCall needs mu.
+func (s *Session) endCall(c *Call, err error) {
+	c.err = err
+	s.load.removeCall(c.requestBytes)
+	delete(s.calls, c.id)
+	signalOnce(c.arrived)
+}
+
+func (s *Session) readReplies(c *conn) {
+	defer close(s.ended)
+	for r := bufio.NewReaderSize(c, 4*sessionBuffer); ; {
+		kind, id, body, err := readFrame(r)
+		if err != nil {
+			break
+		}
+		if s.frames.Add(1); kind == frameLeave || s.deliverFrame(id, fragment{kind, body}) {
+			s.retireSession()
+		}
+	}
+	s.mu.Lock()
+	s.hasEnded = true
+	s.mu.Unlock()
+	s.retireSession()
+}
+
+// deliverFrame reports whether the session has done its last work.
+func (s *Session) deliverFrame(id uint64, f fragment) (isFinished bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch c := s.calls[id]; {
+	case c == nil || f.kind < frameFragment || f.kind > frameBusy:
+	case f.kind == frameBusy:
+		s.endCall(c, ErrNotBegun)
+	default:
+		if c.fragments = append(c.fragments, f); f.kind == frameLast {
+			s.endCall(c, io.EOF)
+		}
+		signalOnce(c.arrived)
+	}
+	return s.isRetired && len(s.calls) == 0
+}
+
+// Call is a call in progress. One goroutine receives from it; any may call Cancel and Nudge.
+type Call struct {
+	session      *Session
+	id           uint64
+	isWrite      bool
+	requestBytes int
+	arrived      chan struct{}
+
+	partial  []byte // of the next message
+	received int    // bytes for which no credit was given yet
+
+	// session.mu guards the rest.
+	fragments []fragment
+	first     [1]fragment // is all the room that most calls need
+	err       error       // comes after the fragments
+}
+
+type fragment struct {
+	kind byte
+	body []byte
+}
+
+// Start sends a request, which begins with the kind of the call. Its only error is ErrNotBegun. The call must be closed.
+func (s *Session) Start(request []byte, isWrite bool) (*Call, error) {
+	c := &Call{session: s, isWrite: isWrite, requestBytes: len(request), arrived: make(chan struct{}, 1)}
+	c.fragments = c.first[:0]
+	s.mu.Lock()
+	if s.isRetired || !s.load.tryAdd(request) {
+		s.mu.Unlock()
+		return nil, ErrNotBegun
+	}
+	s.lastID++
+	c.id, s.calls[s.lastID] = s.lastID, c
+	s.mu.Unlock()
+	if !s.writer.queueFrame(frameRequest, c.id, request) {
+		return nil, ErrNotBegun
+	}
+	return c, nil
+}
+
+// Receive returns the next message of the reply. Errors: ErrNotBegun, ErrConnectionLost, and ctx's, after which Receive may be
+// called again.
+func (c *Call) Receive(ctx context.Context) (message []byte, isLast bool, err error) {
+	for {
+		f, ok, err := c.takeFragment()
+		if err != nil {
+			return nil, false, err
+		}
+		if !ok {
+			select {
+			case <-c.arrived:
+				continue
+			case <-ctx.Done():
+				return nil, false, ctx.Err()
+			}
+		}
+		if c.received += frameHeader + len(f.body); c.received >= sessionWindow/4 && f.kind != frameLast {
+			c.grantCredit(c.received)
+			c.received = 0
+		}
+		if c.partial != nil {
+			f.body = append(c.partial, f.body...)
+		}
+		if c.partial = nil; f.kind != frameFragment {
+			return f.body, f.kind == frameLast, nil
+		}
+		c.partial = f.body
+	}
+}
+
+func (c *Call) takeFragment() (f fragment, ok bool, err error) {
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	if len(c.fragments) == 0 {
+		return f, false, c.err
+	}
+	f, c.fragments[0], c.fragments = c.fragments[0], fragment{}, c.fragments[1:]
+	return f, true, nil
+}
+
+// HasMore reports whether more of the reply has arrived than has been received.
+func (c *Call) HasMore() bool {
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	return len(c.fragments) > 0
+}
+
+func (c *Call) grantCredit(n int) {
+	c.session.writer.queueFrame(frameCredit, c.id, codec.AppendUint(nil, uint64(n)))
+}
+
+// Cancel asks the server to end the call. The reply still comes.
+func (c *Call) Cancel() { c.session.writer.queueFrame(frameCancel, c.id, nil) }
+
+// Nudge signals [ServerCall.Nudges].
+func (c *Call) Nudge() { c.session.writer.queueFrame(frameNudge, c.id, nil) }
+
+// Close cancels the call if it still runs, and discards the rest of the reply.
+func (c *Call) Close() {
+	s := c.session
+	s.mu.Lock()
+	isRunning := c.err == nil
+	if isRunning {
+		s.endCall(c, ErrConnectionLost)
+	}
+	s.mu.Unlock()
+	if isRunning {
+		s.writer.queueFrame(frameAbandon, c.id, nil)
+	}
+}
+
+// ServerStatus is what a client needs to know to choose a server.
+type ServerStatus struct {
+	IsReady bool // it has just served a linearizable read
+	Cluster datadir.ClusterID
+	Leader  string   // the name; "" if none is known
+	Addrs   []string // of the members that serve clients
+}
+
+// AppendTo encodes the status.
+func (s *ServerStatus) AppendTo(b []byte) []byte {
+	b = codec.AppendString(append(codec.AppendBool(b, s.IsReady), s.Cluster[:]...), s.Leader)
+	b = codec.AppendUint(b, uint64(len(s.Addrs)))
+	for _, a := range s.Addrs {
+		b = codec.AppendString(b, a)
+	}
+	return b
+}
+
+// AskStatus gives the server wait to become ready. With 0 it answers at once, and is not ready.
+func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status ServerStatus, err error) {
+	call, err := s.Start(codec.AppendUint([]byte{CallStatus}, uint64(wait)), false)
+	if err != nil {
+		return status, err
+	}
+	defer call.Close()
+	reply, _, err := call.Receive(ctx)
+	if err != nil {
+		return status, err
+	}
+	d := codec.Decoder{B: reply}
+	status.IsReady = d.Bool()
+	copy(status.Cluster[:], d.Bytes(uint64(len(status.Cluster))))
+	status.Leader = d.Text()
+	for n := d.Count(); n > 0 && d.Err == nil; n-- {
+		status.Addrs = append(status.Addrs, d.Text())
+	}
+	return status, d.Err // a later version may add fields
+}

@@ -1,0 +1,231 @@
+package rpc
+
+import (
+	"bufio"
+	"context"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
+)
+
+const (
+	maxSessions = 1 << 16
+	// A client asks for the server's status at least twice a minute.
+	sessionIdleTimeout = 2 * time.Minute
+)
+
+// serverSession is the server's side of a session.
+type serverSession struct {
+	endpoint *Endpoint
+	names    []string
+	writer   *batchWriter
+	ended    chan struct{}
+	running  sync.WaitGroup
+
+	mu    sync.Mutex
+	calls map[uint64]*ServerCall
+	load  sessionLoad
+}
+
+// ServerCall is a client's call. Its methods belong to the goroutine that serves it.
+type ServerCall struct {
+	Names []string // in the client's certificate; nil without TLS
+	Kind  byte
+	Body  []byte
+
+	session *serverSession
+	id      uint64
+	ctx     context.Context
+	cancel  context.CancelFunc
+
+	// session.mu guards the rest.
+	credit int // bytes that may be sent
+	// Most calls need neither channel, so they are made on demand.
+	credited, nudges chan struct{}
+	wasNudged        bool
+	isAbandoned      bool
+}
+
+// serveSession serves a client until its connection ends, and then waits for its calls.
+func (e *Endpoint) serveSession(c *conn) {
+	s := &serverSession{
+		endpoint: e, names: c.certificateNames(), writer: newBatchWriter(c, e.goUnlessDisconnected),
+		ended: make(chan struct{}), calls: map[uint64]*ServerCall{},
+	}
+	if e.addSession(s) {
+		s.readRequests(c)
+	}
+	s.writer.closeConnection()
+	close(s.ended)
+	s.mu.Lock()
+	for _, call := range s.calls {
+		call.abandonReply()
+	}
+	s.mu.Unlock()
+	s.running.Wait()
+	e.mu.Lock()
+	delete(e.sessions, s)
+	e.mu.Unlock()
+}
+
+func (e *Endpoint) addSession(s *serverSession) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if e.isDismissing || len(e.sessions) >= maxSessions {
+		return false
+	}
+	e.sessions[s] = struct{}{}
+	return true
+}
+
+// Sessions returns the number of connected clients.
+func (e *Endpoint) Sessions() int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return len(e.sessions)
+}
+
+// DismissClients refuses new clients, tells the others to leave, and waits until they have, or until ctx ends.
+func (e *Endpoint) DismissClients(ctx context.Context) {
+	e.mu.Lock()
+	e.isDismissing = true
+	sessions := make([]*serverSession, 0, len(e.sessions))
+	for s := range e.sessions {
+		sessions = append(sessions, s)
+	}
+	e.mu.Unlock()
+	for _, s := range sessions {
+		s.writer.queueFrame(frameLeave, 0, nil)
+	}
+	for _, s := range sessions {
+		select {
+		case <-s.ended:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (s *serverSession) readRequests(c *conn) {
+	r := bufio.NewReaderSize(c, sessionBuffer)
+	for {
+		if r.Buffered() == 0 {
+			_ = c.SetDeadline(time.Now().Add(sessionIdleTimeout))
+		}
+		kind, id, body, err := readFrame(r)
+		switch {
+		case err != nil:
+			return
+		case kind != frameRequest:
+			s.controlCall(kind, id, body)
+		case len(body) == 0:
+			return
+		case !s.startCall(id, body):
+			s.writer.awaitRoom()
+			s.writer.queueFrame(frameBusy, id, nil)
+		}
+	}
+}
+
+func (s *serverSession) startCall(id uint64, request []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.calls[id] != nil || !s.load.tryAdd(request) {
+		return false
+	}
+	call := &ServerCall{Names: s.names, Kind: request[0], Body: request[1:], session: s, id: id, credit: sessionWindow}
+	call.ctx, call.cancel = context.WithCancel(context.Background()) // a common parent would be a common lock
+	s.calls[id] = call
+	s.running.Go(func() {
+		last := s.endpoint.cfg.ServeClient(call.ctx, call)
+		_ = call.sendFragments(frameLast, last) // it fails only if the client has gone
+		call.cancel()
+		s.mu.Lock()
+		delete(s.calls, id)
+		s.load.removeCall(len(request))
+		s.mu.Unlock()
+	})
+	return true
+}
+
+// controlCall ignores frames for calls that have ended, and frames that a later version has added.
+func (s *serverSession) controlCall(kind byte, id uint64, body []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	call := s.calls[id]
+	if call == nil {
+		return
+	}
+	switch kind {
+	case frameCancel:
+		call.cancel()
+	case frameAbandon:
+		call.abandonReply()
+	case frameCredit:
+		d := codec.Decoder{B: body}
+		call.credit += int(min(d.Uint(), 1<<30))
+		signalOnce(call.credited)
+	case frameNudge:
+		call.wasNudged = true
+		signalOnce(call.nudges)
+	}
+}
+
+// abandonReply needs session.mu.
+func (c *ServerCall) abandonReply() {
+	c.isAbandoned = true
+	c.cancel()
+	signalOnce(c.credited)
+}
+
+// Nudges returns a channel that becomes ready when the client calls [Call.Nudge]. Nudges that wait are merged.
+func (c *ServerCall) Nudges() <-chan struct{} {
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	if c.nudges = make(chan struct{}, 1); c.wasNudged {
+		signalOnce(c.nudges)
+	}
+	return c.nudges
+}
+
+// Send sends a message that is not the last, and blocks while the client is behind. It fails if the client has gone.
+func (c *ServerCall) Send(message []byte) error { return c.sendFragments(frameMessage, message) }
+
+// SendPart is Send for the beginning of a message, or more of it.
+func (c *ServerCall) SendPart(part []byte) error { return c.sendFragments(frameFragment, part) }
+
+func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
+	for {
+		kind, n := endKind, len(message)
+		if n > maxFragment {
+			kind, n = frameFragment, maxFragment
+		}
+		if !c.takeCredit(frameHeader + n) {
+			return ErrConnectionLost
+		}
+		c.session.writer.awaitRoom()
+		if !c.session.writer.queueFrame(kind, c.id, message[:n]) {
+			return ErrConnectionLost
+		}
+		if message = message[n:]; len(message) == 0 {
+			return nil
+		}
+	}
+}
+
+// takeCredit returns false if the call is abandoned.
+func (c *ServerCall) takeCredit(n int) bool {
+	c.session.mu.Lock()
+	defer c.session.mu.Unlock()
+	for c.credit < n && !c.isAbandoned {
+		if c.credited == nil {
+			c.credited = make(chan struct{}, 1)
+		}
+		c.session.mu.Unlock()
+		<-c.credited
+		c.session.mu.Lock()
+	}
+	c.credit -= n
+	return !c.isAbandoned
+}

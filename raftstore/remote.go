@@ -1,0 +1,288 @@
+package raftstore
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+)
+
+// Remote has the calls of a [Store] for a program that is not a node. Package client makes one, and says what differs. Each method
+// works as the store's of the same name. All are safe for concurrent use.
+type Remote struct {
+	sessions rpc.SessionSource
+	life     *lifecycle
+	seen     atomic.Uint64 // the highest revision in any reply
+	feeds    feedRegistry
+
+	renewerOnce sync.Once
+	renewer     atomic.Pointer[leaseRenewer] // made by the first Grant
+}
+
+// NewRemote is for package client, which has the only source of sessions.
+func NewRemote(sessions rpc.SessionSource, log *slog.Logger) *Remote {
+	return &Remote{sessions: sessions, life: newLifecycle(log, func() {})}
+}
+
+// Close ends the Remote's leases locally, and waits for its goroutines. Calls that still run end when their sessions do.
+func (r *Remote) Close() error {
+	// A program that gives up waiting for a lock often exits at once. Its place in the queue should not stay until it expires.
+	if renewer := r.renewer.Load(); renewer != nil {
+		for end := time.Now().Add(cancelGrace); renewer.revoking.Load() > 0 && time.Now().Before(end); {
+			if r.life.sleepUnlessStopped(r.life.ctx, time.Millisecond) != nil {
+				break
+			}
+		}
+	}
+	r.life.beginStop(errClosed)
+	r.life.goroutines.Wait()
+	return nil
+}
+
+func (r *Remote) lifecycle() *lifecycle     { return r.life }
+func (r *Remote) retryPause() time.Duration { return 500 * time.Millisecond }
+
+// Revision returns the highest revision that this client has seen, or 0.
+func (r *Remote) Revision() Revision { return r.seen.Load() }
+
+func (r *Remote) noteRevision(rev Revision) {
+	for seen := r.seen.Load(); rev > seen && !r.seen.CompareAndSwap(seen, rev); {
+		seen = r.seen.Load()
+	}
+}
+
+// effect says whether a call may be sent again when its outcome is not known.
+type effect uint8
+
+const (
+	readsFromLeader effect = iota // it may; if ctx ends, no leader has answered
+	waitsOnReplica                // it may; if ctx ends, that is all there is to say
+	changesStore                  // it may not
+)
+
+// cancelGrace is how long a write whose context has ended waits to hear whether it was proposed.
+const cancelGrace = 100 * time.Millisecond
+
+// callServer returns the reply to a call with a single message. With an error the reply may be empty, but is never nil.
+func (r *Remote) callServer(ctx context.Context, e effect, request *wire) (reply *wire, err error) {
+	reply = readWire(nil)
+	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
+		call, err := startCall(s, request, e)
+		if err != nil {
+			return err
+		}
+		defer call.Close()
+		message, _, err := call.Receive(ctx)
+		if e == changesStore && err != nil {
+			message, err = settleWrite(ctx, call, err)
+		}
+		if err == nil {
+			*reply = *readWire(message)
+			reply.callError(&err)
+		}
+		return err
+	})
+	return reply, err
+}
+
+// startCall refuses what no node would read. Transactions have a lower limit, which the node checks.
+func startCall(s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
+	if len(request.out) > rpc.MaxRequest {
+		return nil, fmt.Errorf("%w: %d bytes encoded, %d at most", ErrTooLarge, len(request.out), maxOpBytes)
+	}
+	return s.Start(request.out, e == changesStore)
+}
+
+// settleWrite finds out what can be known of a write whose reply has not come.
+func settleWrite(ctx context.Context, call *rpc.Call, cause error) (message []byte, err error) {
+	if err = cause; ctx.Err() != nil {
+		call.Cancel()
+		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelGrace)
+		defer cancel()
+		message, _, err = call.Receive(grace)
+	}
+	if err != nil && !errors.Is(err, rpc.ErrNotBegun) {
+		err = ErrUnknownOutcome
+	}
+	return message, err
+}
+
+var errServerLost = errors.New("the server was lost")
+
+// repeatCall runs try until it has an outcome. It is never run again after a write may have been applied.
+func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session) error) error {
+	for {
+		s, err := r.sessions.Current(ctx)
+		if err == nil {
+			err = try(s)
+		}
+		isRepeatable := errors.Is(err, rpc.ErrNotBegun) || errors.Is(err, rpc.ErrConnectionLost) || errors.Is(err, errElsewhere)
+		switch {
+		case err == ErrUnknownOutcome: //nolint:errorlint // it has no reason yet
+			return wrapErrors(err, cmp.Or(r.life.errIfStopping(), ctx.Err(), errServerLost))
+		case isRepeatable && ctx.Err() == nil:
+			r.pauseBeforeRepeat(ctx, s)
+			continue
+		case isRepeatable:
+			err = ctx.Err()
+		}
+		switch {
+		case err == nil || ctx.Err() == nil || !errors.Is(err, ctx.Err()):
+			return err
+		case r.life.isStopping():
+			return r.life.stopReason()
+		case e == waitsOnReplica:
+			return err
+		}
+		return wrapErrors(ErrNoLeader, err)
+	}
+}
+
+// pauseBeforeRepeat keeps a call from spinning on a server that is busy or about to stop.
+func (r *Remote) pauseBeforeRepeat(ctx context.Context, s *rpc.Session) {
+	pause := time.NewTimer(20 * time.Millisecond)
+	defer pause.Stop()
+	select {
+	case <-pause.C:
+	case <-s.Retired():
+	case <-ctx.Done():
+	}
+}
+
+// receiveStream passes each message of a call but the last to handle, until that fails. It returns the last message.
+func receiveStream(ctx context.Context, call *rpc.Call, handle func(*wire) error) (last *wire, err error) {
+	for {
+		message, isLast, err := call.Receive(ctx)
+		w := readWire(message)
+		switch {
+		case err != nil:
+			return w, err
+		case isLast:
+			w.callError(&err)
+			return w, err
+		}
+		if err := handle(w); err != nil {
+			return w, err
+		}
+	}
+}
+
+// finishReply returns the call's error, or else whether the reply could be read.
+func (w *wire) finishReply(err error) error {
+	if err == nil && w.in.Err != nil {
+		return fmt.Errorf("raftstore: the server's reply: %w", w.in.Err)
+	}
+	return err
+}
+
+func (w *wire) finishJSONReply(v any, err error) error {
+	var text []byte
+	if w.bytes(&text); w.finishReply(err) != nil {
+		return w.finishReply(err)
+	}
+	return json.Unmarshal(text, v)
+}
+
+func newAdministrationRequest(call byte, rev Revision, name string) *wire {
+	request := newRequest(call)
+	wireNumber(request, &rev)
+	request.text(&name)
+	return request
+}
+
+// Compact is [Store.Compact].
+func (r *Remote) Compact(ctx context.Context, rev Revision) error {
+	_, err := r.callServer(ctx, changesStore, newAdministrationRequest(callCompact, rev, ""))
+	return err
+}
+
+// Hash is [Store.Hash] on the node that serves this client.
+func (r *Remote) Hash(ctx context.Context, rev Revision) (hash uint64, at Revision, err error) {
+	reply, err := r.callServer(ctx, readsFromLeader, newAdministrationRequest(callHash, rev, ""))
+	wireNumber(reply, &hash)
+	wireNumber(reply, &at)
+	return hash, at, reply.finishReply(err)
+}
+
+// Backup is [Store.Backup]. It fails if the server is lost after the first byte; call it again with a new w.
+func (r *Remote) Backup(ctx context.Context, w io.Writer) (info BackupInfo, err error) {
+	err = r.repeatCall(ctx, readsFromLeader, func(s *rpc.Session) error {
+		call, err := startCall(s, newAdministrationRequest(callBackup, 0, ""), readsFromLeader)
+		if err != nil {
+			return err
+		}
+		defer call.Close()
+		hasBegun := false
+		last, err := receiveStream(ctx, call, func(part *wire) error {
+			hasBegun = true
+			_, err := w.Write(part.in.B)
+			return err
+		})
+		if hasBegun && (errors.Is(err, rpc.ErrConnectionLost) || errors.Is(err, errElsewhere)) {
+			return fmt.Errorf("raftstore: the backup is incomplete: %w", cmp.Or(r.life.errIfStopping(), errServerLost))
+		}
+		return last.finishJSONReply(&info, err)
+	})
+	return info, err
+}
+
+// Peers is [Store.Peers] on the node that serves this client.
+func (r *Remote) Peers(ctx context.Context) (peers []Peer, err error) {
+	reply, err := r.callServer(ctx, waitsOnReplica, newRequest(callPeers))
+	err = reply.finishJSONReply(&peers, err)
+	return peers, err
+}
+
+// ServerStats is [Store.Stats] on the node that serves this client.
+func (r *Remote) ServerStats(ctx context.Context) (stats Stats, err error) {
+	reply, err := r.callServer(ctx, waitsOnReplica, newRequest(callStats))
+	err = reply.finishJSONReply(&stats, err)
+	return stats, err
+}
+
+// Forget is [Store.Forget]. If the server is lost meanwhile, as one is that removes itself, the call is repeated on another.
+func (r *Remote) Forget(ctx context.Context, name string) error {
+	_, err := r.callServer(ctx, readsFromLeader, newAdministrationRequest(callForget, 0, name))
+	return err
+}
+
+// TransferLeadership is [Store.TransferLeadership] on the leader, whichever node serves this client.
+func (r *Remote) TransferLeadership(ctx context.Context, to string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(r.life.ctx, cancel)()
+	done := make(chan error, 1)
+	if !r.life.goUnlessStopping(func() { done <- r.transferAtLeader(ctx, to) }) { // so that Close waits for its session
+		return r.life.stopReason()
+	}
+	if err := <-done; err != nil {
+		return cmp.Or(r.life.errIfStopping(), err)
+	}
+	return nil
+}
+
+func (r *Remote) transferAtLeader(ctx context.Context, to string) error {
+	s, err := r.sessions.DialLeader(ctx)
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	call, err := startCall(s, newAdministrationRequest(callTransfer, 0, to), readsFromLeader)
+	if err != nil {
+		return wrapErrors(ErrNotLeader, err)
+	}
+	defer call.Close()
+	_, err = receiveStream(ctx, call, func(*wire) error { return nil })
+	if errors.Is(err, rpc.ErrConnectionLost) || errors.Is(err, errElsewhere) {
+		return wrapErrors(ErrUnknownOutcome, errServerLost)
+	}
+	return err
+}
