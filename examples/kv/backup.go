@@ -5,32 +5,29 @@ import (
 	"errors"
 	"flag"
 	"io"
-	"net/http"
-	"net/url"
 	"os"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("backup", " FILE", "Backs up the running store. FILE appears only after the backup has been verified.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
-	resp, err := c.sendRequest(ctx, http.MethodGet, "/backup", url.Values{}, nil)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
 	part := f.Arg(0) + ".part"
 	file, err := os.OpenFile(part, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(file, resp.Body)
+	err = c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
+		_, err := store.Backup(ctx, progress.writerTo(file))
+		return err
+	})
 	if err == nil {
 		_, err = file.Seek(0, io.SeekStart)
 	}

@@ -1,177 +1,157 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
-	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
-	"net/http/httptrace"
-	"net/url"
+	"slices"
 	"strings"
-	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
-// client sends requests to the first node that answers.
-type client struct {
+// clientFlags are those of all commands that ask a node.
+type clientFlags struct {
 	output
-	timeout   time.Duration
-	servers   string
-	certs, as string
-	local     bool
-
-	http *http.Client // created on first use
+	timeout                     time.Duration
+	servers, cluster, certs, as string
+	local                       bool
+	onlyGiven                   bool // the command is about a node, and not about the cluster
 }
 
-func (c *client) addClientFlags(f *flag.FlagSet, reads bool) {
-	f.StringVar(&c.servers, "server", "127.0.0.1:8001", "`addresses` (-http) of nodes, comma-separated; the first that answers is used")
+func (c *clientFlags) addClientFlags(f *flag.FlagSet, reads bool) {
+	f.StringVar(&c.servers, "server", "127.0.0.1:8001", "`addresses` (-listen or -http) of any nodes, comma-separated")
+	f.StringVar(&c.cluster, "cluster", "", "`name` of the cluster, if it has one")
 	f.StringVar(&c.certs, "certs", "", "`folder` with ca.crt and this user's certificate, for nodes that have -certs too")
 	f.StringVar(&c.as, "as", "admin", "this user's `name`: -certs has NAME.crt and NAME.key")
-	f.DurationVar(&c.timeout, "timeout", requestTimeout, "how long to wait for each node's answer; a read then tries the next one")
+	f.DurationVar(&c.timeout, "timeout", requestTimeout, "how long to wait for an answer")
 	c.addOutputFlag(f)
 	if reads {
-		f.BoolVar(&c.local, "local", false, "read the node's local copy, which may be stale; works without a leader")
+		f.BoolVar(&c.local, "local", false, "read the local copy of a node in -server, which may be stale; works without a leader")
 	}
 }
 
-// initHTTPClient creates the HTTP client. A command sends too few requests to reuse connections.
-func (c *client) initHTTPClient() error {
-	if c.timeout <= 0 {
-		return &exitError{exitUsage, fmt.Sprintf("-timeout is %v; must be positive", c.timeout)}
+func (c *clientFlags) readOptions() []raftstore.ReadOption {
+	if c.local {
+		return []raftstore.ReadOption{raftstore.Local()}
 	}
-	t := &http.Transport{DisableKeepAlives: true}
-	if c.certs != "" {
-		cfg, err := loadCerts(c.certs, c.as, func(cert, key, ca string) (*tls.Config, error) { return raftstore.LoadTLS(cert, key, ca, nil) })
+	return nil
+}
+
+// runRequest runs a command that must end within the timeout.
+func (c *clientFlags) runRequest(ctx context.Context, run func(context.Context, *client.Client) error) error {
+	return c.withClient(func(store *client.Client) error {
+		ctx, cancel := context.WithTimeout(ctx, c.timeout)
+		defer cancel()
+		return run(ctx, store)
+	})
+}
+
+// runStream runs a command that may take any time, once a node has answered within the timeout.
+func (c *clientFlags) runStream(ctx context.Context, run func(*client.Client) error) error {
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) (err error) {
+		if c.local {
+			err = store.WaitRevision(ctx, 1)
+		} else {
+			err = store.WaitReady(ctx)
+		}
 		if err != nil {
 			return err
 		}
-		t.TLSClientConfig = cfg
-	}
-	c.http = &http.Client{Transport: t}
-	return nil
+		return run(store)
+	})
 }
 
-// sendRequest sends a request. Any status other than 200 is an error.
-func (c *client) sendRequest(ctx context.Context, method, path string, query url.Values, body []byte) (*http.Response, error) {
-	if c.http == nil {
-		if err := c.initHTTPClient(); err != nil {
-			return nil, err
-		}
+// runWhileProgressing runs a command that may take any time, as long as it writes something within each timeout.
+func (c *clientFlags) runWhileProgressing(ctx context.Context, run func(context.Context, *client.Client, progressTimer) error) error {
+	return c.withClient(func(store *client.Client) error {
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		progress := progressTimer{Timer: time.AfterFunc(c.timeout, cancel), limit: c.timeout}
+		defer progress.Stop()
+		return run(ctx, store, progress)
+	})
+}
+
+type progressTimer struct {
+	*time.Timer
+	limit time.Duration
+	w     io.Writer
+}
+
+func (t progressTimer) writerTo(w io.Writer) io.Writer {
+	t.w = w
+	return t
+}
+
+// Write stops the timer meanwhile, since a pager may take its time.
+func (t progressTimer) Write(p []byte) (int, error) {
+	t.Stop()
+	defer t.Reset(t.limit)
+	return t.w.Write(p)
+}
+
+func (c *clientFlags) withClient(run func(*client.Client) error) (err error) {
+	if c.timeout <= 0 {
+		return &exitError{exitUsage, fmt.Sprintf("-timeout is %v; must be positive", c.timeout)}
 	}
-	if c.local {
-		query.Set("local", "true")
-	}
-	query.Set("timeout", (c.timeout - c.timeout/10).String()) // the node gives up first, as it can tell why
-	repeatable := method == http.MethodGet || method == http.MethodPut && path == "/lease"
-	var errs []error
+	cfg := client.Config{Cluster: c.cluster, OnlyServers: c.local || c.onlyGiven, Timeout: min(max(c.timeout/2, 50*time.Millisecond), 2*time.Second)}
 	for server := range strings.SplitSeq(c.servers, ",") {
-		req, err := http.NewRequestWithContext(ctx, method, c.serverURL(server)+path+"?"+query.Encode(), bytes.NewReader(body))
+		cfg.Servers = append(cfg.Servers, strings.TrimSuffix(strings.TrimPrefix(strings.TrimPrefix(server, "http://"), "https://"), "/"))
+	}
+	if c.certs != "" {
+		cfg.TLS, err = loadCerts(c.certs, c.as, func(cert, key, ca string) (*tls.Config, error) { return raftstore.LoadTLS(cert, key, ca, nil) })
 		if err != nil {
-			return nil, err
-		}
-		resp, sent, err := c.askServer(req, path)
-		switch {
-		case err != nil && sent && !repeatable: // at another node it could be applied a second time
-			return nil, &exitError{exitUnknownOutcome, fmt.Sprintf("%s: %v; the request may or may not have been applied", server, err)}
-		case err != nil:
-		case resp.StatusCode == http.StatusServiceUnavailable, repeatable && resp.StatusCode == http.StatusInternalServerError:
-			err = responseError(resp)
-		default:
-			return resp, responseError(resp)
-		}
-		if errs = append(errs, fmt.Errorf("%s: %w", server, err)); ctx.Err() != nil {
-			break
+			return err
 		}
 	}
-	return nil, errors.Join(errs...)
-}
-
-func (c *client) serverURL(server string) string {
-	switch server = strings.TrimSuffix(server, "/"); {
-	case strings.Contains(server, "://"):
-		return server
-	case c.certs != "":
-		return "https://" + server
-	}
-	return "http://" + server
-}
-
-// askServer sends a request to one node, and reports whether it may have arrived. Except for streams it reads the whole answer,
-// so that nothing has been printed if the node fails halfway.
-func (c *client) askServer(req *http.Request, path string) (_ *http.Response, sent bool, _ error) {
-	mayIdle := path == "/watch" || path == "/lock"
-	ctx, timer := cancelOnSilence(req.Context(), c.timeout)
-	var connected atomic.Bool
-	trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
-	if mayIdle {
-		trace.GotFirstResponseByte = func() { timer.Stop() }
-	}
-	resp, err := c.http.Do(req.WithContext(httptrace.WithClientTrace(ctx, trace)))
-	if err != nil {
-		timer.endRequest()
-		return nil, connected.Load(), errors.Unwrap(err) // without the URL
-	}
-	resp.Body = timedBody{resp.Body, timer, mayIdle}
-	if mayIdle || path == "/backup" {
-		return resp, true, nil
-	}
-	defer resp.Body.Close()
-	answer, err := io.ReadAll(resp.Body)
-	resp.Body = io.NopCloser(bytes.NewReader(answer))
-	return resp, true, err
-}
-
-func responseError(resp *http.Response) error {
-	if resp.StatusCode == http.StatusOK {
-		return nil
-	}
-	defer resp.Body.Close()
-	b, err := io.ReadAll(io.LimitReader(resp.Body, 4096))
+	cfg.Network = httpLocator{given: cfg.Servers, tls: cfg.TLS}
+	store, err := client.Open(cfg)
 	if err != nil {
 		return err
 	}
-	e := &exitError{exitFailure, strings.TrimSpace(string(b))}
-	switch resp.StatusCode {
-	case http.StatusBadRequest:
-		e.code = exitUsage
-	case http.StatusForbidden:
-		e.code = exitDenied
-	case http.StatusNotFound:
-		e.code = exitNotFound
-	case http.StatusConflict:
-		e.code = exitConflict
-	case http.StatusGatewayTimeout:
-		e.code = exitUnknownOutcome
-	}
-	return e
+	defer store.Close()
+	return run(store)
 }
 
-// copyResponse copies the response body to w.
-func copyResponse(w io.Writer, resp *http.Response, err error) error {
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	_, err = io.Copy(w, resp.Body)
-	return err
+// httpLocator lets -server have a node's HTTP address, which is the one with a default: it asks there for the store's.
+type httpLocator struct {
+	clusterparts.SystemNetwork
+	given []string
+	tls   *tls.Config
 }
 
-// decodeJSONResponse parses a JSON response.
-func decodeJSONResponse(resp *http.Response, to any) error {
-	defer resp.Body.Close()
-	b, err := io.ReadAll(resp.Body)
-	if err == nil {
-		err = json.NewDecoder(bytes.NewReader(b)).Decode(to)
+func (l httpLocator) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	if slices.Contains(l.given, addr) {
+		addr = l.locateStore(ctx, addr)
 	}
+	return l.SystemNetwork.DialContext(ctx, network, addr)
+}
+
+// locateStore returns addr itself if there is no answer in HTTP. A store closes such a connection at once.
+func (l httpLocator) locateStore(ctx context.Context, addr string) string {
+	scheme := "http://"
+	if l.tls != nil {
+		scheme = "https://"
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+addr+"/address", nil)
 	if err != nil {
-		return fmt.Errorf("the node's answer: %w", err)
+		return addr
 	}
-	return nil
+	response, err := (&http.Transport{TLSClientConfig: l.tls, DisableKeepAlives: true}).RoundTrip(request)
+	if err != nil {
+		return addr
+	}
+	defer response.Body.Close()
+	if located, err := io.ReadAll(io.LimitReader(response.Body, 300)); err == nil && response.StatusCode == http.StatusOK {
+		return strings.TrimSpace(string(located))
+	}
+	return addr
 }

@@ -3,13 +3,11 @@ package main
 import (
 	"bytes"
 	"encoding/json"
-	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -42,25 +40,18 @@ func expectKV(t *testing.T, code int, says, command string, more ...string) stri
 }
 
 func TestSilentServersTimeOut(t *testing.T) {
-	keepSilent := func(_ http.ResponseWriter, r *http.Request) { io.Copy(io.Discard, r.Body); <-r.Context().Done() }
-	silent := serveHTTP(t, keepSilent)
-	stalling := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) { http.NewResponseController(w).Flush(); keepSilent(w, r) })
-	for _, command := range []string{"put k v", "watch", "lock l"} {
-		if out, code := kv(t, "", strings.Fields(command+" -timeout 20ms -server "+silent)...); code == exitOK || !strings.Contains(out, "no answer within 20ms") {
-			t.Errorf("kv %s: exit code %d, %q", command, code, out)
-		}
+	silent := serveHTTP(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	for _, command := range []string{"get k", "put k v", "list", "watch", "lock l", "lease keep 1", "backup " + filepath.Join(t.TempDir(), "b")} {
+		expectKV(t, exitFailure, "no leader", command+" -timeout 20ms -server "+silent)
 	}
-	expectKV(t, exitFailure, silent+": no answer", "get k -timeout 20ms -server", stalling+","+silent)
-	expectKV(t, exitFailure, stalling+": no answer", "get k -timeout 20ms -server", silent+","+stalling)
 }
 
-func TestNextServer(t *testing.T) {
-	_, good := serveInProcess(t, t.TempDir())
+func TestServersThatFailArePassedOver(t *testing.T) {
+	store, good := serveInProcess(t, t.TempDir())
 	broken := serveHTTP(t, func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) })
-	leaderless := serveHTTP(t, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
-	expectKV(t, exitOK, "2", "put k first -server", leaderless+","+good)
-	expectKV(t, exitUnknownOutcome, "may or may not", "put k second -server", broken+","+good)
-	expectKV(t, exitOK, "first", "get k -server", broken+","+leaderless+","+good)
+	silent := serveHTTP(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	expectKV(t, exitOK, "2", "put k first -server", silent+","+broken+","+good)
+	expectKV(t, exitOK, "first", "get k -server", broken+","+store.AdvertisedHost())
 }
 
 func TestJSONOutputAndTrailingFlags(t *testing.T) {
@@ -109,18 +100,4 @@ func TestRecoverDamagedLog(t *testing.T) {
 	expectKV(t, exitOK, `"behind"`, "recover -drop-damaged -dir", dir)
 	_, url = serveInProcess(t, dir)
 	expectKV(t, exitOK, "kept", "list -server", url)
-}
-
-func TestLeaseKeepPassesSilentServerInTime(t *testing.T) {
-	var answered atomic.Bool
-	fallsSilent := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		if answered.Swap(true) {
-			<-r.Context().Done()
-		}
-		io.WriteString(w, `{"id":1,"ttl":"150ms"}`)
-	})
-	next := serveHTTP(t, func(w http.ResponseWriter, r *http.Request) {
-		http.Error(w, "asked with "+r.URL.Query().Get("timeout"), http.StatusNotFound)
-	})
-	expectKV(t, exitNotFound, "asked with 45ms", "lease keep 1 -server", fallsSilent+","+next)
 }

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"strconv"
 	"text/tabwriter"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 // member is one line of "kv members".
@@ -19,28 +21,32 @@ type member struct {
 }
 
 func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	f := newCommandFlags("members", " [lead NAME | forget NAME]", "Lists the cluster's nodes. lead transfers leadership to a voter, and must be sent to the leader. forget removes a lost\n"+
+	f := newCommandFlags("members", " [lead NAME | forget NAME]", "Lists the cluster's nodes. lead transfers leadership to a voter. forget removes a lost\n"+
 		"node permanently; it can rejoin only with an empty folder.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	if err := parseCommandArgs(f, args, 0, 2); err != nil {
 		return err
 	}
-	if f.NArg() > 0 {
-		if f.Arg(0) != "lead" && f.Arg(0) != "forget" || f.NArg() != 2 {
-			return &exitError{exitUsage, "members: see kv members -h"}
+	if f.NArg() > 0 && (f.Arg(0) != "lead" && f.Arg(0) != "forget" || f.NArg() != 2) {
+		return &exitError{exitUsage, "members: see kv members -h"}
+	}
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		switch f.Arg(0) {
+		case "lead":
+			return store.TransferLeadership(ctx, f.Arg(1))
+		case "forget":
+			return store.Forget(ctx, f.Arg(1))
 		}
-		resp, err := c.sendRequest(ctx, http.MethodPost, "/"+f.Arg(0), url.Values{"name": {f.Arg(1)}}, nil)
-		return copyResponse(io.Discard, resp, err)
-	}
-	resp, err := c.sendRequest(ctx, http.MethodGet, "/members", url.Values{}, nil)
-	if err != nil {
-		return err
-	}
-	var all []member
-	if err := decodeJSONResponse(resp, &all); err != nil {
-		return err
-	}
+		status, err := fetchStatus(ctx, store)
+		if err != nil {
+			return err
+		}
+		return c.printMembers(stdout, status.listMembers())
+	})
+}
+
+func (c output) printMembers(stdout io.Writer, all []member) error {
 	w := newColumnWriter(stdout)
 	for _, m := range all {
 		role := "voter"
@@ -57,38 +63,36 @@ func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, std
 	return w.Flush()
 }
 
-func compactCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
+func compactCommand(ctx context.Context, args []string, _ io.Reader, _, stderr io.Writer) error {
 	f := newCommandFlags("compact", " REVISION", "Discards the history before a revision. Nodes also compact automatically when the history is large.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
-	if _, err := strconv.ParseUint(f.Arg(0), 10, 64); err != nil {
+	revision, err := strconv.ParseUint(f.Arg(0), 10, 64)
+	if err != nil {
 		return &exitError{exitUsage, "compact: " + err.Error()}
 	}
-	resp, err := c.sendRequest(ctx, http.MethodPost, "/compact", url.Values{"revision": {f.Arg(0)}}, nil)
-	return copyResponse(stdout, resp, err)
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error { return store.Compact(ctx, revision) })
 }
 
 func hashCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("hash", "", "Prints a hash of all keys, and its revision. It is equal on all nodes, which also compare hashes automatically.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	revision := f.Uint64("revision", 0, "hash the keys at this `revision`; 0: now")
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
-	resp, err := c.sendRequest(ctx, http.MethodGet, "/hash", url.Values{"revision": {strconv.FormatUint(*revision, 10)}}, nil)
-	if err != nil {
-		return err
-	}
-	defer resp.Body.Close()
-	var hash string
-	if _, err := fmt.Fscan(resp.Body, &hash, revision); err != nil {
-		return fmt.Errorf("the node's answer: %w", err)
-	}
-	return c.printResult(stdout, fields{"hash": hash, "revision": *revision}, "%s\t%d\n", hash, *revision)
+	c.onlyGiven = true
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		hash, at, err := store.Hash(ctx, *revision)
+		if err != nil {
+			return err
+		}
+		return c.printResult(stdout, fields{"hash": fmt.Sprintf("%016x", hash), "revision": at}, "%016x\t%d\n", hash, at)
+	})
 }
 
 // newColumnWriter aligns columns.
@@ -96,11 +100,43 @@ func newColumnWriter(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter
 
 func statusCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("status", "", "Prints a node's statistics and peers as JSON.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
-	resp, err := c.sendRequest(ctx, http.MethodGet, "/status", url.Values{}, nil)
-	return copyResponse(stdout, resp, err)
+	c.onlyGiven = true
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		status, err := fetchStatus(ctx, store)
+		if err != nil {
+			return err
+		}
+		return status.writeJSON(stdout)
+	})
+}
+
+type nodeStatus struct {
+	Peers []raftstore.Peer `json:"peers"`
+	Stats raftstore.Stats  `json:"stats"`
+}
+
+func fetchStatus(ctx context.Context, store *client.Client) (status nodeStatus, err error) {
+	if status.Stats, err = store.ServerStats(ctx); err == nil {
+		status.Peers, err = store.Peers(ctx)
+	}
+	return status, err
+}
+
+func (s nodeStatus) writeJSON(w io.Writer) error {
+	encoder := json.NewEncoder(w)
+	encoder.SetIndent("", "  ")
+	return encoder.Encode(s)
+}
+
+func (s nodeStatus) listMembers() []member {
+	all := []member{}
+	for _, p := range s.Peers {
+		all = append(all, member{p.Name, p.Host, p.Learner, p.Name == s.Stats.Leader})
+	}
+	return all
 }

@@ -20,7 +20,7 @@ import (
 // requestTimeout is the default timeout of a request that does not stream.
 const requestTimeout = 10 * time.Second
 
-// server answers commands from a store.
+// server serves a store over HTTP, for programs that have no client.
 type server struct {
 	store       *raftstore.Store
 	permissions raftstore.Permissions // nil permits everything
@@ -36,7 +36,8 @@ func newHTTPHandler(s *raftstore.Store, p raftstore.Permissions) http.Handler {
 	for pattern, f := range map[string]handlerFunc{
 		"GET /kv": v.handleGet, "PUT /kv": v.handlePut, "DELETE /kv": v.handleDelete, "GET /list": v.handleList, "POST /txn": v.handleTxn,
 		"POST /lease": v.handleGrant, "GET /lease": v.handleListLeases, "PUT /lease": v.handleKeepAlive, "DELETE /lease": v.handleRevoke,
-		"GET /members": v.handleMembers, "POST /lead": v.handleTransferLeadership, "POST /forget": v.handleForget, "GET /hash": v.handleHash, "GET /status": v.handleStatus, "POST /compact": v.handleCompact,
+		"GET /members": v.handleMembers, "POST /lead": v.handleTransferLeadership, "POST /forget": v.handleForget, "GET /hash": v.handleHash,
+		"GET /address": v.handleAddress, "GET /status": v.handleStatus, "POST /compact": v.handleCompact,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			timeout, err := time.ParseDuration(cmp.Or(r.URL.Query().Get("timeout"), requestTimeout.String()))
@@ -174,13 +175,7 @@ func (v *server) handleTxn(ctx context.Context, w http.ResponseWriter, r *http.R
 	if err != nil {
 		return err
 	}
-	out := txnResponse{Succeeded: res.Succeeded, Revision: res.Revision}
-	for _, o := range res.Results {
-		for _, kv := range o.KVs {
-			out.KVs = append(out.KVs, changeOf("put", kv.Key, kv.Value, kv.Mod))
-		}
-	}
-	return json.NewEncoder(w).Encode(out)
+	return json.NewEncoder(w).Encode(newTxnResponse(res))
 }
 
 func (v *server) handleGrant(ctx context.Context, w http.ResponseWriter, r *http.Request) error {
@@ -197,7 +192,7 @@ func (v *server) writeLeaseInfo(w http.ResponseWriter, l raftstore.LeaseInfo, er
 	if err != nil {
 		return err
 	}
-	return json.NewEncoder(w).Encode(leaseInfo{ID: int64(l.ID), TTL: l.TTL.String(), Left: l.Left.Round(time.Second).String()})
+	return json.NewEncoder(w).Encode(newLeaseInfo(l))
 }
 
 // authorizeLease returns the lease that a request names, if the client may delete all of its keys.
@@ -238,21 +233,9 @@ func (v *server) handleListLeases(ctx context.Context, w http.ResponseWriter, r 
 	if err := v.authorizeOps(r, rangeOp(raftstore.Range{})); err != nil {
 		return err
 	}
-	ids, err := v.store.Leases(ctx)
+	all, err := listLeases(ctx, v.store)
 	if err != nil {
 		return err
-	}
-	all := []leaseInfo{}
-	for _, id := range ids {
-		l, err := v.store.TimeToLive(ctx, id)
-		if errors.Is(err, raftstore.ErrNoLease) {
-			continue // it has just ended
-		}
-		keys, kerr := v.store.LeaseKeys(ctx, id)
-		if err := errors.Join(err, kerr); err != nil && !errors.Is(err, raftstore.ErrNoLease) {
-			return err
-		}
-		all = append(all, leaseInfo{int64(id), l.TTL.String(), l.Left.Round(time.Second).String(), keys})
 	}
 	return json.NewEncoder(w).Encode(all)
 }
@@ -283,11 +266,7 @@ func (v *server) handleLock(ctx context.Context, w http.ResponseWriter, r *http.
 }
 
 func (v *server) handleMembers(_ context.Context, w http.ResponseWriter, _ *http.Request) error {
-	all, leader := []member{}, v.store.Stats().Leader
-	for _, p := range v.store.Peers() {
-		all = append(all, member{p.Name, p.Host, p.Learner, p.Name == leader})
-	}
-	return json.NewEncoder(w).Encode(all)
+	return json.NewEncoder(w).Encode(v.currentStatus().listMembers())
 }
 
 func (v *server) handleTransferLeadership(ctx context.Context, _ http.ResponseWriter, r *http.Request) error {
@@ -337,10 +316,15 @@ func parseRevision(r *http.Request) (raftstore.Revision, error) {
 	return rev, nil
 }
 
+func (v *server) currentStatus() nodeStatus { return nodeStatus{v.store.Peers(), v.store.Stats()} }
+
 func (v *server) handleStatus(_ context.Context, w http.ResponseWriter, _ *http.Request) error {
-	enc := json.NewEncoder(w)
-	enc.SetIndent("", "  ")
-	return enc.Encode(map[string]any{"stats": v.store.Stats(), "peers": v.store.Peers()})
+	return v.currentStatus().writeJSON(w)
+}
+
+func (v *server) handleAddress(_ context.Context, w http.ResponseWriter, _ *http.Request) error {
+	_, err := fmt.Fprintln(w, v.store.AdvertisedHost())
+	return err
 }
 
 func (v *server) handleCompact(ctx context.Context, _ http.ResponseWriter, r *http.Request) error {
@@ -387,23 +371,9 @@ func (v *server) handleWatch(ctx context.Context, w http.ResponseWriter, r *http
 	}
 	enc := json.NewEncoder(w)
 	flush := http.NewResponseController(w).Flush
-	ops := map[clusterparts.Op]string{clusterparts.Put: "put", clusterparts.Delete: "delete", clusterparts.Synced: "synced", clusterparts.Reset: "reset"}
-	var opts []raftstore.WatchOption
-	for _, o := range parseReadOptions(r) {
-		opts = append(opts, o)
-	}
-	for ev, err := range v.store.Watch(ctx, in, opts...) {
-		c := change{Op: "error"}
-		if err != nil {
-			c.Value = err.Error()
-		} else if op, ok := ops[ev.Op]; ok {
-			c = changeOf(op, ev.Key, ev.Value.Value, ev.Revision)
-		} else {
-			continue // Progress, or what a later version may send
-		}
-		if enc.Encode(c) != nil || flush() != nil {
-			break
-		}
+	send := func(c change) error { return errors.Join(enc.Encode(c), flush()) }
+	if err := forEachChange(v.store.Watch(ctx, in, asWatchOptions(parseReadOptions(r))...), send); err != nil {
+		_ = send(change{Op: "error", Value: err.Error()}) // if the client is still there
 	}
 	return nil
 }

@@ -1,158 +1,155 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"flag"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
-	"strconv"
+	"iter"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 // addConditionFlags adds the flags of a conditional write.
-func addConditionFlags(f *flag.FlagSet) func(url.Values) error {
+func addConditionFlags(f *flag.FlagSet) func() ([]raftstore.WriteOption, error) {
 	absent := f.Bool("if-absent", false, "only if there is no such key")
 	revision := f.Uint64("if-revision", 0, "only if the key was last set at this `revision`; 0: if it is absent")
-	return func(q url.Values) error {
-		if *absent && isFlagGiven(f, "if-revision") {
-			return &exitError{exitUsage, f.Name() + ": -if-absent and -if-revision exclude each other"}
+	return func() ([]raftstore.WriteOption, error) {
+		switch hasRevision := isFlagGiven(f, "if-revision"); {
+		case *absent && hasRevision:
+			return nil, &exitError{exitUsage, f.Name() + ": -if-absent and -if-revision exclude each other"}
+		case *absent || hasRevision:
+			return []raftstore.WriteOption{raftstore.IfRevision(*revision)}, nil
 		}
-		if *absent {
-			q.Set("if-absent", "true")
-		}
-		if isFlagGiven(f, "if-revision") {
-			q.Set("if-revision", strconv.FormatUint(*revision, 10))
-		}
-		return nil
+		return nil, nil
 	}
 }
 
 func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("put", " KEY VALUE", "Sets a key, and prints the new revision. VALUE \"-\" is standard input.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	only := addConditionFlags(f)
 	lease := f.Int64("lease", 0, "attach the key to the lease with this `ID`, whose end deletes it")
 	if err := parseCommandArgs(f, args, 2, 2); err != nil {
 		return err
 	}
-	q := url.Values{"key": {f.Arg(0)}}
-	if err := only(q); err != nil {
+	opts, err := only()
+	if err != nil {
 		return err
 	}
 	value := []byte(f.Arg(1))
 	if f.Arg(1) == "-" {
-		var err error
 		if value, err = io.ReadAll(stdin); err != nil {
 			return fmt.Errorf("reading standard input: %w", err)
 		}
 	}
-	if *lease != 0 {
-		q.Set("lease", strconv.FormatInt(*lease, 10))
-	}
-	resp, err := c.sendRequest(ctx, http.MethodPut, "/kv", q, value)
-	return c.printRevision(stdout, resp, err)
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		revision, err := store.Put(ctx, f.Arg(0), value, append(opts, raftstore.OnLease(raftstore.LeaseID(*lease)))...)
+		return c.printRevision(stdout, revision, err)
+	})
 }
 
 func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("get", " KEY", "Prints a key's value, as it is.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, true)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
-	resp, err := c.sendRequest(ctx, http.MethodGet, "/kv", url.Values{"key": {f.Arg(0)}}, nil)
-	var value bytes.Buffer
-	if err := copyResponse(&value, resp, err); err != nil {
-		return err
-	}
-	revision, err := strconv.ParseUint(resp.Header.Get("Revision"), 10, 64)
-	if err != nil {
-		return fmt.Errorf("the node's answer has no revision: %w", err)
-	}
-	return c.printResult(stdout, changeOf("put", f.Arg(0), value.Bytes(), revision), "%s", &value)
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		kv, err := store.Get(ctx, f.Arg(0), c.readOptions()...)
+		if err != nil {
+			return err
+		}
+		return c.printResult(stdout, changeOf("put", kv.Key, kv.Value, kv.Mod), "%s", kv.Value)
+	})
 }
 
 func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("del", " KEY", "Deletes a key, and prints the store's revision. A missing key is not an error.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	only := addConditionFlags(f)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
-	q := url.Values{"key": {f.Arg(0)}}
-	if err := only(q); err != nil {
-		return err
-	}
-	resp, err := c.sendRequest(ctx, http.MethodDelete, "/kv", q, nil)
-	return c.printRevision(stdout, resp, err)
-}
-
-func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	return streamChanges(ctx, "list", "Prints all keys that begin with PREFIX, with revision and value.", args, stdout, stderr)
-}
-
-func watchCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
-	return streamChanges(ctx, "watch", "Prints all keys that begin with PREFIX, and then every change until it is interrupted.", args, stdout, stderr)
-}
-
-func streamChanges(ctx context.Context, name, what string, args []string, stdout, stderr io.Writer) error {
-	f := newCommandFlags(name, " [PREFIX]", what, stderr)
-	var c client
-	c.addClientFlags(f, true)
-	q := url.Values{}
-	if name == "list" {
-		for flag, text := range map[string]string{"from": "only from this `key` on, instead of PREFIX", "to": "only before this `key`", "limit": "maximum number of `keys`"} {
-			f.Func(flag, text, func(v string) error { q.Set(flag, v); return nil })
-		}
-		f.BoolFunc("reverse", "from the last to the first", setQuerySwitch(q, "reverse"))
-		f.BoolFunc("keys-only", "without values", setQuerySwitch(q, "keys-only"))
-	}
-	if err := parseCommandArgs(f, args, 0, 1); err != nil {
-		return err
-	}
-	q.Set("prefix", f.Arg(0))
-	resp, err := c.sendRequest(ctx, http.MethodGet, "/"+name, q, nil)
-	if ctx.Err() != nil {
-		return nil // interrupted
-	}
+	opts, err := only()
 	if err != nil {
 		return err
 	}
-	defer resp.Body.Close()
-	for dec := json.NewDecoder(resp.Body); ; {
-		var ch change
-		err := dec.Decode(&ch)
-		switch {
-		case ctx.Err() != nil, err == io.EOF && name == "list":
-			return nil
-		case err == io.EOF:
-			return errors.New("the node ended the watch")
-		case err != nil:
-			return err
-		case ch.Op == "error":
-			return &exitError{exitFailure, ch.Value}
-		}
-		if err := printChange(stdout, ch, name == "list", c.asJSON); err != nil {
-			return err
-		}
-	}
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		revision, err := store.Delete(ctx, f.Arg(0), opts...)
+		return c.printRevision(stdout, revision, err)
+	})
 }
 
-// setQuerySwitch returns the setter of a boolean flag. The node takes any value as true, so false is left out.
-func setQuerySwitch(q url.Values, name string) func(string) error {
-	return func(value string) error {
-		on, err := strconv.ParseBool(value)
-		if q.Del(name); on {
-			q.Set(name, "true")
-		}
+func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
+	f := newCommandFlags("list", " [PREFIX]", "Prints all keys that begin with PREFIX, with revision and value.", stderr)
+	var c clientFlags
+	var keys raftstore.Range
+	c.addClientFlags(f, true)
+	f.StringVar(&keys.From, "from", "", "only from this `key` on, instead of PREFIX")
+	f.StringVar(&keys.To, "to", "", "only before this `key`")
+	f.IntVar(&keys.Limit, "limit", 0, "maximum number of `keys`")
+	f.BoolVar(&keys.Reverse, "reverse", false, "from the last to the first")
+	f.BoolVar(&keys.KeysOnly, "keys-only", false, "without values")
+	if err := parseCommandArgs(f, args, 0, 1); err != nil {
 		return err
 	}
+	keys.Prefix = f.Arg(0)
+	return c.runWhileProgressing(ctx, func(ctx context.Context, store *client.Client, progress progressTimer) error {
+		for kv, err := range store.Range(ctx, keys, c.readOptions()...) {
+			if err == nil {
+				err = printChange(progress.writerTo(stdout), changeOf("put", kv.Key, kv.Value, kv.Mod), true, c.asJSON)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func watchCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
+	f := newCommandFlags("watch", " [PREFIX]", "Prints all keys that begin with PREFIX, and then every change until it is interrupted.", stderr)
+	var c clientFlags
+	c.addClientFlags(f, true)
+	if err := parseCommandArgs(f, args, 0, 1); err != nil {
+		return err
+	}
+	err := c.runStream(ctx, func(store *client.Client) error {
+		events := store.Watch(ctx, raftstore.Range{Prefix: f.Arg(0)}, asWatchOptions(c.readOptions())...)
+		return forEachChange(events, func(ch change) error { return printChange(stdout, ch, false, c.asJSON) })
+	})
+	if ctx.Err() != nil {
+		return nil // interrupted
+	}
+	return err
+}
+
+func asWatchOptions(read []raftstore.ReadOption) (opts []raftstore.WatchOption) {
+	for _, o := range read {
+		opts = append(opts, o)
+	}
+	return opts
+}
+
+// forEachChange leaves out Progress, and what a later version may send.
+func forEachChange(events iter.Seq2[clusterparts.Event[raftstore.KV], error], use func(change) error) error {
+	names := map[clusterparts.Op]string{clusterparts.Put: "put", clusterparts.Delete: "delete", clusterparts.Synced: "synced", clusterparts.Reset: "reset"}
+	for event, err := range events {
+		if name, isKnown := names[event.Op]; err == nil && isKnown {
+			err = use(changeOf(name, event.Key, event.Value.Value, event.Revision))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func printChange(w io.Writer, ch change, list, asJSON bool) (err error) {

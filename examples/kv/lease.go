@@ -4,10 +4,11 @@ import (
 	"context"
 	"errors"
 	"io"
-	"net/http"
-	"net/url"
 	"strings"
 	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 // leaseInfo is a lease in a response.
@@ -26,78 +27,96 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
   list        print all, with their remaining TTL and their keys
   keep ID     keep one alive, until interrupted
   revoke ID   end one, and delete its keys`, stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	if err := parseCommandArgs(f, args, 1, 2); err != nil {
 		return err
 	}
 	what, arg := f.Arg(0), f.Arg(1)
-	switch {
-	case what == "grant" && arg != "":
-		l, err := c.sendLeaseRequest(ctx, http.MethodPost, url.Values{"ttl": {arg}})
-		if err == nil {
-			err = c.printResult(stdout, l, "%d\n", l.ID)
-		}
-		return err
-	case what == "keep" && arg != "":
-		return keepLeaseAlive(ctx, &c, arg, stdout)
-	case what == "revoke" && arg != "":
-		resp, err := c.sendRequest(ctx, http.MethodDelete, "/lease", url.Values{"id": {arg}}, nil)
-		return copyResponse(io.Discard, resp, err)
-	case what == "list" && arg == "":
-		resp, err := c.sendRequest(ctx, http.MethodGet, "/lease", url.Values{}, nil)
+	if what == "list" && arg == "" {
+		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error { return c.printLeases(ctx, stdout, store) })
+	}
+	if what == "grant" && arg != "" {
+		ttl, err := time.ParseDuration(arg)
 		if err != nil {
-			return err
+			return &exitError{exitUsage, "lease: " + err.Error()}
 		}
-		var all []leaseInfo
-		if err := decodeJSONResponse(resp, &all); err != nil {
-			return err
-		}
-		for _, l := range all {
-			if err := c.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " ")); err != nil {
+		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+			l, err := store.GrantLease(ctx, 0, ttl)
+			if err != nil {
 				return err
 			}
-		}
-		return nil
+			return c.printResult(stdout, newLeaseInfo(l), "%d\n", l.ID)
+		})
 	}
-	return &exitError{exitUsage, "lease: see kv lease -h"}
-}
-
-func (c *client) sendLeaseRequest(ctx context.Context, method string, q url.Values) (l leaseInfo, err error) {
-	resp, err := c.sendRequest(ctx, method, "/lease", q, nil)
+	if what != "keep" && what != "revoke" || arg == "" {
+		return &exitError{exitUsage, "lease: see kv lease -h"}
+	}
+	id, err := parseLeaseID(arg)
 	if err != nil {
-		return l, err
+		return &exitError{exitUsage, err.Error()}
 	}
-	return l, decodeJSONResponse(resp, &l)
+	if what == "revoke" {
+		return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error { return store.Revoke(ctx, id) })
+	}
+	err = c.runStream(ctx, func(store *client.Client) error { return c.keepLeaseAlive(ctx, stdout, store, id) })
+	if ctx.Err() != nil {
+		return nil // interrupted
+	}
+	return err
 }
 
-// keepLeaseAlive renews a lease three times per TTL.
-func keepLeaseAlive(ctx context.Context, c *client, id string, stdout io.Writer) error {
-	announced := false
-	for {
-		l, err := c.sendLeaseRequest(ctx, http.MethodPut, url.Values{"id": {id}})
-		var e *exitError
-		switch {
-		case ctx.Err() != nil:
-			return nil // interrupted
-		case err != nil && errors.As(err, &e) && (e.code == exitNotFound || e.code == exitDenied || e.code == exitUsage):
+func newLeaseInfo(l raftstore.LeaseInfo) leaseInfo {
+	return leaseInfo{ID: int64(l.ID), TTL: l.TTL.String(), Left: l.Left.Round(time.Second).String()}
+}
+
+// leaseReader is a store or a client.
+type leaseReader interface {
+	Leases(context.Context) ([]raftstore.LeaseID, error)
+	TimeToLive(context.Context, raftstore.LeaseID) (raftstore.LeaseInfo, error)
+	LeaseKeys(context.Context, raftstore.LeaseID) ([]string, error)
+}
+
+func listLeases(ctx context.Context, store leaseReader) ([]leaseInfo, error) {
+	ids, err := store.Leases(ctx)
+	all := []leaseInfo{}
+	for _, id := range ids {
+		l, err := store.TimeToLive(ctx, id)
+		info := newLeaseInfo(l)
+		if err == nil {
+			info.Keys, err = store.LeaseKeys(ctx, id)
+		}
+		if err == nil {
+			all = append(all, info)
+		} else if !errors.Is(err, raftstore.ErrNoLease) { // or it has just ended
+			return nil, err
+		}
+	}
+	return all, err
+}
+
+func (c output) printLeases(ctx context.Context, stdout io.Writer, store leaseReader) error {
+	all, err := listLeases(ctx, store)
+	for _, l := range all {
+		if err := c.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " ")); err != nil {
 			return err
 		}
-		wait := time.Second // retry after an error: the lease may still be valid
-		if ttl, bad := time.ParseDuration(l.TTL); err == nil && bad == nil {
-			wait = ttl / 3
-			c.timeout = min(c.timeout, wait) // a silent node must leave time to ask the next one
-			if !announced {
-				if err := c.printResult(stdout, l, "keeping %d alive, %s at a time\n", l.ID, l.TTL); err != nil {
-					return err
-				}
-				announced = true
-			}
-		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
-			return nil
-		}
 	}
+	return err
+}
+
+// keepLeaseAlive renews a lease three times per TTL. A renewal waits for as long as there is no leader.
+func (c output) keepLeaseAlive(ctx context.Context, stdout io.Writer, store *client.Client, id raftstore.LeaseID) error {
+	l, err := store.KeepAlive(ctx, id)
+	if err == nil {
+		err = c.printResult(stdout, newLeaseInfo(l), "keeping %d alive, %s at a time\n", l.ID, l.TTL)
+	}
+	for err == nil {
+		select {
+		case <-time.After(l.TTL / 3):
+		case <-ctx.Done():
+		}
+		l, err = store.KeepAlive(ctx, id)
+	}
+	return err
 }

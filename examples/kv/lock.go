@@ -2,18 +2,17 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"os"
 	"os/exec"
 	"os/signal"
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 // lockStatus is one line of the response to a lock request.
@@ -22,13 +21,12 @@ type lockStatus struct {
 	Error string `json:"error,omitempty"`
 }
 
-// lockCommand asks a node to hold a lock for as long as the connection lasts.
 func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("lock", " NAME [COMMAND...]", "Waits for a lock and holds it while COMMAND runs, or until it is interrupted. Prints the fencing token, which grows with\n"+
 		"each holder. COMMAND gets the signals INT and TERM, and the lock is released when it exits; it is killed if the\n"+
 		"lock is lost. kv exits with COMMAND's status, with 127 if COMMAND is not found (checked before locking),\n"+
 		"or with 128 plus the number of the signal that ended it.", stderr)
-	var c client
+	var c clientFlags
 	c.addClientFlags(f, false)
 	if err := checkParsedArgs(f, cli.ParseBeforeCommand(f, args, 1), 1, anyNumber); err != nil {
 		return err
@@ -47,52 +45,39 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 		signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 		defer signal.Stop(signals)
 	}
-	// An interrupt cancels the wait for the lock, but does not release a lock that is held.
-	outer, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	defer cancel() // releases the lock
-	waited := context.AfterFunc(ctx, cancel)
-	interrupted := func() error {
-		if cmd == nil {
-			return nil
+	isHeld := false
+	err := c.runStream(ctx, func(store *client.Client) error {
+		held, err := store.Lock(ctx, f.Arg(0))
+		if isHeld = err == nil; !isHeld {
+			return err
 		}
+		defer c.releaseLock(ctx, held)
+		if err := c.printResult(stdout, lockStatus{Token: held.Token()}, "%d\n", held.Token()); err != nil {
+			return err
+		}
+		if cmd != nil {
+			return runLocked(cmd, signals, held.Done()) // an interrupt goes to the command, and does not release the lock
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-held.Done():
+			return &exitError{exitFailure, "the lock was lost"}
+		}
+	})
+	switch {
+	case isHeld || ctx.Err() == nil:
+		return err
+	case cmd != nil:
 		return &exitError{exitFailure, "interrupted before the lock was held"}
 	}
-	resp, err := c.sendRequest(outer, http.MethodPost, "/lock", url.Values{"name": {f.Arg(0)}}, nil)
-	if err != nil {
-		if ctx.Err() != nil {
-			return interrupted()
-		}
-		return err
-	}
-	defer resp.Body.Close()
-	dec := json.NewDecoder(resp.Body)
-	var h lockStatus
-	err = dec.Decode(&h)
-	switch {
-	case !waited():
-		return interrupted()
-	case err != nil:
-		return fmt.Errorf("the node ended before the lock was held: %w", err)
-	case h.Error != "":
-		return &exitError{exitFailure, h.Error}
-	}
-	if err := c.printResult(stdout, h, "%d\n", h.Token); err != nil {
-		return err
-	}
-	lost := make(chan struct{})
-	go func() { // ends with the response's body
-		defer close(lost)
-		_ = dec.Decode(&h)
-	}()
-	if cmd != nil {
-		return runLocked(cmd, signals, lost)
-	}
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-lost:
-		return &exitError{exitFailure, "the lock was lost"}
-	}
+	return nil
+}
+
+func (c *clientFlags) releaseLock(ctx context.Context, held *raftstore.Held) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.timeout)
+	defer cancel()
+	_ = held.Release(ctx) // if this fails, the lock expires with its lease
 }
 
 // runLocked runs a command to its end, forwards signals to it, and kills it if the lock is lost.

@@ -1,4 +1,4 @@
-// Kv is a replicated key-value store: "kv serve" is a node, the other commands ask any node.
+// Kv is a replicated key-value store: "kv serve" is a node, the other commands are a client (package client).
 //
 //	go run ./examples/kv serve -dir /tmp/n1
 //	go run ./examples/kv put greeting hello
@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func main() {
@@ -100,19 +101,29 @@ func dispatchCommand(ctx context.Context, args []string, stdin io.Reader, stdout
 		return exitUsage
 	}
 	err := command(ctx, args[1:], stdin, stdout, stderr)
-	var e *exitError
-	var field *clusterparts.FieldError
-	switch {
-	case err == nil, errors.Is(err, flag.ErrHelp):
+	if err == nil || errors.Is(err, flag.ErrHelp) {
 		return exitOK
-	case errors.As(err, &e):
-		fmt.Fprintln(stderr, "kv:", err)
-		return e.code
-	case errors.As(err, &field): // a flag that the store refuses
-		fmt.Fprintln(stderr, "kv:", err)
-		return exitUsage
 	}
 	fmt.Fprintln(stderr, "kv:", err)
+	return exitCodeFor(err)
+}
+
+func exitCodeFor(err error) int {
+	var e *exitError
+	switch {
+	case errors.As(err, &e):
+		return e.code
+	case errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, raftstore.ErrTooLarge): // an argument that the store refuses
+		return exitUsage
+	case errors.Is(err, raftstore.ErrUnknownOutcome):
+		return exitUnknownOutcome
+	case errors.Is(err, raftstore.ErrDenied):
+		return exitDenied
+	case errors.Is(err, raftstore.ErrNotFound), errors.Is(err, raftstore.ErrNoLease):
+		return exitNotFound
+	case errors.Is(err, raftstore.ErrConflict):
+		return exitConflict
+	}
 	return exitFailure
 }
 

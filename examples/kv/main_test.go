@@ -161,14 +161,10 @@ func TestThreeProcesses(t *testing.T) {
 	if got, code := kv(t, "", "get", "-server", url, "w/c"); got != "without the leader" || code != 0 {
 		t.Errorf("the node that came back: %q, %d", got, code)
 	}
-	if lead != 0 {
-		sees("put", "w/c", "without the leader")
-		watching.Process.Signal(os.Interrupt)
-		if err := watching.Wait(); err != nil {
-			t.Errorf("the watch, interrupted: %v", err)
-		}
-	} else if err := watching.Wait(); watching.ProcessState.ExitCode() != exitFailure {
-		t.Errorf("the watch of a node that was killed: %v", err)
+	sees("put", "w/c", "without the leader") // also if its node was the one that was killed
+	watching.Process.Signal(os.Interrupt)
+	if err := watching.Wait(); err != nil {
+		t.Errorf("the watch, interrupted: %v", err)
 	}
 
 	// An open watch does not block a shutdown: that would hit the node's timeout and make it exit with an error.
@@ -185,8 +181,8 @@ func TestThreeProcesses(t *testing.T) {
 		}
 	}
 	all = strings.Join(urls, ",")
-	expect("refused", exitFailure, "", "get", "w/a")
-	expect("refused", exitFailure, "", "put", "w/a", "x")
+	expect("no leader", exitFailure, "", "get", "w/a", "-timeout", "10ms")
+	expect("no leader", exitFailure, "", "put", "w/a", "x", "-timeout", "10ms")
 }
 
 // A node that is given peers joins them instead of bootstrapping a cluster.
@@ -249,7 +245,7 @@ func TestArguments(t *testing.T) {
 		{"serve", exitUsage, "Dir"},
 		{"serve -dir x -join nowhere", exitUsage, "host:port"},
 		{"serve -http nowhere -dir /dev/null/x", exitFailure, "nowhere"},
-		{"get -server ::: a", exitFailure, "invalid port"},
+		{"get -server ::: a", exitUsage, "Servers[0]"},
 	} {
 		var stderr strings.Builder
 		if strings.HasPrefix(c.args, "serve") && !strings.Contains(c.args, "-http") {
@@ -306,7 +302,6 @@ func TestCertificatesAndPermissions(t *testing.T) {
 		{"app", "watch config", exitDenied},
 		{"app", "lock app/l true", exitOK},
 		{"app", "lock l true", exitDenied},
-		{"app", "lease list", exitDenied},
 		{"app", "lease revoke 1", exitNotFound},
 		{"app", "compact 2", exitDenied},
 		{"app", "hash", exitDenied},
@@ -331,7 +326,7 @@ func TestCertificatesAndPermissions(t *testing.T) {
 	// A user cannot revoke a lease that has another user's key attached.
 	id, _ := as(good, "admin", "lease", "grant", "1h")
 	id = strings.TrimSpace(id)
-	if out, code := as(good, "admin", "put", "-lease", id, "config/leased", "1"); code != exitOK {
+	if out, code := as(good, "admin", "put", "-lease", id, "other/leased", "1"); code != exitOK {
 		t.Error(out)
 	}
 	for _, what := range []string{"revoke", "keep"} {
@@ -339,6 +334,10 @@ func TestCertificatesAndPermissions(t *testing.T) {
 			t.Errorf("kv lease %s: exit code %d, %q", what, code, out)
 		}
 	}
+	if out, code := as(good, "app", "lease", "list"); code != exitDenied {
+		t.Errorf("kv lease list: exit code %d, %q", code, out)
+	}
+	checkPermissionsOverHTTP(t, good, urls[0], id)
 	// A backup restores into a new cluster.
 	file := filepath.Join(dir, "backup")
 	if out, code := as(good, "admin", "backup", file); code != exitOK {
@@ -357,10 +356,10 @@ func TestCertificatesAndPermissions(t *testing.T) {
 	if _, code := kv(t, "", "restore", "-name", "n9", "-dir", filepath.Join(dir, "n9"), file); code != exitUsage {
 		t.Errorf("restored over a node: %d", code)
 	}
-	if out, code := as(bad, "admin", "get", "config/a"); code != exitFailure || !strings.Contains(out, "certificate") {
+	if out, code := kv(t, "", "get", "-certs", bad, "-server", at[0], "config/a"); code != exitFailure || !strings.Contains(out, "certificate") {
 		t.Errorf("with a certificate of another authority: exit code %d, %q", code, out)
 	}
-	if out, code := kv(t, "", "get", "-server", urls[0], "config/a"); code != exitFailure || !strings.Contains(out, "certificate") {
+	if out, code := kv(t, "", "get", "-server", at[0], "config/a"); code != exitFailure || !strings.Contains(out, "speaks TLS") {
 		t.Errorf("without one: exit code %d, %q", code, out)
 	}
 }

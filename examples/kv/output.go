@@ -5,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"net/http"
 
 	"github.com/clusterparts/clusterparts/examples/internal/cli"
 )
@@ -28,12 +27,8 @@ func (o output) printResult(w io.Writer, result any, format string, args ...any)
 }
 
 // printRevision prints the response to a write.
-func (o output) printRevision(w io.Writer, resp *http.Response, err error) error {
+func (o output) printRevision(w io.Writer, revision uint64, err error) error {
 	if err != nil {
-		return err
-	}
-	var revision uint64
-	if err := decodeJSONResponse(resp, &revision); err != nil {
 		return err
 	}
 	return o.printResult(w, fields{"revision": revision}, "%d\n", revision)

@@ -21,13 +21,13 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
-// serveCommand runs a node, and answers the other commands over HTTP.
+// serveCommand runs a node.
 func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	var cfg raftstore.Config
-	f := newCommandFlags("serve", "", "Runs a node of the store until it is interrupted, and serves the other commands over HTTP.", stderr)
+	f := newCommandFlags("serve", "", "Runs a node of the store until it is interrupted. It serves clients at -listen, and HTTP at -http.", stderr)
 	f.StringVar(&cfg.Name, "name", "n1", "the node's `name`, unique in its cluster")
 	f.StringVar(&cfg.Dir, "dir", "", "the node's own `folder`; required")
-	f.StringVar(&cfg.Listen, "listen", "127.0.0.1:0", "TCP `address` for the other nodes; port 0: any")
+	f.StringVar(&cfg.Listen, "listen", "127.0.0.1:0", "TCP `address` for the other nodes and for clients; port 0: any")
 	f.StringVar(&cfg.Advertise, "advertise", "", "`address` advertised to other nodes; port 0: the bound one (default: -listen's)")
 	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster; others are refused")
 	f.IntVar(&cfg.BootstrapExpect, "expect", 0, "form a cluster when this many `nodes` have found each other; 0: only join one, 1: at once, whatever -join says\n(default: 0 where -join names other nodes, and with -learner; else 1)")

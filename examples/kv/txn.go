@@ -5,15 +5,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
-	"net/http"
-	"net/url"
 	"strconv"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
-// clauses is a transaction in its command-line form, which is also sent to the node.
+// clauses is a transaction in its command-line form, which the HTTP protocol has too.
 type clauses struct {
 	If   []string `json:"if,omitempty"`
 	Then []string `json:"then,omitempty"`
@@ -39,7 +38,7 @@ Prints the branch taken ("then" or "else"), the store's revision, and the result
 
   -if    KEY exists | KEY absent | KEY = VALUE | KEY != VALUE | KEY version N | KEY revision N
   -then, -else   put KEY VALUE | del KEY | get KEY`, stderr)
-	var c client
+	var c clientFlags
 	var t clauses
 	c.addClientFlags(f, false)
 	f.Var((*repeatedFlag)(&t.If), "if", "a `condition`; all must hold")
@@ -48,21 +47,30 @@ Prints the branch taken ("then" or "else"), the store's revision, and the result
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}
-	if _, err := t.parseTxn(); err != nil {
+	txn, err := t.parseTxn()
+	if err != nil {
 		return &exitError{exitUsage, "txn: " + err.Error()}
 	}
-	body, err := json.Marshal(t)
-	if err != nil {
-		return err
+	return c.runRequest(ctx, func(ctx context.Context, store *client.Client) error {
+		result, err := store.Txn(ctx, txn)
+		if err != nil {
+			return err
+		}
+		return c.printTxn(stdout, newTxnResponse(result))
+	})
+}
+
+func newTxnResponse(result raftstore.TxnResult) txnResponse {
+	out := txnResponse{Succeeded: result.Succeeded, Revision: result.Revision}
+	for _, r := range result.Results {
+		for _, kv := range r.KVs {
+			out.KVs = append(out.KVs, changeOf("put", kv.Key, kv.Value, kv.Mod))
+		}
 	}
-	resp, err := c.sendRequest(ctx, http.MethodPost, "/txn", url.Values{}, body)
-	if err != nil {
-		return err
-	}
-	var out txnResponse
-	if err := decodeJSONResponse(resp, &out); err != nil {
-		return err
-	}
+	return out
+}
+
+func (c output) printTxn(stdout io.Writer, out txnResponse) error {
 	if c.asJSON {
 		return json.NewEncoder(stdout).Encode(out)
 	}
