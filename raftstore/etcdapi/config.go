@@ -1,0 +1,93 @@
+package etcdapi
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Config configures a server. Store is required.
+type Config struct {
+	// Store is the node that is served. The server does not close it, and stops when it does.
+	Store *raftstore.Store
+	// Listen is the TCP address for gRPC and the JSON gateway. Default "127.0.0.1:2379".
+	Listen string
+	// ClientURLs has, by node name, the URL at which clients reach each node's server. It is used only for the member list,
+	// from which some clients learn their endpoints. By default a node is taken to serve on its store's host, at this server's
+	// port, unless it shares that host with this node.
+	ClientURLs map[string]string
+
+	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result of
+	// [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, without any access control.
+	TLS *tls.Config
+	// Permissions restricts what each user, the common name of a client's certificate, may read and write. It needs TLS that
+	// verifies these certificates. As in etcd, a lease is open to those who may write all its keys. Compaction, hashes and
+	// changes of the cluster need the permission to write all keys. Default: every client may do everything.
+	Permissions raftstore.Permissions
+
+	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128, as in etcd.
+	MaxTxnOps int
+	// RequestTimeout limits a request that is not a stream, whatever deadline its client has set. At least 10 ms; default 7 s,
+	// as in etcd.
+	RequestTimeout time.Duration
+	// ProgressInterval is the time between the notifications of an idle watch with progress_notify. At least 100 ms; default
+	// 10 min, as in etcd.
+	ProgressInterval time.Duration
+
+	// Network is where the server listens. Default: the operating system's.
+	Network clusterparts.Network
+	// Logger receives messages for operators. Default: no logging.
+	Logger *slog.Logger
+}
+
+// setDefaults fills in the defaults and reports all invalid fields.
+func (c *Config) setDefaults() error {
+	var faults []error
+	refuse := func(path, format string, args ...any) {
+		faults = append(faults, &clusterparts.FieldError{Object: "etcdapi.Config", Path: path, Reason: fmt.Sprintf(format, args...)})
+	}
+	if c.Store == nil {
+		refuse("Store", "is required")
+	}
+	c.Listen = cmp.Or(c.Listen, "127.0.0.1:2379")
+	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
+		refuse("Listen", "is %q; must be host:port", c.Listen)
+	}
+	c.ClientURLs = maps.Clone(c.ClientURLs)
+	for _, name := range slices.Sorted(maps.Keys(c.ClientURLs)) {
+		if u, err := url.Parse(c.ClientURLs[name]); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" {
+			refuse("ClientURLs["+name+"]", "is %q; must be like https://host:port", c.ClientURLs[name])
+		}
+	}
+	isChosenLater := c.TLS != nil && c.TLS.GetConfigForClient != nil
+	if c.TLS != nil && !isChosenLater && len(c.TLS.Certificates) == 0 && c.TLS.GetCertificate == nil {
+		refuse("TLS", "has no certificate")
+	}
+	if c.Permissions != nil && !isChosenLater && (c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
+		refuse("Permissions", "need TLS with ClientCAs, and a ClientAuth that verifies certificates")
+	}
+	if c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128); c.MaxTxnOps < 1 || c.MaxTxnOps > maxTxnParts {
+		refuse("MaxTxnOps", "is %d; must be 1 to %d", c.MaxTxnOps, maxTxnParts)
+	}
+	if c.RequestTimeout = cmp.Or(c.RequestTimeout, 7*time.Second); c.RequestTimeout < 10*time.Millisecond {
+		refuse("RequestTimeout", "is %v; must be at least 10ms", c.RequestTimeout)
+	}
+	if c.ProgressInterval = cmp.Or(c.ProgressInterval, 10*time.Minute); c.ProgressInterval < 100*time.Millisecond {
+		refuse("ProgressInterval", "is %v; must be at least 100ms", c.ProgressInterval)
+	}
+	if c.Network == nil {
+		c.Network = clusterparts.SystemNetwork{}
+	}
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	return errors.Join(faults...)
+}

@@ -1,0 +1,74 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
+)
+
+func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
+	var cfg client.Config
+	listFlag(f, &cfg.Servers, "server", "`addresses` (-listen) of any nodes, comma-separated; required")
+	f.StringVar(&cfg.Cluster, "cluster", "", "`name` of the cluster, if it has one")
+	path := f.String("file", "", "the `file` to write; it appears only once it is whole")
+	files := addTLSFlags(f, "")
+	return func(ctx context.Context, stdout, _ io.Writer) (err error) {
+		if *path == "" {
+			return badFlag("-file", "is required")
+		}
+		if cfg.TLS, err = files.loadMutual(nil); err != nil {
+			return err
+		}
+		store, err := client.Open(cfg)
+		if err != nil {
+			return err
+		}
+		defer store.Close() //nolint:errcheck // always nil
+		connecting, cancel := context.WithTimeout(ctx, 10*time.Second)
+		defer cancel()
+		if err := store.WaitReady(connecting); err != nil {
+			return err
+		}
+		file, err := os.OpenFile(*path+".part", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+		if err != nil {
+			return err
+		}
+		info, err := store.Backup(ctx, file)
+		if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
+			err = os.Rename(file.Name(), *path)
+		}
+		if err != nil {
+			return errors.Join(err, os.Remove(file.Name()))
+		}
+		return printBackup(stdout, info)
+	}
+}
+
+func restoreCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
+	var node raftstore.Config
+	addNodeFlags(f, &node)
+	path := f.String("file", "", "the backup's `file`")
+	return func(_ context.Context, stdout, _ io.Writer) error {
+		file, err := os.Open(*path)
+		if err != nil {
+			return badFlag("-file", err.Error())
+		}
+		info, err := raftstore.Restore(node, file)
+		if err := errors.Join(err, file.Close()); err != nil {
+			return err
+		}
+		return printBackup(stdout, info)
+	}
+}
+
+func printBackup(w io.Writer, info raftstore.BackupInfo) error {
+	_, err := fmt.Fprintf(w, "revision %d, %d keys, from %s\n", info.Revision, info.Keys, info.Node)
+	return err
+}

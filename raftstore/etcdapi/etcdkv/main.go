@@ -1,0 +1,105 @@
+// Etcdkv is a replicated store that speaks etcd's API.
+//
+//	etcdkv serve -dir /tmp/n1
+//	etcdctl put greeting hello
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
+)
+
+const usage = `usage: etcdkv command [flags]
+
+  serve     run a node, and serve etcd's API
+  copy      copy keys and leases from a running etcd or etcdkv into another
+  backup    write a backup of a running store to a file
+  restore   create the folder of a new cluster's first node from a backup
+  version   print the version of etcd's API that is served
+
+"etcdkv command -h" has the flags. Exit status: 0 done; 1 failed; 2 wrong arguments; 3 the copy differs.
+`
+
+// command declares its flags, and returns what runs once they are parsed.
+type command func(*flag.FlagSet) func(ctx context.Context, stdout, stderr io.Writer) error
+
+var commands = map[string]command{
+	"serve": serveCommand, "copy": copyCommand, "backup": backupCommand, "restore": restoreCommand,
+	"version": func(*flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
+		return func(_ context.Context, stdout, _ io.Writer) error {
+			_, err := fmt.Fprintln(stdout, "etcdkv, with the API of etcd", etcdapi.Version)
+			return err
+		}
+	},
+}
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	code := runCommand(ctx, os.Args[1:], os.Stdout, os.Stderr)
+	stop()
+	os.Exit(code)
+}
+
+func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	if len(args) == 1 && (args[0] == "help" || args[0] == "-h" || args[0] == "--help") {
+		fmt.Fprint(stdout, usage)
+		return 0
+	}
+	if len(args) == 0 || commands[args[0]] == nil {
+		fmt.Fprint(stderr, usage)
+		return 2
+	}
+	flags := flag.NewFlagSet("etcdkv "+args[0], flag.ContinueOnError)
+	flags.SetOutput(stderr)
+	run := commands[args[0]](flags)
+	err := flags.Parse(args[1:])
+	switch {
+	case errors.Is(err, flag.ErrHelp):
+		return 0
+	case err != nil:
+		return 2 // Parse has said why
+	case flags.NArg() > 0:
+		err = badFlag(flags.Arg(0), "is not a flag")
+	default:
+		err = run(ctx, stdout, stderr)
+	}
+	if err == nil {
+		return 0
+	}
+	fmt.Fprintln(stderr, "etcdkv:", flagsOfFields.Replace(err.Error()))
+	switch {
+	case errors.As(err, new(*clusterparts.FieldError)):
+		return 2
+	case errors.Is(err, errDiffers):
+		return 3
+	}
+	return 1
+}
+
+// flagsOfFields names the flag where its field is called otherwise.
+var flagsOfFields = strings.NewReplacer(
+	"raftstore.Config: BootstrapExpect", "-expect", "raftstore.Config: HistoryBytes", "-history", "raftstore.Config: Permissions", "-permit",
+	"raftstore.Config: TLS", "-cert", "etcdapi.Config: ClientURLs", "-client-urls", "client.Config: Servers", "-server",
+)
+
+func badFlag(name, reason string) error {
+	return &clusterparts.FieldError{Object: name, Reason: reason}
+}
+
+// listFlag declares a flag with values that are separated by commas.
+func listFlag(f *flag.FlagSet, list *[]string, name, usage string) {
+	f.Func(name, usage, func(values string) error {
+		*list = append(*list, strings.Split(values, ",")...)
+		return nil
+	})
+}

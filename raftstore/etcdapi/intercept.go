@@ -1,0 +1,142 @@
+package etcdapi
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func requiresLeader(ctx context.Context) bool {
+	return slices.Contains(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey), rpctypes.MetadataHasLeader)
+}
+
+func (s *Server) interceptRequest(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
+	defer s.inFlight.Add(-1)
+	if s.inFlight.Add(1); s.isDraining.Load() {
+		return nil, s.finishRequest(ctx, rpctypes.ErrGRPCStopped)
+	}
+	if !s.hasLeader() && requiresLeader(ctx) {
+		return nil, s.finishRequest(ctx, rpctypes.ErrGRPCNoLeader)
+	}
+	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	defer cancel()
+	response, err := handle(limited, request)
+	return response, s.finishRequest(ctx, err)
+}
+
+func (s *Server) interceptStream(service any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	s.streams.Add(1)
+	defer s.streams.Add(-1)
+	if !requiresLeader(stream.Context()) {
+		return s.finishRequest(stream.Context(), handle(service, stream))
+	}
+	if !s.hasLeader() {
+		return s.finishRequest(stream.Context(), rpctypes.ErrGRPCNoLeader)
+	}
+	ctx, cancel := context.WithCancel(stream.Context())
+	defer cancel()
+	led := s.status.Load().led
+	defer context.AfterFunc(led, cancel)()
+	err := handle(service, streamWithContext{stream, ctx})
+	if err != nil && s.ctx.Err() != nil {
+		err = rpctypes.ErrGRPCStopped // after "no leader" a client would give up instead of going on with another node
+	} else if err != nil && led.Err() != nil {
+		err = rpctypes.ErrGRPCNoLeader
+	}
+	return s.finishRequest(stream.Context(), err)
+}
+
+type streamWithContext struct {
+	grpc.ServerStream
+	ctx context.Context
+}
+
+func (s streamWithContext) Context() context.Context { return s.ctx }
+
+// receiveInBackground lets a handler wait for requests and for its context at once. The goroutine ends with the stream, that is
+// just after the handler.
+func receiveInBackground[T any](ctx context.Context, s *Server, receive func() (*T, error)) <-chan received[T] {
+	requests := make(chan received[T])
+	s.goroutines.Go(func() {
+		for {
+			request, err := receive()
+			select {
+			case requests <- received[T]{request, err}:
+			case <-ctx.Done():
+				return
+			}
+			if err != nil {
+				return
+			}
+		}
+	})
+	return requests
+}
+
+type received[T any] struct {
+	request *T
+	err     error
+}
+
+// finishRequest counts a request, and turns its error into etcd's. ctx is the client's.
+func (s *Server) finishRequest(ctx context.Context, err error) error {
+	if s.requests.Add(1); err == nil {
+		return nil
+	}
+	s.failures.Add(1)
+	if _, isStatus := status.FromError(err); isStatus {
+		return err
+	}
+	if ctx.Err() != nil {
+		return status.FromContextError(ctx.Err()).Err()
+	}
+	return s.toEtcdError(err)
+}
+
+// etcdErrors has the first that matches. Clients recognize etcd's errors by their text.
+var etcdErrors = []struct{ ours, theirs error }{
+	{raftstore.ErrUnknownOutcome, rpctypes.ErrGRPCTimeout}, // before its reasons, which would say that nothing was written
+	{context.DeadlineExceeded, rpctypes.ErrGRPCTimeout},
+	{raftstore.ErrFuture, rpctypes.ErrGRPCFutureRev},
+	{raftstore.ErrNotFound, rpctypes.ErrGRPCKeyNotFound},
+	{raftstore.ErrNoLease, rpctypes.ErrGRPCLeaseNotFound},
+	{raftstore.ErrLeaseTaken, rpctypes.ErrGRPCLeaseExist},
+	{raftstore.ErrTooLarge, rpctypes.ErrGRPCRequestTooLarge},
+	{raftstore.ErrQuota, rpctypes.ErrGRPCNoSpace},
+	{raftstore.ErrDiskFull, rpctypes.ErrGRPCNoSpace},
+	{raftstore.ErrDenied, rpctypes.ErrGRPCPermissionDenied},
+	{raftstore.ErrNotLeader, rpctypes.ErrGRPCNotLeader},
+	{raftstore.ErrNoMajority, rpctypes.ErrGRPCUnhealthy},
+	{raftstore.ErrCorrupt, rpctypes.ErrGRPCCorrupt},
+	{raftstore.ErrStorage, rpctypes.ErrGRPCStopped},
+	{raftstore.ErrRemoved, rpctypes.ErrGRPCStopped},
+	{clusterparts.ErrClosed, rpctypes.ErrGRPCStopped},
+}
+
+func (s *Server) toEtcdError(err error) error {
+	for _, e := range etcdErrors {
+		if errors.Is(err, e.ours) {
+			return e.theirs
+		}
+	}
+	switch {
+	case errors.As(err, new(*raftstore.CompactedError)):
+		return rpctypes.ErrGRPCCompacted
+	case errors.As(err, new(*clusterparts.FieldError)):
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	s.cfg.Logger.Warn("a request failed", "error", err)
+	return status.Error(codes.Unknown, err.Error())
+}
+
+// notOffered refuses a call that has no counterpart in the store, and says what to do instead.
+func notOffered(why string) error { return status.Error(codes.Unimplemented, "etcdapi: "+why) }

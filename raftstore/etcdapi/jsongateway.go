@@ -1,0 +1,180 @@
+package etcdapi
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protojson"
+	"google.golang.org/protobuf/proto"
+)
+
+// gatewayPaths has the paths of each method below /v3.
+var gatewayPaths = map[string][]string{
+	"Range": {"kv/range"}, "Put": {"kv/put"}, "DeleteRange": {"kv/deleterange"}, "Txn": {"kv/txn"}, "Compact": {"kv/compaction"},
+	"Watch":      {"watch"},
+	"LeaseGrant": {"lease/grant"}, "LeaseKeepAlive": {"lease/keepalive"}, "LeaseRevoke": {"lease/revoke", "kv/lease/revoke"},
+	"LeaseTimeToLive": {"lease/timetolive", "kv/lease/timetolive"}, "LeaseLeases": {"lease/leases", "kv/lease/leases"},
+	"MemberList": {"cluster/member/list"}, "MemberAdd": {"cluster/member/add"}, "MemberRemove": {"cluster/member/remove"},
+	"MemberUpdate": {"cluster/member/update"}, "MemberPromote": {"cluster/member/promote"},
+	"Status": {"maintenance/status"}, "Alarm": {"maintenance/alarm"}, "Defragment": {"maintenance/defragment"},
+	"Hash": {"maintenance/hash"}, "HashKV": {"maintenance/hashkv"}, "Snapshot": {"maintenance/snapshot"},
+	"MoveLeader": {"maintenance/transfer-leadership"},
+	"AuthStatus": {"auth/status"}, "Authenticate": {"auth/authenticate"},
+}
+
+// newJSONGateway calls the gRPC services directly, with their messages in JSON.
+func (s *Server) newJSONGateway() http.Handler {
+	mux := http.NewServeMux()
+	route := func(method string, serve func(*jsonStream) error) {
+		for _, path := range gatewayPaths[method] {
+			for _, version := range []string{"POST /v3/", "POST /v3beta/"} {
+				mux.HandleFunc(version+path, func(w http.ResponseWriter, r *http.Request) {
+					stream := newJSONStream(w, r)
+					stream.finishResponse(serve(stream))
+				})
+			}
+		}
+	}
+	for description, service := range s.services() {
+		for _, method := range description.Methods {
+			route(method.MethodName, func(stream *jsonStream) error {
+				response, err := method.Handler(service, stream.ctx, stream.receiveOnlyRequest, s.interceptRequest)
+				if err != nil {
+					return err
+				}
+				return stream.writeMessage("%s", response.(proto.Message))
+			})
+		}
+		for _, method := range description.Streams {
+			route(method.StreamName, func(stream *jsonStream) error {
+				_ = stream.control.EnableFullDuplex()        // it fails only for HTTP/2, which does not come here
+				stream.w.Header().Set("Connection", "close") // a read may still be waiting when the stream ends
+				defer stream.stopReading()
+				return s.interceptStream(service, stream, nil, method.Handler)
+			})
+		}
+	}
+	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		fmt.Fprintf(w, `{"etcdserver":%q,"etcdcluster":"3.7.0","storage":"3.7.0"}`, Version)
+	})
+	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
+	mux.HandleFunc("GET /readyz", s.newHealthHandler("ok\n", "no leader\n"))
+	mux.HandleFunc("GET /health", s.newHealthHandler(`{"health":"true","reason":""}`, `{"health":"false","reason":"RAFT NO LEADER"}`))
+	return http.NewCrossOriginProtection().Handler(mux) // a web page must not be able to write to a store on loopback
+}
+
+func (s *Server) newHealthHandler(healthy, unhealthy string) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.RequestTimeout)
+		defer cancel()
+		if r.FormValue("serializable") == "true" || s.hasLeader() && s.store.WaitReady(ctx) == nil {
+			fmt.Fprint(w, healthy)
+			return
+		}
+		w.WriteHeader(http.StatusServiceUnavailable)
+		fmt.Fprint(w, unhealthy)
+	}
+}
+
+// jsonStream is a request over HTTP as a gRPC stream. Its body has one JSON object for each message.
+type jsonStream struct {
+	grpc.ServerStream // nil: the services use only the methods below
+
+	ctx      context.Context
+	w        http.ResponseWriter
+	control  *http.ResponseController
+	body     *io.LimitedReader
+	decoder  *json.Decoder
+	hasBegun bool
+}
+
+func newJSONStream(w http.ResponseWriter, r *http.Request) *jsonStream {
+	s := &jsonStream{ctx: r.Context(), w: w, control: http.NewResponseController(w), body: &io.LimitedReader{R: r.Body}}
+	if values := r.Header.Values("Grpc-Metadata-" + rpctypes.MetadataRequireLeaderKey); values != nil {
+		s.ctx = metadata.NewIncomingContext(s.ctx, metadata.MD{rpctypes.MetadataRequireLeaderKey: values})
+	}
+	s.decoder = json.NewDecoder(s.body)
+	w.Header().Set("Content-Type", "application/json")
+	return s
+}
+
+func (s *jsonStream) Context() context.Context { return s.ctx }
+
+// stopReading ends a read that is still waiting, which must not outlast the handler.
+func (s *jsonStream) stopReading() { _ = s.control.SetReadDeadline(time.Now()) }
+
+func (s *jsonStream) RecvMsg(message any) error {
+	var text json.RawMessage
+	s.body.N = 2 * maxMessageBytes // base64 is a third larger
+	err := s.decoder.Decode(&text)
+	if err == nil {
+		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, message.(proto.Message))
+	}
+	switch {
+	case err != nil && s.body.N == 0:
+		return rpctypes.ErrGRPCRequestTooLarge
+	case err != nil && !errors.Is(err, io.EOF):
+		return status.Error(codes.InvalidArgument, err.Error())
+	}
+	return err
+}
+
+// receiveOnlyRequest takes an empty body for an empty request.
+func (s *jsonStream) receiveOnlyRequest(message any) error {
+	_ = s.control.SetReadDeadline(time.Now().Add(time.Minute))
+	if err := s.RecvMsg(message); !errors.Is(err, io.EOF) {
+		return err
+	}
+	return nil
+}
+
+func (s *jsonStream) SendMsg(message any) error {
+	if err := s.writeMessage("{\"result\":%s}\n", message.(proto.Message)); err != nil {
+		return err
+	}
+	return s.control.Flush()
+}
+
+func (s *jsonStream) writeMessage(format string, message proto.Message) error {
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(message)
+	var compact bytes.Buffer // protojson adds spaces at random
+	if err == nil {
+		err = json.Compact(&compact, text)
+	}
+	if s.hasBegun = true; err == nil {
+		_, err = fmt.Fprintf(s.w, format, &compact)
+	}
+	return err
+}
+
+var httpStatuses = map[codes.Code]int{
+	codes.InvalidArgument: http.StatusBadRequest, codes.FailedPrecondition: http.StatusBadRequest, codes.OutOfRange: http.StatusBadRequest,
+	codes.NotFound: http.StatusNotFound, codes.PermissionDenied: http.StatusForbidden, codes.ResourceExhausted: http.StatusTooManyRequests,
+	codes.Unimplemented: http.StatusNotImplemented, codes.Unavailable: http.StatusServiceUnavailable,
+	codes.DeadlineExceeded: http.StatusGatewayTimeout,
+}
+
+func (s *jsonStream) finishResponse(err error) {
+	if err == nil {
+		return
+	}
+	failure, format := status.Convert(err), "{\"error\":%s}\n"
+	if !s.hasBegun {
+		s.w.WriteHeader(cmp.Or(httpStatuses[failure.Code()], http.StatusInternalServerError))
+		format = "%s"
+	}
+	_ = s.writeMessage(format, failure.Proto()) // there is nobody left to tell
+}

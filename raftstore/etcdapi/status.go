@@ -1,0 +1,114 @@
+package etcdapi
+
+import (
+	"context"
+	"hash/fnv"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// nodeStatus is what each response says about the node. It is cached, because Store.Stats costs more than a read.
+type nodeStatus struct {
+	cluster, member, term uint64
+	hasLeader             bool
+	// led ends when the node has been without a leader for leaderGrace.
+	led     context.Context
+	endLead context.CancelFunc
+}
+
+const (
+	statusInterval = 250 * time.Millisecond
+	// leaderGrace lets streams that require a leader outlast an election. etcd waits three election timeouts.
+	leaderGrace = 3 * time.Second
+)
+
+// numericID derives etcd's kind of ID from a name. A node keeps it when it loses its directory.
+func numericID(name string) uint64 {
+	if name == "" {
+		return 0
+	}
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(name))
+	return h.Sum64()
+}
+
+// followStore refreshes the status until the server or its store stops. Only it does, once Open has returned.
+func (s *Server) followStore() {
+	tick := time.NewTicker(statusInterval)
+	defer tick.Stop()
+	for lastLed := time.Now(); ; {
+		select {
+		case now := <-tick.C:
+			if status := s.refreshStatus(); status.hasLeader {
+				lastLed = now
+			} else if now.Sub(lastLed) >= leaderGrace {
+				status.endLead()
+				s.renewLeadContext(status)
+			}
+		case <-s.store.Done():
+			s.stop(s.store.Err())
+			return
+		case <-s.ctx.Done():
+			return
+		}
+	}
+}
+
+func (s *Server) renewLeadContext(status *nodeStatus) {
+	next := *status
+	next.led, next.endLead = context.WithCancel(s.ctx)
+	s.status.Store(&next)
+}
+
+func (s *Server) refreshStatus() *nodeStatus {
+	stats := s.store.Stats()
+	status := &nodeStatus{cluster: numericID(stats.Cluster), member: numericID(stats.Name), term: stats.Term, hasLeader: stats.Leader != ""}
+	serving := healthpb.HealthCheckResponse_NOT_SERVING
+	if status.hasLeader {
+		serving = healthpb.HealthCheckResponse_SERVING
+	}
+	s.health.SetServingStatus("", serving)
+	if old := s.status.Load(); old == nil {
+		s.renewLeadContext(status)
+	} else {
+		status.led, status.endLead = old.led, old.endLead
+		s.status.Store(status)
+	}
+	return status
+}
+
+// awaitJoined comes before each use of the local replica. Until the node has caught up once, that may be empty, or arbitrarily old.
+func (s *Server) awaitJoined(ctx context.Context) error {
+	select {
+	case <-s.joined:
+		return nil
+	default:
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+	defer cancel()
+	select {
+	case <-s.joined:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// hasLeader never goes by the cache to say no.
+func (s *Server) hasLeader() bool { return s.status.Load().hasLeader || s.store.Stats().Leader != "" }
+
+func (s *Server) newHeader(rev raftstore.Revision) *pb.ResponseHeader {
+	status := s.status.Load()
+	header := &pb.ResponseHeader{ClusterId: status.cluster, MemberId: status.member, RaftTerm: status.term, Revision: int64(rev)}
+	if !status.hasLeader { // the cluster may have formed since
+		stats := s.store.Stats()
+		header.ClusterId, header.RaftTerm = numericID(stats.Cluster), stats.Term
+	}
+	return header
+}
+
+func (s *Server) currentHeader() *pb.ResponseHeader { return s.newHeader(s.store.Revision()) }
