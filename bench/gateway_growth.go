@@ -23,16 +23,20 @@ func measureReloadGrowth(ctx context.Context) (reloadGrowth, error) {
 	}
 	defer g.Close()
 
-	var before reloadGrowth
-	for version := range warmUp + reloads {
-		if version == warmUp {
-			before = measureSettledProcess()
+	var settled []reloadGrowth
+	for version := 1; version <= warmUp+reloads; version++ {
+		isLast := version == warmUp || version == warmUp+reloads
+		if isLast { // the counts of a limit outlive it by a second, and how many do so would depend on the machine's speed
+			time.Sleep(1100 * time.Millisecond)
 		}
 		if err := reloadAndRequest(ctx, g, backend.Listener.Addr().String(), version); err != nil {
 			return reloadGrowth{}, fmt.Errorf("reload %d: %w", version, err)
 		}
+		if isLast {
+			settled = append(settled, measureSettledProcess())
+		}
 	}
-	after := measureSettledProcess()
+	before, after := settled[0], settled[1]
 	return reloadGrowth{heapKB: after.heapKB - before.heapKB, goroutines: after.goroutines - before.goroutines}, nil
 }
 
