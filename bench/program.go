@@ -157,7 +157,7 @@ func buildProgram(ctx context.Context, pkg string) (string, error) {
 		return "", err
 	}
 	out := filepath.Join(dir, strings.NewReplacer("/", "_", ".", "").Replace(pkg))
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-ldflags", "-s -w", "-o", out, pkg)
+	cmd := exec.CommandContext(ctx, "go", "build", "-C", pkg, "-trimpath", "-ldflags", "-s -w", "-o", out, ".") // in whichever module
 	if text, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("building %s: %w: %s", pkg, err, outputTail(text))
 	}

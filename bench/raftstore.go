@@ -59,27 +59,38 @@ func storeTurnsOf(ourWork, theirWork string, clients, turns int, turn time.Durat
 		if err != nil {
 			return 0, 0, err
 		}
-		a, err := startWorker(ctx, path, ourWork, strconv.Itoa(clients), turn.String())
-		if err != nil {
-			return 0, 0, prefixError("ours", err)
-		}
-		defer func() { err = errors.Join(err, prefixError("ours", a.close())) }()
-		b, err := startWorker(ctx, peerPath("etcd"), theirWork, strconv.Itoa(clients), turn.String())
-		if err != nil {
-			return 0, 0, prefixError("etcd", err)
-		}
-		defer func() { err = errors.Join(err, prefixError("etcd", b.close())) }()
-		for range turns {
-			o, err := a.runTurn()
-			if err != nil {
-				return 0, 0, err
-			}
-			t, err := b.runTurn()
-			if err != nil {
-				return 0, 0, err
-			}
-			ours, theirs = ours+o/float64(turns), theirs+t/float64(turns)
-		}
-		return ours, theirs, nil
+		return storeWork{ourWork, clients, turns, turn}.runInTurns(ctx, path, peerPath("etcd"), theirWork)
 	}
+}
+
+// storeWork is a workload of our program.
+type storeWork struct {
+	name           string
+	clients, turns int
+	turn           time.Duration
+}
+
+func (w storeWork) runInTurns(ctx context.Context, ourPath, theirPath, theirWork string) (ours, theirs float64, err error) {
+	a, err := startWorker(ctx, ourPath, w.name, strconv.Itoa(w.clients), w.turn.String())
+	if err != nil {
+		return 0, 0, prefixError("ours", err)
+	}
+	defer func() { err = errors.Join(err, prefixError("ours", a.close())) }()
+	b, err := startWorker(ctx, theirPath, theirWork, strconv.Itoa(w.clients), w.turn.String())
+	if err != nil {
+		return 0, 0, prefixError("peer", err)
+	}
+	defer func() { err = errors.Join(err, prefixError("peer", b.close())) }()
+	for range w.turns {
+		o, err := a.runTurn()
+		if err != nil {
+			return 0, 0, err
+		}
+		t, err := b.runTurn()
+		if err != nil {
+			return 0, 0, err
+		}
+		ours, theirs = ours+o/float64(w.turns), theirs+t/float64(w.turns)
+	}
+	return ours, theirs, nil
 }

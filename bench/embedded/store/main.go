@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/bench/contender"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 func main() {
@@ -36,6 +37,9 @@ func main() {
 		"watch-rate":          contender.WatchRate(startWatched),
 		"seen-p50":            contender.Seen(0.5, startObserved),
 		"seen-p99":            contender.Seen(0.99, startObserved),
+		"puts-client":         contender.Puts(fromOutside),
+		"gets-client":         contender.Gets(fromOutside),
+		"watch-rate-client":   contender.WatchRate(watchedFromOutside),
 		"killed":              contender.Killed,
 		"node":                contender.OneNode(startSingleNode),
 		"fill":                contender.Fill(startLargeStore),
@@ -47,6 +51,7 @@ func main() {
 type cluster struct {
 	stores []*raftstore.Store
 	call   *raftstore.Store
+	client *client.Client   // set: it calls that node
 	other  *raftstore.Store // one that is not called
 	wg     sync.WaitGroup   // goroutines that watch other
 }
@@ -129,7 +134,7 @@ func (c *cluster) See(ctx context.Context) (<-chan string, error) {
 func (c *cluster) Watch(ctx context.Context, prefix string, saw func([]byte)) error {
 	synced := make(chan error, 2)
 	c.wg.Go(func() {
-		for e, err := range c.call.Watch(ctx, raftstore.Range{Prefix: prefix}) {
+		for e, err := range c.called().Watch(ctx, raftstore.Range{Prefix: prefix}) {
 			switch {
 			case err != nil:
 				synced <- err // or nobody reads it any more
@@ -145,12 +150,12 @@ func (c *cluster) Watch(ctx context.Context, prefix string, saw func([]byte)) er
 }
 
 func (c *cluster) Put(ctx context.Context, key string, value []byte) error {
-	_, err := c.call.Put(ctx, key, value)
+	_, err := c.called().Put(ctx, key, value)
 	return err
 }
 
 func (c *cluster) Get(ctx context.Context, key string) ([]byte, error) {
-	kv, err := c.call.Get(ctx, key)
+	kv, err := c.called().Get(ctx, key)
 	return kv.Value, err
 }
 
@@ -165,6 +170,9 @@ func (c *cluster) KeepAlive(ctx context.Context, id int64) error {
 }
 
 func (c *cluster) Close() (err error) {
+	if c.client != nil {
+		err = c.client.Close()
+	}
 	for _, s := range c.stores {
 		err = errors.Join(err, s.Close())
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/bench/contender"
+	"github.com/clusterparts/clusterparts/bench/contender/apiserver"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/v3client"
@@ -48,6 +49,7 @@ func main() {
 		"watch-rate-in-process": contender.WatchRate(watched(inProcess)),
 		"seen-p50":              contender.Seen(0.5, seer),
 		"seen-p99":              contender.Seen(0.99, seer),
+		"apiserver":             apiserver.TimeStart(startServers),
 		"killed":                contender.Killed,
 		"node":                  contender.OneNode(one),
 		"fill":                  contender.Fill(big),
@@ -79,6 +81,17 @@ func byGRPC(after int) func(context.Context, string) (contender.Cluster, error) 
 		}
 		return c, c.connect(after)
 	}
+}
+
+func startServers(ctx context.Context, dir string) (addrs []string, stop func() error, err error) {
+	c, err := start(ctx, dir, "error")
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, u := range c.urls {
+		addrs = append(addrs, u.Host)
+	}
+	return addrs, c.Close, nil
 }
 
 // leaser adapts start to a workload with leases.
