@@ -57,14 +57,20 @@ nested() { # COMMAND...: in every nested module's folder
 	for m in $(modules | grep -vx .); do (cd "$m" && "$@") || return 1; done
 }
 
-# The package that runs the Gateway API's conformance suite has steps of its own: it mostly waits, and it links Kubernetes'
-# client libraries, which only .ci/nightly compiles a second time for -race.
+# The packages called conformance have steps of their own: they wait much, and they link Kubernetes' client libraries or etcd,
+# which only .ci/nightly compiles a second time for -race.
 conformance_dir=service/gateway/conformance
 
-without_conformance() { # COMMAND...: with the module's other packages as its last arguments
+without_conformance() { # COMMAND...: with the module's other packages that have tests as its last arguments
 	local packages
-	packages=$(go list ./... | grep -v "/$conformance_dir\$") && "$@" $packages
+	packages=$(go list -f '{{if and (ne .Name "conformance") (or .TestGoFiles .XTestGoFiles)}}{{.ImportPath}}{{end}}' ./...) || return 1
+	[ -z "$packages" ] || "$@" $packages
 }
+
+etcd_conformance() { go test -C raftstore/etcdapi/conformance "$@" .; } # FLAG...
+
+# with_etcd_tools COMMAND...: with etcdctl 3.7, kube-apiserver and kubectl.
+with_etcd_tools() { bench/peers/build etcd-tools && CLUSTERPARTS_ETCD_TOOLS=$root/bench/.peers/etcd-tools "$@"; }
 
 conformance() { go test -C "$conformance_dir" "$@" .; } # FLAG...
 
@@ -84,7 +90,7 @@ install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
 		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
-			nghttp:nghttp2-client openssl:openssl; do
+			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then
@@ -130,10 +136,24 @@ check_api() {
 # ("ThreadSanitizer: CHECK failed", or SIGSEGV; eight goroutines with time.NewTimer(0) are enough).
 race() { race_with_bubbles && race_without_bubbles; }
 
-race_with_bubbles() {
+race_with_bubbles() { # -FLAG=VALUE...: for the main module
 	local bubbles
-	bubbles=$(packages_with_bubbles) && race_of -cpu=1 $bubbles && nested without_conformance race_of -cpu=1
+	bubbles=$(packages_with_bubbles) && race_of -cpu=1 "$@" $bubbles && nested without_conformance race_of -cpu=1
 }
+
+# These packages start the same clusters and data planes hundreds of times, and the detector makes that five times as slow. The gate
+# has run all their tests without it, and races every third, from an offset that is drawn like a seed; .ci/nightly races all.
+race_sampled="raftstore raftstore/internal/scenarios membership netpolicy service/proxy service/gateway"
+
+race_sample_with_bubbles() {
+	local offset=$((${CLUSTERPARTS_SEED:-$RANDOM} % 3)) dir others=() sampled=() skipped
+	for dir in $race_sampled; do sampled+=(":(glob)$dir/*_test.go") && others+=(":(exclude,glob)$dir/*_test.go"); done
+	echo "every third test of $race_sampled; CLUSTERPARTS_SEED=$offset selects the same"
+	skipped=$(test_names "${sampled[@]}" | awk "NR % 3 != $offset" | grep -vxFf <(test_names '*_test.go' "${others[@]}") | paste -sd'|')
+	race_with_bubbles -skip="^($skipped)\$"
+}
+
+test_names() { git grep -hoP '^func \KTest\w+' -- "$@" | sort -u; } # PATHSPEC...
 
 race_without_bubbles() {
 	local bubbles rest
@@ -141,7 +161,7 @@ race_without_bubbles() {
 }
 
 packages_with_bubbles() {
-	go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e "^$conformance_dir/" -e testdata/ |
+	go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e "^$conformance_dir/" -e ^raftstore/etcdapi/ -e testdata/ |
 		xargs -n1 dirname | sort -u | sed 's,^,./,')
 }
 
@@ -186,16 +206,13 @@ cross_vet() {
 
 # Known vulnerabilities in linked modules, if the database can be reached: govulncheck's status 3 is a finding.
 vulnerabilities() {
-	local m out status
-	for m in $(modules); do
-		status=0
-		out=$(cd "$m" && govulncheck ./... 2>&1) || status=$?
-		case $status in
-		0) echo "$m: no known vulnerability" ;;
-		3) echo "$out"; return 1 ;;
-		*) echo "$m: not checked, the database cannot be reached from here: $(tail -n 1 <<<"$out")" ;;
-		esac
-	done
+	local out status=0
+	out=$(govulncheck ./internal/retry 2>&1) || status=$? # it loads all packages before it asks the database, so try a small one
+	if [ $status != 0 ] && [ $status != 3 ]; then
+		echo "not checked, the database cannot be reached from here: $(tail -n 1 <<<"$out")"
+		return 0
+	fi
+	each_module govulncheck ./...
 }
 
 # bench ARG…: runs the rows, with the peers built; peers that cannot be built leave rows unjudged (status 2).
