@@ -30,7 +30,7 @@ func startAPIServer(t *testing.T, endpoints ...string) *apiServer {
 	}
 	caCert, _, _ := ca.PEM()
 	cert, key, err := ca.Issue("apiserver", time.Hour, "127.0.0.1")
-	keyFile := write("key", must(key, err))
+	certFile, keyFile := write("cert", cert), write("key", must(key, err))
 	_, port, _ := net.SplitHostPort(addr)
 	s := &apiServer{url: "https://" + addr, ca: write("ca", caCert), http: &http.Client{
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool()}}, Timeout: 5 * time.Second,
@@ -38,10 +38,15 @@ func startAPIServer(t *testing.T, endpoints ...string) *apiServer {
 	began := time.Now()
 	s.process = startProcess(t, filepath.Join(os.Getenv(toolsEnv), "kube-apiserver"), "--etcd-servers="+strings.Join(endpoints, ","),
 		"--bind-address=127.0.0.1", "--advertise-address=192.0.2.1", "--secure-port="+port, "--service-cluster-ip-range=10.0.0.0/24",
-		"--tls-cert-file="+write("cert", cert), "--tls-private-key-file="+keyFile, "--service-account-issuer=https://issuer.test",
-		"--service-account-key-file="+keyFile, "--service-account-signing-key-file="+keyFile, "--authorization-mode=RBAC",
+		"--tls-cert-file="+certFile, "--tls-private-key-file="+keyFile, "--service-account-issuer=https://issuer.test",
+		"--service-account-key-file="+certFile, "--service-account-signing-key-file="+keyFile, "--authorization-mode=RBAC",
 		"--token-auth-file="+write("tokens", []byte("token,admin,1,system:masters\n")))
-	eventually(t, "kube-apiserver is ready", s.isReady)
+	eventually(t, "kube-apiserver is ready", func() bool {
+		if strings.Contains(s.String(), `"command failed"`) {
+			t.Fatal("kube-apiserver has ended")
+		}
+		return s.isReady()
+	})
 	s.readyAfter = time.Since(began)
 	return s
 }
