@@ -46,7 +46,7 @@ func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, std
 	})
 }
 
-func (c output) printMembers(stdout io.Writer, all []member) error {
+func (o output) printMembers(stdout io.Writer, all []member) error {
 	w := newColumnWriter(stdout)
 	for _, m := range all {
 		role := "voter"
@@ -56,7 +56,7 @@ func (c output) printMembers(stdout io.Writer, all []member) error {
 		case m.Learner:
 			role = "learner"
 		}
-		if err := c.printResult(w, m, "%s\t%s\t%s\n", m.Name, m.Addr, role); err != nil {
+		if err := o.printResult(w, m, "%s\t%s\t%s\n", m.Name, m.Addr, role); err != nil {
 			return err
 		}
 	}

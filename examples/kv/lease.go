@@ -95,10 +95,10 @@ func listLeases(ctx context.Context, store leaseReader) ([]leaseInfo, error) {
 	return all, err
 }
 
-func (c output) printLeases(ctx context.Context, stdout io.Writer, store leaseReader) error {
+func (o output) printLeases(ctx context.Context, stdout io.Writer, store leaseReader) error {
 	all, err := listLeases(ctx, store)
 	for _, l := range all {
-		if err := c.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " ")); err != nil {
+		if err := o.printResult(stdout, l, "%d\t%s of %s\t%s\n", l.ID, l.Left, l.TTL, strings.Join(l.Keys, " ")); err != nil {
 			return err
 		}
 	}
@@ -106,10 +106,10 @@ func (c output) printLeases(ctx context.Context, stdout io.Writer, store leaseRe
 }
 
 // keepLeaseAlive renews a lease three times per TTL. A renewal waits for as long as there is no leader.
-func (c output) keepLeaseAlive(ctx context.Context, stdout io.Writer, store *client.Client, id raftstore.LeaseID) error {
+func (o output) keepLeaseAlive(ctx context.Context, stdout io.Writer, store *client.Client, id raftstore.LeaseID) error {
 	l, err := store.KeepAlive(ctx, id)
 	if err == nil {
-		err = c.printResult(stdout, newLeaseInfo(l), "keeping %d alive, %s at a time\n", l.ID, l.TTL)
+		err = o.printResult(stdout, newLeaseInfo(l), "keeping %d alive, %s at a time\n", l.ID, l.TTL)
 	}
 	for err == nil {
 		select {

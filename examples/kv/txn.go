@@ -70,8 +70,8 @@ func newTxnResponse(result raftstore.TxnResult) txnResponse {
 	return out
 }
 
-func (c output) printTxn(stdout io.Writer, out txnResponse) error {
-	if c.asJSON {
+func (o output) printTxn(stdout io.Writer, out txnResponse) error {
+	if o.asJSON {
 		return json.NewEncoder(stdout).Encode(out)
 	}
 	did := "else"

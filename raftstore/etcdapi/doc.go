@@ -24,6 +24,7 @@
 //   - A comparison with an unknown target or result is refused, where etcd ignores it. In a transaction, a negative revision reads
 //     the current one, as it does outside. Compacting at revision 0 is refused on a new store too.
 //   - A transaction that only reads needs a leader, even if its ranges are serializable.
+//   - RangeStream with a sort target and no order sorts the whole range, and sends one message. etcd sorts each part, and skips keys.
 //   - A lease lives at least six of the store's heartbeat timeouts: by default 3 s instead of 2.
 //
 // Watches:
@@ -37,7 +38,8 @@
 //   - Users are the common names of certificates, and [Config.Permissions] has their rights. There are no passwords, tokens or roles.
 //     Listing leases needs the permission to read all keys.
 //   - MemberAdd and MemberUpdate are refused, because nodes join and move by themselves. MemberPromote only waits for the store
-//     to promote. A member's ID is derived from its name.
+//     to promote. MemberRemove needs a reachable majority of the others, but not that they have been so for 5 s. A member's ID is
+//     derived from its name.
 //   - NOSPACE lasts exactly as long as puts are refused, and cannot be disarmed. Defragment does nothing.
 //   - Hashes are equal on all nodes, but differ from etcd's, and cover no history.
 //   - Snapshot and Downgrade are refused with the reason: use [raftstore.Store.Backup], or etcdkv copy.

@@ -156,6 +156,13 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	}
 	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
+	if q.By != raftstore.ByKey { // etcd lets this one sort order pass, which needs all keys at once
+		whole, err := s.Range(limited, r)
+		if err != nil {
+			return err
+		}
+		return stream.Send(&pb.RangeStreamResponse{RangeResponse: whole})
+	}
 	opts, now, err := s.chooseRevision(limited, r)
 	if err != nil {
 		return err

@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"context"
+	"errors"
 	"net"
 	"strconv"
 	"time"
@@ -72,6 +73,9 @@ func (s clusterService) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 	member, err := s.findMemberToChange(ctx, r.ID)
 	if err == nil {
 		err = s.store.Forget(ctx, member.Name)
+	}
+	if errors.Is(err, raftstore.ErrNoMajority) && len(s.store.Peers()) == 1 {
+		err = rpctypes.ErrGRPCMemberNotEnoughStarted
 	}
 	return &pb.MemberRemoveResponse{Header: s.newHeader(0), Members: s.listMembers()}, err
 }

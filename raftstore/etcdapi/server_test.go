@@ -163,6 +163,26 @@ func TestRangeStreamSendsParts(t *testing.T) {
 	})
 }
 
+func TestRangeStreamSortsByATargetWithoutAnOrder(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		for _, key := range []string{"b", "c", "a"} {
+			must(l.Any().Put(l.ctx, key, nil))
+		}
+		stream := must(l.connectTo("n0").RangeStream(l.ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, SortTarget: pb.RangeRequest_MOD}))
+		if r := must(stream.Recv()).RangeResponse; r.Count != 3 || fmt.Sprintf("%s%s%s", r.Kvs[0].Key, r.Kvs[1].Key, r.Kvs[2].Key) != "bca" {
+			l.Error(r)
+		}
+	})
+}
+
+func TestTheOnlyMemberIsNotRemoved(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		c := l.connectTo("n0")
+		id := must(c.MemberList(l.ctx, &pb.MemberListRequest{Linearizable: true})).Members[0].ID
+		l.expectError("removal", errorOf(c.MemberRemove(l.ctx, &pb.MemberRemoveRequest{ID: id})), rpctypes.ErrGRPCMemberNotEnoughStarted)
+	})
+}
+
 func TestKeepAlivesAreAnsweredInOrderAndSideBySide(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		follower := l.Follower().Stats().Name
