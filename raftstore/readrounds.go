@@ -1,6 +1,7 @@
 package raftstore
 
 import (
+	"runtime"
 	"sync"
 	"time"
 )
@@ -68,6 +69,7 @@ func (r *readRounds) roundCounts() (rounds, readers uint64) {
 
 // beginNextRound closes the next round to new readers and returns it, or nil if it has none.
 func (r *readRounds) beginNextRound() *readRound {
+	runtime.Gosched() // the readers that are ready join first, or the first of a batch would get a round of its own
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.nextHasReaders {

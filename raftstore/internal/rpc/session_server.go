@@ -13,6 +13,8 @@ const (
 	maxSessions = 1 << 16
 	// A client asks for the server's status at least twice a minute.
 	sessionIdleTimeout = 2 * time.Minute
+	// workerIdleTime is the longest that a goroutine waits for another call, so that an idle client costs none.
+	workerIdleTime = 100 * time.Millisecond
 )
 
 // serverSession is the server's side of a session.
@@ -23,9 +25,12 @@ type serverSession struct {
 	ended    chan struct{}
 	running  sync.WaitGroup
 
-	mu    sync.Mutex
-	calls map[uint64]*ServerCall
-	load  sessionLoad
+	mu          sync.Mutex
+	calls       map[uint64]*ServerCall
+	load        sessionLoad
+	idleWorkers []chan *ServerCall
+	workerTimer *time.Timer // ends them; nil while none has become idle
+	hasEnded    bool
 }
 
 // ServerCall is a client's call. Its methods belong to the goroutine that serves it.
@@ -59,6 +64,8 @@ func (e *Endpoint) serveSession(c *conn) {
 	s.writer.closeConnection()
 	close(s.ended)
 	s.mu.Lock()
+	s.hasEnded = true
+	s.endIdleWorkers()
 	for _, call := range s.calls {
 		call.abandonReply()
 	}
@@ -137,16 +144,46 @@ func (s *serverSession) startCall(id uint64, request []byte) bool {
 	call := &ServerCall{Names: s.names, Kind: request[0], Body: request[1:], session: s, id: id, credit: sessionWindow}
 	call.ctx, call.cancel = context.WithCancel(context.Background()) // a common parent would be a common lock
 	s.calls[id] = call
-	s.running.Go(func() {
+	if last := len(s.idleWorkers) - 1; last >= 0 {
+		s.idleWorkers[last] <- call
+		s.idleWorkers = s.idleWorkers[:last]
+	} else {
+		s.running.Go(func() { s.runWorker(call) })
+	}
+	return true
+}
+
+// runWorker serves one call after the other. A new goroutine for each would spend a tenth of a node's time on growing its stack.
+func (s *serverSession) runWorker(call *ServerCall) {
+	for next := make(chan *ServerCall, 1); call != nil; call = <-next {
 		last := s.endpoint.cfg.ServeClient(call.ctx, call)
 		_ = call.sendFragments(frameLast, last) // it fails only if the client has gone
 		call.cancel()
 		s.mu.Lock()
-		delete(s.calls, id)
-		s.load.removeCall(len(request))
+		delete(s.calls, call.id)
+		s.load.removeCall(1 + len(call.Body))
+		if s.idleWorkers = append(s.idleWorkers, next); s.hasEnded {
+			s.endIdleWorkers()
+		} else if s.workerTimer == nil {
+			s.workerTimer = time.AfterFunc(workerIdleTime, func() {
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				s.endIdleWorkers()
+			})
+		}
 		s.mu.Unlock()
-	})
-	return true
+	}
+}
+
+// endIdleWorkers needs mu.
+func (s *serverSession) endIdleWorkers() {
+	for _, next := range s.idleWorkers {
+		close(next)
+	}
+	if s.workerTimer != nil {
+		s.workerTimer.Stop()
+	}
+	s.idleWorkers, s.workerTimer = nil, nil
 }
 
 // controlCall ignores frames for calls that have ended, and frames that a later version has added.
