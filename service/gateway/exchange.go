@@ -149,7 +149,7 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	if x.matcher, refused = x.findMatcher(); refused != nil {
 		return refused
 	}
-	x.route = &x.snapshot.routes[x.matcher.route]
+	x.route = x.snapshot.routeOf(x.matcher)
 	x.state = x.gateway.stateOfRoute(x.snapshot, x.route)
 	return nil
 }

@@ -90,8 +90,8 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()
 	if refused == nil {
-		e.Route = rs.routes[winner.route].name
-		for _, b := range rs.routes[winner.route].backends {
+		e.Route = rs.routeOf(winner).name
+		for _, b := range rs.routeOf(winner).backends {
 			e.Backends = append(e.Backends, rs.upstreams[b.upstream].name)
 		}
 	} else if e.Status, e.Reason = refused.status, refused.reason; refused != errNoRoute {
@@ -165,9 +165,9 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 		level  int
 		reason string
 	}
-	misses := make([]miss, len(rs.routes))
+	misses := make([]miss, rs.routes.length)
 	for i := range misses {
-		misses[i] = miss{&rs.routes[i], missesListener, "it is not on this listener"}
+		misses[i] = miss{rs.routes.at(i), missesListener, "it is not on this listener"}
 	}
 	note := func(m *matcher, level int, reason string) {
 		if old := &misses[m.route]; level > old.level {

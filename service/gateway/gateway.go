@@ -130,7 +130,7 @@ func (g *Gateway) SetRoutes(routes *Routes) error {
 	if err != nil {
 		return err
 	}
-	next := &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], len(routes.routes))}
+	next := &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.routes.length)}
 	unused := g.adoptUpstreams(next)
 	g.snapshot.Store(next)
 	g.switchSockets(next, opened)

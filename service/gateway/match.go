@@ -98,11 +98,11 @@ func (c *compiler) compileMatchers(r *route, hosts []string, oneLabel bool, matc
 		c.hostNumbers = append(c.hostNumbers, 0)
 	}
 	for i := range max(1, len(matches)) {
-		if c.matchers = append(c.matchers, matcher{routeName: r.name, route: r.index, kind: anyPath, oneLabel: oneLabel}); i < len(matches) {
-			c.compileMatch(i, &matches[i], &c.matchers[len(c.matchers)-1])
+		if m := c.matchers.appendItem(matcher{routeName: r.name, route: r.index, kind: anyPath, oneLabel: oneLabel}); i < len(matches) {
+			c.compileMatch(i, &matches[i], m)
 		}
 	}
-	c.spans = append(c.spans, routeSpan{int32(len(c.hostNumbers)), int32(len(c.matchers))})
+	c.spans = append(c.spans, routeSpan{int32(len(c.hostNumbers)), int32(c.matchers.length)})
 }
 
 func (c *compiler) hostsOf(route int32) []int32 {

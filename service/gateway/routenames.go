@@ -11,23 +11,23 @@ type nameSlot struct {
 // findName returns the slot of the route with that name, or else the free one where it belongs.
 func (rs *Routes) findName(name string, hash uint32) *nameSlot {
 	for i := firstSlot(hash, len(rs.names)); ; i = nextSlot(i, len(rs.names)) {
-		if s := &rs.names[i]; s.hash == 0 || s.hash == hash && rs.routes[s.route].name == name {
+		if s := &rs.names[i]; s.hash == 0 || s.hash == hash && rs.routes.at(int(s.route)).name == name {
 			return s
 		}
 	}
 }
 
 func (rs *Routes) hasRoute(name string) bool {
-	return len(rs.routes) > 0 && rs.findName(name, hashForSlot(name)).hash != 0
+	return rs.routes.length > 0 && rs.findName(name, hashForSlot(name)).hash != 0
 }
 
 // indexRouteNames has a loop of its own, in which the table stays in the cache. The routes from firstStream on are streams.
 func (c *compiler) indexRouteNames(firstStream int) {
 	rs := c.routes
-	rs.names = make(routeNames, 2*len(rs.routes))
+	rs.names = make(routeNames, 2*rs.routes.length)
 	for i, hash := range c.nameHashes {
 		c.stepAndMaybePause()
-		name := rs.routes[i].name
+		name := rs.routes.at(i).name
 		if slot := rs.findName(name, hash); slot.hash == 0 {
 			*slot = nameSlot{hash, int32(i)}
 		} else if name != "" && i < firstStream {

@@ -17,7 +17,7 @@ type Routes struct {
 	ports     []*port // in the order of their first listeners
 	portByKey map[portKey]*port
 
-	routes    []route // Spec.Routes, then Spec.Streams
+	routes    pagedList[route] // Spec.Routes, then Spec.Streams
 	names     routeNames
 	upstreams []*upstreamSpec // each distinct backend once
 	consumers consumerIndex
@@ -25,6 +25,8 @@ type Routes struct {
 	keyParameters []string              // hold API keys in some route
 	keySets       map[keySetSource]bool // the JWKS that are fetched
 }
+
+func (rs *Routes) routeOf(m *matcher) *route { return rs.routes.at(int(m.route)) }
 
 // route is a compiled Route or StreamRoute. It is small, because there may be very many.
 type route struct {
@@ -66,12 +68,11 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	count := len(spec.Routes) + len(spec.Streams)
 	c := &compiler{
 		FieldErrors:   validation.FieldErrors{Object: "gateway.Spec"},
-		routes:        &Routes{routes: make([]route, count), keySets: map[keySetSource]bool{}},
+		routes:        &Routes{keySets: map[keySetSource]bool{}},
 		nameHashes:    make([]uint32, 0, count),
 		unattached:    [2][]int32{make([]int32, 0, len(spec.Routes))},
 		hosts:         hostList{patterns: []string{""}},
 		hostNumbers:   make([]int32, 0, count),
-		matchers:      make([]matcher, 1, count+1),
 		spans:         append(make([]routeSpan, 0, count+1), routeSpan{matchers: 1}),
 		upstreamIndex: map[upstreamKey]int32{},
 		namedLimits:   map[string]limit{},
@@ -79,6 +80,7 @@ func NewRoutes(spec Spec) (*Routes, error) {
 		pacer:         pacer{resumed: time.Now()},
 	}
 	defer c.stopPacing()
+	c.matchers.appendItem(matcher{})
 	c.plainSettings = c.compileSettings(&Backend{}, false)
 	c.compileListeners(spec.Listeners)
 	c.compileConsumers(spec.Consumers)
@@ -86,7 +88,7 @@ func NewRoutes(spec Spec) (*Routes, error) {
 		c.compileRoute(i, &spec.Routes[i])
 	}
 	for i := range spec.Streams {
-		c.compileStreamRoute(i, len(spec.Routes)+i, &spec.Streams[i])
+		c.compileStreamRoute(i, &spec.Streams[i])
 	}
 	c.indexRouteNames(len(spec.Routes))
 	if err := c.Err(); err != nil {
@@ -110,7 +112,7 @@ type compiler struct {
 	// What selects the routes, until the tables are built.
 	hosts       hostList
 	hostNumbers []int32
-	matchers    []matcher
+	matchers    pagedList[matcher]
 	spans       []routeSpan // one more than there are routes
 	recentPaths [256]string // by hash
 	pathTables  []pathTable // by the number of the host, while one routeTable is built
@@ -177,10 +179,9 @@ func (c *compiler) checkShare(path string, share float64) float64 {
 	return cmp.Or(share, 1)
 }
 
-func (c *compiler) newRoute(index int, name string) *route {
+func (c *compiler) newRoute(name string) *route {
 	c.stepAndMaybePause()
-	r := &c.routes.routes[index]
-	r.name, r.index = name, int32(index)
+	r := c.routes.routes.appendItem(route{name: name, index: int32(c.routes.routes.length)})
 	if c.nameHashes = append(c.nameHashes, hashForSlot(name)); name == "" {
 		c.Add("Name", "is required")
 	}
@@ -189,7 +190,7 @@ func (c *compiler) newRoute(index int, name string) *route {
 
 func (c *compiler) compileRoute(i int, spec *Route) {
 	defer c.prefixFaults(len(c.Faults), "Routes", i)
-	r := c.newRoute(i, spec.Name)
+	r := c.newRoute(spec.Name)
 	c.attachRoute(r, spec.Listeners)
 	c.compileMatchers(r, spec.Hosts, spec.OneLabelWildcards, spec.Matches)
 	r.backends = c.compileBackends(spec.Backends, spec.Matches)
@@ -284,9 +285,9 @@ func (c *compiler) checkOneAnswer(spec *Route) {
 	}
 }
 
-func (c *compiler) compileStreamRoute(i, index int, spec *StreamRoute) {
+func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 	defer c.prefixFaults(len(c.Faults), "Streams", i)
-	r := c.newRoute(index, spec.Name)
+	r := c.newRoute(spec.Name)
 	r.isStream = true
 	r.policy = &policy{timeouts: Timeouts{Idle: spec.Idle}, proxyProtocol: spec.ProxyProtocol}
 	checkQuantity(c, "Idle", spec.Idle)

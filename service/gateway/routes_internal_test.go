@@ -67,3 +67,15 @@ func TestShortcutForPlainBackendsForgetsNoField(t *testing.T) {
 		}
 	})
 }
+
+func TestPagedListKeepsItemsAcrossPages(t *testing.T) {
+	var list pagedList[int]
+	for i := range 2*pageLength + 1 {
+		*list.appendItem(0) = i
+	}
+	for i := range 2*pageLength + 1 {
+		if got := *list.at(i); got != i {
+			t.Fatalf("item %d is %d", i, got)
+		}
+	}
+}

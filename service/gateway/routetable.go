@@ -17,8 +17,8 @@ type routeTable struct {
 	byHost    hostIndex[pathTable]
 	slots     []uint32 // of all hosts. 0: free; else an index of matchers within indexMask, and above it a tag from the path's hash
 	indexMask uint32
-	matchers  []matcher // of all tables; the first is not used
-	longest   int       // length of the longest path
+	matchers  pagedList[matcher] // of all tables; the first is not used
+	longest   int                // length of the longest path
 }
 
 // pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
@@ -62,7 +62,7 @@ func (t *routeTable) findSlot(paths pathTable, path string) (slot *uint32, tag u
 	slots, hash := t.slots[paths.from:paths.to], hashForSlot(path)
 	tag = bits.ReverseBytes32(hash) &^ t.indexMask // the high bits choose the slot
 	for i := firstSlot(hash, len(slots)); ; i = nextSlot(i, len(slots)) {
-		if s := slots[i]; s == 0 || s&^t.indexMask == tag && t.matchers[s&t.indexMask].path == path {
+		if s := slots[i]; s == 0 || s&^t.indexMask == tag && t.matcherAt(s).path == path {
 			return &slots[i], tag
 		}
 	}
@@ -72,7 +72,7 @@ func (t *routeTable) matcherAt(slot uint32) *matcher {
 	if slot == 0 {
 		return nil
 	}
-	return &t.matchers[slot&t.indexMask]
+	return t.matchers.at(int(slot & t.indexMask))
 }
 
 // matchersIn yields all matchers of some slots.
@@ -147,22 +147,22 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	for _, route := range routes {
 		c.stepAndMaybePause()
 		for i := c.spans[route].matchers; i < c.spans[route+1].matchers; i++ {
-			path := c.matchers[i].path
+			m := c.matchers.at(int(i))
+			path := m.path
 			t.longest = max(t.longest, len(path))
 			for _, host := range c.hostsOf(route) {
 				byHost[host].lengths |= 1 << (uint(len(path)) % 32)
 				if slot, tag := t.findSlot(byHost[host], path); *slot == 0 {
 					*slot = tag | uint32(i)
 				} else {
-					rivals[slot] = append(rivals[slot], c.matchers[i])
+					rivals[slot] = append(rivals[slot], *m)
 				}
 			}
 		}
 	}
-	c.matchers = slices.Grow(c.matchers, len(rivals))
 	for slot, others := range rivals {
-		c.matchers = append(c.matchers, chainByPrecedence(append(others, *t.matcherAt(*slot))))
-		*slot = *slot&^t.indexMask | uint32(len(c.matchers)-1)
+		c.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*slot))))
+		*slot = *slot&^t.indexMask | uint32(c.matchers.length-1)
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
 	for _, host := range usedHosts {
@@ -190,7 +190,7 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 		total = c.pathTables[host].to
 	}
 	t.slots = make([]uint32, total)
-	t.indexMask = 1<<bits.Len32(uint32(len(c.matchers))+total) - 1 // each slot may need a chain of its own
+	t.indexMask = 1<<bits.Len32(uint32(c.matchers.length)+total) - 1 // each slot may need a chain of its own
 	return usedHosts
 }
 

@@ -30,7 +30,7 @@ func (s *stream) connectStream(routes *snapshot, l *listener, greeting func(*rou
 	if m == nil {
 		return nil, nil, nil, errNoRoute
 	}
-	r := &routes.routes[m.route]
+	r := routes.routeOf(m)
 	s.state = s.gateway.stateOfRoute(routes, r)
 	b := r.backends.pickByWeight()
 	if b == nil {
