@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0
+	github.com/clusterparts/clusterparts v0.0.0-20261226035437-3de6a43c0598
 	go.etcd.io/etcd/api/v3 v3.7.3
 	google.golang.org/grpc v1.83.2
 	google.golang.org/protobuf v1.36.12
