@@ -40,6 +40,8 @@ func (n *Node) Leader() string {
 	return n.leadership.leader
 }
 
+func (n *Node) mayLead() bool { return n.Store != nil && !n.parts.WatchOnly && !n.cfg.Learner }
+
 func (l *leadership) setLeader(name string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -52,8 +52,8 @@ type LocalCluster struct {
 
 const localPort = 7000
 
-// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready; ctx limits only that wait.
-// Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
+// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready and know their
+// [Node.Leader]; ctx limits only that wait. Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
 func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
 	if cfg.Nodes = cmp.Or(cfg.Nodes, 3); cfg.Nodes < 1 || cfg.Nodes > 1000 {
@@ -81,12 +81,27 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
-	for _, n := range c.Nodes() {
-		if err := n.WaitReady(ctx); err != nil {
-			return nil, errors.Join(err, c.Close())
-		}
+	if err := c.awaitNodes(ctx); err != nil {
+		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+func (c *LocalCluster) awaitNodes(ctx context.Context) error {
+	nodes := c.Nodes()
+	willHaveLeader := slices.ContainsFunc(nodes, (*Node).mayLead)
+	for _, n := range nodes {
+		err := n.WaitReady(ctx)
+		for ; err == nil && willHaveLeader && n.Store != nil && n.Leader() == ""; err = n.WaitReady(ctx) {
+			if !retry.Sleep(ctx, time.Millisecond) {
+				return fmt.Errorf("cluster: %s knows no leader: %w", n.Name(), ctx.Err())
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Start opens a node that has been closed, from its directory, and returns it without waiting for it to be ready. Errors: a

@@ -135,7 +135,7 @@ func (n *Node) startFollowers(v *clusterView) {
 		n.keepRunning("routes", n.namespaces.maintainRoutes)
 	}
 	n.keepRunning("barrier", n.barrier.followLeader)
-	if !n.parts.WatchOnly && !n.cfg.Learner {
+	if n.mayLead() {
 		n.startCampaign(v)
 	}
 }
