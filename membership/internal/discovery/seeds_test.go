@@ -50,7 +50,8 @@ func serve(t *testing.T) {
 	go func() { ended <- s.ActivateAndServe() }()
 	was := net.DefaultResolver
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "udp", pc.LocalAddr().String())
+		// An abandoned lookup may dial while the cleanup restores net.DefaultResolver, which a Dialer without a Resolver reads.
+		return (&net.Dialer{Resolver: was}).DialContext(ctx, "udp", pc.LocalAddr().String())
 	}}
 	t.Cleanup(func() {
 		net.DefaultResolver = was
