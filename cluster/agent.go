@@ -130,6 +130,7 @@ func (a *agent) closeAgent() {
 
 // shutDownPods moves the pods that cannot outlive the node's program, and lets the others detach.
 func (a *agent) shutDownPods(ctx context.Context) error {
+	a.awaitResumedPods(ctx)
 	err := a.evictPods(ctx, (*podWorker).endsWithNode)
 	workers := a.listWorkers()
 	a.mu.Lock()
@@ -152,6 +153,19 @@ func (a *agent) shutDownPods(ctx context.Context) error {
 		})
 	}
 	return errors.Join(err, g.Wait())
+}
+
+// awaitResumedPods gives the pods of an earlier program the time to reach Run. Until then they look as if they did not run.
+func (a *agent) awaitResumedPods(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, a.node.timings.lease)
+	defer cancel()
+	for _, w := range a.listWorkers() {
+		select {
+		case <-w.resumed:
+		case <-w.done:
+		case <-ctx.Done():
+		}
+	}
 }
 
 func (a *agent) evictAllPods(ctx context.Context) error {

@@ -86,7 +86,9 @@ func (n *Node) callRun(ctx context.Context, r Running) (err error) {
 func (w *podWorker) setRun(run *podRun) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.run = run
+	if w.run = run; !isClosed(w.resumed) {
+		close(w.resumed)
+	}
 }
 
 // describeRun returns the part of a Running that follows from the pod alone.

@@ -23,6 +23,7 @@ type podWorker struct {
 	key     string
 	changed chan struct{} // the row or the lease
 	done    chan struct{}
+	resumed chan struct{} // closed when no pod of an earlier program is waiting for its call of Run
 
 	// Only the worker's own goroutine uses these, until done is closed.
 	record *workload.Pod // what is in the pod's directory; nil: there is none
@@ -38,10 +39,14 @@ type podWorker struct {
 }
 
 func newPodWorker(a *agent, key string, record *workload.Pod) *podWorker {
-	return &podWorker{
-		agent: a, node: a.node, key: key, changed: make(chan struct{}, 1), done: make(chan struct{}),
+	w := &podWorker{
+		agent: a, node: a.node, key: key, changed: make(chan struct{}, 1), done: make(chan struct{}), resumed: make(chan struct{}),
 		record: record, mayRun: record != nil && !record.Finished(),
 	}
+	if !w.mayRun {
+		close(w.resumed)
+	}
+	return w
 }
 
 // verdict is what a placement is to do now.
