@@ -46,6 +46,13 @@ func checkChangeableHeader(name headerName) string {
 	return checkServable(gateway.Route{RequestHeaders: &gateway.HeaderChanges{Remove: []string{string(name)}}})
 }
 
+func checkMatchableHeader(name headerName) string {
+	if name == "" {
+		return "" // reported as missing
+	}
+	return checkServableMatch(gateway.Match{Headers: []gateway.ValueMatch{{Name: string(name)}}})
+}
+
 func checkServableOrigin(origin string) string {
 	return checkServable(gateway.Route{CORS: &gateway.CORS{Origins: []string{origin}}})
 }

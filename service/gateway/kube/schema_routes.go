@@ -117,7 +117,7 @@ type httpMatch struct {
 
 func (m *httpMatch) validate(f field) {
 	m.Path.validate(f.child("path"))
-	validateValueMatches(f.child("headers"), m.Headers, checkHeaderValue)
+	validateHeaderMatches(f.child("headers"), m.Headers)
 	validateValueMatches(f.child("queryParams"), m.QueryParams, func(s string) string { return checkLength(s, 0, 1024) })
 	if m.Method != "" {
 		requireOneOf(f.child("method"), m.Method, httpMethods...)
@@ -161,6 +161,13 @@ func validateValueMatches(f field, matches []valueMatch, checkValue func(string)
 	requireDistinct(f, matches, "name", func(m valueMatch) headerName { return m.Name })
 	for i, m := range matches {
 		f.element(i).child("value").check(checkValue(string(m.Value)))
+	}
+}
+
+func validateHeaderMatches(f field, matches []valueMatch) {
+	validateValueMatches(f, matches, checkHeaderValue)
+	for i, m := range matches {
+		f.element(i).child("name").check(checkMatchableHeader(m.Name))
 	}
 }
 
@@ -257,7 +264,7 @@ func (m *grpcMatch) validate(f field) {
 		m.path = m.Method.toPathMatch()
 		f.child("method").check(checkServableMatch(m.path))
 	}
-	validateValueMatches(f.child("headers"), m.Headers, checkHeaderValue)
+	validateHeaderMatches(f.child("headers"), m.Headers)
 }
 
 type methodMatch struct {
