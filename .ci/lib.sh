@@ -136,29 +136,32 @@ check_api() {
 # ("ThreadSanitizer: CHECK failed", or SIGSEGV; eight goroutines with time.NewTimer(0) are enough).
 race() { race_with_bubbles && race_without_bubbles; }
 
-race_with_bubbles() { # -FLAG=VALUE...: for the main module
+race_with_bubbles() { # -FLAG=VALUE...
 	local bubbles
-	bubbles=$(packages_with_bubbles) && race_of -cpu=1 "$@" $bubbles && nested without_conformance race_of -cpu=1
+	bubbles=$(packages_with_bubbles) && race_of -cpu=1 "$@" $bubbles && nested without_conformance race_of -cpu=1 "$@"
 }
 
-# These packages start the same clusters and data planes hundreds of times, and the detector makes that five times as slow. The gate
-# has run all their tests without it, and races every third, from an offset that is drawn like a seed; .ci/nightly races all.
-race_sampled="raftstore raftstore/internal/scenarios membership netpolicy service/proxy service/gateway"
+race_without_bubbles() { # -FLAG=VALUE...
+	local bubbles rest
+	bubbles=$(packages_with_bubbles) && rest=$(go list ./... | grep -vxF "$bubbles") && race_of "$@" $rest
+}
 
-race_sample_with_bubbles() {
-	local offset=$((${CLUSTERPARTS_SEED:-$RANDOM} % 3)) dir others=() sampled=() skipped
+# These packages start the same clusters and data planes hundreds of times, or only compute, and the detector makes that five times
+# as slow. The gate runs all their tests without it, and races every third; .ci/nightly races all.
+race_sampled="bench bench/gossipmodel cluster cluster/kerneltest cluster/workload examples/kv examples/place examples/quickstart
+	membership membership/internal/scenarios netpolicy netpolicy/zones raftstore raftstore/client raftstore/internal/scenarios
+	raftstore/wal scheduler service service/gateway service/proxy"
+race_offset=$((${CLUSTERPARTS_SEED:-$RANDOM} % 3))
+
+with_race_sample() { # COMMAND: with a flag that skips the other two thirds
+	local dir others=() sampled=() skipped
 	for dir in $race_sampled; do sampled+=(":(glob)$dir/*_test.go") && others+=(":(exclude,glob)$dir/*_test.go"); done
-	echo "every third test of $race_sampled; CLUSTERPARTS_SEED=$offset selects the same"
-	skipped=$(test_names "${sampled[@]}" | awk "NR % 3 != $offset" | grep -vxFf <(test_names '*_test.go' "${others[@]}") | paste -sd'|')
-	race_with_bubbles -skip="^($skipped)\$"
+	echo "every third test of the costly packages; CLUSTERPARTS_SEED=$race_offset selects the same"
+	skipped=$(test_names "${sampled[@]}" | awk "NR % 3 != $race_offset" | grep -vxFf <(test_names '*_test.go' "${others[@]}") | paste -sd'|')
+	"$1" -skip="^($skipped)\$"
 }
 
 test_names() { git grep -hoP '^func \KTest\w+' -- "$@" | sort -u; } # PATHSPEC...
-
-race_without_bubbles() {
-	local bubbles rest
-	bubbles=$(packages_with_bubbles) && rest=$(go list ./... | grep -vxF "$bubbles") && race_of $rest
-}
 
 packages_with_bubbles() {
 	go list $(git grep -lE '"testing/synctest"' -- '*.go' | grep -v -e ^bench/ -e ^prom/ -e "^$conformance_dir/" -e ^raftstore/etcdapi/ -e testdata/ |

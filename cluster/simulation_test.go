@@ -41,7 +41,7 @@ type simulation struct {
 func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 	t.Helper()
 	// The race detector makes each ten times as slow, and they all run the same goroutines.
-	if !scale.RaceSample(t, 8)(len(t.Name())) {
+	if !scale.RaceSample(t, 4)(len(t.Name())) {
 		t.Skip("not in this run's sample for the race detector")
 	}
 	synctest.Test(t, func(t *testing.T) {
