@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -183,6 +184,24 @@ func TestLog(t *testing.T) {
 	l.Close()
 	if err := <-done; err == nil {
 		t.Error("Receive of a closed Log gives no error")
+	}
+}
+
+// The copy stands for that of a child process between fork and exec.
+func TestCloseFreesLogGroupDespiteCopyOfSocket(t *testing.T) {
+	cfg := conntrack.LogConfig{NetNS: host(t).Path(), Group: 7}
+	for range 2 {
+		l, err := conntrack.OpenLog(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var copied int
+		raw, err := l.SyscallConn()
+		if err != nil || raw.Control(func(fd uintptr) { copied, err = syscall.Dup(int(fd)) }) != nil || err != nil {
+			t.Fatal("copying the socket:", err)
+		}
+		defer syscall.Close(copied)
+		l.Close()
 	}
 }
 

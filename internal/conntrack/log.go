@@ -35,8 +35,9 @@ type Packet struct {
 
 // Log receives packets of one group.
 type Log struct {
-	nl   *netlink.Conn
-	lost atomic.Uint64
+	nl    *netlink.Conn
+	group uint16
+	lost  atomic.Uint64
 }
 
 // Numbers of nflog, from linux/netfilter/nfnetlink_log.h.
@@ -49,6 +50,7 @@ const (
 	cfgTimeout = 4
 
 	cmdBind     = 1
+	cmdUnbind   = 2
 	cmdPFUnbind = 4 // does nothing since Linux 3.x, but needs the right to configure
 
 	logHdr     = 1
@@ -74,7 +76,7 @@ func OpenLog(cfg LogConfig) (*Log, error) {
 	if snap == 0 {
 		snap = 128
 	}
-	l := &Log{nl: nl}
+	l := &Log{nl: nl, group: cfg.Group}
 	_ = nl.SetReadDeadline(time.Now().Add(5 * time.Second)) // a flood may crowd out an answer
 	for _, m := range []struct {
 		typ  uint16
@@ -84,12 +86,12 @@ func OpenLog(cfg LogConfig) (*Log, error) {
 		{cfgMode, append(binary.BigEndian.AppendUint32(nil, snap), 2, 0)}, // copy packets
 		{cfgTimeout, binary.BigEndian.AppendUint32(nil, 1)},               // in hundredths of a second
 	} {
-		err := l.sendConfig(cfg.Group, m.typ, m.data)
-		if errors.Is(err, syscall.EPERM) && l.sendConfig(cfg.Group, cfgCmd, []byte{cmdPFUnbind}) == nil {
+		err := l.configureGroup(m.typ, m.data)
+		if errors.Is(err, syscall.EPERM) && l.configureGroup(cfgCmd, []byte{cmdPFUnbind}) == nil {
 			err = ErrGroupInUse // the kernel returns EPERM for this too
 		}
 		if err != nil {
-			nl.Close()
+			l.Close()
 			return nil, fmt.Errorf("conntrack: binding to log group %d: %w", cfg.Group, err)
 		}
 	}
@@ -97,17 +99,23 @@ func OpenLog(cfg LogConfig) (*Log, error) {
 	return l, nil
 }
 
-func (l *Log) sendConfig(group, typ uint16, data []byte) error {
+// sendConfig changes a setting of the group. The kernel has acted when it returns.
+func (l *Log) sendConfig(typ uint16, data []byte, flags netlink.HeaderFlags) (netlink.Message, error) {
 	e := newAttrEncoder()
 	e.Bytes(typ, data)
 	body, err := e.Encode()
 	if err != nil {
-		return err
+		return netlink.Message{}, err
 	}
-	req, err := l.nl.Send(netlink.Message{
-		Header: netlink.Header{Type: subsysLog | logConfig, Flags: netlink.Request | netlink.Acknowledge},
-		Data:   append([]byte{0, 0, byte(group >> 8), byte(group)}, body...),
+	return l.nl.Send(netlink.Message{
+		Header: netlink.Header{Type: subsysLog | logConfig, Flags: netlink.Request | flags},
+		Data:   append([]byte{0, 0, byte(l.group >> 8), byte(l.group)}, body...),
 	})
+}
+
+// configureGroup is sendConfig that waits for the kernel's answer.
+func (l *Log) configureGroup(typ uint16, data []byte) error {
+	req, err := l.sendConfig(typ, data, netlink.Acknowledge)
 	// Once the group is bound, packets may arrive before the acknowledgement. They are discarded.
 	for err == nil {
 		var msgs []netlink.Message
@@ -124,7 +132,11 @@ func (l *Log) sendConfig(group, typ uint16, data []byte) error {
 }
 
 // Close unbinds the group and unblocks Receive. It may be called more than once.
-func (l *Log) Close() error { return l.nl.Close() }
+func (l *Log) Close() error {
+	// A child process has a copy of the socket between fork and exec, so closing alone may leave the group bound for a moment.
+	_, _ = l.sendConfig(cfgCmd, []byte{cmdUnbind}, 0)
+	return l.nl.Close()
+}
 
 // Lost returns how often the receive buffer has overflowed and lost packets.
 func (l *Log) Lost() uint64 { return l.lost.Load() }
