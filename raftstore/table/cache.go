@@ -1,13 +1,13 @@
 package table
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"iter"
 	"maps"
 	"slices"
+	"sort"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -25,17 +25,18 @@ type Cache[T any] struct {
 	table    *Table[T]
 	cancel   context.CancelFunc
 	wg       sync.WaitGroup
-	feed     watch.Set[T]
+	feed     watch.Set[*T] // points into rows, so a value is stored once and all T share one compiled Set
 	reached  watch.Revision
 	progress chan struct{} // requests progress for WaitRevision
 	done     chan struct{}
 
 	mu      sync.RWMutex
-	rows    map[string]entry[T]                   // all of one revision
+	rows    map[string]*entry[T]                  // all of one revision
 	indexes map[string]map[string]map[string]bool // index's name, value, key
 	err     error
 }
 
+// entry is immutable once it is applied.
 type entry[T any] struct {
 	Row[T]
 	indexValues [][]string // the row's values in each index
@@ -50,7 +51,7 @@ func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 	run, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	c := &Cache[T]{
 		table: t, cancel: cancel, progress: make(chan struct{}, 1), done: make(chan struct{}),
-		rows: map[string]entry[T]{}, indexes: map[string]map[string]map[string]bool{},
+		rows: map[string]*entry[T]{}, indexes: map[string]map[string]map[string]bool{},
 	}
 	for _, ix := range t.indexes {
 		c.indexes[ix.Name] = map[string]map[string]bool{}
@@ -64,13 +65,13 @@ func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 
 // followTable applies the table's changes, one revision at a time, until its watch ends.
 func (c *Cache[T]) followTable(ctx context.Context) error {
-	var changes []entry[T]
+	var changes []*entry[T]
 	inSnapshot := true
 	for ev, err := range c.table.watchRows(ctx, raftstore.ProgressOn(c.progress)) {
 		if err != nil {
 			return err
 		}
-		e := entry[T]{Row: Row[T]{Key: ev.Key, Value: ev.Value, Revision: ev.Revision}}
+		e := &entry[T]{Row: Row[T]{Key: ev.Key, Value: ev.Value, Revision: ev.Revision}}
 		switch ev.Op {
 		case clusterparts.Put:
 			for _, ix := range c.table.indexes {
@@ -96,7 +97,7 @@ func (c *Cache[T]) followTable(ctx context.Context) error {
 }
 
 // appendVanished adds the deletion of each cached row that a snapshot lacks.
-func (c *Cache[T]) appendVanished(snapshot []entry[T], rev raftstore.Revision) []entry[T] {
+func (c *Cache[T]) appendVanished(snapshot []*entry[T], rev raftstore.Revision) []*entry[T] {
 	cached := c.cachedKeys()
 	if len(cached) == 0 {
 		return snapshot
@@ -107,20 +108,22 @@ func (c *Cache[T]) appendVanished(snapshot []entry[T], rev raftstore.Revision) [
 	}
 	for _, key := range cached {
 		if !seen[key] {
-			snapshot = append(snapshot, entry[T]{Row: Row[T]{Key: key, Revision: rev}, deleted: true})
+			snapshot = append(snapshot, &entry[T]{Row: Row[T]{Key: key, Revision: rev}, deleted: true})
 		}
 	}
 	return snapshot
 }
 
 // applyRevision atomically applies the changes up to rev.
-func (c *Cache[T]) applyRevision(changes []entry[T], rev raftstore.Revision) {
+func (c *Cache[T]) applyRevision(changes []*entry[T], rev raftstore.Revision) {
 	c.mu.Lock()
 	if len(c.rows) == 0 {
-		c.rows = make(map[string]entry[T], len(changes))
+		c.rows = make(map[string]*entry[T], len(changes))
 	}
 	for _, e := range changes {
-		c.removeFromIndexes(c.rows[e.Key])
+		if old := c.rows[e.Key]; old != nil {
+			c.removeFromIndexes(old)
+		}
 		if e.deleted {
 			delete(c.rows, e.Key)
 			continue
@@ -141,7 +144,7 @@ func (c *Cache[T]) applyRevision(changes []entry[T], rev raftstore.Revision) {
 		if e.deleted {
 			c.feed.Delete(e.Key, e.Revision)
 		} else {
-			c.feed.Put(e.Key, e.Value, e.Revision)
+			c.feed.Put(e.Key, &e.Value, e.Revision)
 		}
 	}
 	clear(changes) // drop the references to the values
@@ -149,8 +152,8 @@ func (c *Cache[T]) applyRevision(changes []entry[T], rev raftstore.Revision) {
 	c.reached.Set(rev)
 }
 
-// removeFromIndexes removes an entry, which may be zero, from the indexes. mu is held.
-func (c *Cache[T]) removeFromIndexes(e entry[T]) {
+// removeFromIndexes removes an entry from the indexes. mu is held.
+func (c *Cache[T]) removeFromIndexes(e *entry[T]) {
 	for i, values := range e.indexValues {
 		by := c.indexes[c.table.indexes[i].Name]
 		for _, v := range values {
@@ -184,8 +187,10 @@ func (c *Cache[T]) stopFollowing(err error) {
 func (c *Cache[T]) Get(key string) (Row[T], bool) {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	e, ok := c.rows[key]
-	return e.Row, ok
+	if e := c.rows[key]; e != nil {
+		return e.Row, true
+	}
+	return Row[T]{}, false
 }
 
 // Len returns the number of rows.
@@ -219,7 +224,7 @@ func (c *Cache[T]) By(index, value string) []Row[T] {
 }
 
 func sortRowsByKey[T any](rows []Row[T]) []Row[T] {
-	slices.SortFunc(rows, func(a, b Row[T]) int { return cmp.Compare(a.Key, b.Key) })
+	sort.Slice(rows, func(i, j int) bool { return rows[i].Key < rows[j].Key }) // slices.SortFunc would be compiled again for each T
 	return rows
 }
 
@@ -243,7 +248,19 @@ func (c *Cache[T]) WaitRevision(ctx context.Context, r raftstore.Revision) error
 
 // Watch watches the cache (see clusterparts.Watch). It never sends Reset and puts no load on the store.
 func (c *Cache[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-	return c.feed.Watch(ctx)
+	return func(yield func(clusterparts.Event[T], error) bool) { c.yieldEvents(ctx, yield) }
+}
+
+func (c *Cache[T]) yieldEvents(ctx context.Context, yield func(clusterparts.Event[T], error) bool) {
+	for ev, err := range c.feed.Watch(ctx) {
+		out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
+		if ev.Value != nil {
+			out.Value = *ev.Value
+		}
+		if !yield(out, err) {
+			return
+		}
+	}
 }
 
 // Done returns a channel that is closed after Close or when the store has stopped.

@@ -412,55 +412,58 @@ func (t *Table[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], e
 }
 
 func (t *Table[T]) watchRows(ctx context.Context, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[T], error] {
-	return func(yield func(clusterparts.Event[T], error) bool) {
-		if t.err != nil {
-			yield(clusterparts.Event[T]{}, t.err)
+	return func(yield func(clusterparts.Event[T], error) bool) { t.yieldEvents(ctx, opts, yield) }
+}
+
+// yieldEvents is a method because a closure would be compiled again at each place where its function is inlined, for each T.
+func (t *Table[T]) yieldEvents(ctx context.Context, opts []raftstore.WatchOption, yield func(clusterparts.Event[T], error) bool) {
+	if t.err != nil {
+		yield(clusterparts.Event[T]{}, t.err)
+		return
+	}
+	good := map[string]Row[T]{}
+	var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
+	for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
+		if err != nil {
+			yield(clusterparts.Event[T]{}, err)
 			return
 		}
-		good := map[string]Row[T]{}
-		var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
-		for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
+		out := clusterparts.Event[T]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, t.prefix), Revision: ev.Revision}
+		switch ev.Op {
+		case clusterparts.Put:
+			row, err := t.decodeRow(ev.Value)
 			if err != nil {
-				yield(clusterparts.Event[T]{}, err)
-				return
+				// A new snapshot must have the last good value, or it would be dropped at Synced.
+				last, had := good[out.Key]
+				if !had || seen == nil {
+					continue
+				}
+				row = last
 			}
-			out := clusterparts.Event[T]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, t.prefix), Revision: ev.Revision}
-			switch ev.Op {
-			case clusterparts.Put:
-				row, err := t.decodeRow(ev.Value)
-				if err != nil {
-					// A new snapshot must have the last good value, or it would be dropped at Synced.
-					last, had := good[out.Key]
-					if !had || seen == nil {
-						continue
-					}
-					row = last
-				}
-				good[out.Key] = row
-				out.Value, out.Revision = row.Value, row.Revision
-				if seen != nil {
-					seen[out.Key] = true
-				}
-			case clusterparts.Delete:
-				t.recordDecodeResult(ev.Key, ev.Revision, nil)
-				delete(seen, out.Key)
-				if _, had := good[out.Key]; !had {
-					continue // it never decoded
-				}
-				delete(good, out.Key)
-			case clusterparts.Reset:
-				seen = map[string]bool{}
-			case clusterparts.Synced:
-				for key := range good {
-					if seen != nil && !seen[key] {
-						delete(good, key)
-					}
-				}
-				seen = nil
+			good[out.Key] = row
+			out.Value, out.Revision = row.Value, row.Revision
+			if seen != nil {
+				seen[out.Key] = true
 			}
-			if !yield(out, nil) {
-				return
+		case clusterparts.Delete:
+			t.recordDecodeResult(ev.Key, ev.Revision, nil)
+			delete(seen, out.Key)
+			if _, had := good[out.Key]; !had {
+				continue // it never decoded
 			}
+			delete(good, out.Key)
+		case clusterparts.Reset:
+			seen = map[string]bool{}
+		case clusterparts.Synced:
+			for key := range good {
+				if seen != nil && !seen[key] {
+					delete(good, key)
+				}
+			}
+			seen = nil
+		}
+		if !yield(out, nil) {
+			return
 		}
 	}
 }
