@@ -118,10 +118,13 @@ func (c *tcpConn) markIdle() {
 		return
 	}
 	c.markIdleLocked()
-	now := time.Now()
+	now, isNew := time.Now(), c.idleSince.IsZero()
 	c.idleSince = now
 	c.SetDeadline(now.Add(c.set.idleTimeout)) //nolint:errcheck // Read and Write report the error
 	if c.set.draining {
+		if isNew { // it was accepted before draining began, so its first request is in transit
+			now = now.Add(drainGrace)
+		}
 		c.SetReadDeadline(now) //nolint:errcheck // as above
 	}
 }
