@@ -376,7 +376,7 @@ func TestRandomHistories(t *testing.T) {
 		if quiet < 150 {
 			t.Fatalf("seed %d: no rest: %v %s (%s) of %+v", seed, last.Kind, last.ID, last.Reason, w.servers)
 		}
-		voters, _ := countVoters(w.servers, func(datadir.NodeID) bool { return true })
+		voters, up := countVoters(w.servers, func(i datadir.NodeID) bool { return w.nodes[i] != nil && !w.down[i] })
 		want := w.nodes[w.leader].Voters
 		usable := 0
 		for i := range w.nodes {
@@ -385,11 +385,15 @@ func TestRandomHistories(t *testing.T) {
 			}
 			want = max(want, w.nodes[i].Voters)
 			known := slices.ContainsFunc(w.servers, func(m Server) bool { return m.ID == i })
-			if h := w.hints[i.Name()]; !w.down[i] && known == h.Gone && i != w.leader {
+			holdsMajority := up-1 <= (voters-1)/2 && slices.ContainsFunc(w.servers, func(m Server) bool { return m.ID == i && m.Voter })
+			if h := w.hints[i.Name()]; !w.down[i] && known == h.Gone && i != w.leader && !holdsMajority {
 				t.Errorf("seed %d: %s is known %v, gone %v", seed, i, known, h.Gone)
 			}
 		}
-		if least := min(usable, want) - 1; voters < least || voters > max(want, 3)+2 {
+		_, willing := countVoters(w.servers, func(i datadir.NodeID) bool { // the others stay until enough can replace them
+			return w.nodes[i] != nil && !w.down[i] && w.hints[i.Name()] == Hint{}
+		})
+		if least := min(usable, want) - 1; voters < least || willing > max(want, 3)+1 {
 			t.Errorf("seed %d: %d voters, %d could vote, %d wanted: %+v", seed, voters, usable, want, w.servers)
 		}
 	}
