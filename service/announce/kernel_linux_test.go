@@ -248,7 +248,7 @@ func TestKernelDuplicateAddressDetection(t *testing.T) {
 	l.set(a, vips...)
 
 	l.client.SetSysctl("net.ipv6.conf.lan.accept_dad", "1")
-	l.client.SetSysctl("net.ipv6.conf.lan.dad_transmits", "1")
+	l.client.SetSysctl("net.ipv6.conf.lan.dad_transmits", "30") // a second each, in which the answer counts
 	l.do(l.client, func() error {
 		return netlink.AddrAdd(l.link(l.client), &netlink.Addr{IPNet: &net.IPNet{IP: vip6.AsSlice(), Mask: net.CIDRMask(64, 128)}})
 	})
