@@ -177,7 +177,8 @@ func TestKernelAnswers(t *testing.T) {
 	for _, v := range vips {
 		l.waitResolved(v, l.mac(l.nodes[0]))
 	}
-	if s := a.Stats(); s.Addrs != 2 || s.Silent != 0 || s.Interfaces != 1 || s.Answered < 2 || s.Announced < 2 || s.Conflicts+s.Unsent > 0 {
+	waitFor(t, "both answers are counted", func() bool { return a.Stats().Answered >= 2 }) // after they are sent
+	if s := a.Stats(); s.Addrs != 2 || s.Silent != 0 || s.Interfaces != 1 || s.Announced < 2 || s.Conflicts+s.Unsent > 0 {
 		t.Errorf("%+v", s)
 	}
 	if s := idle.Stats(); s != (Stats{}) {
