@@ -248,6 +248,25 @@ func TestAnswersFromTheAddressAsked(t *testing.T) {
 	}
 }
 
+// Draining may begin between Accept and the first step of the connection's goroutine.
+func TestDrainingGivesNewConnectionItsGrace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client, server := net.Pipe()
+		defer client.Close()
+		set := newTCPConnSet(1, time.Minute)
+		c := set.admitConn(server)
+		defer c.Close()
+		set.startDraining()
+		for _, want := range []time.Duration{drainGrace, 0} { // for the first request only
+			c.markIdle()
+			began := time.Now()
+			if _, err := c.Read(make([]byte, 1)); err == nil || time.Since(began) != want {
+				t.Errorf("Read returned %v after %v; want a timeout after %v", err, time.Since(began), want)
+			}
+		}
+	})
+}
+
 func TestShutdownAnswersRequestInTransit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New(memnet.Config{Seed: 1})

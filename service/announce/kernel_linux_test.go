@@ -247,6 +247,8 @@ func TestKernelDuplicateAddressDetection(t *testing.T) {
 	l := newLab(t)
 	a := l.open(l.nodes[0], Config{})
 	l.set(a, vips...)
+	// An announcement would also tell the client that the address is taken, and so hide a missing answer.
+	waitFor(t, "the announcements are over", func() bool { return a.Stats().Announced >= uint64(announceCount*len(vips)) })
 
 	l.client.SetSysctl("net.ipv6.conf.lan.accept_dad", "1")
 	l.client.SetSysctl("net.ipv6.conf.lan.dad_transmits", "30") // a second each, in which the answer counts
