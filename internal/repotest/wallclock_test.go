@@ -1,4 +1,4 @@
-package clusterparts_test
+package repotest
 
 import (
 	"go/ast"
@@ -15,6 +15,7 @@ import (
 // are two exceptions: a backup records its creation time, and a member's boot ID is derived from the wall clock
 // (membership's scenario "clock jumps" covers the consequences).
 func TestPartsReadNoWallClock(t *testing.T) {
+	enterRoot(t)
 	for part, allowed := range map[string][]string{
 		"membership": {"newBoot: UnixMilli"},
 		"raftstore":  {"newBackupInfo: Unix", "Backup: UnixNano"},

@@ -1,4 +1,4 @@
-package clusterparts_test
+package repotest
 
 import (
 	"io/fs"
@@ -12,7 +12,7 @@ import (
 
 // TestReadmeProgram builds the README's program in a module outside the repository, and compares its last line with the README's.
 func TestReadmeProgram(t *testing.T) {
-	t.Parallel()
+	enterRoot(t)
 	readme, err := os.ReadFile("README.md")
 	if err != nil {
 		t.Fatal(err)
@@ -46,6 +46,7 @@ func TestReadmeProgram(t *testing.T) {
 
 // TestDocsNameExistingFiles follows the relative links of all Markdown files, and the Go files that they name.
 func TestDocsNameExistingFiles(t *testing.T) {
+	enterRoot(t)
 	var pages []string
 	fileNames := map[string]bool{}
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {

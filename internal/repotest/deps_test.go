@@ -1,4 +1,4 @@
-package clusterparts_test
+package repotest
 
 import (
 	"bufio"
@@ -100,6 +100,7 @@ func modulesOf(t *testing.T, graph map[string]listed, pkgs ...string) []string {
 }
 
 func TestLinkedModules(t *testing.T) {
+	enterRoot(t)
 	graph := map[string]listed{}
 	for _, p := range golist(t, "-deps", "./...") {
 		graph[p.ImportPath] = p
@@ -139,6 +140,7 @@ func part(path string) string {
 func isAboveParts(path string) bool { return strings.HasPrefix(path+"/", module+"/cluster/") }
 
 func TestPartsImportNoneOfEachOther(t *testing.T) {
+	enterRoot(t)
 	for _, p := range golist(t, module+"/...") {
 		rel := strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, module), "/")
 		if strings.HasPrefix(rel, "examples/") {
@@ -228,6 +230,7 @@ var forbidden = map[string][]string{
 }
 
 func TestLibraryLeavesItsHostAlone(t *testing.T) {
+	enterRoot(t)
 	fset, all := sources(t)
 	for _, s := range all {
 		// netns re-executes the program, and scale and leak control tests. Their package comments document this.
@@ -279,6 +282,7 @@ func imports(f *ast.File) map[string]string {
 }
 
 func TestNoDependencyInTheAPI(t *testing.T) {
+	enterRoot(t)
 	fset, all := sources(t)
 	for _, s := range all {
 		if strings.Contains("/"+s.dir+"/", "/internal/") || strings.HasPrefix(s.rel, "examples/") || strings.HasSuffix(s.dir, "adapter") {
@@ -361,6 +365,7 @@ func exportedReceiver(r *ast.FieldList) bool {
 }
 
 func TestEveryPackageExplainsItself(t *testing.T) {
+	enterRoot(t)
 	_, all := sources(t)
 	docs, dirs := map[string]bool{}, map[string]bool{}
 	for _, s := range all {
@@ -383,6 +388,7 @@ func TestEveryPackageExplainsItself(t *testing.T) {
 
 // docs/dependencies.md has exactly one line for each direct dependency in go.mod.
 func TestDependenciesAreExplained(t *testing.T) {
+	enterRoot(t)
 	text, err := os.ReadFile("docs/dependencies.md")
 	if err != nil {
 		t.Fatal(err)
@@ -415,6 +421,7 @@ func TestDependenciesAreExplained(t *testing.T) {
 
 // TestNoHalfMerge finds merge conflict markers. The compiler catches them only in Go files.
 func TestNoHalfMerge(t *testing.T) {
+	enterRoot(t)
 	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
