@@ -1,7 +1,6 @@
 package repotest
 
 import (
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -41,42 +40,5 @@ func TestReadmeProgram(t *testing.T) {
 	}
 	if got, want := strings.TrimSpace(string(out)), string(blocks[2]); !strings.HasSuffix(got, "\n"+want) {
 		t.Errorf("the program prints %q, the README says %q", got, want)
-	}
-}
-
-// TestDocsNameExistingFiles follows the relative links of all Markdown files, and the Go files that they name.
-func TestDocsNameExistingFiles(t *testing.T) {
-	enterRoot(t)
-	var pages []string
-	fileNames := map[string]bool{}
-	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && (d.Name() == ".git" || d.Name() == ".peers") { // .peers holds other projects
-			return fs.SkipDir
-		}
-		if strings.HasSuffix(path, ".md") {
-			pages = append(pages, path)
-		}
-		fileNames[filepath.Base(path)] = true
-		return err
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	link, goFile := regexp.MustCompile(`\]\(([\w./-]+)(#[\w-]+)?\)`), regexp.MustCompile("`([a-z][\\w/]*\\.go)`")
-	for _, page := range pages {
-		text, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, m := range link.FindAllStringSubmatch(string(text), -1) {
-			if _, err := os.Stat(filepath.Join(filepath.Dir(page), m[1])); err != nil {
-				t.Errorf("%s links to %s, which does not exist", page, m[1])
-			}
-		}
-		for _, m := range goFile.FindAllStringSubmatch(string(text), -1) {
-			if !fileNames[filepath.Base(m[1])] {
-				t.Errorf("%s names %s, which does not exist", page, m[1])
-			}
-		}
 	}
 }

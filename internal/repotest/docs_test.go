@@ -1,0 +1,107 @@
+package repotest
+
+import (
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+var (
+	fencedCode  = regexp.MustCompile("(?ms)^ *```.*?^ *```")
+	heading     = regexp.MustCompile(`(?m)^#{1,6} +(.*?) *\r?$`)
+	linkTarget  = regexp.MustCompile(`\]\(([^():\s]+)\)`) // without a colon, so not a URL
+	notInAnchor = regexp.MustCompile(`[^\pL\pN _-]`)
+	namedGoFile = regexp.MustCompile("`([a-z][\\w/]*\\.go)`")
+)
+
+// readDocs returns the text of each Markdown file by its path, and the base names of all files.
+func readDocs(t *testing.T) (pages map[string]string, fileNames map[string]bool) {
+	t.Helper()
+	pages, fileNames = map[string]string{}, map[string]bool{}
+	err := filepath.WalkDir(".", func(path string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		if d.IsDir() && (d.Name() == ".git" || d.Name() == ".peers") { // .peers holds other projects
+			return fs.SkipDir
+		}
+		fileNames[d.Name()] = true
+		if !strings.HasSuffix(path, ".md") {
+			return nil
+		}
+		text, err := os.ReadFile(path)
+		pages[path] = string(text)
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return pages, fileNames
+}
+
+// anchorsOf returns the anchors that GitHub gives the headings of a page.
+func anchorsOf(page string) (anchors []string) {
+	seen := map[string]int{}
+	for _, m := range heading.FindAllStringSubmatch(fencedCode.ReplaceAllString(page, ""), -1) {
+		title := notInAnchor.ReplaceAllString(linkTarget.ReplaceAllString(m[1], ""), "")
+		anchor := strings.ReplaceAll(strings.ToLower(title), " ", "-")
+		if seen[anchor]++; seen[anchor] > 1 {
+			anchor += "-" + strconv.Itoa(seen[anchor]-1)
+		}
+		anchors = append(anchors, anchor)
+	}
+	return anchors
+}
+
+func TestAnchorsOf(t *testing.T) {
+	page := "# service/gateway: design\n## Leases, locks\n```sh\n# a comment\n```\n## [`kube`](kube) v1.6\n### Leases, locks\n"
+	want := []string{"servicegateway-design", "leases-locks", "kube-v16", "leases-locks-1"}
+	if got := anchorsOf(page); !slices.Equal(got, want) {
+		t.Errorf("the anchors are %q, want %q", got, want)
+	}
+}
+
+// TestDocsLinksResolve follows the relative links of all Markdown files, to the file and to the heading.
+func TestDocsLinksResolve(t *testing.T) {
+	enterRoot(t)
+	pages, _ := readDocs(t)
+	for _, page := range slices.Sorted(maps.Keys(pages)) {
+		for _, m := range linkTarget.FindAllStringSubmatch(fencedCode.ReplaceAllString(pages[page], ""), -1) {
+			file, anchor, hasAnchor := strings.Cut(m[1], "#")
+			target := page
+			if file != "" {
+				target = filepath.Join(filepath.Dir(page), file)
+			}
+			info, err := os.Stat(target)
+			if err != nil {
+				t.Errorf("%s links to %s, which does not exist", page, file)
+				continue
+			}
+			if info.IsDir() {
+				target = filepath.Join(target, "README.md")
+			}
+			if hasAnchor && !slices.Contains(anchorsOf(pages[target]), anchor) {
+				t.Errorf("%s links to %s, but %s has no such heading", page, m[1], target)
+			}
+		}
+	}
+}
+
+// TestDocsNameExistingFiles looks for the Go files that Markdown files name.
+func TestDocsNameExistingFiles(t *testing.T) {
+	enterRoot(t)
+	pages, fileNames := readDocs(t)
+	for _, page := range slices.Sorted(maps.Keys(pages)) {
+		for _, m := range namedGoFile.FindAllStringSubmatch(pages[page], -1) {
+			if !fileNames[filepath.Base(m[1])] {
+				t.Errorf("%s names %s, which does not exist", page, m[1])
+			}
+		}
+	}
+}
