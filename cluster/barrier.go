@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"golang.org/x/sync/errgroup"
@@ -109,7 +110,7 @@ func (b *barrierClient) followLeader(ctx context.Context) error {
 	var wg sync.WaitGroup
 	leave := func() {}
 	defer func() { leave(); wg.Wait() }()
-	for leader, err := range n.Store.Observe(ctx, leaderKey) {
+	for leader, err := range n.Store.Observe(ctx, schema.Leader) {
 		leave()
 		wg.Wait()
 		if err != nil {

@@ -8,10 +8,12 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"runtime"
 	"strconv"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -131,7 +133,7 @@ func (c *Config) defaultAndValidateConfig() error {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
-	c.PodNetwork.defaultAndValidateNetwork(c, &errs)
+	errs.AddErrors("PodNetwork.", c.completePodNetwork())
 	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
 	errs.AddErrors("", described.Validate())
 	return errors.Join(errs.Err(), workload.ValidateControllers(c.Controllers))
@@ -144,4 +146,25 @@ func checkHostPort(addr string) string {
 		}
 	}
 	return "is " + strconv.Quote(addr) + "; must be host:port"
+}
+
+func (c *Config) completePodNetwork() (err error) {
+	p := c.PodNetwork
+	if p.Network == nil {
+		p.Network = c.Network
+	}
+	if p.Mode == "" {
+		host, _, _ := net.SplitHostPort(c.Listen)
+		addr, _ := netip.ParseAddr(host)
+		// Other systems have only the first address of the loopback network.
+		if p.Mode = SharedAddress; (host == "localhost" || addr.IsLoopback()) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
+			p.Mode = Loopback
+		}
+	}
+	c.PodNetwork, err = p.Complete()
+	return err
+}
+
+func (c *Config) agreedSettings() schema.Agreed {
+	return schema.Agreed{Version: schema.Version, Mode: string(c.PodNetwork.Mode), NodeBits: c.PodNetwork.NodeBits}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
@@ -169,7 +170,7 @@ func (h *heartbeat) removeOwnRow(ctx context.Context) error {
 		if err := h.changeStatusTx(tx, func(s *NodeStatus) { s.State = Lost }); err != nil {
 			return err
 		}
-		tx.Delete(leasePrefix + name)
+		tx.Delete(schema.Leases + name)
 		return h.node.Nodes.DeleteTx(tx, name)
 	})
 	return err

@@ -94,14 +94,14 @@ func (l *eventLog) recordNodeChange(old, i NodeInfo) {
 	e := Event{Object: "node " + i.Name, Message: i.Status.Message}
 	switch s := i.Status; {
 	case s.State != old.Status.State:
-		e.Reason, e.Warning = string(s.State), !s.State.hasLease()
+		e.Reason, e.Warning = string(s.State), !s.State.HasLease()
 	case s.Braked && !old.Status.Braked:
 		e.Reason, e.Warning = "Braked", true
-	case i.isDraining() && !old.isDraining():
+	case i.IsDraining() && !old.IsDraining():
 		e.Reason = "Draining"
 	case i.Cordoned && !old.Cordoned:
 		e.Reason = "Cordoned"
-	case (old.Cordoned || old.isDraining()) && !i.Cordoned && !i.isDraining():
+	case (old.Cordoned || old.IsDraining()) && !i.Cordoned && !i.IsDraining():
 		e.Reason = "Uncordoned"
 	default:
 		return

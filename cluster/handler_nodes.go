@@ -101,8 +101,8 @@ func (node *pageNode) needsAttention() bool {
 
 func (node *pageNode) addRow(i *NodeInfo) {
 	s := &i.Status
-	node.State, node.Since, node.Message, node.Zone = s.State, s.Since, clipText(s.Message), i.allLabels()[clusterparts.LabelZone]
-	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.isDraining(), s.Braked, s.RunsPods
+	node.State, node.Since, node.Message, node.Zone = s.State, s.Since, clipText(s.Message), i.AllLabels()[clusterparts.LabelZone]
+	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.IsDraining(), s.Braked, s.RunsPods
 	node.Taints, node.Conditions = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String), formatConditions(s.Conditions)
 	if node.offered = s.Resources; s.Addr.IsValid() {
 		node.Addr = s.Addr.String()

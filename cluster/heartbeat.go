@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -39,7 +41,7 @@ type heartbeat struct {
 }
 
 func newHeartbeat(n *Node) *heartbeat {
-	return &heartbeat{node: n, rows: table.New[NodeInfo](n.Store, nodePrefix), stopped: make(chan struct{}), away: make(chan raftstore.LeaseInfo, 1)}
+	return &heartbeat{node: n, rows: table.New[NodeInfo](n.Store, schema.Nodes), stopped: make(chan struct{}), away: make(chan raftstore.LeaseInfo, 1)}
 }
 
 func (h *heartbeat) startHeartbeat() {
@@ -192,34 +194,12 @@ func (h *heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, en
 	return nil
 }
 
-// settings are what all nodes must agree on. Version is that of the format of everything under workload.Prefix.
-type settings struct {
-	Version  int         `json:"version"`
-	Mode     NetworkMode `json:"mode"`
-	NodeBits int         `json:"nodeBits,omitempty"`
-}
-
-const formatVersion = 1
-
-// checkSettings compares the stored settings with the node's own.
-func (n *Node) checkSettings(data []byte) error {
-	var stored settings
-	if err := json.Unmarshal(data, &stored); err != nil || stored.Version != formatVersion {
-		return fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", settingsKey, stored.Version, formatVersion, raftstore.ErrVersion)
-	}
-	if own := n.cfg.PodNetwork; stored.Mode != own.Mode || stored.NodeBits != own.NodeBits {
-		return &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork", Reason: fmt.Sprintf(
-			"has Mode %s and NodeBits %d; the cluster has %s and %d", own.Mode, own.NodeBits, stored.Mode, stored.NodeBits)}
-	}
-	return nil
-}
-
 func (h *heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (NodeStatus, error) {
 	n, name := h.node, h.node.cfg.Name
-	if kv, err := tx.Get(settingsKey); err != nil {
-		data, _ := json.Marshal(settings{formatVersion, n.cfg.PodNetwork.Mode, n.cfg.PodNetwork.NodeBits}) // plain fields
-		tx.Put(settingsKey, data)
-	} else if err := n.checkSettings(kv.Value); err != nil {
+	if kv, err := tx.Get(schema.Settings); err != nil {
+		data, _ := json.Marshal(n.cfg.agreedSettings()) // plain fields
+		tx.Put(schema.Settings, data)
+	} else if err := n.cfg.agreedSettings().Check(kv.Value); err != nil {
 		return NodeStatus{}, err
 	}
 	row, err := h.rows.GetTx(tx, name)
@@ -240,11 +220,11 @@ func (h *heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (NodeS
 		RunsPods: n.agent != nil, NodeAttributes: n.currentAttributes(), Prefixes: old.Prefixes,
 	}
 	if s.RunsPods {
-		if s.Prefixes, err = allocatePrefixes(tx, &n.cfg.PodNetwork, name, old.Prefixes); err != nil {
+		if s.Prefixes, err = ipam.AllocatePrefixes(tx, n.cfg.PodNetwork.Pods, n.cfg.PodNetwork.NodeBits, name, old.Prefixes); err != nil {
 			return s, err
 		}
 	}
-	tx.Put(leasePrefix+name, nil, raftstore.OnLease(lease))
+	tx.Put(schema.Leases+name, nil, raftstore.OnLease(lease))
 	return s, h.rows.UpdateTx(tx, name, func(i *NodeInfo) error { i.Status = s; return nil })
 }
 
@@ -268,7 +248,7 @@ func (h *heartbeat) changeStatus(ctx context.Context, change func(*NodeStatus)) 
 func (h *heartbeat) changeStatusTx(tx *raftstore.Tx, change func(*NodeStatus)) error {
 	session := h.currentSession()
 	return h.rows.UpdateTx(tx, h.node.cfg.Name, func(i *NodeInfo) error {
-		if i.Status.Session != session || !i.Status.State.hasLease() {
+		if i.Status.Session != session || !i.Status.State.HasLease() {
 			return errSessionOver
 		}
 		change(&i.Status)
@@ -280,7 +260,7 @@ func (h *heartbeat) changeStatusTx(tx *raftstore.Tx, change func(*NodeStatus)) e
 func (h *heartbeat) observeOwnRow(s NodeStatus) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.endSession != nil && s.Session == h.session && !s.State.hasLease() {
+	if h.endSession != nil && s.Session == h.session && !s.State.HasLease() {
 		h.endSession(errSessionOver)
 	}
 }
@@ -318,7 +298,7 @@ func (n *Node) currentAttributes() NodeAttributes {
 			out.Taints = append(out.Taints, t)
 		}
 	}
-	if addresses := int64(n.cfg.PodNetwork.addressesPerNode()); addresses > 0 && n.agent != nil {
+	if addresses := int64(addressesPerNode(&n.cfg.PodNetwork)); addresses > 0 && n.agent != nil {
 		if out.Resources == nil {
 			out.Resources = map[string]int64{}
 		}
@@ -359,13 +339,13 @@ func (h *heartbeat) announceAbsence(ctx context.Context) error {
 	}
 	first := false // of several calls at once
 	_, err = n.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if _, err := tx.Get(leasePrefix + n.cfg.Name); err != nil {
+		if _, err := tx.Get(schema.Leases + n.cfg.Name); err != nil {
 			return errSessionOver
 		}
 		return h.changeStatusTx(tx, func(s *NodeStatus) {
 			if first = s.State != Away; first {
 				s.State, s.Since = Away, time.Now().UTC()
-				tx.Put(leasePrefix+n.cfg.Name, nil, raftstore.OnLease(lease.ID))
+				tx.Put(schema.Leases+n.cfg.Name, nil, raftstore.OnLease(lease.ID))
 			}
 		})
 	})

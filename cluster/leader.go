@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -92,7 +93,7 @@ func (n *Node) startCampaign(v *clusterView) {
 	n.loops.Go(func() {
 		defer close(l.gone)
 		n.repeatLoop(ctx, "leader", func(ctx context.Context) error {
-			return n.Store.Lead(ctx, leaderKey, self, lead, raftstore.HoldTTL(n.timings.lease))
+			return n.Store.Lead(ctx, schema.Leader, self, lead, raftstore.HoldTTL(n.timings.lease))
 		})
 	})
 }
@@ -123,7 +124,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		pods = v.pods.Watch
 	}
 	fillWatch(&cfg.Nodes, clusterparts.Map(nodes, func(i NodeInfo) (scheduler.Node, bool) {
-		return markIfClosed(i), i.Status.RunsPods && i.Status.State.hasLease()
+		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	}))
 	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return p.ForScheduler(), !p.Finished() }))
 	fillWatch(&cfg.Claims, clusterparts.Map(v.claims.Watch, claimForScheduler))
@@ -163,7 +164,7 @@ func markIfClosed(i NodeInfo) scheduler.Node {
 	n := i.ForScheduler()
 	if i.Status.State != Up {
 		n.Labels[labelClosed] = "not-up"
-	} else if i.isDraining() {
+	} else if i.IsDraining() {
 		n.Labels[labelClosed] = "draining"
 	}
 	return n
@@ -203,7 +204,7 @@ func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workloa
 	if !ok {
 		return nil
 	}
-	if node, _ := c.view.nodes.Get(row.Value.Status.Node); !node.Value.Status.State.hasLease() {
+	if node, _ := c.view.nodes.Get(row.Value.Status.Node); !node.Value.Status.State.HasLease() {
 		return nil
 	}
 	_, err := env.Pods.Evict(ctx, key, why, env.Fenced(), raftstore.If(row.Value.PlacementFence()))

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
@@ -22,7 +24,7 @@ import (
 )
 
 // ErrNoStore is returned by the methods that need a store, on a node whose Parts.Store is left out.
-var ErrNoStore = errors.New("cluster: the node has no store")
+var ErrNoStore = schema.ErrNoStore
 
 // Node is one node of a cluster. Its tables say what is wanted, and work on every node. Its parts are there to be used, but
 // the node feeds and closes them. All methods are safe for concurrent use.
@@ -124,7 +126,7 @@ func (n *Node) openParts() (err error) {
 	if n.Store == nil {
 		return n.port.listeners[nodeProtocol].Close()
 	}
-	n.Tables = newTables(n.Store, &n.cfg.PodNetwork, n.log)
+	n.Tables = state.NewTables(n.Store, n.cfg.PodNetwork, n.log)
 	n.heartbeat, n.barrier, n.hub = newHeartbeat(n), newBarrierClient(n), newBarrierHub(n)
 	if n.cfg.Run != nil {
 		n.agent, err = newAgent(n)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -39,8 +40,8 @@ type downtime struct {
 const drainRetry = 250 * time.Millisecond
 
 func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
-	r := &nodeReconciler{nodeController: c, env: env, rows: table.New[NodeInfo](env.Store, nodePrefix), down: map[string]downtime{}}
-	leases := table.New[struct{}](env.Store, leasePrefix)
+	r := &nodeReconciler{nodeController: c, env: env, rows: table.New[NodeInfo](env.Store, schema.Nodes), down: map[string]downtime{}}
+	leases := table.New[struct{}](env.Store, schema.Leases)
 	leases.Codec.Decode = func([]byte, *struct{}) error { return nil }
 	return table.Reconcile(ctx, c.view.nodes, r.reconcileNode, table.ReconcileConfig{
 		Held: env.Held, Workers: 16, MinBackoff: 10 * time.Millisecond, MaxBackoff: time.Second, Logger: env.Logger,
@@ -68,9 +69,9 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 		row, known = r.view.nodes.Get(name)
 	}
 	// Each write depends on the row being the one that it was decided on. A node that comes back changes its row.
-	unchanged := raftstore.If(r.env.Held.Fence(), raftstore.Cond{Key: nodePrefix + name, Number: row.Revision})
+	unchanged := raftstore.If(r.env.Held.Fence(), raftstore.Cond{Key: schema.Nodes + name, Number: row.Revision})
 	switch s := row.Value.Status; {
-	case s.State.hasLease():
+	case s.State.HasLease():
 		after, err = r.watchLiveNode(ctx, row, unchanged)
 	case s.State == Down:
 		after, err = r.awaitLoss(ctx, row, unchanged)
@@ -94,7 +95,7 @@ func (r *nodeReconciler) updateStatus(ctx context.Context, name string, change f
 }
 
 func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[NodeInfo], unchanged raftstore.WriteOption) (time.Duration, error) {
-	name, lease := row.Key, leasePrefix+row.Key
+	name, lease := row.Key, schema.Leases+row.Key
 	if _, err := r.env.Store.Get(ctx, lease, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
 		return 0, r.updateStatus(ctx, name, func(s *NodeStatus) { s.State, s.Since, s.Message = Down, time.Now().UTC(), "" },
 			unchanged, raftstore.If(raftstore.Absent(lease)))
@@ -103,7 +104,7 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[NodeIn
 		return 0, r.releasePods(ctx, name, "no longer runs pods", unchanged)
 	}
 	after, message := time.Duration(0), ""
-	if row.Value.isDraining() {
+	if row.Value.IsDraining() {
 		for _, pod := range r.view.pods.By(workload.ByNode, name) {
 			if !leavesOnDrain(pod.Value) || pod.Value.Status.Stop != "" {
 				continue

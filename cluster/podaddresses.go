@@ -34,12 +34,12 @@ type podAddresses struct {
 var errNoAddress = errors.New("cluster: the node has no free address or port")
 
 // addressesPerNode leaves out the first address of a prefix, the second, which is the node's, and the last.
-func (p *PodNetwork) addressesPerNode() int { return max(1<<p.NodeBits-3, 0) }
+func addressesPerNode(p *PodNetwork) int { return max(1<<p.NodeBits-3, 0) }
 
 func newPodAddresses(n *Node, prefixes []netip.Prefix) *podAddresses {
 	network := &n.cfg.PodNetwork
 	a := &podAddresses{
-		node: n, prefixes: prefixes, first: 2, last: network.addressesPerNode() + 1,
+		node: n, prefixes: prefixes, first: 2, last: addressesPerNode(network) + 1,
 		owners: map[int]string{}, freedAt: map[int]raftstore.Revision{},
 	}
 	if network.Mode == SharedAddress {

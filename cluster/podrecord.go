@@ -20,7 +20,10 @@ type podRecord struct {
 	Pod     workload.Pod `json:"pod"` // with its placement and addresses; finished once its last run has ended
 }
 
-const recordFile = "pod.json"
+const (
+	recordFile    = "pod.json"
+	formatVersion = 1
+)
 
 // dirName turns namespace/name into one path element. Neither part can have an underscore.
 func dirName(key string) string { return strings.Replace(key, "/", "_", 1) }

@@ -70,7 +70,7 @@ func (n *Node) Stats() Stats {
 // isDraining also asks gossip, which knows of the node's own wish before its row does, and without a store.
 func (n *Node) isDraining() bool {
 	if v := n.view.Load(); v != nil {
-		if row, _ := v.nodes.Get(n.cfg.Name); row.Value.isDraining() {
+		if row, _ := v.nodes.Get(n.cfg.Name); row.Value.IsDraining() {
 			return true
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/netpolicy"
@@ -83,8 +84,8 @@ func addCache[T any](ctx context.Context, v *clusterView, into **table.Cache[T],
 
 // loadView opens the caches and starts all that depends on them.
 func (n *Node) loadView(ctx context.Context) (err error) {
-	if kv, err := n.Store.Get(ctx, settingsKey); err == nil {
-		if err := n.checkSettings(kv.Value); err != nil {
+	if kv, err := n.Store.Get(ctx, schema.Settings); err == nil {
+		if err := n.cfg.agreedSettings().Check(kv.Value); err != nil {
 			n.stopForFault(err)
 			return err
 		}

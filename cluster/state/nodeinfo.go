@@ -1,4 +1,4 @@
-package cluster
+package state
 
 import (
 	"maps"
@@ -38,7 +38,8 @@ const (
 	Lost     NodeState = "Lost" // its pods have been evicted, except those of DaemonSets
 )
 
-func (s NodeState) hasLease() bool { return s == Starting || s == Up || s == Away }
+// HasLease reports whether the node's lease lives, so that its pods are its own.
+func (s NodeState) HasLease() bool { return s == Starting || s == Up || s == Away }
 
 // NodeStatus is what a node says of itself, and what the leader has found.
 type NodeStatus struct {
@@ -72,9 +73,11 @@ type NodeAttributes struct {
 // Key is the node's name.
 func (i NodeInfo) Key() string { return i.Name }
 
-func (i *NodeInfo) isDraining() bool { return i.Draining || i.Status.Draining }
+// IsDraining reports whether an operator or the node itself has asked for a drain.
+func (i NodeInfo) IsDraining() bool { return i.Draining || i.Status.Draining }
 
-func (i *NodeInfo) allLabels() clusterparts.Labels {
+// AllLabels returns a new map with the node's own labels, the operator's, and its host name.
+func (i NodeInfo) AllLabels() clusterparts.Labels {
 	labels := clusterparts.Labels{}
 	maps.Copy(labels, i.Status.Labels)
 	maps.Copy(labels, i.Labels)
@@ -85,11 +88,11 @@ func (i *NodeInfo) allLabels() clusterparts.Labels {
 // ForScheduler returns the node as package scheduler sees it. One that is not Up has a NoSchedule taint, as in Kubernetes.
 func (i NodeInfo) ForScheduler() scheduler.Node {
 	n := scheduler.Node{
-		Name: i.Name, Labels: i.allLabels(), Allocatable: i.Status.Resources,
-		Unschedulable: i.Cordoned || i.Status.Cordoned || i.isDraining(),
+		Name: i.Name, Labels: i.AllLabels(), Allocatable: i.Status.Resources,
+		Unschedulable: i.Cordoned || i.Status.Cordoned || i.IsDraining(),
 	}
 	conditions := slices.Sorted(maps.Keys(i.Status.Conditions))
-	if !i.Status.State.hasLease() {
+	if !i.Status.State.HasLease() {
 		conditions = append(conditions, "Unreachable")
 	} else if i.Status.State != Up {
 		conditions = append(conditions, "NotReady")
@@ -125,5 +128,5 @@ func conditionTaintKey(condition string) string {
 
 // ForNetwork returns the node as packages service and netpolicy see it.
 func (i NodeInfo) ForNetwork() clusterparts.Node {
-	return clusterparts.Node{Name: i.Name, Labels: i.allLabels(), Addrs: i.Status.Addrs}
+	return clusterparts.Node{Name: i.Name, Labels: i.AllLabels(), Addrs: i.Status.Addrs}
 }

@@ -1,16 +1,12 @@
-package cluster
+package state
 
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"net/netip"
-	"runtime"
 	"slices"
-	"strconv"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -32,7 +28,7 @@ const (
 
 // PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for NetNS and Network.
 type PodNetwork struct {
-	// Mode has the default that Config.PodNetwork describes.
+	// Mode has the default that cluster.Config.PodNetwork describes.
 	Mode NetworkMode
 	// Pods are the ranges that nodes take their pods' addresses from, at most one per family; the first is the primary one.
 	// Default: 127.64.0.0/12 for Loopback, 10.244.0.0/16 for Namespaces. SharedAddress has none.
@@ -55,28 +51,25 @@ type PodNetwork struct {
 	Network clusterparts.Network
 }
 
-func (p *PodNetwork) defaultAndValidateNetwork(c *Config, errs *validation.FieldErrors) {
-	if p.Network == nil {
-		p.Network = c.Network
-	}
-	if p.Mode == "" {
-		host, _, _ := net.SplitHostPort(c.Listen)
-		addr, _ := netip.ParseAddr(host)
-		// Other systems have only the first address of the loopback network.
-		if p.Mode = SharedAddress; (host == "localhost" || addr.IsLoopback()) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
-			p.Mode = Loopback
-		}
-	}
+// Complete returns p with the defaults of its Mode, which is required here. It leaves Network as it is. The error joins a
+// *clusterparts.FieldError for each invalid field.
+func (p PodNetwork) Complete() (PodNetwork, error) {
+	errs := validation.FieldErrors{Object: "PodNetwork"}
+	p.defaultAndValidate(&errs)
+	return p, errs.Err()
+}
+
+func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	pods, services := "127.64.0.0/12", "127.96.0.0/16"
 	switch p.Mode {
 	case Namespaces:
 		pods, services = "10.244.0.0/16", "10.96.0.0/16"
 	case Loopback, SharedAddress:
 	default:
-		errs.Addf("PodNetwork.Mode", "is %q; must be Loopback, SharedAddress or Namespaces", p.Mode)
+		errs.Addf("Mode", "is %q; must be Loopback, SharedAddress or Namespaces", p.Mode)
 	}
 	if p.Mode != Namespaces && (p.Masquerade || p.NetNS != "") {
-		errs.Addf("PodNetwork.Mode", "is %s; Masquerade and NetNS need Namespaces", p.Mode)
+		errs.Addf("Mode", "is %s; Masquerade and NetNS need Namespaces", p.Mode)
 	}
 	if p.Mode == Namespaces && len(p.Services) == 0 {
 		for _, r := range p.Pods {
@@ -92,26 +85,26 @@ func (p *PodNetwork) defaultAndValidateNetwork(c *Config, errs *validation.Field
 	if len(p.Services) == 0 {
 		p.Services = []netip.Prefix{netip.MustParsePrefix(services)}
 	}
-	checkRanges(errs, "PodNetwork.Services", p.Services, 2, nil)
+	checkRanges(errs, "Services", p.Services, 2, nil)
 	if p.Mode == SharedAddress {
 		if p.Ports = cmp.Or(p.Ports, [2]uint16{20000, 29999}); p.Ports[0] == 0 || p.Ports[0] > p.Ports[1] {
-			errs.Addf("PodNetwork.Ports", "is %v; must be a first and a last port", p.Ports)
+			errs.Addf("Ports", "is %v; must be a first and a last port", p.Ports)
 		}
 		if len(p.Pods) > 0 || p.NodeBits != 0 {
-			errs.Add("PodNetwork.Mode", "is SharedAddress; Pods and NodeBits need another mode")
+			errs.Add("Mode", "is SharedAddress; Pods and NodeBits need another mode")
 		}
 		return
 	}
 	if p.Ports != [2]uint16{} {
-		errs.Addf("PodNetwork.Mode", "is %s; Ports needs SharedAddress", p.Mode)
+		errs.Addf("Mode", "is %s; Ports needs SharedAddress", p.Mode)
 	}
 	if p.NodeBits = cmp.Or(p.NodeBits, 8); p.NodeBits < 3 || p.NodeBits > 16 {
-		errs.Addf("PodNetwork.NodeBits", "is %d; must be 3 to 16", p.NodeBits)
+		errs.Addf("NodeBits", "is %d; must be 3 to 16", p.NodeBits)
 	}
 	if len(p.Pods) == 0 {
 		p.Pods = []netip.Prefix{netip.MustParsePrefix(pods)}
 	}
-	checkRanges(errs, "PodNetwork.Pods", p.Pods, p.NodeBits, p.Services)
+	checkRanges(errs, "Pods", p.Pods, p.NodeBits, p.Services)
 }
 
 func checkRanges(errs *validation.FieldErrors, field string, ranges []netip.Prefix, minHostBits int, others []netip.Prefix) {
@@ -127,40 +120,4 @@ func checkRanges(errs *validation.FieldErrors, field string, ranges []netip.Pref
 			errs.Addf(path, "is %v; must not overlap with %v", r, others)
 		}
 	}
-}
-
-// podForNetwork returns a pod as the trackers see it. One that shares its node's address has the node's ports instead of its own,
-// and a second name for each, by which services find it that know only its number.
-func podForNetwork(p *workload.Pod, mode NetworkMode) clusterparts.Pod {
-	out := p.ForNetwork()
-	if mode != SharedAddress {
-		return out
-	}
-	out.HostNetwork, out.Ports = true, nil
-	for i, port := range p.Ports[:min(len(p.Ports), len(p.Status.Ports))] {
-		for _, name := range []string{port.Name, portAlias(port.Port, port.Protocol)} {
-			if name != "" && workload.FindPort(out.Ports, name) < 0 {
-				out.Ports = append(out.Ports, clusterparts.PodPort{Name: name, Protocol: port.Protocol, Port: p.Status.Ports[i]})
-			}
-		}
-	}
-	return out
-}
-
-func portAlias(port uint16, protocol clusterparts.Protocol) string {
-	return "of-" + strconv.Itoa(int(port)) + "-" + map[clusterparts.Protocol]string{"": "t", "TCP": "t", "UDP": "u", "SCTP": "s"}[protocol]
-}
-
-// serviceForNetwork is the counterpart of podForNetwork.
-func serviceForNetwork(s clusterparts.Service, mode NetworkMode) clusterparts.Service {
-	if mode != SharedAddress || len(s.Selector) == 0 {
-		return s
-	}
-	s.Ports = slices.Clone(s.Ports)
-	for i := range s.Ports {
-		if p := &s.Ports[i]; p.TargetName == "" {
-			p.TargetName, p.TargetPort = portAlias(cmp.Or(p.TargetPort, p.Port), p.Protocol), 0
-		}
-	}
-	return s
 }

@@ -1,4 +1,6 @@
-package cluster
+// Package ipam allocates virtual IPs, node ports and the nodes' prefixes, in the transaction that stores their owner. Each has a key of
+// its own, so any node can allocate, nothing waits for a leader, and nothing can leak.
+package ipam
 
 import (
 	"encoding/json"
@@ -7,13 +9,11 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/service"
 )
-
-// Virtual IPs, node ports and the nodes' prefixes are allocated in the transaction that stores their owner. Each has a key of its
-// own, so any node can allocate, nothing waits for a leader, and nothing can leak.
 
 var nodePorts = [2]uint16{30000, 32767}
 
@@ -28,7 +28,7 @@ func claimAddresses(tx *raftstore.Tx, pool *service.Pool, propose func() (claims
 	const guesses = 8 // after that many the range is crowded, and it is cheaper to read all claims
 	for try := 0; try <= guesses; try++ {
 		if try == guesses {
-			for kv := range tx.Range(raftstore.Range{Prefix: addressPrefix}) {
+			for kv := range tx.Range(raftstore.Range{Prefix: schema.Addresses}) {
 				learn(kv)
 			}
 		}
@@ -38,14 +38,14 @@ func claimAddresses(tx *raftstore.Tx, pool *service.Pool, propose func() (claims
 		}
 		var taken []raftstore.KV
 		for _, c := range claims {
-			if kv, err := tx.Get(addressPrefix + c.Key()); err == nil {
+			if kv, err := tx.Get(schema.Addresses + c.Key()); err == nil {
 				taken = append(taken, kv)
 			}
 		}
 		if len(taken) == 0 {
 			for _, c := range claims {
 				data, _ := json.Marshal(c) // it has only plain fields
-				tx.Put(addressPrefix+c.Key(), data)
+				tx.Put(schema.Addresses+c.Key(), data)
 			}
 			return nil
 		}
@@ -54,35 +54,36 @@ func claimAddresses(tx *raftstore.Tx, pool *service.Pool, propose func() (claims
 			learn(kv)
 		}
 	}
-	return fmt.Errorf("cluster: a claim under %s cannot be read: %w", addressPrefix, service.ErrTaken)
+	return fmt.Errorf("cluster: a claim under %s cannot be read: %w", schema.Addresses, service.ErrTaken)
 }
 
-func admitService(network *PodNetwork) func(*raftstore.Tx, string, *clusterparts.Service, *clusterparts.Service) error {
+// AdmitService returns the Admit of the table of services, which takes their virtual IPs from the ranges.
+func AdmitService(ranges []netip.Prefix) func(*raftstore.Tx, string, *clusterparts.Service, *clusterparts.Service) error {
 	return func(tx *raftstore.Tx, key string, old, s *clusterparts.Service) error {
 		var held, kept []service.Claim
 		if old != nil {
 			held = service.ServiceClaims(*old)
 		}
 		if s != nil {
-			if err := allocateService(tx, network, key, old, s); err != nil {
+			if err := allocateService(tx, ranges, key, old, s); err != nil {
 				return err
 			}
 			kept = service.ServiceClaims(*s)
 		}
 		for _, c := range held {
 			if !slices.Contains(kept, c) {
-				tx.Delete(addressPrefix + c.Key())
+				tx.Delete(schema.Addresses + c.Key())
 			}
 		}
 		return nil
 	}
 }
 
-func allocateService(tx *raftstore.Tx, network *PodNetwork, key string, old, s *clusterparts.Service) error {
+func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s *clusterparts.Service) error {
 	if err := validation.NameFromKey("Service", key, &s.Namespace, &s.Name); err != nil {
 		return err
 	}
-	pool, err := service.NewPool(service.PoolConfig{Prefixes: network.Services, Ports: nodePorts})
+	pool, err := service.NewPool(service.PoolConfig{Prefixes: ranges, Ports: nodePorts})
 	if err != nil {
 		return err
 	}
@@ -106,14 +107,14 @@ func allocateService(tx *raftstore.Tx, network *PodNetwork, key string, old, s *
 	})
 }
 
-// allocatePrefixes returns a node's prefix in each of the pod ranges. It keeps those that the node has.
-func allocatePrefixes(tx *raftstore.Tx, network *PodNetwork, node string, held []netip.Prefix) (prefixes []netip.Prefix, err error) {
-	for _, podRange := range network.Pods {
+// AllocatePrefixes returns a node's prefix in each of the pod ranges. It keeps those that the node has.
+func AllocatePrefixes(tx *raftstore.Tx, ranges []netip.Prefix, nodeBits int, node string, held []netip.Prefix) (prefixes []netip.Prefix, err error) {
+	for _, podRange := range ranges {
 		if i := slices.IndexFunc(held, podRange.Overlaps); i >= 0 {
 			prefixes = append(prefixes, held[i])
 			continue
 		}
-		pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{podRange}, PrefixBits: podRange.Addr().BitLen() - network.NodeBits})
+		pool, err := service.NewPool(service.PoolConfig{Prefixes: []netip.Prefix{podRange}, PrefixBits: podRange.Addr().BitLen() - nodeBits})
 		if err != nil {
 			return nil, err
 		}
@@ -128,12 +129,13 @@ func allocatePrefixes(tx *raftstore.Tx, network *PodNetwork, node string, held [
 		}
 		prefixes = append(prefixes, c.Prefix)
 	}
-	releasePrefixes(tx, slices.DeleteFunc(slices.Clone(held), func(p netip.Prefix) bool { return slices.Contains(prefixes, p) }))
+	ReleasePrefixes(tx, slices.DeleteFunc(slices.Clone(held), func(p netip.Prefix) bool { return slices.Contains(prefixes, p) }))
 	return prefixes, nil
 }
 
-func releasePrefixes(tx *raftstore.Tx, prefixes []netip.Prefix) {
+// ReleasePrefixes frees the prefixes of a node.
+func ReleasePrefixes(tx *raftstore.Tx, prefixes []netip.Prefix) {
 	for _, p := range prefixes {
-		tx.Delete(addressPrefix + service.Claim{Prefix: p}.Key())
+		tx.Delete(schema.Addresses + service.Claim{Prefix: p}.Key())
 	}
 }

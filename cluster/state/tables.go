@@ -1,4 +1,4 @@
-package cluster
+package state
 
 import (
 	"errors"
@@ -6,6 +6,8 @@ import (
 	"log/slog"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/netpolicy"
@@ -14,21 +16,13 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-const (
-	settingsKey   = workload.Prefix + "settings"
-	leaderKey     = workload.Prefix + "leader" // the name of the election
-	nodePrefix    = workload.Prefix + "nodes/"
-	leasePrefix   = workload.Prefix + "leases/"    // by node: an empty key on its lease
-	addressPrefix = workload.Prefix + "addresses/" // by address, prefix or port: its owner
-)
-
 // Tables say what is wanted of the cluster. Keys are namespace/name, or the name for kinds without a namespace; a value's
 // own Namespace and Name may be left empty. Put and Update refuse invalid values with joined *clusterparts.FieldErrors, and
 // keep what the cluster has written, so the same value may be put any number of times.
 type Tables struct {
 	workload.Tables // Pods, Sets, Manifests, Budgets and Claims
 
-	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see [Node.Forget].
+	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see cluster.Node.Forget.
 	Nodes *table.Table[NodeInfo]
 	// Services get their virtual IPs and node ports as they are put. Load-balancer addresses are not allocated.
 	Services *table.Table[clusterparts.Service]
@@ -40,14 +34,18 @@ type Tables struct {
 	ClusterPolicies *table.Table[netpolicy.ClusterPolicy]
 	Quotas          *table.Table[scheduler.Quota]
 	Gangs           *table.Table[scheduler.Gang]
+
+	store *raftstore.Store
 }
 
-func newTables(store *raftstore.Store, network *PodNetwork, log *slog.Logger) Tables {
-	t := Tables{Tables: workload.NewTables(store, log), Nodes: table.New[NodeInfo](store, nodePrefix)}
+// NewTables returns the tables of a store. It does no I/O. network is the cluster's, as [PodNetwork.Complete] returns it. log gets
+// a line for each row that cannot be decoded, and may be nil.
+func NewTables(store *raftstore.Store, network PodNetwork, log *slog.Logger) Tables {
+	t := Tables{store: store, Tables: workload.NewTables(store, log), Nodes: table.New[NodeInfo](store, schema.Nodes)}
 	t.Nodes.Admit, t.Nodes.Logger = admitNode, log
 	f := tableFactory{store, log}
 	t.Services = newCheckedTable(f, "Service", "services/", func(s *clusterparts.Service) (*string, *string) { return &s.Namespace, &s.Name })
-	t.Services.Admit = admitService(network)
+	t.Services.Admit = ipam.AdmitService(network.Services)
 	t.Slices = newCheckedTable(f, "EndpointSlice", "slices/", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name })
 	t.Namespaces = newCheckedTable(f, "Namespace", "namespaces/", func(s *clusterparts.Namespace) (*string, *string) { return nil, &s.Name })
 	t.Quotas = newCheckedTable(f, "Quota", "quotas/", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })
@@ -100,7 +98,7 @@ func admitNode(tx *raftstore.Tx, key string, old, i *NodeInfo) error {
 		if s := old.Status.State; s != "" && s != Lost {
 			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, key, s)
 		}
-		releasePrefixes(tx, old.Status.Prefixes)
+		ipam.ReleasePrefixes(tx, old.Status.Prefixes)
 		return nil
 	}
 	if err := validation.NameFromKey("Node", key, nil, &i.Name); err != nil {

@@ -1,4 +1,4 @@
-package cluster
+package state
 
 import (
 	"cmp"
@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -19,7 +20,7 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// Applied says what became of one object in the manifests given to [Node.Apply] or [Node.Delete].
+// Applied says what became of one object in the manifests given to [Tables.Apply] or [Tables.Delete].
 type Applied struct {
 	Kind string // as in the manifest
 	// Key is that of its row: kind/namespace/name in Tables.Manifests, and namespace/name or the name in the other tables.
@@ -46,8 +47,8 @@ type Applied struct {
 // Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not YAML or has
 // no object, joined, each after the line of its document; raftstore.ErrTooLarge if the objects do not fit one transaction, which
 // has at most 1 MiB and about 2,000 rows; those of the tables' Put.
-func (n *Node) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
-	objects, err := n.parseManifests(manifests)
+func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
+	objects, err := t.parseManifests(manifests)
 	errs := []error{err}
 	skipControlledObjects(objects)
 	for _, o := range objects {
@@ -59,21 +60,21 @@ func (n *Node) Apply(ctx context.Context, manifests []byte) (raftstore.Revision,
 	if err := errors.Join(errs...); err != nil {
 		return 0, nil, err
 	}
-	return n.writeObjects(ctx, objects)
+	return t.writeObjects(ctx, objects)
 }
 
 // Delete deletes the objects that manifests name, like kubectl delete -f --ignore-not-found: all in one transaction, or none. It
 // reads only their kinds and names. The pods of a deleted workload stop afterwards. Deleting a Namespace removes only its labels,
-// and deleting a PersistentVolumeClaim removes its data. Text, results and errors are as for [Node.Apply].
-func (n *Node) Delete(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
-	objects, err := n.parseManifests(manifests)
+// and deleting a PersistentVolumeClaim removes its data. Text, results and errors are as for [Tables.Apply].
+func (t *Tables) Delete(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
+	objects, err := t.parseManifests(manifests)
 	if err != nil {
 		return 0, nil, err
 	}
 	for _, o := range objects {
 		o.write = func(tx *raftstore.Tx) error { return o.table.deleteTx(tx, o.Key) }
 	}
-	return n.writeObjects(ctx, objects)
+	return t.writeObjects(ctx, objects)
 }
 
 // manifestTable is where the objects of one kind go.
@@ -139,11 +140,11 @@ type manifestObject struct {
 type objectID struct{ kind, namespace, name string }
 
 // parseManifests returns the objects that it can identify, and the errors of the others.
-func (n *Node) parseManifests(text []byte) (objects []*manifestObject, err error) {
-	if n.Store == nil {
-		return nil, ErrNoStore
+func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err error) {
+	if t.store == nil {
+		return nil, schema.ErrNoStore
 	}
-	tables := n.tablesByKind()
+	tables := t.tablesByKind()
 	checkKind := func(t manifest.TypeMeta) string {
 		if _, ok := tables[t.Kind]; !ok {
 			return fmt.Sprintf("is %q; must be one of %v", t.Kind, slices.Sorted(maps.Keys(tables)))
@@ -233,9 +234,9 @@ func locateError(source string, err error) error {
 	return errors.Join(errs...)
 }
 
-func (n *Node) writeObjects(ctx context.Context, objects []*manifestObject) (raftstore.Revision, []Applied, error) {
+func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (raftstore.Revision, []Applied, error) {
 	var refused error
-	rev, err := n.Store.Update(ctx, func(tx *raftstore.Tx) error {
+	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		var errs []error
 		for _, o := range objects {
 			if !o.Skipped {
