@@ -1,9 +1,12 @@
 package clusterparts
 
-import "github.com/clusterparts/clusterparts/internal/manifest"
+import (
+	"github.com/clusterparts/clusterparts/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+)
 
 // The structs below mirror those of v1 and discovery.k8s.io/v1 in Kubernetes 1.37, with all their fields: first the fields
-// that this package uses, then the others as Unread.
+// that this package uses, then the others as Unread. The other fields of a pod and a node are in package kube.
 
 type unread = manifest.Unread
 
@@ -140,55 +143,30 @@ type kubePod struct {
 }
 
 type kubePodSpec struct {
-	NodeName       string          `json:"nodeName,omitempty"`
-	HostNetwork    bool            `json:"hostNetwork,omitempty"`
+	kube.PodSpec
 	Hostname       string          `json:"hostname,omitempty"`
 	Subdomain      string          `json:"subdomain,omitempty"`
 	InitContainers []kubeContainer `json:"initContainers,omitempty"`
 	Containers     []kubeContainer `json:"containers"`
-
-	Volumes      unread `json:"volumes,omitempty"`
-	NodeSelector unread `json:"nodeSelector,omitempty"`
-	Tolerations  unread `json:"tolerations,omitempty"`
-	Priority     unread `json:"priority,omitempty"`
-	Overhead     unread `json:"overhead,omitempty"`
-	Resources    unread `json:"resources,omitempty"`
-
-	Affinity                  unread `json:"affinity,omitempty"`
-	TopologySpreadConstraints unread `json:"topologySpreadConstraints,omitempty"`
-	SchedulingGates           unread `json:"schedulingGates,omitempty"`
-	ResourceClaims            unread `json:"resourceClaims,omitempty"`
-	SchedulingGroup           unread `json:"schedulingGroup,omitempty"`
-
-	manifest.UnreadPodSpec
 }
 
 type kubeContainer struct {
-	Name          string              `json:"name"`
-	Ports         []kubeContainerPort `json:"ports,omitempty"`
-	RestartPolicy *string             `json:"restartPolicy,omitempty"`
-
-	Resources unread `json:"resources,omitempty"`
-
-	manifest.UnreadContainer
+	kube.Container
+	Ports []kubeContainerPort `json:"ports,omitempty"`
 }
 
 type kubeContainerPort struct {
-	Name          string `json:"name,omitempty"`
-	ContainerPort int32  `json:"containerPort"`
-	Protocol      string `json:"protocol,omitempty"`
-
-	HostPort unread `json:"hostPort,omitempty"`
-	HostIP   unread `json:"hostIP,omitempty"`
+	kube.ContainerPort
+	Name     string `json:"name,omitempty"`
+	Port     int32  `json:"containerPort"`
+	Protocol string `json:"protocol,omitempty"`
 }
 
 type kubePodStatus struct {
-	Phase      string             `json:"phase,omitempty"`
+	kube.PodStatus
 	Conditions []kubePodCondition `json:"conditions,omitempty"`
 	PodIP      string             `json:"podIP,omitempty"`
 	PodIPs     []kubePodIP        `json:"podIPs,omitempty"`
-
-	manifest.UnreadPodStatus
 }
 
 type kubePodCondition struct {
@@ -209,26 +187,15 @@ type kubePodIP struct {
 type kubeNode struct {
 	manifest.TypeMeta
 	Metadata manifest.Meta  `json:"metadata"`
-	Spec     kubeNodeSpec   `json:"spec,omitzero"`
+	Spec     kube.NodeSpec  `json:"spec,omitzero"`
 	Status   kubeNodeStatus `json:"status,omitzero"`
 
 	sourcePaths // of the addresses
 }
 
-type kubeNodeSpec struct {
-	Unschedulable unread `json:"unschedulable,omitempty"`
-	Taints        unread `json:"taints,omitempty"`
-
-	manifest.UnreadNodeSpec
-}
-
 type kubeNodeStatus struct {
+	kube.NodeStatus
 	Addresses []kubeNodeAddress `json:"addresses,omitempty"`
-
-	Capacity    unread `json:"capacity,omitempty"`
-	Allocatable unread `json:"allocatable,omitempty"`
-
-	manifest.UnreadNodeStatus
 }
 
 type kubeNodeAddress struct {

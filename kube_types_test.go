@@ -31,12 +31,12 @@ func TestFieldsMatchKubernetes(t *testing.T) {
 		"EndpointPort": kubeEndpointPort{}, "ForZone": kubeName{}, "ForNode": kubeName{}, "ObjectReference": kubeReference{},
 		"Pod": kubePod{}, "PodSpec": kubePodSpec{}, "Container": kubeContainer{}, "ContainerPort": kubeContainerPort{},
 		"PodStatus": kubePodStatus{}, "PodCondition": kubePodCondition{}, "PodIP": kubePodIP{},
-		"Node": kubeNode{}, "NodeSpec": kubeNodeSpec{}, "NodeStatus": kubeNodeStatus{}, "NodeAddress": kubeNodeAddress{},
+		"Node": kubeNode{}, "NodeSpec": kubeNode{}.Spec, "NodeStatus": kubeNodeStatus{}, "NodeAddress": kubeNodeAddress{},
 		"Namespace": kubeNamespace{}, "NamespaceSpec": kubeNamespaceSpec{}, "NamespaceStatus": kubeNamespaceStatus{},
 	} {
 		got := jsonNames(reflect.TypeOf(v))
 		slices.Sort(got)
-		if !slices.Equal(got, want[name]) {
+		if got = slices.Compact(got); !slices.Equal(got, want[name]) {
 			t.Errorf("%s has %v, Kubernetes has %v", name, got, want[name])
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/kube"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
@@ -33,7 +34,7 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 		Namespace: namespaceOrDefault(&k.Metadata), Name: k.Metadata.Name, Labels: nilIfEmpty(Labels(k.Metadata.Labels)),
 		Node: k.Spec.NodeName, Hostname: k.Spec.Hostname, Subdomain: k.Spec.Subdomain, HostNetwork: k.Spec.HostNetwork,
 		Terminating: k.Metadata.DeletionTimestamp != nil,
-		Finished:    k.Status.Phase == "Succeeded" || k.Status.Phase == "Failed",
+		Finished:    k.Status.Finished(),
 		Ready: slices.ContainsFunc(k.Status.Conditions, func(c kubePodCondition) bool {
 			return c.Type == "Ready" && c.Status == "True"
 		}),
@@ -49,7 +50,7 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 		for i := range c.Ports {
 			kp := &c.Ports[i]
 			at := fmt.Sprintf("%s.ports[%d]", path, i)
-			port := PodPort{kp.Name, Protocol(kp.Protocol).orTCP(), decodePort(f, at+".containerPort", kp.ContainerPort)}
+			port := PodPort{kp.Name, Protocol(kp.Protocol).orTCP(), decodePort(f, at+".containerPort", kp.Port)}
 			isDuplicate := func(o PodPort) bool { return o.Name == port.Name && o.Protocol == port.Protocol }
 			if port.Name != "" && !slices.ContainsFunc(p.Ports, isDuplicate) {
 				p.Ports = append(p.Ports, port)
@@ -61,7 +62,7 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 		addPorts(fmt.Sprintf("spec.containers[%d]", i), &k.Spec.Containers[i])
 	}
 	for i := range k.Spec.InitContainers {
-		if c := &k.Spec.InitContainers[i]; valueOrZero(c.RestartPolicy) == "Always" { // a sidecar, which keeps running
+		if c := &k.Spec.InitContainers[i]; c.IsSidecar() {
 			addPorts(fmt.Sprintf("spec.initContainers[%d]", i), c)
 		}
 	}
@@ -71,18 +72,18 @@ func (k *kubePod) toValue(f *manifest.Faults) Pod {
 // MarshalJSON encodes a v1 Pod with a single container, named "pod", that has all ports. A terminating pod gets a
 // deletionTimestamp whose value is meaningless.
 func (p Pod) MarshalJSON() ([]byte, error) {
-	c := kubeContainer{Name: "pod"}
+	c := kubeContainer{Container: kube.Container{Name: "pod"}}
 	for _, port := range p.Ports {
-		c.Ports = append(c.Ports, kubeContainerPort{Name: port.Name, ContainerPort: int32(port.Port), Protocol: string(port.Protocol.orTCP())})
+		c.Ports = append(c.Ports, kubeContainerPort{Name: port.Name, Port: int32(port.Port), Protocol: string(port.Protocol.orTCP())})
 	}
 	k := kubePod{
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		Metadata: manifest.Meta{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels},
 		Spec: kubePodSpec{
-			NodeName: p.Node, HostNetwork: p.HostNetwork, Hostname: p.Hostname, Subdomain: p.Subdomain,
+			PodSpec: kube.PodSpec{NodeName: p.Node, HostNetwork: p.HostNetwork}, Hostname: p.Hostname, Subdomain: p.Subdomain,
 			Containers: []kubeContainer{c},
 		},
-		Status: kubePodStatus{Phase: "Pending", Conditions: []kubePodCondition{{Type: "Ready", Status: "False"}}},
+		Status: kubePodStatus{PodStatus: kube.PodStatus{Phase: "Pending"}, Conditions: []kubePodCondition{{Type: "Ready", Status: "False"}}},
 	}
 	if p.Terminating {
 		k.Metadata.DeletionTimestamp = &time.Time{}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	shared "github.com/clusterparts/clusterparts/internal/kube"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler/internal/kube"
 )
@@ -72,7 +73,7 @@ func (p *Pod) UnmarshalJSON(data []byte) error {
 		Namespace: k.Metadata.Namespace, Name: k.Metadata.Name, Labels: labelsOrNil(k.Metadata.Labels),
 		Node: k.Spec.NodeName, NodeSelector: labelsOrNil(k.Spec.NodeSelector), Profile: k.Spec.SchedulerName,
 		Terminating: k.Metadata.DeletionTimestamp != nil,
-		Finished:    k.Status.Phase == "Succeeded" || k.Status.Phase == "Failed",
+		Finished:    k.Status.Finished(),
 	}
 	if v.Namespace == "" {
 		v.Namespace = "default"
@@ -121,10 +122,10 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Pod"},
 		Metadata: manifest.Meta{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels},
 		Spec: kube.PodSpec{
-			NodeName: p.Node, NodeSelector: p.NodeSelector, Priority: &p.Priority, SchedulerName: p.Profile,
-			Containers: []kube.Container{{Name: "pod", Resources: kube.Resources{Requests: kube.FormatQuantities(p.Requests)}}},
+			PodSpec: shared.PodSpec{NodeName: p.Node}, NodeSelector: p.NodeSelector, Priority: &p.Priority, SchedulerName: p.Profile,
+			Containers: []kube.Container{{Container: shared.Container{Name: "pod"}, Resources: kube.Resources{Requests: kube.FormatQuantities(p.Requests)}}},
 		},
-		Status: kube.PodStatus{Phase: "Pending", NominatedNodeName: p.Nominated},
+		Status: kube.PodStatus{PodStatus: shared.PodStatus{Phase: "Pending"}, NominatedNodeName: p.Nominated},
 	}
 	if p.Gang != "" {
 		k.Spec.SchedulingGroup = &kube.SchedulingGroup{PodGroupName: p.Gang}
@@ -143,7 +144,7 @@ func (p Pod) MarshalJSON() ([]byte, error) {
 			Value: t.Value, Effect: string(t.Effect), TolerationSeconds: t.Seconds})
 	}
 	if sh := p.Share; sh.Milli > 0 {
-		k.Spec.Containers = append(k.Spec.Containers, kube.Container{Name: "share", Resources: kube.Resources{
+		k.Spec.Containers = append(k.Spec.Containers, kube.Container{Container: shared.Container{Name: "share"}, Resources: kube.Resources{
 			Requests: kube.Quantities{sh.Resource: json.RawMessage(`"` + kube.FormatQuantity("cpu", int64(sh.Milli)) + `"`)}}})
 		if sh.Device > 0 {
 			k.Metadata.Annotations = map[string]string{annotationDevice: strconv.Itoa(int(sh.Device))}

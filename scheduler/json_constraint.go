@@ -77,7 +77,7 @@ func encodeConstraints(s *kube.PodSpec, p *Pod) {
 		s.SchedulingGates = append(s.SchedulingGates, kube.SchedulingGate{Name: g})
 	}
 	for _, h := range p.HostPorts {
-		port := kube.ContainerPort{ContainerPort: h.Port, HostPort: h.Port, Protocol: string(h.Protocol)}
+		port := kube.ContainerPort{Port: h.Port, HostPort: h.Port, Protocol: string(h.Protocol)}
 		if h.IP.IsValid() {
 			port.HostIP = h.IP.String()
 		}

@@ -158,16 +158,11 @@ func (in *inspector) inspectUnmarshaler(path string, v any, t reflect.Type) bool
 func (in *inspector) inspectStruct(path string, obj map[string]any, t reflect.Type) {
 	known := map[string]reflect.Type{}
 	collectJSONFields(t, known)
+	absent := slices.DeleteFunc(slices.Sorted(maps.Keys(known)), func(name string) bool { return obj[name] != nil })
 	for _, k := range slices.Sorted(maps.Keys(obj)) {
 		ft, ok := known[k]
 		if !ok {
-			reason := UnknownField
-			for name := range known {
-				if strings.EqualFold(name, k) {
-					reason += ", perhaps " + name
-				}
-			}
-			in.faults.Addf(childPath(path, k), "%s", reason)
+			in.faults.Add(childPath(path, k), describeUnknownField(k, known, absent))
 		}
 		if !ok || !in.inspectValue(childPath(path, k), obj[k], ft) {
 			delete(obj, k)
@@ -175,22 +170,39 @@ func (in *inspector) inspectStruct(path string, obj map[string]any, t reflect.Ty
 	}
 }
 
-// collectJSONFields adds the fields of t to into, by their JSON names.
+// describeUnknownField names the field that was perhaps meant: a known one in another case, or an absent one that is close.
+func describeUnknownField(name string, known map[string]reflect.Type, absent []string) string {
+	for wanted := range known {
+		if strings.EqualFold(wanted, name) {
+			return nearMiss + wanted
+		}
+	}
+	if i := slices.IndexFunc(absent, func(wanted string) bool { return IsNearMiss(name, wanted) }); i >= 0 {
+		return nearMiss + absent[i]
+	}
+	return UnknownField
+}
+
+// collectJSONFields adds the fields of t to into, by their JSON names. A field hides one of an embedded struct.
 func collectJSONFields(t reflect.Type, into map[string]reflect.Type) {
+	var embedded []reflect.Type
 	for f := range t.Fields() {
 		name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 		switch {
 		case f.Anonymous && name == "" && f.Type.Kind() == reflect.Struct:
-			collectJSONFields(f.Type, into)
+			embedded = append(embedded, f.Type)
 		case name == "-" || !f.IsExported():
 		default:
 			if name == "" {
 				name = f.Name
 			}
-			if _, nearer := into[name]; !nearer { // embedded structs come last
+			if _, nearer := into[name]; !nearer {
 				into[name] = f.Type
 			}
 		}
+	}
+	for _, inner := range embedded {
+		collectJSONFields(inner, into)
 	}
 }
 

@@ -44,14 +44,14 @@ func TestDecode(t *testing.T) {
 		{"null", `null`, "must be a JSON object"},
 		{"trailing", `{} {}`, "not JSON: invalid character '{' after top-level value (at byte 4)"},
 		{"case", `{"Spec":{},"spec":{"Ports":[]}}`, "Spec: unknown field, perhaps spec\nspec.Ports: unknown field, perhaps ports"},
-		{"unknown", `{"spec":{"ports":[{"port":1},{"prot":2}]}}`, "spec.ports[1].prot: unknown field"},
+		{"unknown", `{"spec":{"ports":[{"port":1},{"prot":2}]}}`, "spec.ports[1].prot: unknown field, perhaps port"},
 		{"duplicates", `{"spec":{"on":true,"on":true,"ports":[{"port":1,"port":1}]},"metadata":{"labels":{"a":"1","a":"2"}}}`,
 			"metadata.labels.a: duplicate field\nspec.on: duplicate field\nspec.ports[0].port: duplicate field"},
 		{"types, all at once", `{"metadata":{"labels":{"a":1},"creationTimestamp":"now","nam":"x"},
 			"spec":{"ports":[{"port":"80"},{"port":80.5,"targetPort":1.5},{"port":3000000000},{"port":8e1}],"on":"yes","weight":-1,"ratio":"x","ips":{},"selector":[]}}`,
 			`metadata.creationTimestamp: is the string "now": Time.UnmarshalJSON: ` + "" + `*
 metadata.labels.a: is the number 1, must be a string
-metadata.nam: unknown field
+metadata.nam: unknown field, perhaps name
 spec.ips: is an object, must be a list
 spec.on: is the string "yes", must be true or false
 spec.ports[0].port: is the string "80", must be a whole number
@@ -138,7 +138,7 @@ func TestObjects(t *testing.T) {
 			"discovery.k8s.io/v1 EndpointSlice @items[0]"},
 		{"nested", `{"apiVersion":"v1","kind":"List","items":[{"apiVersion":"v1","kind":"PodList","items":[{}]}]}`, "v1 Pod @items[0].items[0]"},
 		{"empty", `{"apiVersion":"v1","kind":"List","items":[]}`, ""},
-		{"misspelt", `{"apiVersion":"v1","kind":"List","item":[]}`, "! item: unknown field"},
+		{"misspelt", `{"apiVersion":"v1","kind":"List","item":[]}`, "! item: unknown field, perhaps items"},
 		{"bad list", `{"apiVersion":"v1","kind":"List","metadata":{"selfLink":""},"extra":1,"items":[{"apiVersion":"v1","kind":"Pod"},{"kind":4}]}`,
 			"v1 Pod @items[0]! extra: unknown field\nitems[1].kind: is the number 4, must be a string"},
 		{"bad item", `{"apiVersion":"v1","kind":"List","items":[3,{"kind":4}]}`, "! items[0]: must be a JSON object\nitems[1].kind: is the number 4, must be a string"},

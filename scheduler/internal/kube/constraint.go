@@ -52,7 +52,7 @@ func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 		for j, port := range c.Ports {
 			h := HostPort{Protocol: cmp.Or(clusterparts.Protocol(port.Protocol), clusterparts.TCP), Port: port.HostPort}
 			if h.Port == 0 && s.HostNetwork {
-				h.Port = port.ContainerPort
+				h.Port = port.Port
 			}
 			if h.Port == 0 {
 				continue
@@ -74,7 +74,7 @@ func (s *PodSpec) HostPorts(l *[]manifest.Fault) (all []HostPort) {
 		read("containers", i, &s.Containers[i])
 	}
 	for i := range s.InitContainers {
-		if r := s.InitContainers[i].RestartPolicy; r != nil && *r == "Always" {
+		if s.InitContainers[i].IsSidecar() {
 			read("initContainers", i, &s.InitContainers[i])
 		}
 	}

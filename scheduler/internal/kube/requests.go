@@ -70,7 +70,7 @@ func (s *PodSpec) sumContainers(requests func(*Container) map[string]int64) map[
 		turn := maps.Clone(running) // sidecars that started earlier run at the same time
 		addSaturating(turn, requests(c))
 		raiseAmounts(initPeak, turn)
-		if c.isSidecar() {
+		if c.IsSidecar() {
 			running = turn
 		}
 	}
@@ -146,15 +146,13 @@ func (s *PodSpec) DeviceShare(l *[]manifest.Fault) (resource string, milli int64
 	for i := range s.InitContainers {
 		c := &s.InitContainers[i]
 		n := part("initContainers", i, &c.Resources)
-		if initPeak = max(initPeak, sidecars+n); c.isSidecar() {
+		if initPeak = max(initPeak, sidecars+n); c.IsSidecar() {
 			sidecars += n
 			milli += n
 		}
 	}
 	return resource, max(milli, initPeak)
 }
-
-func (c *Container) isSidecar() bool { return c.RestartPolicy != nil && *c.RestartPolicy == "Always" }
 
 // addSaturating adds r to sum. On overflow the result is MaxInt64, which validation rejects.
 func addSaturating(sum, r map[string]int64) {

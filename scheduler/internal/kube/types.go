@@ -1,6 +1,6 @@
-// Package kube mirrors the Kubernetes 1.37 API structs that the scheduler decodes. Each struct lists the fields that the
-// scheduler uses, and then the others as unread. The package also parses quantities, computes effective requests and matches
-// node selector terms.
+// Package kube mirrors the Kubernetes 1.37 API structs that the scheduler decodes. Each struct gives types to the fields that
+// the scheduler uses. The others are unread, or in an embedded struct that is shared with the root package. The package also
+// parses quantities, computes effective requests and matches node selector terms.
 package kube
 
 import (
@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	shared "github.com/clusterparts/clusterparts/internal/kube"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
@@ -23,10 +24,9 @@ type Node struct {
 }
 
 type NodeSpec struct {
+	shared.NodeSpec
 	Unschedulable bool    `json:"unschedulable,omitempty"`
 	Taints        []Taint `json:"taints,omitempty"`
-
-	manifest.UnreadNodeSpec
 }
 
 type Taint struct {
@@ -38,12 +38,9 @@ type Taint struct {
 }
 
 type NodeStatus struct {
+	shared.NodeStatus
 	Capacity    Quantities `json:"capacity,omitempty"`
 	Allocatable Quantities `json:"allocatable,omitempty"`
-
-	Addresses unread `json:"addresses,omitempty"`
-
-	manifest.UnreadNodeStatus
 }
 
 type Pod struct {
@@ -54,7 +51,7 @@ type Pod struct {
 }
 
 type PodSpec struct {
-	NodeName       string            `json:"nodeName,omitempty"`
+	shared.PodSpec
 	NodeSelector   map[string]string `json:"nodeSelector,omitempty"`
 	InitContainers []Container       `json:"initContainers,omitempty"`
 	Containers     []Container       `json:"containers"`
@@ -62,23 +59,17 @@ type PodSpec struct {
 	Priority       *int32            `json:"priority,omitempty"`
 	Overhead       Quantities        `json:"overhead,omitempty"`
 	Resources      Resources         `json:"resources,omitzero"`
-	HostNetwork    bool              `json:"hostNetwork,omitempty"`
 
 	PreemptionPolicy string `json:"preemptionPolicy,omitempty"`
 	SchedulerName    string `json:"schedulerName,omitempty"`
 
-	Volumes   []Volume `json:"volumes,omitempty"`
-	Hostname  unread   `json:"hostname,omitempty"`
-	Subdomain unread   `json:"subdomain,omitempty"`
+	Volumes []Volume `json:"volumes,omitempty"`
 
 	Affinity                  *Affinity        `json:"affinity,omitempty"`
 	TopologySpreadConstraints []Spread         `json:"topologySpreadConstraints,omitempty"`
 	SchedulingGates           []SchedulingGate `json:"schedulingGates,omitempty"`
 
-	ResourceClaims  unread           `json:"resourceClaims,omitempty"`
 	SchedulingGroup *SchedulingGroup `json:"schedulingGroup,omitempty"`
-
-	manifest.UnreadPodSpec
 }
 
 type Toleration struct {
@@ -90,21 +81,17 @@ type Toleration struct {
 }
 
 type Container struct {
-	Name          string          `json:"name"`
-	Resources     Resources       `json:"resources,omitzero"`
-	RestartPolicy *string         `json:"restartPolicy,omitempty"`
-	Ports         []ContainerPort `json:"ports,omitempty"`
-
-	manifest.UnreadContainer
+	shared.Container
+	Resources Resources       `json:"resources,omitzero"`
+	Ports     []ContainerPort `json:"ports,omitempty"`
 }
 
 type ContainerPort struct {
-	ContainerPort uint16 `json:"containerPort"`
-	HostPort      uint16 `json:"hostPort,omitempty"`
-	HostIP        string `json:"hostIP,omitempty"`
-	Protocol      string `json:"protocol,omitempty"`
-
-	Name unread `json:"name,omitempty"`
+	shared.ContainerPort
+	Port     uint16 `json:"containerPort"`
+	HostPort uint16 `json:"hostPort,omitempty"`
+	HostIP   string `json:"hostIP,omitempty"`
+	Protocol string `json:"protocol,omitempty"`
 }
 
 type Resources struct {
@@ -115,15 +102,9 @@ type Resources struct {
 }
 
 type PodStatus struct {
-	Phase             string     `json:"phase,omitempty"`
+	shared.PodStatus
 	StartTime         *time.Time `json:"startTime,omitempty"`
 	NominatedNodeName string     `json:"nominatedNodeName,omitempty"`
-
-	Conditions unread `json:"conditions,omitempty"`
-	PodIP      unread `json:"podIP,omitempty"`
-	PodIPs     unread `json:"podIPs,omitempty"`
-
-	manifest.UnreadPodStatus
 }
 
 type Affinity struct {
