@@ -71,7 +71,7 @@ func (v *validator) checkClaimTemplate(prefix string, c Claim, earlier []Claim) 
 // Claims is the table of claims, by namespace/name.
 type Claims struct {
 	*table.Table[Claim]
-	store *raftstore.Store
+	store table.Store
 	raw   *table.Table[Claim] // without Admit
 }
 
@@ -103,9 +103,14 @@ func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.Write
 func (t *Claims) DeleteTx(tx *raftstore.Tx, key string) error {
 	row, err := t.raw.GetTx(tx, key)
 	if err != nil || row.Value.Status.Node == "" {
-		return t.raw.DeleteTx(tx, key)
+		return t.removeRowTx(tx, key)
 	}
 	return t.raw.UpdateTx(tx, key, func(c *Claim) error { c.Status.Deleting = true; return nil })
+}
+
+func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {
+	tx.Delete(ObjectKey(claimPrefix + key))
+	return t.raw.DeleteTx(tx, key)
 }
 
 // Release removes the row of a claim that is being deleted. The claim's node calls it when the data is gone, and the leader when
@@ -116,7 +121,7 @@ func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstor
 		if err != nil || row.Value.Status != (ClaimStatus{Node: node, Deleting: true}) {
 			return ignoreNotFound(err)
 		}
-		return t.raw.DeleteTx(tx, key)
+		return t.removeRowTx(tx, key)
 	}, opts...)
 }
 

@@ -64,7 +64,9 @@ type Env struct {
 
 // Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster does. A
 // failing controller ends nothing. The error joins a *clusterparts.FieldError for each invalid field, or is why the store stopped.
-func Run(ctx context.Context, cfg Config) error {
+func Run(ctx context.Context, cfg Config) error { return runControllers(ctx, cfg, manifestOwner()) }
+
+func runControllers(ctx context.Context, cfg Config, manifests Controller) error {
 	if err := cfg.validateConfig(); err != nil {
 		return err
 	}
@@ -88,7 +90,7 @@ func Run(ctx context.Context, cfg Config) error {
 		stop(err)
 	} else {
 		env.ledger.allowances.Sync(0)
-		for _, c := range append([]Controller{setOwner(), manifestOwner(), ControllerFunc(collectGarbage)}, cfg.Controllers...) {
+		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage)}, cfg.Controllers...) {
 			wg.Go(func() { env.superviseController(running, c) })
 		}
 	}

@@ -46,7 +46,7 @@ func collectGarbage(ctx context.Context, env *Env) error {
 	return table.Reconcile(ctx, env.statuses, gc.collectOwner, table.ReconcileConfig{ // the keys of statuses are owners
 		Held: env.Held, Workers: 8, MaxBackoff: 5 * time.Second, Logger: env.Logger,
 		Also: []func(context.Context, func(string)) error{
-			gc.watchDeletions,
+			gc.watchDeletions, gc.queueOrphanedObjects,
 			watchOrphans(gc, env.PodCache, (*Pod).asDependent),
 			watchOrphans(gc, env.setCache, Set.asDependent),
 			watchOrphans(gc, env.claims, Claim.asDependent),
@@ -87,12 +87,41 @@ func (gc *garbageCollector) watchDeletions(ctx context.Context, due func(string)
 	return clusterparts.ErrWatchEnded
 }
 
+// queueOrphanedObjects queues the keys that were deleted before the collector began, and have left their objects behind.
+func (gc *garbageCollector) queueOrphanedObjects(ctx context.Context, due func(string)) error {
+	for kv, err := range gc.Store.Range(ctx, raftstore.Range{Prefix: objectPrefix, KeysOnly: true}, raftstore.Local()) {
+		if err != nil {
+			return err
+		}
+		owner := kv.Key[len(objectPrefix):]
+		if _, err := gc.Store.Get(ctx, owner, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
+			gc.suspects.Store(owner, true)
+			due(owner)
+		}
+	}
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// deleteOrphanedObject deletes the object of a key, unless the key exists. The tables do that themselves; a lease that ends, an
+// earlier version of the program and a write to the bare store do not.
+func (gc *garbageCollector) deleteOrphanedObject(ctx context.Context, owner string) (err error) {
+	if _, missing := gc.Store.Get(ctx, ObjectKey(owner), raftstore.Local()); missing == nil {
+		_, err = gc.Store.Txn(ctx, raftstore.Txn{
+			If:   []raftstore.Cond{gc.Held.Fence(), raftstore.Absent(owner)},
+			Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: ObjectKey(owner)}},
+		})
+	}
+	return err
+}
+
 func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (time.Duration, error) {
 	_, suspect := gc.suspects.LoadAndDelete(owner) // before the read, which then has what raised the suspicion
 	kv, readErr := gc.Store.Get(ctx, owner, raftstore.Local())
 	if suspect {
 		orphaned := func(d dependent) bool { return d.isOrphaned(kv, readErr) }
 		err := errors.Join(
+			gc.deleteOrphanedObject(ctx, owner),
 			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), Set.asDependent, orphaned, gc.Sets.DeleteTx),
 			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardPodTx),
 			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned, gc.Claims.DeleteTx))

@@ -25,10 +25,15 @@ var workloadVersions = map[string][]string{
 // $(POD_IP) or $(NODE_NAME), which cluster.Processes expands. Set.Manifest is the whole template, with sorted keys and without
 // default values, so any change of its meaning replaces the pods and a change of its layout does not.
 //
+// Nor does a later version that reads more of the template, if this function is called by Owner.Set, as for Tables.Manifests,
+// or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as in Tables.Sets, counts as
+// written field by field.
+//
 // Set.Unread has the paths of the fields that take no effect: further containers, volumes other than claims, securityContext,
 // podFailurePolicy, and any unknown field. Status and the metadata that an API server writes are not listed. The error joins
 // a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter away from
-// a field that would take effect.
+// a field that would take effect. Such a slip in a selector, in placement or in a volume is only listed here, and refused by
+// [Table]'s Put and Update.
 func FromManifest(data json.RawMessage) (Set, error) {
 	r, err := openManifest(data, workloadVersions)
 	if err != nil {
@@ -50,6 +55,10 @@ func FromManifest(data json.RawMessage) (Set, error) {
 	case "CronJob":
 		r.readCronJob(spec, &s)
 	}
+	if s.converted != nil {
+		slices.SortFunc(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
+	}
 	if s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) }); err != nil {
 		return Set{}, err
 	}
@@ -69,6 +78,7 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 	meta.dropFields("name", "namespace", "generateName", "creationTimestamp") // Kubernetes ignores them too
 	s.Pod.Labels, s.Pod.Annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
 	podReader{r, &s.Pod, "pod."}.readPodSpec(template.path, template.takeObject("spec"), s.Claims)
+	s.converted = &conversion{template: slices.Clone(s.Manifest), pod: encodeTree(s.Pod)}
 }
 
 // readSelectedTemplate reads what the kinds of apps/v1 have in common. Pods belong to their set by Pod.Owner, so the selector

@@ -6,7 +6,8 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// A template's hash covers its canonical form, so a change to this file can replace every pod that was made from a manifest.
+// The canonical form is what identifies a template, so it must never change: that would replace pods. A reader that needs
+// further defaults applies them after Set.Manifest has been encoded.
 
 // templateDefaults has, as JSON, the values that mean the same as an absent field. The keys are paths without indexes.
 var templateDefaults = map[string]string{

@@ -106,6 +106,7 @@ var placementFields = []string{
 func (r podReader) readPlacement(path string, spec jsonObject) {
 	placed := pickFields(spec.fields, "hostNetwork")
 	maps.Copy(placed, pickFields(spec.fields, placementFields...))
+	r.noteNearMisses(spec.path, spec.fields, placementFields...)
 	spec.dropFields(placementFields...)
 	placed["resources"] = pickFields(spec.fields["resources"], "requests", "limits")
 	for _, list := range []string{"containers", "initContainers"} {
@@ -166,6 +167,7 @@ func (r podReader) readVolumes(spec jsonObject, replacing []Claim) {
 		switch {
 		case slices.ContainsFunc(replacing, func(c Claim) bool { return fields["name"] == c.Name }):
 		case fields["persistentVolumeClaim"] == nil:
+			r.noteNearMisses(paths[i], fields, "persistentVolumeClaim")
 			r.unread = append(r.unread, paths[i])
 		default:
 			volume := r.openObject(paths[i], fields)

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -27,6 +26,7 @@ type manifestReader struct {
 	exported              bool // it has a UID, so an API server has added to it
 	opened                []jsonObject
 	unread                []string
+	nearMisses            []manifest.Fault  // see noteNearMisses
 	pathsOfConvertedField map[string]string // by the path that validation gives to the converted field
 }
 
@@ -89,6 +89,7 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 	for _, o := range r.opened {
 		o.refuseMisspellings()
 	}
+	r.Faults = append(r.Faults, r.nearMisses...)
 	if len(r.Faults) == 0 {
 		r.AddErrors("", validate())
 		for i, f := range r.Faults {
@@ -112,22 +113,25 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 // field would scale the set down to the default.
 func (o jsonObject) refuseMisspellings() {
 	for name := range o.fields {
-		if i := slices.IndexFunc(*o.missed, func(wanted string) bool { return isMisspelling(name, wanted) }); i >= 0 {
-			o.r.Addf(o.pathOf(name), "%s; did you mean %s?", manifest.UnknownField, (*o.missed)[i])
+		if i := slices.IndexFunc(*o.missed, func(wanted string) bool { return manifest.IsNearMiss(name, wanted) }); i >= 0 {
+			o.r.Add(o.pathOf(name), describeNearMiss((*o.missed)[i]))
 		}
 	}
 }
 
-// isMisspelling reports whether two names differ by case, and at most by one letter or one swap of neighbours.
-func isMisspelling(name, wanted string) bool {
-	a, b := strings.ToLower(name), strings.ToLower(wanted)
-	for a != "" && b != "" && a[0] == b[0] {
-		a, b = a[1:], b[1:]
+// noteNearMisses records the fields that are one slip away from a wanted one that is missing. Unlike those of refuseMisspellings,
+// these leave a set valid and are refused only when it is written, since stored rows may have them. That is the way to treat
+// each field that the reader learns.
+func (r *manifestReader) noteNearMisses(path string, fields map[string]any, wanted ...string) {
+	for name := range fields {
+		if i := slices.IndexFunc(wanted, func(w string) bool { return fields[w] == nil && manifest.IsNearMiss(name, w) }); i >= 0 {
+			r.nearMisses = append(r.nearMisses, manifest.Fault{Path: joinPath(path, name), Reason: describeNearMiss(wanted[i])})
+		}
 	}
-	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
-		a, b = a[:len(a)-1], b[:len(b)-1]
-	}
-	return name != wanted && (len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0])
+}
+
+func describeNearMiss(wanted string) string {
+	return manifest.UnknownField + "; did you mean " + wanted + "?"
 }
 
 // findSourcePath returns the field that a converted field, or the nearest one around it, was made from.
@@ -357,13 +361,12 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 	for {
 		var found validator
 		found.AddErrors("", decode(encodeTree(value)))
-		unknown := map[string]bool{}
-		for _, f := range found.Faults {
-			unknown[f.Path] = strings.HasPrefix(f.Reason, manifest.UnknownField)
-		}
-		removed := removePaths(value, "", unknown)
-		for _, field := range removed {
-			r.unread = append(r.unread, joinPath(path, field))
+		removed := manifest.DropUnknown(value, found.Faults)
+		for _, f := range removed {
+			f.Path = joinPath(path, f.Path)
+			if r.unread = append(r.unread, f.Path); f.IsNearMiss() {
+				r.nearMisses = append(r.nearMisses, f)
+			}
 		}
 		if len(removed) > 0 {
 			continue
@@ -373,23 +376,4 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 		}
 		return len(found.Faults) == 0
 	}
-}
-
-func removePaths(value any, path string, unwanted map[string]bool) (removed []string) {
-	switch value := value.(type) {
-	case []any:
-		for i, element := range value {
-			removed = append(removed, removePaths(element, path+"["+strconv.Itoa(i)+"]", unwanted)...)
-		}
-	case map[string]any:
-		for name, field := range value {
-			if at := joinPath(path, name); unwanted[at] {
-				delete(value, name)
-				removed = append(removed, at)
-			} else {
-				removed = append(removed, removePaths(field, at, unwanted)...)
-			}
-		}
-	}
-	return removed
 }

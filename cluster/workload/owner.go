@@ -33,13 +33,16 @@ type Owner[T any] struct {
 
 // Run implements [Controller].
 func (o Owner[T]) Run(ctx context.Context, env *Env) error {
-	return runOwnerController(ctx, env, o.Prefix, func(rowKey string, data []byte) (Set, error) {
-		var row T
-		if err := json.Unmarshal(data, &row); err != nil {
-			return Set{}, err
-		}
-		return o.convertRow(rowKey, row)
-	})
+	return runOwnerController(ctx, env, o.Prefix, o.decodeRow)
+}
+
+// decodeRow is convertRow for a row as it is stored.
+func (o Owner[T]) decodeRow(rowKey string, data []byte) (Set, error) {
+	var row T
+	if err := json.Unmarshal(data, &row); err != nil {
+		return Set{}, err
+	}
+	return o.convertRow(rowKey, row)
 }
 
 // convertRow returns a row's valid set.
@@ -87,13 +90,16 @@ func (o Owner[T]) checkAmong(v *validator, path string, taken []string) string {
 type Table[T any] struct {
 	*table.Table[T]
 	owner    Owner[T]
-	store    *raftstore.Store
+	store    table.Store
 	statuses *table.Table[Status]
 }
 
 // Table returns the owner's table in a store. It does no I/O.
-func (o Owner[T]) Table(store *raftstore.Store) *Table[T] {
-	t := &Table[T]{Table: table.New[T](store, o.Prefix), owner: o, store: store, statuses: Statuses(store)}
+func (o Owner[T]) Table(store *raftstore.Store) *Table[T] { return o.TableOn(store) }
+
+// TableOn is [Owner.Table] for any store, such as a client.
+func (o Owner[T]) TableOn(store table.Store) *Table[T] {
+	t := &Table[T]{Table: table.NewOn[T](store, o.Prefix), owner: o, store: store, statuses: table.NewOn[Status](store, statusPrefix)}
 	t.Admit = o.admitRow
 	return t
 }
@@ -116,9 +122,15 @@ func (o Owner[T]) admitRow(_ *raftstore.Tx, key string, old, row *T) error {
 	}
 	v := newValidator(string(set.effectiveKind()), key)
 	v.checkSize("", *row, maxRowBytes)
+	var before Set
 	if old != nil {
-		if before, err := o.convertRow(key, *old); err == nil {
+		if before, err = o.convertRow(key, *old); err == nil {
 			v.checkChange(&before, &set, o.Prefix == manifestPrefix)
+		}
+	}
+	for _, f := range set.nearMisses() {
+		if !slices.Contains(before.nearMisses(), f) { // a stored row can still be scaled, or put again
+			v.Add(f.Path, f.Reason)
 		}
 	}
 	return v.Err()

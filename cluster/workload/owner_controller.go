@@ -245,20 +245,20 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 		return m, nil
 	}
 	m.row = kv
-	if m.invalid = c.adoptRow(m, kv.Value); m.invalid == nil {
+	if m.invalid = c.adoptRow(ctx, m, kv.Value); m.invalid == nil {
 		return m, nil
 	}
 	c.Logger.Warn("invalid row; its last valid version stays in effect", "key", kv.Key, "error", m.invalid)
 	if n := len(m.status.Templates); m.planner == nil && n > 0 { // an earlier leader has seen a valid version
 		if r, err := readRevision(ctx, c.Store, m.owner, m.status.Templates[n-1].Hash); err == nil {
-			_ = c.adoptRow(m, r.Row) // if that fails too, the pods stay as they are
+			_ = c.adoptRow(ctx, m, r.Row) // if that fails too, the pods stay as they are
 		}
 	}
 	return m, nil
 }
 
 // adoptRow makes a version of the row the one in effect, if it is valid.
-func (c *ownerController) adoptRow(m *managedSet, data []byte) error {
+func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []byte) error {
 	set, err := c.decode(m.key, data)
 	switch {
 	case err != nil:
@@ -272,7 +272,10 @@ func (c *ownerController) adoptRow(m *managedSet, data []byte) error {
 	if m.planner != nil && m.planner.fitsSet(&set) {
 		return nil
 	}
-	m.planner = newPlanner(&set)
+	if set.converted != nil {
+		c.recoverWrittenHashes(ctx, m)
+	}
+	m.planner = newPlanner(&set, m.status.Templates...)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, row := range c.PodCache.By(ByOwner, m.owner) {
@@ -355,6 +358,9 @@ func (c *ownerController) loadHistory(ctx context.Context, m *managedSet) error 
 		case !loaded && t.Hash != m.planner.hash:
 			r, err := readRevision(ctx, c.Store, m.owner, t.Hash)
 			if err == nil {
+				if reread, ok := c.rereadRevision(m, t, r); ok {
+					r.Pod = reread.Pod
+				}
 				m.history[t.Hash], m.podBytes = r.Pod, max(m.podBytes, encodedSize(r.Pod))
 			} else if ctx.Err() != nil {
 				return err

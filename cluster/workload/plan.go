@@ -63,7 +63,7 @@ func Plan(in Input) (Changes, error) {
 	if err := validateSet(in.Key, &in.Set); err != nil {
 		return Changes{}, err
 	}
-	p := newPlanner(&in.Set)
+	p := newPlanner(&in.Set, in.Status.Templates...)
 	for i := range in.Pods {
 		p.pods.putPod(&in.Pods[i])
 	}
@@ -93,14 +93,17 @@ func spendBudgets(budgets []scheduler.Budget, pod *Pod) (exhausted string) {
 
 // planner is what stays between the plans of one set while the Set itself does not change.
 type planner struct {
-	hash    string
+	hash    string // the name of the set's template
+	content string // Set.templateHash
+	written string // Set.writtenHash
 	pods    *podIndex
 	daemons *daemonIndex // only for a DaemonSet
 	indexes *jobIndexes  // only for an indexed Job
 }
 
-func newPlanner(s *Set) *planner {
-	p := &planner{hash: s.templateHash(), pods: newPodIndex(s.MinReady)}
+func newPlanner(s *Set, stored ...TemplateStatus) *planner {
+	p := &planner{content: s.templateHash(), written: s.writtenHash(), pods: newPodIndex(s.MinReady)}
+	p.hash = nameTemplate(p.content, p.written, stored)
 	switch {
 	case s.Kind == DaemonSet:
 		p.daemons = newDaemonIndex(s.Pod, p.hash)
@@ -114,7 +117,8 @@ func newPlanner(s *Set) *planner {
 
 // fitsSet reports whether the planner's indexes are valid for a new version of its set.
 func (p *planner) fitsSet(s *Set) bool {
-	return p.hash == s.templateHash() && p.pods.minReady == s.MinReady && (p.indexes != nil) == (s.Kind == Job && s.Indexed)
+	return p.content == s.templateHash() && p.written == s.writtenHash() && p.pods.minReady == s.MinReady &&
+		(p.indexes != nil) == (s.Kind == Job && s.Indexed)
 }
 
 // setNode adds or replaces a node; nil removes it.
@@ -161,6 +165,9 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 		r.planCronJob()
 	}
 	r.trimTemplates()
+	if i := slices.IndexFunc(r.status.Templates, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
+		r.status.Templates[i].Written = r.written
+	}
 	return r.out
 }
 

@@ -20,7 +20,7 @@ import (
 // nanoseconds.
 type Pod struct {
 	// A new field must be omitempty or omitzero. Otherwise it changes the hash of every template, and an upgrade replaces
-	// every pod.
+	// every pod. A manifest's reader may fill it in: see template.go.
 
 	Namespace string `json:"namespace,omitempty"` // default: from the row's key
 	Name      string `json:"name,omitempty"`      // default: from the row's key

@@ -27,13 +27,13 @@ var ErrMoved = errors.New("workload: the pod is no longer placed there")
 // Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option raftstore.If.
 type Pods struct {
 	*table.Table[Pod]
-	store  *raftstore.Store
+	store  table.Store
 	raw    *table.Table[Pod] // without Admit
 	claims *Claims
 }
 
-func newPods(store *raftstore.Store, claims *Claims, log *slog.Logger) *Pods {
-	t := &Pods{Table: table.New[Pod](store, podPrefix), store: store, raw: table.New[Pod](store, podPrefix), claims: claims}
+func newPods(store table.Store, claims *Claims, log *slog.Logger) *Pods {
+	t := &Pods{Table: table.NewOn[Pod](store, podPrefix), store: store, raw: table.NewOn[Pod](store, podPrefix), claims: claims}
 	t.Admit, t.Logger = admitPod, log
 	return t
 }
@@ -98,6 +98,9 @@ func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool)
 	errRemove := errors.New("remove the row")
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		if p.Status.Node == "" || isDone(p) {
+			if p.Origin.Kind == "" {
+				tx.Delete(ObjectKey(podPrefix + key))
+			}
 			return errRemove
 		}
 		p.Status.Stop = Delete
@@ -210,7 +213,7 @@ const (
 
 // OpenCache returns a cache of all pods, as table.OpenCache does. Pods of one template share their maps and slices in it.
 func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
-	shared := table.New(t.store, podPrefix,
+	shared := table.NewOn(t.store, podPrefix,
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
 	shared.Logger, shared.Codec.Decode = t.Logger, newPodDecoder().decodePod

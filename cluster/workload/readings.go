@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // reading is a stored number for autoscaling.
@@ -35,7 +36,7 @@ func (t *Pods) ReportMetric(ctx context.Context, p Pod, metric string, value flo
 	return putReading(ctx, t.store, p.Owner, metric, p.Name, value)
 }
 
-func putReading(ctx context.Context, store *raftstore.Store, owner, metric, pod string, value float64) error {
+func putReading(ctx context.Context, store table.Store, owner, metric, pod string, value float64) error {
 	v := newValidator("Reading of", owner)
 	v.Check("metric", manifest.LabelKey(metric))
 	checkRange(v, "value", value, 0, math.MaxFloat64)

@@ -7,13 +7,14 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // Revision is a version of a set's template. It is stored while a pod has it, and within Set.History.
 type Revision struct {
 	Number   int             `json:"number"` // as in [TemplateStatus]
 	Hash     string          `json:"hash"`
-	Pod      Pod             `json:"pod"`
+	Pod      Pod             `json:"pod"`                // as it was made of Row; a later version of the program may read more
 	Manifest json.RawMessage `json:"manifest,omitempty"` // Set.Manifest
 	Row      json.RawMessage `json:"row"`                // the last version of the row that had this template
 }
@@ -28,7 +29,7 @@ func RevisionOf(ctx context.Context, store *raftstore.Store, p Pod) (Revision, e
 }
 
 // readRevision reads the local replica, where a revision arrives before or with whatever refers to it.
-func readRevision(ctx context.Context, store *raftstore.Store, owner, hash string) (r Revision, err error) {
+func readRevision(ctx context.Context, store table.Store, owner, hash string) (r Revision, err error) {
 	kv, err := store.Get(ctx, revisionKey(owner, hash), raftstore.Local())
 	if err == nil {
 		err = json.Unmarshal(kv.Value, &r)
@@ -64,12 +65,19 @@ func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftst
 		return 0, err
 	}
 	return t.Update(ctx, key, func(row *T) error {
-		current := ""
+		var content, written string
 		if set, err := t.owner.convertRow(key, *row); err == nil {
-			current = set.templateHash()
+			content, written = set.templateHash(), set.writtenHash()
+		}
+		isCurrent := func(r Revision) bool {
+			if r.Hash == content || written == "" {
+				return r.Hash == content
+			}
+			earlier, err := t.owner.decodeRow(key, r.Row)
+			return err == nil && earlier.writtenHash() == written
 		}
 		for _, r := range slices.Backward(history) {
-			if number == 0 && r.Hash != current || number != 0 && r.Number == number {
+			if number == 0 && !isCurrent(r) || number != 0 && r.Number == number {
 				return t.owner.restoreRow(row, r)
 			}
 		}

@@ -2,8 +2,6 @@ package workload
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/hex"
 	"encoding/json"
 	"time"
 
@@ -47,7 +45,8 @@ const (
 type Set struct {
 	// Kind cannot change while the row exists. Default Deployment.
 	Kind Kind `json:"kind,omitempty"`
-	// Pod is the template. Any change of it replaces the pods. That of a Job cannot change.
+	// Pod is the template. Any change of it replaces the pods, unless only [FromManifest] has read more of the same manifest.
+	// That of a Job cannot change.
 	Pod Pod `json:"pod"`
 	// Paused keeps a Deployment from rolling out its template, a Job from running pods, and a CronJob from starting jobs.
 	Paused bool `json:"paused,omitempty"`
@@ -125,23 +124,11 @@ type Set struct {
 	Manifest json.RawMessage `json:"manifest,omitempty"`
 	// Unread names the fields of the source that the Set leaves out. [Status] repeats it.
 	Unread []string `json:"unread,omitempty"`
+
+	converted *conversion // set by FromManifest
 }
 
 func (s *Set) effectiveKind() Kind { return cmp.Or(s.Kind, Deployment) }
-
-// templateHash names the template. Stored pods carry it, so the result for a given template must never change.
-func (s *Set) templateHash() string {
-	template, _ := json.Marshal(struct { // Validate has encoded both
-		Pod      Pod             `json:"pod"`
-		Manifest json.RawMessage `json:"manifest,omitempty"`
-	}{s.Pod, s.Manifest})
-	return shortHash(template, 10)
-}
-
-func shortHash(data []byte, digits int) string {
-	sum := sha256.Sum256(data)
-	return hex.EncodeToString(sum[:])[:digits]
-}
 
 // countOrDefault resolves a field in which 0 means the default, and a negative number none.
 func countOrDefault(n, byDefault int) int { return max(cmp.Or(n, byDefault), 0) }

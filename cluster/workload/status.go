@@ -61,6 +61,9 @@ type TemplateStatus struct {
 	Number   int    `json:"number"`             // counts the changes of the template, from 1
 	First    int    `json:"first,omitempty"`    // the Number that it had at first, if it has been current again since
 	Replicas int    `json:"replicas,omitempty"` // how many pods a Deployment wants of it now
+	// Written is, for a template from [FromManifest], a hash of what its owner wrote. Unlike Hash, it does not depend on how much
+	// of the manifest was understood.
+	Written string `json:"written,omitempty"`
 }
 
 // Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass it on unchanged.

@@ -22,11 +22,16 @@ const (
 	manifestPrefix  = Prefix + "manifests/"
 	budgetPrefix    = Prefix + "budgets/"
 	claimPrefix     = Prefix + "claims/"
-	// These three are keyed by the owner's store key.
+	// These are keyed by the owner's store key.
+	objectPrefix   = Prefix + "objects/"
 	statusPrefix   = Prefix + "status/"
 	revisionPrefix = Prefix + "revisions/" // owner|hash
 	readingPrefix  = Prefix + "readings/"  // owner|metric|pod
 )
+
+// ObjectKey returns the store key for the object, as its author wrote it, that the row with a store key was derived from. The
+// garbage collector deletes it when that row does not exist.
+func ObjectKey(rowKey string) string { return objectPrefix + rowKey }
 
 // Tables are the tables of this package in one store. Their Put and Update refuse invalid values with joined
 // *clusterparts.FieldErrors, and keep the fields that the cluster writes.
@@ -40,11 +45,14 @@ type Tables struct {
 }
 
 // NewTables returns the tables of a store. It does no I/O. log gets a line for each row that cannot be decoded, and may be nil.
-func NewTables(store *raftstore.Store, log *slog.Logger) Tables {
-	claims := &Claims{Table: table.New[Claim](store, claimPrefix), store: store, raw: table.New[Claim](store, claimPrefix)}
+func NewTables(store *raftstore.Store, log *slog.Logger) Tables { return NewTablesOn(store, log) }
+
+// NewTablesOn is [NewTables] for any store, such as a client.
+func NewTablesOn(store table.Store, log *slog.Logger) Tables {
+	claims := &Claims{Table: table.NewOn[Claim](store, claimPrefix), store: store, raw: table.NewOn[Claim](store, claimPrefix)}
 	t := Tables{
-		Pods: newPods(store, claims, log), Sets: setOwner().Table(store), Manifests: manifestOwner().Table(store),
-		Budgets: table.New[Budget](store, budgetPrefix), Claims: claims,
+		Pods: newPods(store, claims, log), Sets: setOwner().TableOn(store), Manifests: manifestOwner().TableOn(store),
+		Budgets: table.NewOn[Budget](store, budgetPrefix), Claims: claims,
 	}
 	t.Claims.Admit, t.Budgets.Admit = admitClaim, admitBudget
 	t.Sets.Logger, t.Manifests.Logger, t.Budgets.Logger, t.Claims.Logger = log, log, log, log

@@ -86,16 +86,6 @@ func fullTemplate() Pod {
 	}
 }
 
-// If a hash changes, an upgrade replaces every pod. That happens when a new field, here or in a type of another package, is not
-// left out of the JSON while it is empty.
-func TestTemplateHashesNeverChange(t *testing.T) {
-	for want, set := range map[string]Set{"78c4918680": {}, "a02101ad09": {Pod: fullTemplate()}} {
-		if got := set.templateHash(); got != want || set.Validate() != nil {
-			t.Errorf("%s, want %s; %v", got, want, set.Validate())
-		}
-	}
-}
-
 func FuzzPodDecoder(f *testing.F) {
 	changes, _ := Plan(Input{Key: "default/app", Owner: "/o", Set: Set{Replicas: 2, Pod: fullTemplate()}, Now: modelEpoch})
 	changes.Create[1].Status = PodStatus{

@@ -1,0 +1,53 @@
+package workload
+
+import (
+	"bytes"
+	"encoding/json"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// PutManifestTx is PutTx for the pod of a manifest, with the errors of [PodFromManifest] too. previous is the manifest that the
+// stored pod was made from, or nil if that is not known. If both ask for the same, a pod that has a node takes only the labels
+// and annotations and runs on, even if an earlier version of the program has read less of its manifest.
+func (t *Pods) PutManifestTx(tx *raftstore.Tx, data, previous json.RawMessage) error {
+	return t.putManifestTx(tx, data, previous, PodFromManifest)
+}
+
+func (t *Pods) putManifestTx(tx *raftstore.Tx, data, previous json.RawMessage, read func(json.RawMessage) (Pod, []string, error)) error {
+	p, _, err := read(data)
+	if err != nil {
+		return err
+	}
+	row, err := t.GetTx(tx, p.Key())
+	if err != nil || row.Value.Status.Node == "" || row.Value.Origin.Kind != "" {
+		return t.PutTx(tx, p.Key(), p)
+	}
+	before, _, err := read(previous)
+	after := p
+	if err != nil {
+		before, after = row.Value, keepFirstReading(p)
+		before.Status = PodStatus{}
+	}
+	if !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(after)) {
+		return t.PutTx(tx, p.Key(), p)
+	}
+	return t.UpdateTx(tx, p.Key(), func(stored *Pod) error {
+		stored.Labels, stored.Annotations, stored.Owner = p.Labels, p.Annotations, p.Owner
+		return nil
+	})
+}
+
+// keepFirstReading returns what commit d18717c, which did not store a pod's manifest, would have read of the same one. When the
+// reader learns to put more into one of these fields, take that out here. Never add a field.
+func keepFirstReading(p Pod) Pod {
+	return Pod{
+		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Annotations: p.Annotations, Image: p.Image, Command: p.Command,
+		Env: p.Env, WorkDir: p.WorkDir, Ports: p.Ports, Service: p.Service, Claims: p.Claims, Limits: p.Limits, Restart: p.Restart,
+		Grace: p.Grace, StopDelay: p.StopDelay, Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup,
+		Requests: p.Requests, Priority: p.Priority, NoPreemption: p.NoPreemption, Profile: p.Profile, Gang: p.Gang, Gates: p.Gates,
+		NodeSelector: p.NodeSelector, Tolerations: p.Tolerations, NodeAffinity: p.NodeAffinity, PodAffinity: p.PodAffinity,
+		PodAntiAffinity: p.PodAntiAffinity, Spread: p.Spread, HostPorts: p.HostPorts, PreferNodes: p.PreferNodes,
+		PreferPods: p.PreferPods, Share: p.Share,
+	}
+}
