@@ -148,7 +148,7 @@ race_without_bubbles() { # -FLAG=VALUE...
 
 # These packages start the same clusters and data planes hundreds of times, or only compute, and the detector makes that five times
 # as slow. The gate runs all their tests without it, and races every third; .ci/nightly races all.
-race_sampled="bench bench/gossipmodel cluster cluster/kerneltest cluster/workload examples/kv examples/place examples/quickstart
+race_sampled="bench cluster cluster/kerneltest cluster/workload examples/kv examples/place examples/quickstart
 	membership membership/internal/scenarios netpolicy netpolicy/zones raftstore raftstore/client raftstore/internal/scenarios
 	raftstore/wal scheduler service service/gateway service/proxy"
 race_offset=$((${CLUSTERPARTS_SEED:-$RANDOM} % 3))

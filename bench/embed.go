@@ -2,30 +2,20 @@ package main
 
 import "context"
 
-// embedRows measure the cost of embedding three nodes in a program. Serf has no store and shows the cost of gossip alone.
+// embedRows measure the cost of embedding three nodes in a program.
 var embedRows = []row{
 	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "etcd embed 3.7.3", bar: figureAtMost(12),
 		ours: measureSetupLines("embedded/store/main.go"), theirs: measureSetupLines("peers/etcd/main.go")},
-	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "serf 0.11.0 (members only)", bar: figureAtMost(12),
-		ours: measureSetupLines("embedded/store/main.go"), theirs: measureSetupLines("peers/serf/main.go")},
 	{area: "embed", work: "goroutines left as Close returns", unit: "goroutines", peer: "etcd embed 3.7.3", bar: figureAtMost(0),
 		ours: measureOurEmbedding(leakedGoroutines), theirs: measurePeerEmbedding("etcd", leakedGoroutines)},
-	{area: "embed", work: "goroutines left as Close returns", unit: "goroutines", peer: "serf 0.11.0", bar: figureAtMost(0),
-		ours: measureOurEmbedding(leakedGoroutines), theirs: measurePeerEmbedding("serf", leakedGoroutines)},
 	{area: "embed", work: "bytes logged, default config", unit: "B", peer: "etcd embed 3.7.3", bar: figureAtMost(0),
 		ours: measureOurEmbedding(loggedBytes), theirs: measurePeerEmbedding("etcd", loggedBytes)},
-	{area: "embed", work: "bytes logged, default config", unit: "B", peer: "serf 0.11.0", bar: figureAtMost(0),
-		ours: measureOurEmbedding(loggedBytes), theirs: measurePeerEmbedding("serf", loggedBytes)},
 	{area: "embed", work: "Close of all", unit: "ms", peer: "etcd embed 3.7.3", bar: figureAtMost(100),
 		ours: measureOurEmbedding(closeMillis), theirs: measurePeerEmbedding("etcd", closeMillis)},
-	{area: "embed", work: "Close of all", unit: "ms", peer: "serf 0.11.0", bar: figureAtMost(100),
-		ours: measureOurEmbedding(closeMillis), theirs: measurePeerEmbedding("serf", closeMillis)},
 	{area: "embed", work: "ready: from the first Open until a write is done", unit: "ms", peer: "etcd embed 3.7.3", bar: ratioAtMost(1),
 		ours: measureOurEmbedding(readyMillis), theirs: measurePeerEmbedding("etcd", readyMillis)},
 	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "etcd embed 3.7.3 (store only)", bar: figureAtMost(12),
 		ours: ourSize, theirs: peerSize("etcd")},
-	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "serf 0.11.0 (members only)", bar: figureAtMost(12),
-		ours: ourSize, theirs: peerSize("serf")},
 }
 
 func leakedGoroutines(o embedResult) float64 { return float64(o.Left) }

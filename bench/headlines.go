@@ -19,7 +19,6 @@ type headlineSpec struct {
 var headlineSpecs = []headlineSpec{
 	{"embed", "start 3 nodes, first write", "ready: from", "etcd"},
 	{"embed", "binary size, all six parts", "stripped", "etcd"},
-	{"embed", "binary size, all six parts", "stripped", "serf"},
 	{"raftstore", "puts, 512 clients", "put at the leader, 512", "gRPC"},
 	{"raftstore", "puts, 512 clients", "put at the leader, 512", "in process"},
 	{"raftstore", "puts, 1 client", "put at the leader, 1 client", "in process"},

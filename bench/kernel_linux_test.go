@@ -13,7 +13,6 @@ import (
 func TestKernelRows(t *testing.T) {
 	nstest.Require(t)
 	for name, side := range map[string]measureFunc{
-		"service, ours": serviceChange(openProxy), "service, baseline": serviceChange(openChainProxy),
 		"netpolicy, ours": policyChange(openEnforcer), "netpolicy, baseline": policyChange(openChainFirewall),
 		"netpolicy, cut": measureRevocation, "netpolicy, leak": retryUntilPositive(countLeakedPackets(false)),
 	} {
@@ -23,6 +22,11 @@ func TestKernelRows(t *testing.T) {
 			}
 		})
 	}
+	t.Run("service, changes", func(t *testing.T) {
+		if d, err := runOurProxy(services)(t.Context()); err != nil || d.FullMS <= 0 || d.ChangeMS <= 0 || d.ChangesMS <= 0 {
+			t.Errorf("%+v, %v", d, err)
+		}
+	})
 	t.Run("service, pods", func(t *testing.T) {
 		pod, stop, err := newNodeWithPods(t.Context(), 10)
 		if err != nil {

@@ -10,29 +10,20 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-type (
-	dataPlane any
-	firewall  any
-)
+type firewall any
 
 var errLinux = fmt.Errorf("%w: it needs Linux", errUnjudged)
 
-func openProxy(*netns.NS) (dataPlane, error)        { return nil, errLinux }
-func openChainProxy(*netns.NS) (dataPlane, error)   { return nil, errLinux }
 func openEnforcer(*netns.NS) (firewall, error)      { return nil, errLinux }
 func openChainFirewall(*netns.NS) (firewall, error) { return nil, errLinux }
 
-func kernelSide[T any](open func(*netns.NS) (T, error)) measureFunc {
-	return func(context.Context) (float64, error) { _, err := open(nil); return 0, err }
-}
+func kernelSide(func(*netns.NS) (firewall, error)) measureFunc { return kernelAlone }
+func kernelAlone(context.Context) (float64, error)             { return 0, errLinux }
 
-var (
-	serviceProgram, serviceChange           = kernelSide[dataPlane], kernelSide[dataPlane]
-	policyLoad, policyLoadAll, policyChange = kernelSide[firewall], kernelSide[firewall], kernelSide[firewall]
-)
+var policyLoad, policyLoadAll, policyChange = kernelSide, kernelSide, kernelSide
 
 func failedConnects() (ours, theirs measureFunc, total func(ours, theirs float64) (string, error)) {
-	return kernelSide[dataPlane](openProxy), kernelSide[dataPlane](openProxy), nil
+	return kernelAlone, kernelAlone, nil
 }
 func connectsSpread(context.Context) (float64, error)                     { return 0, errLinux }
 func dnsFlood(context.Context) (overloadResult, error)                    { return overloadResult{}, errLinux }
@@ -47,9 +38,9 @@ func noDataPlane(context.Context) (contender.DataPlane, error) {
 
 func kernelBoth(context.Context) (ours, theirs float64, err error) { return 0, 0, errLinux }
 
-var serviceConnect, serviceConnectStraight, policyConnect = kernelBoth, kernelBoth, kernelBoth
+var serviceConnectStraight, policyConnect = kernelBoth, kernelBoth
 
-func countLeakedPackets(bool) measureFunc                         { return kernelSide[firewall](openEnforcer) }
+func countLeakedPackets(bool) measureFunc                         { return kernelAlone }
 func measureRevocation(context.Context) (float64, error)          { return 0, errLinux }
 func measurePolicyPath(context.Context) (policyPath, error)       { return policyPath{}, errLinux }
 func measurePolicyEvents(context.Context) (policyEvents, error)   { return policyEvents{}, errLinux }

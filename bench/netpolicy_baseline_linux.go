@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -174,4 +175,19 @@ func (f *chainFirewall) relabelPod(_ context.Context, pod, other int) error {
 		}
 	}
 	return f.conn.Flush()
+}
+
+// openNFT opens a socket in a namespace, with buffers for large transactions.
+func openNFT(ns *netns.NS) (*nftables.Conn, *os.File, error) {
+	f, err := os.Open(ns.Path())
+	if err != nil {
+		return nil, nil, err
+	}
+	c, err := nftables.New(nftables.AsLasting(), nftables.WithNetNSFd(int(f.Fd())), nftables.WithSockOptions(func(c *netlink.Conn) error {
+		return errors.Join(c.SetWriteBuffer(64<<20), c.SetReadBuffer(64<<20))
+	}))
+	if err != nil {
+		return nil, nil, errors.Join(err, f.Close())
+	}
+	return c, f, nil
 }

@@ -4,141 +4,121 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand"
+	"strconv"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/bench/contender"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 const (
-	placeNodes  = 1_000
-	placePods   = 10_000
-	placeShapes = 100
+	kubeNodes = 5_000
+	kubeBatch = 256 // pods that ours plans at once; kube-scheduler takes them one by one
+	kubeTurn  = time.Second
 )
 
-// schedulerRows compare with a naive linear scan. For kube-scheduler see schedulerKubeRows.
+// Scheduling decisions only, without an API server. By default kube-scheduler considers 10 % of 5,000 nodes; ours always
+// considers all.
 var schedulerRows = []row{
-	{area: "scheduler", work: "place 10,000 pods of 100 shapes on 1,000 nodes: cpu, memory, node selector; best fit", unit: "pods/s",
-		peer: "linear scan", bar: ratioAtLeast(4), ours: placeOurs, theirs: placeScan},
+	kubeRow("identical pods", "identical", 0, 1000),
+	kubeRow("identical pods; kube-scheduler looks at all nodes too", "identical", 100, 1000),
+	kubeRow("pods of 100 shapes", "shapes", 0, 200),
+	kubeRow("pods that all differ", "different", 0, 150),
+	kubeRow("pods of 100 apps, spread over zones", "spread", 0, 200),
+	kubeRow("pods of 100 apps, each apart by host", "apart", 0, 200),
+	kubeRow("pods of 100 shapes by node affinity and taints", "affine", 0, 200),
+	kubeRow("pods of 1,000 classes of all these; with each tenth a node changes and a pod ends", "mixed", 0, 250),
 }
 
-// placeWork returns the workload of both schedulers. It requests about 70 % of the CPU; each pod shape selects one of four
-// zones and one of two disk types.
-func placeWork() (nodes []scheduler.Node, pods []scheduler.Pod) {
-	for i := range placeNodes {
-		nodes = append(nodes, scheduler.Node{Name: fmt.Sprintf("n%04d", i),
-			Labels:      clusterparts.Labels{"zone": fmt.Sprint("z", i%4), "disk": []string{"fast", "slow"}[i/4%2]},
-			Allocatable: scheduler.Resources{"cpu": 32_000, "memory": 128 << 30, "pods": 110}})
-	}
-	for i := range placePods {
-		shape := i % placeShapes
-		p := scheduler.Pod{Namespace: "default", Name: fmt.Sprintf("p%05d", i),
-			Requests:     scheduler.Resources{"cpu": 250 + 40*int64(shape), "memory": int64(1+shape%8) << 30},
-			NodeSelector: clusterparts.Labels{"zone": fmt.Sprint("z", shape%4), "disk": []string{"fast", "slow"}[shape/4%2]}}
-		pods = append(pods, p)
-	}
-	return nodes, pods
+func kubeRow(work, kind string, percent int, least float64) row {
+	return row{area: "scheduler", work: "5,000 nodes: " + work, unit: "pods/s", peer: "kube-scheduler 1.37.0", bar: ratioAtLeast(least),
+		ours: func(context.Context) (float64, error) { return placeFor(kind, kubeTurn/2) },
+		theirs: func(ctx context.Context) (_ float64, err error) {
+			t, err := startWorker(ctx, peerPath("kube"), "place", kind, strconv.Itoa(percent), kubeTurn.String())
+			if err != nil {
+				return 0, err
+			}
+			defer func() { err = errors.Join(err, t.close()) }()
+			return t.runTurn()
+		}}
 }
 
-// placeOurs plans and commits all pods at once; nodes and pods are known before.
-func placeOurs(context.Context) (float64, error) {
-	nodes, pods := placeWork()
+// placeFor schedules pods for d and returns pods per second. Creating the pods is not timed; cluster changes are.
+func placeFor(kind string, d time.Duration) (float64, error) {
 	s, err := scheduler.New(scheduler.Config{})
 	if err != nil {
 		return 0, err
 	}
-	var refs []scheduler.PodRef
-	for _, n := range nodes {
-		err = errors.Join(err, s.SetNode(n))
-	}
-	for _, p := range pods {
-		err = errors.Join(err, s.SetPod(p))
-		refs = append(refs, p.Ref())
+	for i := range kubeNodes {
+		err = errors.Join(err, s.SetNode(kubeNode(i, 0)))
 	}
 	if err != nil {
 		return 0, err
 	}
-	from := time.Now()
-	plan := s.Plan(refs, scheduler.PlanOptions{})
-	dropped, err := s.Commit(plan)
-	took := time.Since(from)
-	if err != nil {
+	r, placed, next := rand.New(rand.NewSource(1)), []scheduler.PodRef(nil), 0
+	turn := func(least int, d time.Duration) (float64, error) {
+		done, took := 0, time.Duration(0)
+		for ; took < d || done < least; done += kubeBatch {
+			refs := make([]scheduler.PodRef, kubeBatch)
+			for i := range refs {
+				p := kubePod(contender.PlacePodOf(kind, next+i))
+				refs[i], err = p.Ref(), errors.Join(err, s.SetPod(p))
+			}
+			from := time.Now()
+			for i := 0; i < kubeBatch && kind == "mixed" && len(placed) > 0; i += 10 {
+				n, p := r.Intn(kubeNodes), r.Intn(len(placed))
+				err = errors.Join(err, s.SetNode(kubeNode(n, next+i)), s.DeletePod(placed[p].String()))
+				placed[p] = placed[len(placed)-1]
+				placed = placed[:len(placed)-1]
+			}
+			plan := s.Plan(refs, scheduler.PlanOptions{})
+			dropped, fault := s.Commit(plan)
+			took += time.Since(from)
+			if err = errors.Join(err, fault); err != nil || len(dropped)+len(plan.Unplaced) > 0 {
+				return 0, fmt.Errorf("%d dropped, %d not placed: %w", len(dropped), len(plan.Unplaced), err)
+			}
+			next, placed = next+kubeBatch, append(placed, refs...)
+			for ; len(placed) > 50_000; placed = placed[1:] {
+				err = errors.Join(err, s.DeletePod(placed[0].String()))
+			}
+		}
+		return float64(done) / took.Seconds(), nil
+	}
+	if _, err := turn(4_000, 0); err != nil { // so that each class has been seen
 		return 0, err
 	}
-	if len(dropped) > 0 {
-		return 0, fmt.Errorf("%d placements dropped, the first because %w", len(dropped), dropped[0].Err)
-	}
-	where := make([]string, len(pods))
-	for i, r := range refs {
-		p, _ := s.Pod(r)
-		where[i] = p.Node
-	}
-	return placePods / took.Seconds(), checkPlaced(nodes, pods, where)
+	return turn(0, d)
 }
 
-// placeScan is the naive baseline: it scans every node for every pod.
-func placeScan(context.Context) (float64, error) {
-	nodes, pods := placeWork()
-	cluster := make([]scanNode, len(nodes))
-	for i, n := range nodes {
-		cluster[i] = scanNode{labels: n.Labels, pods: n.Allocatable["pods"], cpu: n.Allocatable["cpu"], memory: n.Allocatable["memory"]}
+func kubeNode(i, version int) scheduler.Node {
+	n := contender.PlaceNodeOf(i)
+	node := scheduler.Node{Name: n.Name, Allocatable: scheduler.Resources{"cpu": n.CPU, "memory": n.Memory, "pods": 110},
+		Labels: clusterparts.Labels{clusterparts.LabelHostname: n.Name, clusterparts.LabelZone: n.Zone, "disk": n.Disk, "version": strconv.Itoa(version)}}
+	if n.Taint {
+		node.Taints = []scheduler.Taint{{Key: "dedicated", Value: "x", Effect: scheduler.NoSchedule}}
 	}
-	maxCPU, maxMemory := float64(32_000), float64(128<<30)
-	where := make([]string, len(pods))
-	from := time.Now()
-	for i, p := range pods {
-		cpu, memory := p.Requests["cpu"], p.Requests["memory"]
-		best, least := -1, 0.0
-		for j := range cluster {
-			n := &cluster[j]
-			if n.pods < 1 || n.cpu < cpu || n.memory < memory || !n.hasLabels(p.NodeSelector) {
-				continue
-			}
-			left := float64(n.cpu-cpu)/maxCPU + float64(n.memory-memory)/maxMemory
-			if best < 0 || left < least {
-				best, least = j, left
-			}
-		}
-		if best < 0 {
-			continue
-		}
-		n := &cluster[best]
-		n.pods, n.cpu, n.memory = n.pods-1, n.cpu-cpu, n.memory-memory
-		where[i] = nodes[best].Name
-	}
-	took := time.Since(from)
-	return placePods / took.Seconds(), checkPlaced(nodes, pods, where)
+	return node
 }
 
-type scanNode struct {
-	labels            clusterparts.Labels
-	pods, cpu, memory int64 // still free
-}
-
-func (n *scanNode) hasLabels(want clusterparts.Labels) bool {
-	for k, v := range want {
-		if n.labels[k] != v {
-			return false
-		}
+func kubePod(p contender.PlacePod) scheduler.Pod {
+	pod := scheduler.Pod{Namespace: "default", Name: p.Name, Labels: clusterparts.Labels{"app": p.App}, Requests: scheduler.Resources{"cpu": p.CPU, "memory": p.Memory}}
+	same, err := clusterparts.NewSelector(pod.Labels)
+	if err != nil {
+		panic(err) // the generated objects are valid
 	}
-	return true
-}
-
-// checkPlaced verifies that every pod is on a node that matches its selector, and that no node is overcommitted.
-func checkPlaced(nodes []scheduler.Node, pods []scheduler.Pod, where []string) error {
-	left := map[string]*scanNode{}
-	for _, n := range nodes {
-		left[n.Name] = &scanNode{labels: n.Labels, pods: n.Allocatable["pods"], cpu: n.Allocatable["cpu"], memory: n.Allocatable["memory"]}
+	if p.Disk != "" {
+		pod.NodeAffinity = []scheduler.NodeTerm{{Labels: []clusterparts.Requirement{{Key: "disk", Operator: clusterparts.OpIn, Values: []string{p.Disk}}}}}
 	}
-	for i, p := range pods {
-		n := left[where[i]]
-		if n == nil {
-			return fmt.Errorf("%s is not placed", p.Key())
-		}
-		n.pods, n.cpu, n.memory = n.pods-1, n.cpu-p.Requests["cpu"], n.memory-p.Requests["memory"]
-		if n.pods < 0 || n.cpu < 0 || n.memory < 0 || !n.hasLabels(p.NodeSelector) {
-			return fmt.Errorf("%s does not fit on %s", p.Key(), where[i])
-		}
+	if p.Tolerates {
+		pod.Tolerations = []scheduler.Toleration{{Key: "dedicated", Operator: scheduler.OpExists}}
 	}
-	return nil
+	if p.Spread {
+		pod.Spread = []scheduler.Spread{{MaxSkew: 5, TopologyKey: clusterparts.LabelZone, Selector: same}}
+	}
+	if p.Apart {
+		pod.PodAntiAffinity = []scheduler.PodTerm{{Selector: same, TopologyKey: clusterparts.LabelHostname}}
+	}
+	return pod
 }

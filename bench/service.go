@@ -7,21 +7,10 @@ import (
 	"github.com/clusterparts/clusterparts/bench/contender"
 )
 
-const (
-	chainTwin = "a chain a service and endpoint, google/nftables 0.3.0"
-	kubeProxy = "kube-proxy 1.37.0, nftables"
-)
+const kubeProxy = "kube-proxy 1.37.0, nftables"
 
-// Services have three endpoints each. Every data plane gets a new network namespace per round. The baseline has one chain
-// per service and per endpoint, like kube-proxy in nftables mode until 1.35. It has no counters, masquerading or guard
-// rules, and so does less work.
+// Services have three endpoints each. Every proxy gets a new network namespace per round.
 var serviceRows = []row{
-	{area: "service", work: "full program of 1,000 services × 3", unit: "ms", peer: chainTwin,
-		bar: ratioAtMost(0.35), ours: serviceProgram(openProxy), theirs: serviceProgram(openChainProxy)},
-	{area: "service", work: "one endpoint of 1,000 services × 3 replaced, p50", unit: "µs", peer: chainTwin,
-		bar: ratioAtMost(0.05), ours: serviceChange(openProxy), theirs: serviceChange(openChainProxy)},
-	{area: "service", work: "TCP connect through a VIP of 1,000, p50", unit: "µs", peer: chainTwin,
-		bar: ratioAtMost(1.1), both: serviceConnect},
 	// The worst case for relative overhead: client, proxy and endpoint share a namespace, so a connect is short.
 	{area: "service", work: "the node's own TCP connect to itself through a VIP of 1,000, p50", unit: "µs", peer: "straight to an endpoint, rules in place",
 		bar: ratioAtMost(1.25), both: serviceConnectStraight},
@@ -74,14 +63,14 @@ func podConnectRows() (all []row) {
 
 var podConnectSizes = []int{10, 1_000, manyServices}
 
-// memoryRows measure kernel memory per service. Ours includes counters. The baseline is measured with 2,000 services.
+// memoryRows measure kernel memory per service. Ours includes counters.
 func memoryRows() []row {
 	r := sharedRounds[serviceMemory]{measure: measureServiceMemory}
 	return []row{
-		{area: "service", work: "kernel memory of a service × 3", unit: "B", peer: chainTwin, bar: figureAtMost(450),
-			both: r.both(func(m serviceMemory) (float64, float64) { return m.plain, m.baseline })},
-		{area: "service", work: "kernel memory of a service × 3 with node port, 110 endpoints here", unit: "B", peer: chainTwin,
-			bar: figureAtMost(700), both: r.both(func(m serviceMemory) (float64, float64) { return m.full, m.baseline })},
+		{area: "service", work: "kernel memory of a service × 3", unit: "B", peer: "none", bar: figureAtMost(450),
+			both: r.both(func(m serviceMemory) (float64, float64) { return m.plain, 0 })},
+		{area: "service", work: "kernel memory of a service × 3 with node port, 110 endpoints here", unit: "B", peer: "none",
+			bar: figureAtMost(700), both: r.both(func(m serviceMemory) (float64, float64) { return m.full, 0 })},
 		// This bar only guards against regressions.
 		{area: "service", work: "kernel memory of an IPv6 service × 3", unit: "B", peer: "ours, IPv4", bar: ratioAtMost(1.5),
 			both: r.both(func(m serviceMemory) (float64, float64) { return m.plain6, m.plain })},
@@ -92,7 +81,7 @@ func memoryRows() []row {
 const podsOfNode = 110
 
 // serviceMemory is in bytes per service.
-type serviceMemory struct{ plain, full, plain6, baseline float64 }
+type serviceMemory struct{ plain, full, plain6 float64 }
 
 // kubeProxyRows compare with kube-proxy. Only its sync is timed, not the second that it waits between syncs. One run of each
 // contender gives all figures of a round. A batch of 1,000 changes is one Set for ours and one sync for kube-proxy.

@@ -16,7 +16,7 @@ import (
 
 // connectsSpread returns the chi-square statistic of 100,000 connects over the three endpoints of a service.
 func connectsSpread(ctx context.Context) (_ float64, err error) {
-	w, err := newServiceFixture(ctx, services, openProxy)
+	w, err := newServiceFixture(ctx, services)
 	if err != nil {
 		return 0, err
 	}
@@ -88,7 +88,7 @@ type churnCounts struct{ connects, failed, changes int }
 
 // connectDuringChurn connects to a service whose endpoints change all the time.
 func connectDuringChurn(ctx context.Context, guarded bool) (r churnCounts, err error) {
-	w, err := newServiceFixture(ctx, services, openProxy)
+	w, err := newServiceFixture(ctx, services)
 	if err != nil {
 		return r, err
 	}
@@ -96,7 +96,7 @@ func connectDuringChurn(ctx context.Context, guarded bool) (r churnCounts, err e
 	change := func(i int) error { // 3 slots, 9, 3 …
 		s := serviceOf(services-1, serviceAddrs(services-1, 0))
 		s.Slices[0].Endpoints[2].Weight = uint8(1 + i%2*6)
-		return w.plane.(ourProxy).Set(ctx, s)
+		return w.proxy.Set(ctx, s)
 	}
 	err = errors.Join(change(1), change(0)) // so that both chains are there
 	if !guarded {

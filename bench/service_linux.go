@@ -15,61 +15,8 @@ import (
 
 const services = 1_000
 
-// dataPlane is either contender. Services are identified by index.
-type dataPlane interface {
-	// prepareFullSync returns the function that programs all services, which alone is timed.
-	prepareFullSync(all [][]netip.Addr) func(context.Context) error
-	replaceEndpoints(ctx context.Context, service int, endpoints []netip.Addr) error
-	Close() error
-}
-
-func openProxy(ns *netns.NS) (dataPlane, error) {
-	p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: ns.Path(), Node: "node-1"})
-	return ourProxy{p}, err
-}
-
-func openChainProxy(ns *netns.NS) (dataPlane, error) { return newChainProxy(ns) }
-
-func serviceProgram(open func(*netns.NS) (dataPlane, error)) measureFunc {
-	return func(ctx context.Context) (float64, error) {
-		w, err := newServiceFixture(ctx, services, open)
-		if err != nil {
-			return 0, err
-		}
-		return toMillis(w.took), w.close()
-	}
-}
-
-func serviceChange(open func(*netns.NS) (dataPlane, error)) measureFunc {
-	return func(ctx context.Context) (_ float64, err error) {
-		w, err := newServiceFixture(ctx, services, open)
-		if err != nil {
-			return 0, err
-		}
-		defer func() { err = errors.Join(err, w.close()) }()
-		return medianCallMicros(changes, func(i int) error {
-			s := i * (services / changes)
-			return w.plane.replaceEndpoints(ctx, s, serviceAddrs(s, 1))
-		})
-	}
-}
-
-func serviceConnect(ctx context.Context) (ours, theirs float64, err error) {
-	a, err := newServiceFixture(ctx, services, openProxy)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer func() { err = errors.Join(err, a.close()) }()
-	b, err := newServiceFixture(ctx, services, openChainProxy)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer func() { err = errors.Join(err, b.close()) }()
-	return connectMedians(ctx, a.lastServiceClient(), b.lastServiceClient())
-}
-
 func serviceConnectStraight(ctx context.Context) (ours, straight float64, err error) {
-	w, err := newServiceFixture(ctx, services, openProxy)
+	w, err := newServiceFixture(ctx, services)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -78,32 +25,28 @@ func serviceConnectStraight(ctx context.Context) (ours, straight float64, err er
 	return connectMedians(ctx, w.lastServiceClient(), tcpClient{w.ns, endpoint})
 }
 
-// serviceFixture is a namespace with a data plane that was programmed.
+// serviceFixture is a namespace with a proxy that was programmed.
 type serviceFixture struct {
 	ns       *netns.NS
 	services int
 	stop     func() error
-	plane    dataPlane
+	proxy    indexedProxy
 	took     time.Duration // to program it
 }
 
-// newServiceFixture programs a data plane in a new namespace, and checks that it forwards.
-func newServiceFixture(ctx context.Context, services int, open func(*netns.NS) (dataPlane, error)) (*serviceFixture, error) {
+// newServiceFixture programs a proxy in a new namespace, and checks that it forwards.
+func newServiceFixture(ctx context.Context, services int) (*serviceFixture, error) {
 	ns, stop, err := newServiceNetwork(services)
 	if err != nil {
 		return nil, err
 	}
 	w := &serviceFixture{ns: ns, services: services, stop: stop}
-	if w.plane, err = open(ns); err != nil {
+	if w.proxy, err = openProxy(ns); err != nil {
 		return nil, errors.Join(err, stop())
 	}
-	all := make([][]netip.Addr, services)
-	for i := range all {
-		all[i] = serviceAddrs(i, 0)
-	}
-	program := w.plane.prepareFullSync(all)
+	all := firstServices(services)
 	from := time.Now()
-	err = program(ctx)
+	err = w.proxy.Apply(ctx, all)
 	w.took = time.Since(from)
 	if err == nil {
 		_, err = w.lastServiceClient().timeConnects(3 * contender.ServiceEndpoints)
@@ -117,7 +60,7 @@ func newServiceFixture(ctx context.Context, services int, open func(*netns.NS) (
 // lastServiceClient connects to the last service, whose endpoints are real.
 func (w *serviceFixture) lastServiceClient() tcpClient { return serviceClient(w.ns, w.services) }
 
-func (w *serviceFixture) close() error { return errors.Join(w.plane.Close(), w.stop()) }
+func (w *serviceFixture) close() error { return errors.Join(w.proxy.Close(), w.stop()) }
 
 func serviceClient(ns *netns.NS, services int) tcpClient {
 	return tcpClient{ns, netip.AddrPortFrom(contender.ServiceVIP(services-1), contender.ServicePort)}
@@ -160,18 +103,25 @@ func serveEndpoints(ns *netns.NS, service int) (stop func() error, err error) {
 	return acceptConnections(ns, at...)
 }
 
-type ourProxy struct{ *proxy.Proxy }
+// indexedProxy is a proxy whose services are identified by index.
+type indexedProxy struct{ *proxy.Proxy }
 
-func (p ourProxy) prepareFullSync(all [][]netip.Addr) func(context.Context) error {
-	var list []clusterparts.Service
-	for i, endpoints := range all {
-		list = append(list, serviceOf(i, endpoints))
-	}
-	return func(ctx context.Context) error { return p.Apply(ctx, list) }
+func openProxy(ns *netns.NS) (indexedProxy, error) {
+	p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: ns.Path(), Node: "node-1"})
+	return indexedProxy{p}, err
 }
 
-func (p ourProxy) replaceEndpoints(ctx context.Context, service int, endpoints []netip.Addr) error {
+func (p indexedProxy) replaceEndpoints(ctx context.Context, service int, endpoints []netip.Addr) error {
 	return p.Set(ctx, serviceOf(service, endpoints))
+}
+
+// firstServices returns n services with their initial endpoints.
+func firstServices(n int) []clusterparts.Service {
+	all := make([]clusterparts.Service, n)
+	for i := range all {
+		all[i] = serviceOf(i, serviceAddrs(i, 0))
+	}
+	return all
 }
 
 // serviceOf is a service with endpoints on another node.

@@ -22,7 +22,7 @@ import (
 func measureEvents(ctx context.Context) (e serviceEvents, err error) {
 	var worlds [2]*serviceFixture
 	for i, n := range []int{manyServices, services} {
-		if worlds[i], err = newServiceFixture(ctx, n, openProxy); err != nil {
+		if worlds[i], err = newServiceFixture(ctx, n); err != nil {
 			return e, err
 		}
 		defer func() { err = errors.Join(err, worlds[i].close()) }()
@@ -31,7 +31,7 @@ func measureEvents(ctx context.Context) (e serviceEvents, err error) {
 	var took [2][len(e.many)][]time.Duration
 	for i := range changes {
 		for w, world := range worlds {
-			p, s := world.plane.(ourProxy), i*(world.services/changes)
+			p, s := world.proxy, i*(world.services/changes)
 			more, fresh := append(serviceAddrs(s, 1), contender.ServiceEndpoint(s, 0, 2)), world.services+i
 			for n, event := range []func() error{
 				func() error { return p.replaceEndpoints(ctx, s, serviceAddrs(s, 1)) },
@@ -123,24 +123,17 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 		return nil, nil, err
 	}
 	all = append(all, p.Close)
-	whole := make([][]netip.Addr, services)
-	for i := range whole {
-		whole[i] = serviceAddrs(i, 0)
-	}
-	return ns[1], stop, p.prepareFullSync(whole)(ctx)
+	return ns[1], stop, p.Apply(ctx, firstServices(services))
 }
 
-// measureServiceMemory programs each data plane in turn and measures its kernel memory.
+// measureServiceMemory programs each kind of service in turn and measures its kernel memory.
 func measureServiceMemory(ctx context.Context) (m serviceMemory, err error) {
-	const ofTwin = 2_000
 	for _, of := range []struct {
-		figure   *float64
-		services int
-		baseline bool
-		with     func(i int, s *clusterparts.Service)
+		figure *float64
+		with   func(i int, s *clusterparts.Service)
 	}{
-		{&m.plain, manyServices, false, func(int, *clusterparts.Service) {}},
-		{&m.full, manyServices, false, func(i int, s *clusterparts.Service) {
+		{&m.plain, func(int, *clusterparts.Service) {}},
+		{&m.full, func(i int, s *clusterparts.Service) {
 			s.Ports[0].NodePort = uint16(30_000 + i)
 			for n := range s.Slices[0].Endpoints {
 				if 3*i+n < podsOfNode {
@@ -148,15 +141,14 @@ func measureServiceMemory(ctx context.Context) (m serviceMemory, err error) {
 				}
 			}
 		}},
-		{&m.plain6, manyServices, false, func(_ int, s *clusterparts.Service) {
+		{&m.plain6, func(_ int, s *clusterparts.Service) {
 			s.VIPs[0], s.Slices[0].IPv6 = toIPv6(s.VIPs[0]), true
 			for n := range s.Slices[0].Endpoints {
 				s.Slices[0].Endpoints[n].Addr = toIPv6(s.Slices[0].Endpoints[n].Addr)
 			}
 		}},
-		{&m.baseline, ofTwin, true, nil},
 	} {
-		if *of.figure, err = kernelMemoryOf(ctx, of.services, of.baseline, of.with); err != nil {
+		if *of.figure, err = kernelMemoryOf(ctx, of.with); err != nil {
 			return m, err
 		}
 	}
@@ -164,48 +156,32 @@ func measureServiceMemory(ctx context.Context) (m serviceMemory, err error) {
 }
 
 // kernelMemoryOf returns the kernel memory per service, in bytes.
-func kernelMemoryOf(ctx context.Context, services int, baseline bool, with func(int, *clusterparts.Service)) (_ float64, err error) {
+func kernelMemoryOf(ctx context.Context, with func(int, *clusterparts.Service)) (_ float64, err error) {
 	ns, err := newNamespace()
 	if err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, ns.Close()) }()
-	var program func() error
-	if baseline {
-		p, err := newChainProxy(ns)
-		if err != nil {
-			return 0, err
-		}
-		defer func() { err = errors.Join(err, p.Close()) }()
-		all := make([][]netip.Addr, services)
-		for i := range all {
-			all[i] = serviceAddrs(i, 0)
-		}
-		program = func() error { return p.sendBatches(all) }
-	} else {
-		p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: ns.Path(), Node: "node-1",
-			VIPs:      []netip.Prefix{netip.MustParsePrefix("10.96.0.0/15"), netip.MustParsePrefix("fd00::a60:0/111")},
-			NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")}})
-		if err != nil {
-			return 0, err
-		}
-		defer func() { err = errors.Join(err, p.Close()) }()
-		all := make([]clusterparts.Service, services)
-		for i := range all {
-			all[i] = serviceOf(i, serviceAddrs(i, 0))
-			with(i, &all[i])
-		}
-		program = func() error { return p.Apply(ctx, all) }
+	p, err := proxy.Open(proxy.Config{Mode: proxy.NFTables, NetNS: ns.Path(), Node: "node-1",
+		VIPs:      []netip.Prefix{netip.MustParsePrefix("10.96.0.0/15"), netip.MustParsePrefix("fd00::a60:0/111")},
+		NodeAddrs: []netip.Addr{netip.MustParseAddr("192.0.2.1")}})
+	if err != nil {
+		return 0, err
+	}
+	defer func() { err = errors.Join(err, p.Close()) }()
+	all := firstServices(manyServices)
+	for i := range all {
+		with(i, &all[i])
 	}
 	before, err := settledKernelMemory(ctx)
 	if err != nil {
 		return 0, err
 	}
-	if err := program(); err != nil {
+	if err := p.Apply(ctx, all); err != nil {
 		return 0, err
 	}
 	after, err := settledKernelMemory(ctx)
-	return (after - before) / float64(services), err
+	return (after - before) / manyServices, err
 }
 
 // settledKernelMemory waits for the kernel's deferred freeing of namespaces and replaced elements.
@@ -251,7 +227,7 @@ func kernelMemory() (sum float64, err error) {
 
 func runOurProxy(services int) func(context.Context) (contender.DataPlane, error) {
 	return func(ctx context.Context) (d contender.DataPlane, err error) {
-		w, err := newServiceFixture(ctx, services, openProxy)
+		w, err := newServiceFixture(ctx, services)
 		if err != nil {
 			return d, err
 		}
@@ -259,7 +235,7 @@ func runOurProxy(services int) func(context.Context) (contender.DataPlane, error
 		d.FullMS = toMillis(w.took)
 		p50, err := medianCallMicros(changes, func(i int) error {
 			s := i * (services / changes)
-			return w.plane.replaceEndpoints(ctx, s, serviceAddrs(s, 1))
+			return w.proxy.replaceEndpoints(ctx, s, serviceAddrs(s, 1))
 		})
 		if err != nil {
 			return d, err
@@ -272,7 +248,7 @@ func runOurProxy(services int) func(context.Context) (contender.DataPlane, error
 				many = append(many, serviceOf(i, serviceAddrs(i, 2+generation)))
 			}
 			from := time.Now()
-			err = errors.Join(err, w.plane.(ourProxy).Set(ctx, many...))
+			err = errors.Join(err, w.proxy.Set(ctx, many...))
 			took = append(took, time.Since(from))
 		}
 		d.ChangesMS = medianMicros(took) / 1000
