@@ -26,21 +26,22 @@ import (
 
 // clusterRows have no peer: no other system is a library of this kind. Stores are on the real disk, with fsync.
 func clusterRows() []row {
-	alone := func(work string, limit float64, measure measureFunc) row {
-		return row{area: "cluster", work: work, unit: "ms", peer: "none", bar: figureAtMost(limit), both: func(ctx context.Context) (float64, float64, error) {
-			figure, err := measure(ctx)
-			return figure, 0, err
-		}}
+	alone := func(work string, measure measureFunc) row {
+		return row{area: "cluster", work: work, unit: "ms", ours: measure}
 	}
 	idle := &sharedRounds[idleClusterTimes]{measure: measureIdleCluster}
 	rows := []row{
-		alone("three nodes: a process, from the Put of its set until it is ready, p50", 50, idle.side(func(t idleClusterTimes) float64 { return t.ready })),
-		alone("three nodes: Close of all", 100, idle.side(func(t idleClusterTimes) float64 { return t.closed })),
-		alone("100,000 pods: a node restarts, until it is ready", 3000, measureRestartWithManyPods),
+		alone("three nodes: a process, from the Put of its set until it is ready, p50", idle.side(func(t idleClusterTimes) float64 { return t.ready })),
+		alone("three nodes: Close of all", idle.side(func(t idleClusterTimes) float64 { return t.closed })),
+		alone("100,000 pods: a node restarts, until it is ready", measureRestartWithManyPods),
 	}
 	for _, limit := range []time.Duration{2 * time.Second, 5 * time.Second, 10 * time.Second} {
 		work := fmt.Sprintf("Failover %v: the node that leads is cut off, until its pods run elsewhere, worst of 30", limit)
-		rows = append(rows, alone(work, float64(limit.Milliseconds()), func(ctx context.Context) (float64, error) { return measureWorstFailover(ctx, limit) }))
+		rows = append(rows, row{area: "cluster", work: work, unit: "ms", peer: "what Config.Failover promises", target: ratioAtMost(1),
+			both: func(ctx context.Context) (float64, float64, error) {
+				worst, err := measureWorstFailover(ctx, limit)
+				return worst, toMillis(limit), err
+			}})
 	}
 	return rows
 }

@@ -55,7 +55,7 @@ func dnsRows() []row {
 				return
 			}
 			round := r.both(func(cpu map[string]float64) (float64, float64) { return cpu[kind.servers[0]], cpu[peer] })
-			all = append(all, row{area: "dns", work: work, unit: "µs", peer: name, bar: ratioAtMost(most),
+			all = append(all, row{area: "dns", work: work, unit: "µs", peer: name, target: ratioAtMost(most),
 				both: func(ctx context.Context) (ours, theirs float64, err error) {
 					if ours, theirs, err = round(ctx); err == nil && theirs == 0 {
 						err = errNoPeer
@@ -73,7 +73,7 @@ func dnsRows() []row {
 		}
 	}
 	all = append(all, row{area: "dns", work: dnsKinds[0].name + ": allocations a question", unit: "allocations", peer: "miekg/dns server 1.1.73",
-		bar: figureAtMost(0.01), both: dnsAllocations}) // none; the runtime makes some by itself
+		target: figureAtMost(0.01), both: dnsAllocations}) // none; the runtime makes some by itself
 	return slices.Concat(all, overloadRows(), zoneRows())
 }
 
@@ -113,9 +113,9 @@ type overloadResult struct {
 func overloadRows() []row {
 	r := sharedRounds[overloadResult]{measure: dnsFlood}
 	return []row{
-		{area: "dns", work: "asked three times as much as it can answer: answers", unit: "1/s", peer: "as many as it can, each asked for when one has come", bar: ratioAtLeast(0.9),
+		{area: "dns", work: "asked three times as much as it can answer: answers", unit: "answers/s", peer: "as many as it can, each asked for when one has come", target: ratioAtLeast(0.9),
 			both: r.both(func(f overloadResult) (float64, float64) { return f.answers, f.most })},
-		{area: "dns", work: "asked three times as much as it can answer: growth of memory", unit: "MB", peer: "resident before", bar: figureAtMost(5),
+		{area: "dns", work: "asked three times as much as it can answer: growth of memory", unit: "MB", peer: "resident before", target: figureAtMost(5),
 			both: r.both(func(f overloadResult) (float64, float64) { return f.after - f.before, f.before })},
 	}
 }

@@ -18,11 +18,11 @@ func zoneRows() []row {
 	r := sharedRounds[zoneCost]{measure: measureZone}
 	const of = "zone of 10,000 services × 100 endpoints: "
 	return []row{
-		{area: "dns", work: of + "live heap", unit: "MB", peer: "the services themselves", bar: figureAtMost(64),
+		{area: "dns", work: of + "live heap", unit: "MB", peer: "the services themselves", target: figureAtMost(64),
 			both: r.both(func(c zoneCost) (float64, float64) { return c.live, c.services })},
-		{area: "dns", work: of + "most heap while all is told again", unit: "MB", peer: "before", bar: ratioAtMost(1.3),
+		{area: "dns", work: of + "most heap while all is told again", unit: "MB", peer: "before", target: ratioAtMost(1.3),
 			both: r.both(func(c zoneCost) (float64, float64) { return c.peak, c.live })},
-		{area: "dns", work: of + "one endpoint changed", unit: "µs", peer: "all told again, a service", bar: figureAtMost(100),
+		{area: "dns", work: of + "one endpoint changed", unit: "µs", peer: "all told again, a service", target: ratioAtMost(1.4),
 			both: r.both(func(c zoneCost) (float64, float64) { return c.change, c.again })},
 	}
 }

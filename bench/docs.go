@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"time"
 )
 
 // docsDir is the documentation directory, relative to this module.
@@ -39,48 +38,27 @@ func writeRawTable(docs, area, table string) error {
 	return os.WriteFile(path, replaceSection(text, area, table), 0o644)
 }
 
-// writeResults writes one raw table per area.
-func writeResults(docs string, results []result) error {
-	byArea := map[string][]result{}
-	var order []string
-	for _, r := range results {
-		if byArea[r.Area] == nil {
-			order = append(order, r.Area)
-		}
-		byArea[r.Area] = append(byArea[r.Area], r)
-	}
-	for _, area := range order {
-		if err := writeRawTable(docs, area, formatAreaTable(area, byArea[area])); err != nil {
-			return err
-		}
-	}
-	return nil
+func sectionMarkers(name string) (from, to []byte) {
+	return []byte("<!-- " + name + " -->\n"), []byte("<!-- end " + name + " -->\n")
+}
+
+// readSection returns the text between the markers of a section, or nothing if there is none.
+func readSection(text []byte, name string) string {
+	from, to := sectionMarkers(name)
+	_, rest, _ := bytes.Cut(text, from)
+	section, _, _ := bytes.Cut(rest, to)
+	return string(section)
 }
 
 // replaceSection replaces the text between area's markers, or appends a new section.
 func replaceSection(text []byte, area, table string) []byte {
-	from, to := []byte("<!-- "+area+" -->\n"), []byte("<!-- end "+area+" -->\n")
+	from, to := sectionMarkers(area)
 	block := string(from) + table + string(to)
 	i, j := bytes.Index(text, from), bytes.Index(text, to)
 	if i < 0 || j < i {
 		return append(bytes.TrimRight(text, "\n"), []byte("\n\n"+block)...)
 	}
 	return append(append(bytes.Clone(text[:i]), block...), text[j+len(to):]...)
-}
-
-func formatAreaTable(area string, results []result) string {
-	var b strings.Builder
-	flags := "-write"
-	if results[0].Rounds == quickRounds {
-		flags = "-quick -write"
-	}
-	fmt.Fprintf(&b, "## %s\n\n%s, %d rounds, %s, `cd bench && go run . %s %s`\n\n",
-		area, time.Now().Format(time.DateOnly), results[0].Rounds, describeMachine(), flags, area)
-	b.WriteString(tableHeader)
-	for _, r := range results {
-		b.WriteString(r.formatMarkdown())
-	}
-	return b.String()
 }
 
 // describeMachine returns the platform, CPU, kernel and Go version.

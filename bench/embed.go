@@ -4,18 +4,20 @@ import "context"
 
 // embedRows measure the cost of embedding three nodes in a program.
 var embedRows = []row{
-	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "etcd embed 3.7.3", bar: figureAtMost(12),
+	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "etcd embed 3.7.3", target: figureAtMost(12),
 		ours: measureSetupLines("embedded/store/main.go"), theirs: measureSetupLines("peers/etcd/main.go")},
-	{area: "embed", work: "goroutines left as Close returns", unit: "goroutines", peer: "etcd embed 3.7.3", bar: figureAtMost(0),
+	{area: "embed", work: "goroutines left as Close returns", unit: "goroutines", peer: "etcd embed 3.7.3", target: figureAtMost(0),
 		ours: measureOurEmbedding(leakedGoroutines), theirs: measurePeerEmbedding("etcd", leakedGoroutines)},
-	{area: "embed", work: "bytes logged, default config", unit: "B", peer: "etcd embed 3.7.3", bar: figureAtMost(0),
+	{area: "embed", work: "bytes logged, default config", unit: "B", peer: "etcd embed 3.7.3", target: figureAtMost(0),
 		ours: measureOurEmbedding(loggedBytes), theirs: measurePeerEmbedding("etcd", loggedBytes)},
-	{area: "embed", work: "Close of all", unit: "ms", peer: "etcd embed 3.7.3", bar: figureAtMost(100),
+	{area: "embed", work: "Close of all", unit: "ms", peer: "etcd embed 3.7.3", target: ratioAtMost(0.03),
 		ours: measureOurEmbedding(closeMillis), theirs: measurePeerEmbedding("etcd", closeMillis)},
-	{area: "embed", work: "ready: from the first Open until a write is done", unit: "ms", peer: "etcd embed 3.7.3", bar: ratioAtMost(1),
+	{area: "embed", work: "ready: from the first Open until a write is done", unit: "ms", peer: "etcd embed 3.7.3", target: ratioAtMost(1),
 		ours: measureOurEmbedding(readyMillis), theirs: measurePeerEmbedding("etcd", readyMillis)},
-	{area: "embed", work: "stripped binary with all six", unit: "MB", peer: "etcd embed 3.7.3 (store only)", bar: figureAtMost(12),
-		ours: ourSize, theirs: peerSize("etcd")},
+	{area: "embed", work: "stripped binary of the README's program", unit: "MB", peer: "etcd embed 3.7.3 (store only)", target: figureAtMost(19),
+		ours: measureReadmeSize, theirs: peerSize("etcd")},
+	{area: "embed", work: "CPU of go build after an edit, one call of cluster.Open", unit: "s", peer: "ours, one call of scheduler/loop.Run", target: ratioAtMost(5),
+		ours: measureRebuild(clusterProgram), theirs: measureRebuild(loopProgram)},
 }
 
 func leakedGoroutines(o embedResult) float64 { return float64(o.Left) }
@@ -43,14 +45,6 @@ func measurePeerEmbedding(name string, figure func(embedResult) float64) measure
 		o, err := runEmbed(ctx, peerPath(name))
 		return figure(o), err
 	}
-}
-
-func ourSize(ctx context.Context) (float64, error) {
-	path, err := buildProgram(ctx, "./embedded/all")
-	if err != nil {
-		return 0, err
-	}
-	return fileSizeMB(path)
 }
 
 func peerSize(name string) measureFunc {

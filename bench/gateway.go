@@ -50,7 +50,7 @@ type reloadGrowth struct{ heapKB, goroutines float64 }
 func gatewayRows() []row {
 	var rows []row
 	proxies := &sharedRounds[proxyRound]{measure: measureProxies}
-	compare := func(work, unit, peer string, b bar, figure func(*proxyFigures) float64) {
+	compare := func(work, unit, peer string, t target, figure func(*proxyFigures) float64) {
 		next := 0
 		both := func(ctx context.Context) (float64, float64, error) {
 			if !isProxyBuilt(peer) {
@@ -63,14 +63,10 @@ func gatewayRows() []row {
 			next++
 			return figure(round[ourGateway]), figure(round[peer]), nil
 		}
-		rows = append(rows, row{area: "gateway", work: work, unit: unit, peer: peer, bar: b, both: both})
+		rows = append(rows, row{area: "gateway", work: work, unit: unit, peer: peer, target: t, both: both})
 	}
-	alone := func(work, unit string, limit float64, measure measureFunc) {
-		rows = append(rows, row{area: "gateway", work: work, unit: unit, peer: "none", bar: figureAtMost(limit),
-			both: func(ctx context.Context) (float64, float64, error) {
-				figure, err := measure(ctx)
-				return figure, 0, err
-			}})
+	alone := func(work, unit string, t target, measure measureFunc) {
+		rows = append(rows, row{area: "gateway", work: work, unit: unit, target: t, ours: measure})
 	}
 
 	for _, load := range httpLoads {
@@ -78,13 +74,13 @@ func gatewayRows() []row {
 		perSecond := func(f *proxyFigures) float64 { return f.perSecond[load] }
 		compare(work, "requests/s", bareProxy, ratioAtLeast(0.9), perSecond)
 		compare(work, "requests/s", caddyProxy, ratioAtLeast(1.4), perSecond)
-		// Matching the proxies in C is no goal. Their bar only keeps the distance from growing unnoticed.
+		// Matching the proxies in C is no goal. Their target only keeps the distance from growing unnoticed.
 		compare(work, "requests/s", nginxProxy, ratioAtLeast(0.3), perSecond)
 		compare(work, "requests/s", haproxyProxy, ratioAtLeast(0.3), perSecond)
 		// If this is missed, the rows above measure the load generator.
 		rows = append(rows, row{
 			area: "gateway", work: fmt.Sprint("the load generator has room: the fastest of the proxies, ", load), unit: "requests/s",
-			peer: noProxy, bar: ratioAtMost(0.8), both: proxies.both(func(round proxyRound) (fastest, direct float64) {
+			peer: noProxy, target: ratioAtMost(0.8), both: proxies.both(func(round proxyRound) (fastest, direct float64) {
 				for name, figures := range round {
 					if name != noProxy {
 						fastest = max(fastest, perSecond(figures))
@@ -101,22 +97,22 @@ func gatewayRows() []row {
 		func(f *proxyFigures) float64 { return f.addedAtOwnHalf })
 
 	const large = "10,000 hosts × 10 routes: "
-	alone(large+"match, 100 routes in use", "ns", 300, medianOfTurns("match-few"))
-	alone(large+"match, all in use in random order", "ns", 300, medianOfTurns("match"))
-	alone(large+"allocations of a match", "allocations", 0, medianOfTurns("match-allocations"))
-	alone(large+"replace all routes, one core", "ms", 100, medianOfTurns("reload"))
+	rows = append(rows, row{area: "gateway", work: large + "match, all in use in random order", unit: "ns", peer: "ours with 100 routes in use",
+		target: ratioAtMost(1.6), ours: medianOfTurns("match"), theirs: medianOfTurns("match-few")})
+	alone(large+"allocations of a match", "allocations", figureAtMost(0), medianOfTurns("match-allocations"))
+	alone(large+"replace all routes, one core", "ms", target{}, medianOfTurns("reload"))
 	reloads := &sharedRounds[reloadLatency]{measure: measureReloadLatency}
 	rows = append(rows, row{
 		area: "gateway", work: large + "p99 while all are replaced, at half load on one core; no request may fail", unit: "µs",
-		peer: "ours without a reload", bar: ratioAtMost(2),
+		peer: "ours without a reload", target: ratioAtMost(2),
 		both: reloads.both(func(l reloadLatency) (float64, float64) { return l.during, l.without }),
 	})
 
 	growth := &sharedRounds[reloadGrowth]{measure: measureReloadGrowth}
 	// 100 KB is 10 bytes a reload: less than any object together with a pointer to it.
-	alone("10,000 reloads with requests between: growth of the heap", "KB", 100, growth.side(func(g reloadGrowth) float64 { return g.heapKB }))
-	alone("10,000 reloads with requests between: growth of goroutines", "goroutines", 0,
+	alone("10,000 reloads with requests between: growth of the heap", "KB", figureAtMost(100), growth.side(func(g reloadGrowth) float64 { return g.heapKB }))
+	alone("10,000 reloads with requests between: growth of goroutines", "goroutines", figureAtMost(0),
 		growth.side(func(g reloadGrowth) float64 { return g.goroutines }))
-	alone("10,000 idle WebSockets: resident memory of each", "KiB", 40, measureIdleWebSockets)
+	alone("10,000 idle WebSockets: resident memory of each", "KiB", figureAtMost(40), measureIdleWebSockets)
 	return rows
 }

@@ -1,13 +1,11 @@
 // Bench compares clusterparts with the systems that do one of its jobs alone: each row does one piece of work
-// with ours and with the peer, in turns, in one run, and reports the ratio beside its bar.
+// with ours and with the peer, in turns, in one run, and reports the ratio beside its target.
 //
-//	go run . [-quick] [-json] [-write | -run regexp] [area…]
+//	go run . [-quick] [-json] [-write] [-run regexp] [area…]
 //	go run . -sizes | -packing dir | -headlines
 //
-// Areas: embed, raftstore (with the parts raftstore-watch and raftstore-state, which can be named alone), membership (with
-// membership-serf and membership-paused), scheduler, service (with service-kube and service-tracker), dns, netpolicy,
-// cluster, gateway; none named: all.
-// The exit status is 1 where a row misses its bar, else 2 where a peer is missing and a row could not be judged.
+// With no area it runs all; -h lists them. The exit status is 1 where a row misses its target, else 2 where a peer is missing
+// and a row could not be judged.
 package main
 
 import (
@@ -46,30 +44,29 @@ func main() {
 	}
 	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 10 minutes an area")
 	asJSON := flag.Bool("json", false, "print one JSON object a row")
-	write := flag.Bool("write", false, "write the tables to ../docs/benchmarks/ and regenerate the headlines")
-	only := flag.String("run", "", "only rows whose work matches this regular expression")
-	bySize := flag.Bool("sizes", false, "compare membership with 10 to 500 members instead, and put table and plot into ../docs")
+	write := flag.Bool("write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
+	only := flag.String("run", "", "only rows whose \"work | peer\" matches this regular expression")
+	bySize := flag.Bool("sizes", false, "compare membership with 10 to 500 members instead, and put the table into ../docs")
 	traces := flag.String("packing", "", "compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
-	headlinesOnly := flag.Bool("headlines", false, "measure nothing; regenerate the headline table and chart from the raw tables")
+	headlinesOnly := flag.Bool("headlines", false, "measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
 	flag.Usage = printUsage
 	flag.Parse()
-	match, err := regexp.Compile(*only)
-	if err != nil || *write && *only != "" {
-		fmt.Fprintln(os.Stderr, "bench: -run takes a regular expression, and -write all rows of an area:", err)
+	chosen, err := chooseRows(rows, flag.Args(), *only)
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
-	rows = slices.DeleteFunc(rows, func(r row) bool { return !match.MatchString(r.work) })
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	code := 0
 	switch {
 	case *headlinesOnly:
-		err = writeHeadlines(docsDir)
+		err = writeSummaries(docsDir)
 	case *bySize:
 		err = runSizes(ctx, docsDir)
 	case *traces != "":
 		err = runPacking(ctx, docsDir, *traces)
 	default:
-		code = runBenchmarks(ctx, flag.Args(), *quick, *asJSON, *write)
+		code = runBenchmarks(ctx, chosen, *quick, *asJSON, *write)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
@@ -84,30 +81,42 @@ func printUsage() {
 	w := flag.CommandLine.Output()
 	fmt.Fprintf(w, "usage: go run . [flags] [area…]\n\nareas: %s\n\n", strings.Join(areaNames(rows), ", "))
 	flag.PrintDefaults()
-	fmt.Fprintln(w, "\nexit status: 0 every bar holds, 1 one is missed, 2 one cannot be judged: a peer is missing (peers/build builds it)")
+	fmt.Fprintln(w, "\nexit status: 0 every target is met, 1 one is missed, 2 one cannot be judged: a peer is missing (peers/build builds it)")
 }
 
-// runBenchmarks runs the rows of the areas wanted and returns the exit status.
-func runBenchmarks(ctx context.Context, want []string, quick, asJSON, write bool) int {
-	for _, a := range want {
-		if !slices.ContainsFunc(areaNames(rows), func(area string) bool { return areaMatches(area, a) }) {
-			fmt.Fprintf(os.Stderr, "bench: no area %q; there are %s\n", a, strings.Join(areaNames(rows), ", "))
-			return 1
+// chooseRows returns the rows of the areas, or of all areas if none is named, that match pattern.
+func chooseRows(all []row, areas []string, pattern string) ([]row, error) {
+	match, err := regexp.Compile(pattern)
+	if err != nil {
+		return nil, fmt.Errorf("-run: %w", err)
+	}
+	for _, want := range areas {
+		if !slices.ContainsFunc(all, func(r row) bool { return areaMatches(r.area, want) }) {
+			return nil, fmt.Errorf("no area %q; there are %s", want, strings.Join(areaNames(all), ", "))
 		}
 	}
+	chosen := slices.DeleteFunc(slices.Clone(all), func(r row) bool {
+		inArea := len(areas) == 0 || slices.ContainsFunc(areas, func(want string) bool { return areaMatches(r.area, want) })
+		return !inArea || !match.MatchString(r.work+" | "+r.peer)
+	})
+	if len(chosen) == 0 {
+		return nil, fmt.Errorf("-run: no row matches %q", pattern)
+	}
+	return chosen, nil
+}
+
+// runBenchmarks runs the chosen rows and returns the exit status.
+func runBenchmarks(ctx context.Context, chosen []row, quick, asJSON, write bool) int {
 	rounds, limit := 7, time.Hour
 	if quick {
 		rounds, limit = quickRounds, 10*time.Minute
 	}
 	var results []result
 	if !asJSON {
-		fmt.Print(tableHeader)
+		fmt.Print(formatHeader(resultColumns))
 	}
-	for _, area := range areaNames(rows) {
-		if len(want) > 0 && !slices.ContainsFunc(want, func(w string) bool { return areaMatches(area, w) }) {
-			continue
-		}
-		for res := range runArea(ctx, rows, area, rounds, limit) {
+	for _, area := range areaNames(chosen) {
+		for res := range runArea(ctx, chosen, area, rounds, limit) {
 			results = append(results, res)
 			if asJSON {
 				if err := json.NewEncoder(os.Stdout).Encode(res); err != nil {
@@ -115,7 +124,7 @@ func runBenchmarks(ctx context.Context, want []string, quick, asJSON, write bool
 					return 1
 				}
 			} else {
-				fmt.Print(res.formatMarkdown())
+				fmt.Print(formatLine(res.toRecord().cells()...))
 			}
 		}
 	}
@@ -124,7 +133,7 @@ func runBenchmarks(ctx context.Context, want []string, quick, asJSON, write bool
 		return 1
 	}
 	if write {
-		if err := errors.Join(writeResults(docsDir, results), writeHeadlines(docsDir)); err != nil {
+		if err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])), writeSummaries(docsDir)); err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
 			return 1
 		}
@@ -152,12 +161,12 @@ func runArea(ctx context.Context, rows []row, area string, rounds int, limit tim
 	}
 }
 
-// exitStatus is 1 where a bar is missed, else 2 where a row could not be judged.
+// exitStatus is 1 where a target is missed, else 2 where a row could not be judged.
 func exitStatus(results []result) int {
 	code := 0
 	for _, r := range results {
 		switch r.Verdict {
-		case held:
+		case met, measured:
 		case unjudged:
 			code = 2
 		default:

@@ -22,13 +22,13 @@ const (
 )
 
 // Ten nodes on real loopback sockets. Both sides use the timings of our LAN preset: probe 500 ms, timeout 200 ms, gossip 100
-// ms. The bars require that we are no slower than the underlying memberlist, with slack for randomness and because we join
+// ms. The targets require that we are no slower than the underlying memberlist, with slack for randomness and because we join
 // seeds in the background.
 var membershipRows = []row{
 	{area: "membership", work: "10 nodes: from the first Open until all see all", unit: "ms", peer: "memberlist 0.7.0",
-		bar: ratioAtMost(1.3), ours: measureGossip(gossipJoins, openOurs, untilJoined), theirs: measureGossip(gossipJoins, openMemberlist, untilJoined)},
+		target: ratioAtMost(1.3), ours: measureGossip(gossipJoins, openOurs, untilJoined), theirs: measureGossip(gossipJoins, openMemberlist, untilJoined)},
 	{area: "membership", work: "10 nodes: one crashes, until all others show it", unit: "ms", peer: "memberlist 0.7.0",
-		bar: ratioAtMost(1.2), ours: measureGossip(1, openOurs, untilCrashSeen), theirs: measureGossip(1, openMemberlist, untilCrashSeen)},
+		target: ratioAtMost(1.2), ours: measureGossip(1, openOurs, untilCrashSeen), theirs: measureGossip(1, openMemberlist, untilCrashSeen)},
 }
 
 // gossipNode is a node of either contender.

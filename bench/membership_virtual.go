@@ -16,8 +16,8 @@ import (
 const bareMemberlist, serfAgent = "memberlist 0.7.0", "serf 0.11.0"
 
 // A hundred members in virtual time. All start at once with one seed, then events happen one at a time. All contenders use
-// the timings of our LAN preset. Most bars against memberlist are absolute; a peer that never converges counts as 180,000
-// ms. The bars against serf allow only for random variation.
+// the timings of our LAN preset. Virtual time is the same on every machine, so most targets against memberlist are absolute.
+// A peer that never converges counts as 180 s. The targets against serf allow only for random variation.
 var virtualRows = []row{
 	inVirtualTime("membership", "life", 100, "cold start: from the first Open until all see all", "ms", bareMemberlist, "cold", figureAtMost(3000)),
 	inVirtualTime("membership", "life", 100, "one joins, until all have its attributes", "ms", bareMemberlist, "join", figureAtMost(600)),
@@ -42,7 +42,7 @@ var virtualRows = []row{
 	inVirtualTime("membership-paused", "paused-32", 128, "32 pause: how often a healthy one is shown as failed", "times", bareMemberlist, "victims", ratioAtMost(1)),
 }
 
-func inVirtualTime(area, story string, members int, work, unit, peer, what string, b bar) row {
+func inVirtualTime(area, story string, members int, work, unit, peer, what string, t target) row {
 	who := "memberlist"
 	if peer == serfAgent {
 		who = "serf"
@@ -55,7 +55,7 @@ func inVirtualTime(area, story string, members int, work, unit, peer, what strin
 			return figures[what], err
 		}
 	}
-	return row{area: area, work: fmt.Sprintf("%d members: %s", members, work), unit: unit, peer: peer, bar: b,
+	return row{area: area, work: fmt.Sprintf("%d members: %s", members, work), unit: unit, peer: peer, target: t,
 		ours: from(gossipScenario{"ours", story, members}), theirs: from(gossipScenario{who, story, members})}
 }
 

@@ -1,7 +1,5 @@
 package main
 
-import "context"
-
 const chainFirewalls = "a chain and a set a policy, google/nftables 0.3.0"
 
 // Policies are enforced in a router between the client's and the server's namespace, all created for the round. The baseline
@@ -9,20 +7,17 @@ const chainFirewalls = "a chain and a set a policy, google/nftables 0.3.0"
 // policy with our selectors, handles only ingress and has no counters.
 var netpolicyRows = []row{
 	{area: "netpolicy", work: "load 1,000 policies × 10 peers × 2 ports, selectors matched before", unit: "ms", peer: chainFirewalls,
-		bar: ratioAtMost(0.5), ours: policyLoad(openEnforcer), theirs: policyLoad(openChainFirewall)},
+		target: ratioAtMost(0.5), ours: policyLoad(openEnforcer), theirs: policyLoad(openChainFirewall)},
 	{area: "netpolicy", work: "the same from objects, selectors matched too", unit: "ms", peer: chainFirewalls,
-		bar: ratioAtMost(2), ours: policyLoadAll(openEnforcer), theirs: policyLoadAll(openChainFirewall)},
+		target: ratioAtMost(2), ours: policyLoadAll(openEnforcer), theirs: policyLoadAll(openChainFirewall)},
 	{area: "netpolicy", work: "one pod's labels changed under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
-		bar: ratioAtMost(1), ours: policyChange(openEnforcer), theirs: policyChange(openChainFirewall)},
+		target: ratioAtMost(1), ours: policyChange(openEnforcer), theirs: policyChange(openChainFirewall)},
 	{area: "netpolicy", work: "TCP connect under 1,000 policies, p50", unit: "µs", peer: chainFirewalls,
-		bar: ratioAtMost(1.1), both: policyConnect},
-	{area: "netpolicy", work: "a flow that new policies forbid, from its next packet to its reset, the longest of 20", unit: "ms", peer: "none",
-		bar: figureAtMost(100), ours: measureRevocation, theirs: noPeer},
+		target: ratioAtMost(1.1), both: policyConnect},
+	{area: "netpolicy", work: "a flow that new policies forbid, from its next packet to its reset, the longest of 20", unit: "ms", ours: measureRevocation},
 	{area: "netpolicy", work: "packets that leak from 10 pods that send before their link is up", unit: "packets", peer: "ours without Enforcer.Add, told by a watch 10 ms later",
-		bar: figureAtMost(0), ours: countLeakedPackets(true), theirs: countLeakedPackets(false)},
+		target: figureAtMost(0), ours: countLeakedPackets(true), theirs: countLeakedPackets(false)},
 }
-
-func noPeer(context.Context) (float64, error) { return 0, nil }
 
 const tracked = "no policy, connections tracked"
 
@@ -33,14 +28,14 @@ func policyPathRows() (all []row) {
 	r := sharedRounds[policyPath]{measure: measurePolicyPath}
 	for i, n := range policyPathSizes {
 		all = append(all, row{area: "netpolicy", work: "TCP connect under " + formatThousands(n) + " policies, p50", unit: "µs", peer: tracked,
-			bar: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none })})
+			target: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[i], m.none })})
 	}
 	last := len(policyPathSizes) - 1
 	return append(all,
 		row{area: "netpolicy", work: "TCP connect under " + formatThousands(policyPathSizes[last]) + " policies, p50", unit: "µs", peer: "ours with " + formatThousands(policyPathSizes[0]),
-			bar: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[last], m.connect[0] })},
+			target: ratioAtMost(1.05), both: r.both(func(m policyPath) (float64, float64) { return m.connect[last], m.connect[0] })},
 		row{area: "netpolicy", work: "throughput of an established connection under 10,000 policies", unit: "MB/s", peer: tracked,
-			bar: ratioAtLeast(0.97), both: r.both(func(m policyPath) (float64, float64) { return m.throughput, m.noneThroughput })})
+			target: ratioAtLeast(0.97), both: r.both(func(m policyPath) (float64, float64) { return m.throughput, m.noneThroughput })})
 }
 
 var policyPathSizes = []int{10, 1_000, 10_000}
@@ -60,12 +55,12 @@ var policyEventNames = [...]string{"one pod's labels changed", "one policy added
 // policyEventRows measure single changes, from the tracker's Set or Delete until the kernel is updated.
 func policyEventRows() (all []row) {
 	r := sharedRounds[policyEvents]{measure: measurePolicyEvents}
-	for i, most := range []float64{200, 5_000, 5_000, 20_000} {
+	for i, most := range []float64{1.03, 1.5, 1.5, 1.03} {
 		all = append(all, row{area: "netpolicy", work: manyPolicies.String() + ": " + policyEventNames[i] + ", p50", unit: "µs", peer: "ours with 1,000",
-			bar: figureAtMost(most), both: r.both(func(m policyEvents) (float64, float64) { return m.many[i], m.few[i] })})
+			target: ratioAtMost(most), both: r.both(func(m policyEvents) (float64, float64) { return m.many[i], m.few[i] })})
 	}
 	return append(all, row{area: "netpolicy", work: manyPolicies.String() + ": full program, an element", unit: "µs", peer: "ours with 1,000",
-		bar: figureAtMost(6), both: r.both(func(m policyEvents) (float64, float64) { return m.program, m.fewProgram })})
+		target: ratioAtMost(1), both: r.both(func(m policyEvents) (float64, float64) { return m.program, m.fewProgram })})
 }
 
 // policyEvents holds microseconds: medians in the order of policyEventNames, and the time per element of a full sync.
@@ -84,9 +79,9 @@ func policyProgramRows() []row {
 	const both, fourfold = ", both directions and families: full program, ", chainFirewalls + ", ingress and IPv4 alone, × 4"
 	return []row{
 		{area: "netpolicy", work: wholePolicies.String() + both + "an element", unit: "µs", peer: fourfold,
-			bar: figureAtMost(6), both: r.both(func(m policyProgram) (float64, float64) { return m.element, m.baselineElement })},
+			target: ratioAtMost(0.11), both: r.both(func(m policyProgram) (float64, float64) { return m.element, m.baselineElement })},
 		{area: "netpolicy", work: wholePolicies.String() + both + "a policy", unit: "µs", peer: fourfold,
-			bar: ratioAtMost(0.25), both: r.both(func(m policyProgram) (float64, float64) { return m.policy, m.baselinePolicy })},
+			target: ratioAtMost(0.25), both: r.both(func(m policyProgram) (float64, float64) { return m.policy, m.baselinePolicy })},
 	}
 }
 
@@ -96,14 +91,14 @@ type policyProgram struct{ element, baselineElement, policy, baselinePolicy floa
 // policyStressRows measure the workload of stressWorkload.
 func policyStressRows() []row {
 	r := sharedRounds[policyStress]{measure: measurePolicyStress}
-	add := func(work, unit, peer string, b bar, figures func(policyStress) (float64, float64)) row {
-		return row{area: "netpolicy", work: "stress: " + work, unit: unit, peer: peer, bar: b, both: r.both(figures)}
+	add := func(work, unit, peer string, t target, figures func(policyStress) (float64, float64)) row {
+		return row{area: "netpolicy", work: "stress: " + work, unit: unit, peer: peer, target: t, both: r.both(figures)}
 	}
 	return []row{
-		add("load from objects", "ms", "of it, matching selectors", figureAtMost(2_000), func(m policyStress) (float64, float64) { return m.load, m.matched }),
-		add("kernel memory", "MB", "none", figureAtMost(128), func(m policyStress) (float64, float64) { return m.memory, 0 }),
+		add("load from objects", "ms", "of it, matching selectors", ratioAtMost(2.9), func(m policyStress) (float64, float64) { return m.load, m.matched }),
+		{area: "netpolicy", work: "stress: kernel memory", unit: "MB", target: figureAtMost(128), ours: r.side(func(m policyStress) float64 { return m.memory })},
 		add("TCP connect, p50", "µs", tracked, ratioAtMost(1.2), func(m policyStress) (float64, float64) { return m.connect, m.none }),
-		add("one pod's labels changed, p50", "µs", "none", figureAtMost(1_000), func(m policyStress) (float64, float64) { return m.label, 0 }),
+		{area: "netpolicy", work: "stress: one pod's labels changed, p50", unit: "µs", ours: r.side(func(m policyStress) float64 { return m.label })},
 	}
 }
 

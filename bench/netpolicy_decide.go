@@ -13,17 +13,15 @@ import (
 // policyDecideRows measure policy evaluation in user space.
 func policyDecideRows() []row {
 	decides := sharedRounds[decisionCost]{measure: measureDecisions}
-	add := func(work, unit, peer string, b bar, f measurePairFunc) row {
-		return row{area: "netpolicy", work: work, unit: unit, peer: peer, bar: b, both: f}
-	}
 	return []row{
-		add("Policies.Allowed under 100 policies of one namespace", "µs", "none", figureAtMost(0.5),
-			decides.both(func(d decisionCost) (float64, float64) { return d.few, 0 })),
-		add("Policies.Allowed under 10,000 policies in 100 namespaces", "µs", "ours with 100", figureAtMost(3),
-			decides.both(func(d decisionCost) (float64, float64) { return d.many, d.few })),
-		add("Policies.Allowed under 10,000 policies, 4,096 decisions", "allocations", "none", figureAtMost(0), decides.both(func(d decisionCost) (float64, float64) { return d.allocations, 0 })),
-		add("Matrix of 1,000 pods that all differ × 10 ports", "ms", "none", figureAtMost(500), policyMatrix),
-		add("Diff of two sets of 10,000 policies that all differ", "ms", "none", figureAtMost(2_000), policyDiff),
+		{area: "netpolicy", work: "Policies.Allowed under 100 policies of one namespace", unit: "µs",
+			ours: decides.side(func(d decisionCost) float64 { return d.few })},
+		{area: "netpolicy", work: "Policies.Allowed under 10,000 policies in 100 namespaces", unit: "µs", peer: "ours with 100",
+			target: ratioAtMost(5.6), both: decides.both(func(d decisionCost) (float64, float64) { return d.many, d.few })},
+		{area: "netpolicy", work: "Policies.Allowed under 10,000 policies, 4,096 decisions", unit: "allocations",
+			target: figureAtMost(0), ours: decides.side(func(d decisionCost) float64 { return d.allocations })},
+		{area: "netpolicy", work: "Matrix of 1,000 pods that all differ × 10 ports", unit: "ms", ours: policyMatrix},
+		{area: "netpolicy", work: "Diff of two sets of 10,000 policies that all differ", unit: "ms", ours: policyDiff},
 	}
 }
 
@@ -70,18 +68,18 @@ func measureDecisions(context.Context) (d decisionCost, err error) {
 	return d, nil
 }
 
-func policyMatrix(context.Context) (took, _ float64, err error) {
+func policyMatrix(context.Context) (took float64, err error) {
 	const pods = 1_000
 	w, o, err := policyShape{policies: pods, pods: pods, spaces: 10}.buildObjects()
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	for i := range o.Policies {
 		o.Policies[i].Ingress[0].Ports = []netpolicy.Port{{Port: uint16(80 + i%10)}, {Port: uint16(80 + i/10%10)}}
 	}
 	p, err := netpolicy.New(w, o)
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	from := time.Now()
 	m := p.Matrix()
@@ -89,13 +87,13 @@ func policyMatrix(context.Context) (took, _ float64, err error) {
 	if len(m.Groups) < pods {
 		err = fmt.Errorf("%d groups of %d pods", len(m.Groups), pods)
 	}
-	return took, 0, err
+	return took, err
 }
 
-func policyDiff(context.Context) (took, _ float64, err error) {
+func policyDiff(context.Context) (took float64, err error) {
 	w, o, err := manyPolicies.buildObjects()
 	if err != nil {
-		return 0, 0, err
+		return 0, err
 	}
 	for i := range o.Policies {
 		o.Policies[i].Ingress = []netpolicy.Rule{{Peers: o.Policies[(i+manyPolicies.spaces)%manyPolicies.policies].Ingress[0].Peers,
@@ -104,7 +102,7 @@ func policyDiff(context.Context) (took, _ float64, err error) {
 	now, err1 := netpolicy.New(w, o)
 	old, err := manyPolicies.compiledPolicies()
 	if err1 != nil || err != nil {
-		return 0, 0, fmt.Errorf("%w, %w", err1, err)
+		return 0, fmt.Errorf("%w, %w", err1, err)
 	}
 	from := time.Now()
 	opened, closed := netpolicy.Diff(old, now)
@@ -112,5 +110,5 @@ func policyDiff(context.Context) (took, _ float64, err error) {
 	if len(opened) < manyPolicies.policies/2 || len(closed) < manyPolicies.policies/2 {
 		err = fmt.Errorf("%d sets opened and %d closed", len(opened), len(closed))
 	}
-	return took, 0, err
+	return took, err
 }

@@ -2,17 +2,14 @@ package main
 
 import (
 	"fmt"
-	"math"
-	"slices"
 	"strings"
 )
 
-// A plot is a grid of panels, each with one line per contender.
+// A plot is a row of panels, each with one line per contender.
 const (
-	panelsPerRow            = 3
-	panelWidth, panelHeight = 260, 190
-	plotLeft, plotTop       = 40, 62 // of the first panel's axes
-	axisWidth, axisHeight   = 200, 120
+	panelWidth            = 260
+	plotLeft, plotTop     = 40, 62 // of the first panel's axes
+	axisWidth, axisHeight = 200, 120
 )
 
 // plotStyle includes colours for dark mode.
@@ -32,49 +29,6 @@ polyline { fill: none; stroke-width: 2 }
 }
 </style>
 `
-
-// drawPlot draws the measures that are plotted, as SVG.
-func (all sizeResults) drawPlot() string {
-	var b strings.Builder
-	n := 0
-	for m, measure := range measures {
-		if measure.plotted {
-			drawPanel(&b, plotLeft+n%panelsPerRow*panelWidth, plotTop+n/panelsPerRow*panelHeight, measure.title, all[m])
-			n++
-		}
-	}
-	for p, peer := range sizePeers {
-		drawLegendEntry(&b, p, peer.name)
-	}
-	wide, high := panelsPerRow*panelWidth, plotTop+(n+panelsPerRow-1)/panelsPerRow*panelHeight-30
-	return wrapSVG("Membership by number of members: ours, memberlist and serf", wide, high, b.String())
-}
-
-// drawPanel draws one measure with its axes' upper left corner at x, y. Members are on a logarithmic scale.
-func drawPanel(b *strings.Builder, x, y int, title string, lines [][]float64) {
-	most := 0.0
-	for _, l := range lines {
-		most = max(most, slices.Max(l))
-	}
-	most = axisEnd(most)
-	drawGrid(b, x, y, title, most)
-	first, last := float64(sizes[0].members), float64(sizes[len(sizes)-1].members)
-	along := func(i int) float64 {
-		return float64(x) + axisWidth*math.Log(float64(sizes[i].members)/first)/math.Log(last/first)
-	}
-	for i, size := range sizes {
-		drawTick(b, along(i), y, size.members)
-	}
-	for p := len(lines) - 1; p >= 0; p-- { // ours on top
-		var points, dots strings.Builder
-		for i, f := range lines[p] {
-			up := float64(y) + axisHeight*(1-f/most)
-			fmt.Fprintf(&points, "%.1f,%.1f ", along(i), up)
-			fmt.Fprintf(&dots, `<circle class="d%d" cx="%.1f" cy="%.1f" r="3"/>`, p, along(i), up)
-		}
-		fmt.Fprintf(b, `<polyline class="c%d" points="%s"/>%s`+"\n", p, strings.TrimSpace(points.String()), &dots)
-	}
-}
 
 func wrapSVG(title string, wide, high int, body string) string {
 	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %d" width="%d" height="%d" role="img">`+"\n", wide, high, wide, high) +
@@ -100,18 +54,4 @@ func drawGrid(b *strings.Builder, x, y int, title string, most float64) {
 // drawTick labels position x of the horizontal axis of the panel whose top is at y.
 func drawTick(b *strings.Builder, x float64, y, value int) {
 	fmt.Fprintf(b, `<text x="%.0f" y="%d" text-anchor="middle">%d</text>`+"\n", x, y+axisHeight+15, value)
-}
-
-// axisEnd returns the next greater of 1, 2, 4, 6 and 8 times a power of ten, so that half of it is short too.
-func axisEnd(f float64) float64 {
-	if f <= 0 {
-		return 1
-	}
-	power := math.Pow(10, math.Floor(math.Log10(f)))
-	for _, k := range []float64{1, 2, 4, 6, 8} {
-		if f <= k*power {
-			return k * power
-		}
-	}
-	return 10 * power
 }

@@ -11,10 +11,10 @@ import (
 // The clients run in the process of the three nodes, as etcd's do, and call the leader over loopback. Ours has one connection, and
 // etcd's have eight.
 var clientRows = []row{
-	{area: "raftstore-client", work: "put, 64 clients", unit: "puts/s", peer: etcdByGRPC, bar: ratioAtLeast(4), both: storeRound("puts-client", "puts", 64)},
-	{area: "raftstore-client", work: "put, 512 clients", unit: "puts/s", peer: etcdByGRPC, bar: ratioAtLeast(5), both: storeRound("puts-client", "puts", 512)},
-	{area: "raftstore-client", work: "linearizable get, 64 clients", unit: "gets/s", peer: etcdByGRPC, bar: ratioAtLeast(8), both: storeRound("gets-client", "gets", 64)},
-	{area: "raftstore-client", work: "1,000 watchers of one key, one client puts as it can", unit: "events/s", peer: etcdByGRPC, bar: ratioAtLeast(5),
+	{area: "raftstore-client", work: "put, 64 clients", unit: "puts/s", peer: etcdByGRPC, target: ratioAtLeast(4), both: storeRound("puts-client", "puts", 64)},
+	{area: "raftstore-client", work: "put, 512 clients", unit: "puts/s", peer: etcdByGRPC, target: ratioAtLeast(5), both: storeRound("puts-client", "puts", 512)},
+	{area: "raftstore-client", work: "linearizable get, 64 clients", unit: "gets/s", peer: etcdByGRPC, target: ratioAtLeast(8), both: storeRound("gets-client", "gets", 64)},
+	{area: "raftstore-client", work: "1,000 watchers of one key, one client puts as it can", unit: "events/s", peer: etcdByGRPC, target: ratioAtLeast(5),
 		both: storeTurnsOf("watch-rate-client", "watch-rate", 1000, 2, time.Second)},
 }
 
@@ -26,15 +26,15 @@ var etcdAPIRows = []row{
 	etcdAPIRow("put, 512 clients", "puts/s", emptyGRPCServer, ratioAtLeast(0.6), storeWork{"puts", 512, storeTurns, storeTurn}),
 	etcdAPIRow("linearizable get, 64 clients", "gets/s", emptyGRPCServer, ratioAtLeast(0.8), storeWork{"gets", 64, storeTurns, storeTurn}),
 	etcdAPIRow("linearizable get, 512 clients", "gets/s", emptyGRPCServer, ratioAtLeast(0.8), storeWork{"gets", 512, storeTurns, storeTurn}),
-	etcdAPIRow("1,000 watchers of one key, 50 puts/s: events, p99", "ms", emptyGRPCServer, figureAtMost(200), storeWork{"watch-one-slowly", 1000, 2, time.Second}),
+	etcdAPIRow("1,000 watchers of one key, 50 puts/s: events, p99", "ms", emptyGRPCServer, ratioAtMost(5), storeWork{"watch-one-slowly", 1000, 2, time.Second}),
 	etcdAPIRow("1,000 watchers of one key, one client puts as it can", "events/s", emptyGRPCServer, ratioAtLeast(0.8), storeWork{"watch-rate", 1000, 2, time.Second}),
 	etcdAPIRow("kube-apiserver 1.37 is ready on an empty store", "s", etcdByGRPC, ratioAtMost(1.2), storeWork{"apiserver", 1, 1, time.Second}),
-	{area: "raftstore-etcdapi", work: "stripped binary of etcdkv", unit: "MB", peer: "etcd embed 3.7.3 (store only)", bar: figureAtMost(20),
+	{area: "raftstore-etcdapi", work: "stripped binary of etcdkv", unit: "MB", peer: "etcd embed 3.7.3 (store only)", target: figureAtMost(20),
 		both: measureEtcdkvSize},
 }
 
-func etcdAPIRow(title, unit, peer string, b bar, work storeWork) row {
-	return row{area: "raftstore-etcdapi", work: title, unit: unit, peer: peer, bar: b, both: func(ctx context.Context) (float64, float64, error) {
+func etcdAPIRow(title, unit, peer string, t target, work storeWork) row {
+	return row{area: "raftstore-etcdapi", work: title, unit: unit, peer: peer, target: t, both: func(ctx context.Context) (float64, float64, error) {
 		if _, err := os.Stat(apiserver.Path); err != nil && work.name == "apiserver" {
 			return 0, 0, errNoPeer
 		}

@@ -5,5 +5,5 @@ package main
 // directory before the next kill.
 var raftstoreFailoverRows = []row{
 	{area: "raftstore-state", work: "leader killed: next put through another node", unit: "ms", peer: etcdByGRPC,
-		bar: ratioAtMost(1), both: storeTurnsOf("killed", "killed", 1, 3, storeTurn)},
+		target: ratioAtMost(1), both: storeTurnsOf("killed", "killed", 1, 3, storeTurn)},
 }

@@ -16,7 +16,7 @@ func leaseRows() (rows []row) {
 	} {
 		rows = append(rows, row{
 			area: "raftstore-watch", work: fmt.Sprintf("keep one of 10,000 leases alive %s, 64 clients", r.at), unit: "keep-alives/s",
-			peer: r.peer, bar: ratioAtLeast(r.least), both: storeRound(r.ours, r.theirs, 64),
+			peer: r.peer, target: ratioAtLeast(r.least), both: storeRound(r.ours, r.theirs, 64),
 		})
 	}
 	return rows

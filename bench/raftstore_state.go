@@ -14,16 +14,16 @@ var raftstoreStateRows = []row{
 	stateRow("1 M keys: start to the first linearizable get", "ms", ratioAtMost(0.2), func(s contender.State) float64 { return s.RestartMS }),
 	stateRow("1 M keys: memory of a node, resident", "MB", ratioAtMost(1), func(s contender.State) float64 { return s.ResidentMB }),
 	stateRow("1 M keys: live heap of a node", "MB", figureAtMost(64), func(s contender.State) float64 { return s.HeapMB }),
-	stateRow("1 M keys: CPU of one collection, a node", "ms", figureAtMost(20), func(s contender.State) float64 { return s.CollectMS }),
+	stateRow("1 M keys: CPU of one collection, a node", "ms", ratioAtMost(0.05), func(s contender.State) float64 { return s.CollectMS }),
 	stateRow("pages of 1,000 out of 1 M keys, 64 clients", "keys/s", ratioAtLeast(10), func(s contender.State) float64 { return s.Pages }),
 	stateRow("ranges of 100 with an end out of 1 M keys, 64 clients", "keys/s", ratioAtLeast(5), func(s contender.State) float64 { return s.Ranges }),
 	// Ours saves the state of all three nodes at once; etcd's is a backup of one.
 	stateRow("put p99 of 64 clients during a snapshot of 1 M keys, to that without", "×", figureAtMost(2), func(s contender.State) float64 { return s.SnapshotP99 }),
 	// Etcd's space is reclaimed by compaction and defragmentation, ours by itself after compaction.
-	stateRow("longest gap between puts while space is reclaimed", "ms", figureAtMost(100), func(s contender.State) float64 { return s.GapMS }),
+	stateRow("longest gap between puts while space is reclaimed", "ms", ratioAtMost(0.018), func(s contender.State) float64 { return s.GapMS }),
 }
 
-func stateRow(work, unit string, b bar, figure func(contender.State) float64) row {
+func stateRow(work, unit string, t target, figure func(contender.State) float64) row {
 	from := func(of *stateRounds) measureFunc {
 		round := 0
 		return func(ctx context.Context) (float64, error) {
@@ -32,7 +32,7 @@ func stateRow(work, unit string, b bar, figure func(contender.State) float64) ro
 			return figure(s), err
 		}
 	}
-	return row{area: "raftstore-state", work: work, unit: unit, peer: etcdByGRPC, bar: b, ours: from(&ourState), theirs: from(&etcdState)}
+	return row{area: "raftstore-state", work: work, unit: unit, peer: etcdByGRPC, target: t, ours: from(&ourState), theirs: from(&etcdState)}
 }
 
 // stateRounds is a contender's rounds so far.

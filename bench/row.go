@@ -26,9 +26,9 @@ var errNoPeer = fmt.Errorf("%w: the peer is not built: run peers/build", errUnju
 type row struct {
 	area, work   string
 	unit         string // of both figures
-	peer         string // name and version
-	bar          bar
-	ours, theirs measureFunc
+	peer         string // name and version; empty if ours is measured alone
+	target       target
+	ours, theirs measureFunc     // theirs is nil without a peer
 	both         measurePairFunc // instead of ours and theirs
 
 	// total, if set, makes the figures sums over the rounds instead of medians. It receives both sums and returns text to
@@ -36,45 +36,58 @@ type row struct {
 	total func(ours, theirs float64) (counted string, err error)
 }
 
-// bar is a row's target: a limit on the ratio of our figure to the peer's, or on our figure alone.
-type bar struct {
-	limit      float64
-	upperBound bool // the limit is a maximum (lower is better), not a minimum
-	absolute   bool // the limit applies to our figure, not to ours/theirs
+// target is a limit on the ratio of our figure to the peer's, or on our figure alone. The zero value is no target.
+type target struct {
+	kind  targetKind
+	limit float64
 }
 
-func ratioAtLeast(r float64) bar { return bar{limit: r} }
-func ratioAtMost(r float64) bar  { return bar{limit: r, upperBound: true} }
-func figureAtMost(f float64) bar { return bar{limit: f, upperBound: true, absolute: true} }
+type targetKind int
 
-func (b bar) isMetBy(ours, ratio float64) bool {
-	f := ratio
-	if b.absolute {
-		f = ours
+const (
+	noTarget targetKind = iota
+	minRatio
+	maxRatio
+	maxFigure
+)
+
+func ratioAtLeast(r float64) target { return target{minRatio, r} }
+func ratioAtMost(r float64) target  { return target{maxRatio, r} }
+
+// figureAtMost is for counts, sizes and virtual time. A limit on real time would hold on one machine only.
+func figureAtMost(f float64) target { return target{maxFigure, f} }
+
+func (t target) isRatio() bool { return t.kind == minRatio || t.kind == maxRatio }
+
+func (t target) judge(ours, ratio float64) verdict {
+	switch {
+	case t.kind == noTarget:
+		return measured
+	case t.kind == minRatio && ratio >= t.limit, t.kind == maxRatio && ratio <= t.limit, t.kind == maxFigure && ours <= t.limit:
+		return met
 	}
-	if b.upperBound {
-		return f <= b.limit
-	}
-	return f >= b.limit
+	return missed
 }
 
-func (b bar) String() string {
-	sign, unit := "≥ ", " ×"
-	if b.upperBound {
-		sign = "≤ "
+func (t target) format(unit string) string {
+	switch t.kind {
+	case minRatio:
+		return "≥ " + formatRatio(t.limit)
+	case maxRatio:
+		return "≤ " + formatRatio(t.limit)
+	case maxFigure:
+		return "≤ " + formatQuantity(t.limit, unit)
 	}
-	if b.absolute {
-		unit = ""
-	}
-	return sign + formatFigure(b.limit) + unit
+	return ""
 }
 
 // verdict is the outcome of a row.
 type verdict string
 
 const (
-	held     verdict = "holds"
+	met      verdict = "met"
 	missed   verdict = "missed"
+	measured verdict = "measured" // the row has no target
 	unjudged verdict = "unjudged"
 	failed   verdict = "failed"
 )
@@ -84,16 +97,18 @@ type result struct {
 	Area    string    `json:"area"`
 	Work    string    `json:"work"`
 	Unit    string    `json:"unit"`
-	Peer    string    `json:"peer"`
+	Peer    string    `json:"peer,omitempty"`
 	Ours    float64   `json:"ours"`
-	Theirs  float64   `json:"theirs"`
+	Theirs  *float64  `json:"theirs,omitempty"`
 	Ratio   *float64  `json:"ratio,omitempty"`  // ours/theirs
-	Spread  []float64 `json:"spread,omitempty"` // minimum and maximum of the value that the bar limits
+	Spread  []float64 `json:"spread,omitempty"` // minimum and maximum of the ratio if the target is one, else of our figure
 	Rounds  int       `json:"rounds"`
-	Bar     string    `json:"bar"`
+	Target  string    `json:"target,omitempty"`
 	Verdict verdict   `json:"verdict"`
 	Load    string    `json:"load"` // the machine's load average as the row ended
 	Error   string    `json:"error,omitempty"`
+
+	spreadIsRatio bool
 }
 
 // runRounds does the row's rounds, ours and theirs in turns.
@@ -113,6 +128,10 @@ func (r row) runRounds(ctx context.Context, rounds int) result {
 func (r row) runRound(ctx context.Context, i int) (ours, theirs float64, err error) {
 	if r.both != nil {
 		return r.both(ctx)
+	}
+	if r.theirs == nil {
+		ours, err = r.ours(ctx)
+		return ours, 0, err
 	}
 	first, second := func() (err error) { ours, err = r.ours(ctx); return prefixError("ours", err) },
 		func() (err error) { theirs, err = r.theirs(ctx); return prefixError(r.peer, err) }
@@ -134,7 +153,8 @@ func prefixError(who string, err error) error {
 
 // summarize builds the result from the completed rounds and the error, if any, that ended them.
 func (r row) summarize(ours, theirs, ratios []float64, err error) result {
-	res := result{Area: r.area, Work: r.work, Unit: r.unit, Peer: r.peer, Rounds: len(ours), Bar: r.bar.String(), Load: loadAverage()}
+	res := result{Area: r.area, Work: r.work, Unit: r.unit, Peer: r.peer, Rounds: len(ours), Target: r.target.format(r.unit), Load: loadAverage(),
+		spreadIsRatio: r.target.isRatio()}
 	if err != nil {
 		res.Verdict, res.Error = failed, err.Error()
 		if errors.Is(err, errUnjudged) {
@@ -142,27 +162,27 @@ func (r row) summarize(ours, theirs, ratios []float64, err error) result {
 		}
 		return res
 	}
-	ratio := median(ratios)
-	res.Ours, res.Theirs, res.Spread = median(ours), median(theirs), finiteRange(ratios)
-	if r.bar.absolute {
-		res.Spread = finiteRange(ours)
+	ratio, peerFigure := median(ratios), median(theirs)
+	res.Ours, res.Spread = median(ours), finiteRange(ours)
+	if res.spreadIsRatio {
+		res.Spread = finiteRange(ratios)
 	}
 	if r.total != nil {
-		res.Ours, res.Theirs = sum(ours), sum(theirs)
-		ratio = res.Ours / res.Theirs
-		counted, err := r.total(res.Ours, res.Theirs)
+		res.Ours, peerFigure = sum(ours), sum(theirs)
+		ratio = res.Ours / peerFigure
+		counted, err := r.total(res.Ours, peerFigure)
 		if res.Work += ": " + counted; err != nil {
 			res.Verdict, res.Error = failed, err.Error()
 			return res
 		}
 	}
+	if r.peer != "" {
+		res.Theirs = &peerFigure
+	}
 	if isFinite(ratio) {
 		res.Ratio = &ratio
 	}
-	res.Verdict = missed
-	if r.bar.isMetBy(res.Ours, ratio) {
-		res.Verdict = held
-	}
+	res.Verdict = r.target.judge(res.Ours, ratio)
 	return res
 }
 
@@ -177,41 +197,6 @@ func finiteRange(f []float64) []float64 {
 		return nil
 	}
 	return []float64{low, high}
-}
-
-const tableHeader = "| area | work | ours | peer's | peer | ratio | bar | verdict | spread | load |\n|---|---|---|---|---|---|---|---|---|---|\n"
-
-func (r result) formatMarkdown() string {
-	ours, theirs, ratio, spread := "", "", "", ""
-	if r.Error == "" {
-		ours, theirs = formatFigure(r.Ours)+" "+r.Unit, formatFigure(r.Theirs)+" "+r.Unit
-	}
-	if r.Ratio != nil {
-		ratio = formatFigure(*r.Ratio) + " ×"
-	}
-	if len(r.Spread) == 2 {
-		spread = formatFigure(r.Spread[0]) + "–" + formatFigure(r.Spread[1])
-	}
-	verdict := string(r.Verdict)
-	if r.Error != "" {
-		verdict += ": " + strings.NewReplacer("\n", " ", "|", "/").Replace(r.Error)
-	}
-	cells := []string{r.Area, r.Work, strings.TrimSpace(ours), strings.TrimSpace(theirs), r.Peer, ratio, r.Bar, verdict, spread, r.Load}
-	return "| " + strings.Join(cells, " | ") + " |\n"
-}
-
-// formatFigure formats f with about three significant digits and a suffix k or M.
-func formatFigure(f float64) string {
-	switch a := math.Abs(f); {
-	case a >= 1e6:
-		return fmt.Sprintf("%.3g M", f/1e6)
-	case a >= 1e4:
-		return fmt.Sprintf("%.3g k", f/1e3)
-	case a >= 100:
-		return fmt.Sprintf("%.0f", f)
-	default:
-		return fmt.Sprintf("%.3g", f)
-	}
 }
 
 func median(f []float64) float64 {

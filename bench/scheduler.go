@@ -33,7 +33,7 @@ var schedulerRows = []row{
 }
 
 func kubeRow(work, kind string, percent int, least float64) row {
-	return row{area: "scheduler", work: "5,000 nodes: " + work, unit: "pods/s", peer: "kube-scheduler 1.37.0", bar: ratioAtLeast(least),
+	return row{area: "scheduler", work: "5,000 nodes: " + work, unit: "pods/s", peer: "kube-scheduler 1.37.0", target: ratioAtLeast(least),
 		ours: func(context.Context) (float64, error) { return placeFor(kind, kubeTurn/2) },
 		theirs: func(ctx context.Context) (_ float64, err error) {
 			t, err := startWorker(ctx, peerPath("kube"), "place", kind, strconv.Itoa(percent), kubeTurn.String())
@@ -74,9 +74,9 @@ func placeFor(kind string, d time.Duration) (float64, error) {
 				placed = placed[:len(placed)-1]
 			}
 			plan := s.Plan(refs, scheduler.PlanOptions{})
-			dropped, fault := s.Commit(plan)
+			dropped, commitErr := s.Commit(plan)
 			took += time.Since(from)
-			if err = errors.Join(err, fault); err != nil || len(dropped)+len(plan.Unplaced) > 0 {
+			if err = errors.Join(err, commitErr); err != nil || len(dropped)+len(plan.Unplaced) > 0 {
 				return 0, fmt.Errorf("%d dropped, %d not placed: %w", len(dropped), len(plan.Unplaced), err)
 			}
 			next, placed = next+kubeBatch, append(placed, refs...)

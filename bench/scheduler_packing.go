@@ -141,7 +141,7 @@ func formatPackingTable(results []packingResult) string {
 	fmt.Fprintf(&b, "## GPU packing\n\n%s, %d random orders of arrival, `cd bench && go run . -packing DIR`\n\n", time.Now().Format(time.DateOnly), len(results[0].orders))
 	b.WriteString("![The table below, as lines over the load](packing.svg)\n\n" +
 		"Mean percentage of GPUs allocated, by the percentage requested. \"Least lead\" is that of Packing over the better of the\n" +
-		"other two, in the worst order and at the worst whole percent since the previous column. Its bar is 0.\n\n")
+		"other two, in the worst order and at the worst whole percent since the previous column. Its target is 0.\n\n")
 	addRow("pod list", "policy", "%.0f %%", func(load int) float64 { return float64(load) })
 	b.WriteString(strings.Repeat("|---", 3+(lastLoad-firstLoad)/loadStep) + "|\n")
 	for _, r := range results {

@@ -1,11 +1,6 @@
 package main
 
-import (
-	"fmt"
-	"strconv"
-
-	"github.com/clusterparts/clusterparts/bench/contender"
-)
+import "github.com/clusterparts/clusterparts/bench/contender"
 
 const kubeProxy = "kube-proxy 1.37.0, nftables"
 
@@ -13,20 +8,20 @@ const kubeProxy = "kube-proxy 1.37.0, nftables"
 var serviceRows = []row{
 	// The worst case for relative overhead: client, proxy and endpoint share a namespace, so a connect is short.
 	{area: "service", work: "the node's own TCP connect to itself through a VIP of 1,000, p50", unit: "µs", peer: "straight to an endpoint, rules in place",
-		bar: ratioAtMost(1.25), both: serviceConnectStraight},
+		target: ratioAtMost(1.25), both: serviceConnectStraight},
 	// With two degrees of freedom, chance alone exceeds 13.8 once in a thousand rounds.
-	{area: "service", work: "100,000 connects to a service of 3 endpoints, chi-square", unit: "χ²", peer: "none",
-		bar: figureAtMost(13.8), ours: connectsSpread, theirs: noPeer},
+	{area: "service", work: "100,000 connects to a service of 3 endpoints, chi-square", unit: "χ²",
+		target: figureAtMost(13.8), ours: connectsSpread},
 	connectsUnderChange(),
 }
 
 func connectsUnderChange() row {
 	ours, theirs, total := failedConnects()
 	return row{area: "service", work: "connects that fail while the service's endpoints change", unit: "connects",
-		peer: "ours without its guard rules", bar: figureAtMost(0), ours: ours, theirs: theirs, total: total}
+		peer: "ours without its guard rules", target: figureAtMost(0), ours: ours, theirs: theirs, total: total}
 }
 
-const manyServices = 30_000
+const services, manyServices = 1_000, 30_000
 
 // eventRows measure single changes, from Set or Delete until the kernel is updated, alternating between many and few
 // services. The rows share their rounds.
@@ -35,12 +30,11 @@ func eventRows() (all []row) {
 	for i, what := range []string{"endpoint replaced", "endpoint added", "endpoint removed", "service added", "service removed"} {
 		figures := func(e serviceEvents) (float64, float64) { return e.many[i], e.few[i] }
 		all = append(all, row{area: "service", work: "30,000 services × 3: " + what + ", p50", unit: "µs", peer: "ours with 1,000",
-			bar: figureAtMost(100), both: r.both(figures)},
-			row{area: "service", work: "30,000 services × 3, as slow as 1,000: " + what + ", p50", unit: "µs", peer: "ours with 1,000",
-				bar: ratioAtMost(1.5), both: r.both(figures)})
+			target: ratioAtMost(1.5), both: r.both(figures)})
 	}
+	// The time may grow in proportion to the number of services.
 	return append(all, row{area: "service", work: "full program of 30,000 services × 3", unit: "ms", peer: "ours with 1,000",
-		bar: figureAtMost(800), both: r.both(func(e serviceEvents) (float64, float64) { return e.manyFull, e.fewFull })})
+		target: ratioAtMost(manyServices / services), both: r.both(func(e serviceEvents) (float64, float64) { return e.manyFull, e.fewFull })})
 }
 
 // serviceEvents holds medians in microseconds, in the order of eventRows, and full sync times in milliseconds.
@@ -55,10 +49,10 @@ func podConnectRows() (all []row) {
 	r := sharedRounds[map[int][2]float64]{measure: measurePodConnects}
 	for _, n := range podConnectSizes {
 		all = append(all, row{area: "service", work: "TCP connect from pod to pod by a VIP of " + formatThousands(n) + ", p50", unit: "µs",
-			peer: "straight to the pod", bar: ratioAtMost(1.1), both: r.both(func(m map[int][2]float64) (float64, float64) { return m[n][0], m[n][1] })})
+			peer: "straight to the pod", target: ratioAtMost(1.1), both: r.both(func(m map[int][2]float64) (float64, float64) { return m[n][0], m[n][1] })})
 	}
 	return append(all, row{area: "service", work: "TCP connect from pod to pod by a VIP of 30,000, p50", unit: "µs", peer: "ours with 10",
-		bar: ratioAtMost(1.1), both: r.both(func(m map[int][2]float64) (float64, float64) { return m[manyServices][0], m[10][0] })})
+		target: ratioAtMost(1.1), both: r.both(func(m map[int][2]float64) (float64, float64) { return m[manyServices][0], m[10][0] })})
 }
 
 var podConnectSizes = []int{10, 1_000, manyServices}
@@ -67,12 +61,12 @@ var podConnectSizes = []int{10, 1_000, manyServices}
 func memoryRows() []row {
 	r := sharedRounds[serviceMemory]{measure: measureServiceMemory}
 	return []row{
-		{area: "service", work: "kernel memory of a service × 3", unit: "B", peer: "none", bar: figureAtMost(450),
-			both: r.both(func(m serviceMemory) (float64, float64) { return m.plain, 0 })},
-		{area: "service", work: "kernel memory of a service × 3 with node port, 110 endpoints here", unit: "B", peer: "none",
-			bar: figureAtMost(700), both: r.both(func(m serviceMemory) (float64, float64) { return m.full, 0 })},
-		// This bar only guards against regressions.
-		{area: "service", work: "kernel memory of an IPv6 service × 3", unit: "B", peer: "ours, IPv4", bar: ratioAtMost(1.5),
+		{area: "service", work: "kernel memory of a service × 3", unit: "B", target: figureAtMost(450),
+			ours: r.side(func(m serviceMemory) float64 { return m.plain })},
+		{area: "service", work: "kernel memory of a service × 3 with node port, 110 endpoints here", unit: "B",
+			target: figureAtMost(700), ours: r.side(func(m serviceMemory) float64 { return m.full })},
+		// This target only guards against regressions.
+		{area: "service", work: "kernel memory of an IPv6 service × 3", unit: "B", peer: "ours, IPv4", target: ratioAtMost(1.5),
 			both: r.both(func(m serviceMemory) (float64, float64) { return m.plain6, m.plain })},
 	}
 }
@@ -91,7 +85,7 @@ func kubeProxyRows() (all []row) {
 		theirs := sharedRounds[contender.DataPlane]{measure: runKubeProxy(services)}
 		add := func(work, unit string, least float64, figure func(contender.DataPlane) float64) {
 			all = append(all, row{area: "service-kube", work: formatThousands(services) + " services × 3: " + work, unit: unit, peer: kubeProxy,
-				bar: ratioAtLeast(least), ours: ours.side(figure), theirs: theirs.side(figure)})
+				target: ratioAtLeast(least), ours: ours.side(figure), theirs: theirs.side(figure)})
 		}
 		full := func(d contender.DataPlane) float64 { return float64(services) / d.FullMS * 1000 }
 		if services == 1_000 {
@@ -103,12 +97,4 @@ func kubeProxyRows() (all []row) {
 		add("an endpoint each of 1,000 services replaced at once", "changes/s", 250, func(d contender.DataPlane) float64 { return 1000 / d.ChangesMS * 1000 })
 	}
 	return all
-}
-
-// formatThousands formats n with thousands separators.
-func formatThousands(n int) string {
-	if n < 1000 {
-		return strconv.Itoa(n)
-	}
-	return fmt.Sprintf("%s,%03d", formatThousands(n/1000), n%1000)
 }

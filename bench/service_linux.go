@@ -13,8 +13,6 @@ import (
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-const services = 1_000
-
 func serviceConnectStraight(ctx context.Context) (ours, straight float64, err error) {
 	w, err := newServiceFixture(ctx, services)
 	if err != nil {

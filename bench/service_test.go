@@ -34,14 +34,6 @@ func TestRounds(t *testing.T) {
 	}
 }
 
-func TestFormatThousands(t *testing.T) {
-	for n, want := range map[int]string{0: "0", 999: "999", 1_000: "1,000", 30_000: "30,000", 1_002_003: "1,002,003"} {
-		if got := formatThousands(n); got != want {
-			t.Errorf("%d: %q", n, got)
-		}
-	}
-}
-
 // One pod's change writes one slice and sends the whole of it.
 func TestTracking(t *testing.T) {
 	f, err := trackOurs(2, 150)(t.Context())

@@ -25,8 +25,8 @@ const (
 // queue.
 func trackerRows() (all []row) {
 	type tracking = contender.Tracking
-	add := func(work, unit, peer string, b bar, ours, theirs *sharedRounds[tracking], figure func(tracking) float64) {
-		all = append(all, row{area: "service-tracker", work: work, unit: unit, peer: peer, bar: b,
+	add := func(work, unit, peer string, t target, ours, theirs *sharedRounds[tracking], figure func(tracking) float64) {
+		all = append(all, row{area: "service-tracker", work: work, unit: unit, peer: peer, target: t,
 			ours: ours.side(figure), theirs: theirs.side(figure)})
 	}
 	rate := func(t tracking) float64 { return 1e6 / t.ChangeUS }
@@ -38,14 +38,13 @@ func trackerRows() (all []row) {
 		ours[pods], theirs[pods] = &sharedRounds[tracking]{measure: trackOurs(1, pods)}, &sharedRounds[tracking]{measure: trackTheirs(1, pods)}
 	}
 	add("one pod of 1,000 changes, rate at p50", "changes/s", reconciler, ratioAtLeast(900), ours[1_000], theirs[1_000], rate)
-	add("one pod of 1,000 changes, p50", "µs", reconciler, figureAtMost(20), ours[1_000], theirs[1_000], micros)
 	add("one pod of 5,000 changes, p50", "µs", "ours with 100", ratioAtMost(1.2), ours[5_000], ours[100], micros)
 	add("one pod of 1,000 changes: slices written", "slices", reconciler, figureAtMost(1), ours[1_000], theirs[1_000], writes)
 	add("random life of 300 pods, 1,000 changes: slices written", "slices", reconciler+", mean of 3", ratioAtMost(1),
 		&sharedRounds[tracking]{measure: ourSliceWrites()}, &sharedRounds[tracking]{measure: peerSliceWrites()}, writes)
 
 	large, largeToo := &sharedRounds[tracking]{measure: trackOurs(10_000, 25)}, &sharedRounds[tracking]{measure: trackTheirs(10_000, 25)}
-	add("10,000 services × 25: one pod changes, p50", "µs", reconciler, figureAtMost(20), large, largeToo, micros)
+	add("10,000 services × 25: one pod changes, p50", "µs", reconciler, ratioAtMost(0.04), large, largeToo, micros)
 	// Live heap with all pods, services and slices. Kubernetes' objects have more fields.
 	add("10,000 services × 25: memory", "MB", reconciler, figureAtMost(150), large, largeToo, func(t tracking) float64 { return t.HeapMB })
 

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 )
@@ -17,15 +16,14 @@ var sizePeers = []struct{ who, name string }{{"ours", "ours"}, {"memberlist", ba
 var measures = []struct {
 	what, title string
 	unit        float64 // in the units of embedded/gossip
-	plotted     bool
 }{
-	{"join", "join: time to converge, s", 1000, true},
-	{"update", "update: time to converge, s", 1000, true},
-	{"leave", "leave: time to converge, s", 1000, true},
-	{"crash", "crash: time to converge, s", 1000, true},
-	{"bytes", "idle traffic per member, B/s", 1, true},
-	{"heap", "heap per member, KB", 1, true},
-	{"real", "the whole run in one process, s of real time", 1, false},
+	{"join", "join: time to converge, s", 1000},
+	{"update", "update: time to converge, s", 1000},
+	{"leave", "leave: time to converge, s", 1000},
+	{"crash", "crash: time to converge, s", 1000},
+	{"bytes", "idle traffic per member, B/s", 1},
+	{"heap", "heap per member, KB", 1},
+	{"real", "the whole run in one process, s of real time", 1},
 }
 
 // sizeResults are medians indexed by measure, contender and size. The largest sizes may be missing.
@@ -47,7 +45,7 @@ func runSizes(ctx context.Context, docs string) error {
 		if err := all.measureSize(ctx, size.members, size.rounds); err != nil {
 			return err
 		}
-		if err := all.writeTableAndPlot(docs); err != nil {
+		if err := all.writeTable(docs); err != nil {
 			return err
 		}
 	}
@@ -78,18 +76,14 @@ func (all sizeResults) measureSize(ctx context.Context, members, times int) erro
 	return nil
 }
 
-// writeTableAndPlot puts the table and the plot into the documentation.
-func (all sizeResults) writeTableAndPlot(docs string) error {
-	if err := os.WriteFile(docs+"/membership.svg", []byte(all.drawPlot()), 0o644); err != nil {
-		return err
-	}
+func (all sizeResults) writeTable(docs string) error {
 	return writeRawTable(docs, "membership-sizes", all.formatMarkdown())
 }
 
 func (all sizeResults) formatMarkdown() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "## membership, by size\n\n%s, %s, `cd bench && go run . -sizes`\n\n", time.Now().Format(time.DateOnly), describeMachine())
-	b.WriteString("![The table below, as lines over the number of members](../membership.svg)\n\n| members | |")
+	b.WriteString("| members | |")
 	line, done := "|---|---|", sizes[:len(all[0][0])]
 	for _, size := range done {
 		fmt.Fprintf(&b, " %d |", size.members)

@@ -2,7 +2,7 @@
 //
 //	kube place FILE KIND PERCENT DURATION DIR    place pods on 5,000 nodes, in turns, as bench asks
 //	kube proxy FILE SERVICES                     program services as kube-proxy does, in this network namespace
-//	kube tracked FILE SERVICES PODS              change pods, and write their endpoint slices anew
+//	kube tracked FILE SERVICES PODS              change pods, and rewrite their endpoint slices
 //	kube life FILE SEED PODS CHANGES             the same over a random sequence of changes
 //	kube judge COUNT SEED                        print COUNT random clusters, and kube-scheduler's verdicts on their pods
 //	kube worlds COUNT SEED                       print COUNT random worlds of services, and Kubernetes' results for them

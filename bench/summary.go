@@ -1,0 +1,81 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+)
+
+func readmePath(docs string) string { return filepath.Join(docs, "..", "README.md") }
+
+// selector chooses records by their area, a regular expression for their work, and a substring of their peer.
+type selector struct{ area, work, peer string }
+
+func (s selector) matches(area, work, peer string) bool {
+	return area == s.area && strings.Contains(peer, s.peer) && regexp.MustCompile(s.work).MatchString(work)
+}
+
+// findOne returns the only record that matches, which must have a figure.
+func (s selector) findOne(records []record) (record, error) {
+	var found []record
+	for _, r := range records {
+		if s.matches(r.area, r.work, r.peer) && r.ours != "" {
+			found = append(found, r)
+		}
+	}
+	if len(found) != 1 {
+		return record{}, fmt.Errorf("%q matches %d rows with figures, want 1", s, len(found))
+	}
+	return found[0], nil
+}
+
+// advantage returns the record's ratio or its inverse, so that above 1 is in our favour.
+func (r record) advantage() (float64, error) {
+	ratio, err := parseRatio(r.ratio)
+	if err != nil || ratio <= 0 {
+		return 0, fmt.Errorf("row %q: invalid ratio %q", r.work, r.ratio)
+	}
+	if strings.HasPrefix(r.target, "≤") { // lower is better
+		return 1 / ratio, nil
+	}
+	return ratio, nil
+}
+
+// renderSummaries returns the files that quote the raw tables, by path, as they follow from them.
+func renderSummaries(docs string) (map[string][]byte, error) {
+	records, err := readAllRecords(docs)
+	if err != nil {
+		return nil, err
+	}
+	pagePath := filepath.Join(docs, "benchmarks.md")
+	page, err1 := os.ReadFile(pagePath)
+	readme, err2 := os.ReadFile(readmePath(docs))
+	headlines, err3 := findHeadlines(records)
+	claims, err4 := formatClaims(readmeClaims, records)
+	if err := errors.Join(err1, err2, err3, err4); err != nil {
+		return nil, err
+	}
+	page = replaceSection(page, "headlines", formatHeadlines(headlines))
+	page = replaceSection(page, "missed", formatMissed(records))
+	return map[string][]byte{
+		pagePath:         page,
+		readmePath(docs): replaceSection(readme, "speed", claims),
+		filepath.Join(docs, "benchmarks", "headlines.svg"): []byte(drawHeadlineChart(headlines)),
+	}, nil
+}
+
+func writeSummaries(docs string) error {
+	files, err := renderSummaries(docs)
+	if err != nil {
+		return err
+	}
+	for path, content := range files {
+		if err := os.WriteFile(path, content, 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,40 @@
+package main
+
+import "strings"
+
+// knownLimits say what keeps rows from their targets. A reason is shown only while its row misses.
+var knownLimits = []struct {
+	selector
+	reason string
+}{
+	{selector{"service-tracker", "one pod of 5,000 changes, p50", ""}, "Both copy one slice; the larger service also copies its list of 50."},
+	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
+	{selector{"gateway", "p99 while all are replaced", ""},
+		"The route compiler yields to requests, but a collection of the 200 MB heap stalls the only core for 11 to 23 ms, with or without a reload."},
+	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
+	{selector{"netpolicy", "stress: load", ""}, "Sending while encoding would save only 31 ms."},
+}
+
+// formatMissed returns the table of the rows that missed their targets, or failed.
+func formatMissed(records []record) string {
+	table := formatHeader([]string{"area", "work", "compared with", "target", "measured", "what limits it"})
+	for _, r := range records {
+		if r.verdict == string(met) || r.verdict == string(measured) {
+			continue
+		}
+		figure, reason := r.ours, ""
+		switch {
+		case r.verdict != string(missed):
+			figure = r.verdict
+		case strings.HasSuffix(r.target, "×") && !strings.HasSuffix(r.ours, "×"):
+			figure = r.ratio + " (" + r.ours + ")"
+		}
+		for _, known := range knownLimits {
+			if known.matches(r.area, r.work, r.peer) {
+				reason = known.reason
+			}
+		}
+		table += formatLine(r.area, r.work, r.peer, r.target, figure, reason)
+	}
+	return table
+}

@@ -1,0 +1,78 @@
+package main
+
+import (
+	"bytes"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+)
+
+func TestSummariesMatchRawTables(t *testing.T) {
+	files, err := renderSummaries(docsDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range files {
+		if got, err := os.ReadFile(path); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s is stale: run `go run . -headlines` (read error: %v)", path, err)
+		}
+	}
+}
+
+func TestDescribeAdvantage(t *testing.T) {
+	for want, r := range map[string]record{
+		"14,200 × better": {ratio: "14,200 ×", target: "≥ 1 ×"},
+		"4 × better":      {ratio: "0.25 ×", target: "≤ 1 MB"},
+		"2 × worse":       {ratio: "2 ×", target: "≤ 3 ×"},
+		"level":           {ratio: "1.05 ×", target: "≥ 1 ×"},
+	} {
+		advantage, err := r.advantage()
+		if got, _ := (headline{peer: "etcd", advantage: advantage}).describeAdvantage(); err != nil || got != want {
+			t.Errorf("got %q, %v; want %q", got, err, want)
+		}
+	}
+	for _, ratio := range []string{"", "0 ×"} {
+		if _, err := (record{ratio: ratio}).advantage(); err == nil {
+			t.Errorf("no error for the ratio %q", ratio)
+		}
+	}
+}
+
+func TestClaimQuotesExactlyOneRow(t *testing.T) {
+	claims := []claim{{"dns", "queries", "%s CoreDNS, in %s", []quote{timesBetter("dns", "^A ", "CoreDNS"), ourFigure("dns", "^A ")}}}
+	a := record{area: "dns", work: "A query", ours: "4.89 µs", peer: "CoreDNS 1.15", ratio: "0.137 ×", target: "≤ 0.2 ×"}
+	other, broken := a, a
+	other.work, broken.ours = "AAAA query", ""
+	if got, err := formatClaims(claims, []record{other, a}); err != nil || !strings.HasSuffix(got, "| dns | queries | 7.3 × CoreDNS, in 4.89 µs |\n") {
+		t.Errorf("got %q, %v", got, err)
+	}
+	for _, records := range [][]record{{other}, {a, a}, {broken}} {
+		if _, err := formatClaims(claims, records); err == nil {
+			t.Errorf("no error for %v", records)
+		}
+	}
+}
+
+func TestMissedListsMissesAndFailures(t *testing.T) {
+	got := formatMissed([]record{
+		{area: "a", work: "fast", verdict: "met"},
+		{area: "a", work: "alone", verdict: "measured"},
+		{area: "a", work: "slow", ours: "9 ms", peer: "p", ratio: "3 ×", target: "≤ 2 ×", verdict: "missed"},
+		{area: "a", work: "large", ours: "9 MB", peer: "p", ratio: "3 ×", target: "≤ 2 MB", verdict: "missed"},
+		{area: "a", work: "broken", peer: "p", target: "≤ 2 ×", verdict: "failed: why"},
+	})
+	_, got, _ = strings.Cut(got, "---|\n")
+	want := "| a | slow | p | ≤ 2 × | 3 × (9 ms) |  |\n| a | large | p | ≤ 2 MB | 9 MB |  |\n| a | broken | p | ≤ 2 × | failed: why |  |\n"
+	if got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+func TestKnownLimitsNameRows(t *testing.T) {
+	for _, known := range knownLimits {
+		if !slices.ContainsFunc(rows, func(r row) bool { return known.matches(r.area, r.work, r.peer) }) {
+			t.Errorf("no row matches %q", known.selector)
+		}
+	}
+}
