@@ -11,6 +11,6 @@ require (
 
 // run.sh puts another checkout here, and its go.sum beside.
 replace (
-	github.com/clusterparts/clusterparts => ../../..
-	github.com/clusterparts/clusterparts/prom => ../../../prom
+	github.com/clusterparts/clusterparts => ../../../..
+	github.com/clusterparts/clusterparts/prom => ../../../../prom
 )

@@ -1,0 +1,156 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"go/parser"
+	"go/token"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"os/exec"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// alsoBuilds has what a package's tests build without importing it, as patterns of folders.
+var alsoBuilds = map[string][]string{
+	".ci/gate/install":                      {"prom", "raftstore/etcdapi/etcdkv"},
+	"raftstore/etcdapi/conformance":         {"raftstore/etcdapi/etcdkv"},
+	releasesDir + "/d18717c/programs/tools": {"examples/*", "raftstore/etcdapi/etcdkv"},
+}
+
+// printAffected compares the working tree with the commit base. An empty base affects everything.
+func printAffected(out io.Writer, base string) error {
+	files, err := gitFiles("ls-files", "-z", "--cached", "--others", "--exclude-standard")
+	if err != nil {
+		return err
+	}
+	g, err := readGraph(os.DirFS("."), files)
+	if err != nil {
+		return err
+	}
+	dirs := slices.Sorted(maps.Keys(g))
+	if base != "" {
+		changed, errChanged := gitFiles("diff", "-z", "--name-only", "--no-renames", base, "--")
+		added, errAdded := gitFiles("ls-files", "-z", "--others", "--exclude-standard")
+		if err := errors.Join(errChanged, errAdded); err != nil {
+			return err
+		}
+		dirs = g.affected(append(changed, added...))
+	}
+	for _, dir := range dirs {
+		fmt.Fprintln(out, dir)
+	}
+	return nil
+}
+
+func gitFiles(args ...string) ([]string, error) {
+	cmd := exec.Command("git", args...)
+	cmd.Stderr = os.Stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return nil, fmt.Errorf("git %s: %w", args[0], err)
+	}
+	return strings.FieldsFunc(string(out), func(r rune) bool { return r == 0 }), nil
+}
+
+// graph has the packages of all modules, and the released programs, by folder.
+type graph map[string]*node
+
+type node struct {
+	isCommand            bool
+	imports, testImports []string // patterns of folders
+}
+
+// readGraph reads the imports from the files themselves. Unlike go list, that covers every system and build tag.
+func readGraph(tree fs.FS, files []string) (graph, error) {
+	g := graph{}
+	for _, file := range files {
+		dir := path.Dir(file)
+		isProgram, _ := path.Match(releasesDir+"/*/programs/*", dir)
+		if path.Ext(file) != ".go" || strings.HasPrefix(dir, "bench/peers/") || strings.Contains("/"+file, "/testdata/") && !isProgram {
+			continue
+		}
+		source, err := fs.ReadFile(tree, file)
+		if errors.Is(err, fs.ErrNotExist) { // deleted, but not from the index
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, source, parser.ImportsOnly)
+		if err != nil {
+			return nil, err
+		}
+		if g[dir] == nil {
+			g[dir] = &node{testImports: slices.Clone(alsoBuilds[dir])}
+		}
+		g[dir].isCommand = g[dir].isCommand || parsed.Name.Name == "main"
+		imports := &g[dir].imports
+		if strings.HasSuffix(file, "_test.go") {
+			imports = &g[dir].testImports
+		}
+		for _, spec := range parsed.Imports {
+			imported, _ := strconv.Unquote(spec.Path.Value)
+			if rest, ok := strings.CutPrefix(imported+"/", mainModule+"/"); ok {
+				*imports = append(*imports, path.Clean(rest))
+			}
+		}
+	}
+	return g, nil
+}
+
+// affected returns the packages whose code or tests may behave differently after a change to these files.
+func (g graph) affected(changed []string) []string {
+	code, tests := map[string]bool{}, map[string]bool{}
+	markBelow := func(top string) {
+		for dir := range g {
+			if top == "." || strings.HasPrefix(dir+"/", top+"/") {
+				code[dir] = true
+			}
+		}
+	}
+	for _, file := range changed {
+		owner := path.Dir(file)
+		for g[owner] == nil && owner != "." {
+			owner = path.Dir(owner)
+		}
+		switch name := path.Base(file); {
+		case strings.HasPrefix(file, ".ci/"), strings.HasPrefix(file, releasesDir+"/"):
+			markBelow(".")
+		case slices.Contains([]string{"go.mod", "go.sum", "go.work", "go.work.sum"}, name):
+			markBelow(path.Dir(file))
+			code[owner] = true
+		case strings.HasPrefix(file, "docs/"), strings.Contains(file, "testdata/faults/"):
+		case path.Ext(name) == ".md" && !strings.Contains(file, "testdata/"):
+			code[owner] = code[owner] || g[owner] != nil && g[owner].isCommand // tests run the commands in its README
+		case strings.HasSuffix(name, "_test.go"):
+			tests[owner] = true
+		default: // testdata too, since importers read each other's
+			code[owner] = true
+		}
+	}
+	maps.DeleteFunc(code, func(_ string, isChanged bool) bool { return !isChanged })
+	hasChanged := func(pattern string) bool {
+		for dir := range code {
+			if ok, _ := path.Match(pattern, dir); ok {
+				return true
+			}
+		}
+		return false
+	}
+	for before := -1; before != len(code); {
+		before = len(code)
+		for dir, n := range g {
+			if slices.ContainsFunc(n.imports, hasChanged) {
+				code[dir] = true
+			}
+		}
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(g)), func(dir string) bool {
+		return !code[dir] && !tests[dir] && !slices.ContainsFunc(g[dir].testImports, hasChanged)
+	})
+}

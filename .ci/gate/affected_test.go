@@ -1,0 +1,74 @@
+package main
+
+import (
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+)
+
+func TestAffected(t *testing.T) {
+	tree := fstest.MapFS{}
+	for file, imported := range map[string]string{
+		"root.go":               "",
+		"low/low.go":            ".",
+		"mid/mid_darwin.go":     "low",
+		"top/top.go":            "mid",
+		"top/testdata/gen.go":   "alone",
+		"tested/tested_test.go": "low",
+		"tested/tested.go":      "",
+		"user/user.go":          "tested",
+		"alone/alone.go":        "",
+		"examples/kv/main.go":   "",
+		"testdata/released/d18717c/programs/tools/main.go": "",
+	} {
+		source := "package " + strings.TrimSuffix(path.Base(file), ".go")
+		if imported != "" {
+			source += `; import "` + path.Join(mainModule, imported) + `"`
+		}
+		tree[file] = &fstest.MapFile{Data: []byte(source)}
+	}
+	g, err := readGraph(tree, append(slices.Collect(maps.Keys(tree)), "deleted/deleted.go"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	const tools = "testdata/released/d18717c/programs/tools"
+	const all = ". alone examples/kv low mid " + tools + " tested top user"
+	for changed, want := range map[string]string{
+		"":                                 "",
+		"alone/alone.go":                   "alone",
+		"low/low.go":                       "low mid tested top",
+		"root.go":                          ". low mid tested top",
+		"mid/mid_test.go":                  "mid",
+		"mid/page/index.html":              "mid top",
+		"mid/testdata/README.md":           "mid top",
+		"mid/testdata/faults/a.patch":      "",
+		"mid/go.mod":                       "mid top",
+		"mid/DESIGN.md README.md":          "",
+		"docs/parts.svg":                   "",
+		"top/top.go top/DESIGN.md":         "top",
+		"examples/kv/README.md":            "examples/kv " + tools,
+		"go.sum":                           all,
+		".ci/run":                          all,
+		"testdata/released/d18717c/run.sh": all,
+	} {
+		if got := strings.Join(g.affected(strings.Fields(changed)), " "); got != want {
+			t.Errorf("%q affects %q, want %q", changed, got, want)
+		}
+	}
+}
+
+func TestAlsoBuildsNamesFolders(t *testing.T) {
+	tree := os.DirFS("../..")
+	for dir, patterns := range alsoBuilds {
+		for _, pattern := range append([]string{dir}, patterns...) {
+			if files, _ := fs.Glob(tree, pattern+"/*.go"); len(files) == 0 {
+				t.Errorf("there is no package %s", pattern)
+			}
+		}
+	}
+}

@@ -1,0 +1,159 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"go/importer"
+	"go/token"
+	"go/types"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+const (
+	mainModule  = "github.com/clusterparts/clusterparts"
+	releasesDir = "testdata/released"
+)
+
+// userModules are the folders of the modules that users fetch.
+var userModules = []string{".", "prom", "raftstore/etcdapi"}
+
+// checkAPI prints each change that would break a program written against a release, and fails if there is one.
+func checkAPI(out io.Writer) error {
+	releases, err := readReleases()
+	if err != nil {
+		return err
+	}
+	current, err := loadPublicPackages()
+	if err != nil {
+		return err
+	}
+	broken := 0
+	for _, name := range slices.Sorted(maps.Keys(releases)) {
+		for _, old := range releases[name] {
+			changes := []string{"the package is removed"}
+			if now := current[old.Path()]; now != nil {
+				changes = incompatibleChanges(old, now.types, now.world)
+			}
+			for _, change := range changes {
+				fmt.Fprintf(out, "%s: %s: %s\n", name, old.Path(), change)
+			}
+			broken += len(changes)
+		}
+		fmt.Fprintf(out, "%s: %d packages compared\n", name, len(releases[name]))
+	}
+	if paths := unpinned(current, releases); len(paths) > 0 {
+		fmt.Fprintln(out, "in no release yet:", strings.Join(paths, " "))
+	}
+	if broken > 0 {
+		return fmt.Errorf("%d incompatible changes", broken)
+	}
+	return nil
+}
+
+// pinAPI adds the API of the packages in dirs to a release. It overwrites nothing.
+func pinAPI(out io.Writer, release string, dirs []string) error {
+	releases, err := readReleases()
+	if err != nil {
+		return err
+	}
+	current, err := loadPublicPackages()
+	if err != nil {
+		return err
+	}
+	var paths []string
+	for _, dir := range dirs {
+		paths = append(paths, filepath.ToSlash(filepath.Join(mainModule, dir)))
+	}
+	if len(dirs) == 0 {
+		paths = unpinned(current, releases)
+	}
+	files := map[string][]byte{}
+	for _, path := range paths {
+		if current[path] == nil {
+			return fmt.Errorf("%s is no package that users can import", path)
+		}
+		name := "root"
+		if dir, ok := strings.CutPrefix(path, mainModule+"/"); ok {
+			name = strings.ReplaceAll(dir, "/", "_")
+		}
+		file := filepath.Join(releasesDir, release, "api", name+".export.gz")
+		if _, err := os.Stat(file); err == nil {
+			return fmt.Errorf("%s exists, and a release never changes", file)
+		}
+		if files[file], err = encodeExport(current[path].fset, current[path].types); err != nil {
+			return err
+		}
+	}
+	for _, file := range slices.Sorted(maps.Keys(files)) {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, files[file], 0o644)); err != nil {
+			return err
+		}
+		fmt.Fprintln(out, file)
+	}
+	return nil
+}
+
+func unpinned(current map[string]*publicPackage, releases map[string][]*types.Package) []string {
+	rest := maps.Clone(current)
+	maps.DeleteFunc(rest, func(_ string, p *publicPackage) bool {
+		return !slices.ContainsFunc(p.types.Scope().Names(), token.IsExported)
+	})
+	for _, release := range releases {
+		for _, p := range release {
+			delete(rest, p.Path())
+		}
+	}
+	return slices.Sorted(maps.Keys(rest))
+}
+
+// isPublic reports whether an import path is part of the promise.
+func isPublic(path string) bool {
+	return !strings.Contains(path+"/", "/internal/") && !strings.HasPrefix(path, mainModule+"/examples/")
+}
+
+// publicPackage is a package that users can import, as it is on linux/amd64.
+type publicPackage struct {
+	types *types.Package
+	fset  *token.FileSet
+	world map[string]*types.Package // its module's public packages and all that they import, by path
+}
+
+// loadPublicPackages compiles the public packages, and returns them by import path.
+func loadPublicPackages() (map[string]*publicPackage, error) {
+	public := map[string]*publicPackage{}
+	for _, dir := range userModules {
+		all, err := goList(dir, "./...")
+		if err != nil {
+			return nil, err
+		}
+		var paths []string
+		for _, p := range all {
+			if p.Name != "main" && len(p.GoFiles) > 0 && isPublic(p.ImportPath) {
+				paths = append(paths, p.ImportPath)
+			}
+		}
+		if all, err = goList(dir, append([]string{"-export", "-deps"}, paths...)...); err != nil {
+			return nil, err
+		}
+		exports := map[string]string{}
+		for _, p := range all {
+			exports[p.ImportPath] = p.Export
+		}
+		fset, world := token.NewFileSet(), map[string]*types.Package{}
+		compiled := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
+		for path := range exports {
+			if world[path], err = compiled.Import(path); err != nil {
+				return nil, err
+			}
+		}
+		for _, path := range paths {
+			public[path] = &publicPackage{world[path], fset, world}
+		}
+	}
+	return public, nil
+}

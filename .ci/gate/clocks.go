@@ -1,0 +1,138 @@
+package main
+
+import (
+	"fmt"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"io"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var (
+	testName = regexp.MustCompile(`^(Test|Fuzz|Example)([^a-z]|$)`)
+
+	// No bubble holds the kernel or another process.
+	outsideBubbles = regexp.MustCompile(`^(nstest\.\w+|netns\.\w+|exec\.Command\w*|net\.(Listen|Dial)\w*|httptest\.New\w*Server)$`)
+
+	// What reads a clock or starts something that does. All that runs in this project is made by a function called Open.
+	usesClock = regexp.MustCompile(`^(time\.(Now|Since|Until|Sleep|After|AfterFunc|Tick|NewTimer|NewTicker)|context\.With(Timeout|Deadline)\w*|` +
+		`\w+test\.\w+|\w*\.?(Open|Local|Listen|Dial|Run|Follow)\w*)$`)
+	usesNoClock = regexp.MustCompile(`^(os\.Open\w*|(t|b|f)\.Run|\.Run|(fs|io)test\.\w+)$`)
+)
+
+// printClocks prints three words for a package: a pattern for the tests that cannot depend on the load of the machine, the number
+// of the others, and whether any test has a bubble of testing/synctest. It prints nothing for a package without tests.
+func printClocks(out io.Writer, dir fs.FS) error {
+	p, err := readTests(dir)
+	if err != nil || len(p.tests) == 0 {
+		return err
+	}
+	independent := slices.DeleteFunc(slices.Clone(p.tests), p.mayUseRealClock)
+	fmt.Fprintf(out, "^(%s)$ %d %t\n", strings.Join(independent, "|"), len(p.tests)-len(independent), p.hasBubbles)
+	return nil
+}
+
+// testPackage is what the declarations in a package's test files refer to. It knows names only, not types.
+type testPackage struct {
+	tests      []string
+	isCommand  bool
+	hasBubbles bool
+	references map[string][]string // "name" or ".method", to those and to "qualifier.name"
+}
+
+func readTests(dir fs.FS) (*testPackage, error) {
+	p := &testPackage{references: map[string][]string{}}
+	files, err := fs.Glob(dir, "*_test.go")
+	if err != nil {
+		return nil, err
+	}
+	for _, file := range files {
+		source, err := fs.ReadFile(dir, file)
+		if err != nil {
+			return nil, err
+		}
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, source, parser.SkipObjectResolution)
+		if err != nil {
+			return nil, err
+		}
+		p.isCommand = p.isCommand || strings.TrimSuffix(parsed.Name.Name, "_test") == "main"
+		for _, decl := range parsed.Decls {
+			p.addDeclaration(decl)
+		}
+	}
+	slices.Sort(p.tests)
+	p.tests = slices.Compact(p.tests)
+	return p, nil
+}
+
+func (p *testPackage) addDeclaration(decl ast.Decl) {
+	switch decl := decl.(type) {
+	case *ast.FuncDecl:
+		name := decl.Name.Name
+		if decl.Recv != nil {
+			name = "." + name
+		} else if testName.MatchString(name) && name != "TestMain" {
+			p.tests = append(p.tests, name)
+		}
+		p.addReferences(name, decl)
+	case *ast.GenDecl:
+		for _, spec := range decl.Specs {
+			if value, ok := spec.(*ast.ValueSpec); ok {
+				for _, name := range value.Names {
+					p.addReferences(name.Name, value)
+				}
+			}
+		}
+	}
+}
+
+func (p *testPackage) addReferences(from string, n ast.Node) {
+	ast.Inspect(n, func(n ast.Node) bool {
+		switch n := n.(type) {
+		case *ast.Ident:
+			p.references[from] = append(p.references[from], n.Name)
+		case *ast.SelectorExpr:
+			p.references[from] = append(p.references[from], "."+n.Sel.Name)
+			if qualifier, ok := n.X.(*ast.Ident); ok {
+				p.references[from] = append(p.references[from], qualifier.Name+"."+n.Sel.Name)
+				p.hasBubbles = p.hasBubbles || qualifier.Name == "synctest" || qualifier.Name == "watchtest"
+			} else {
+				p.addReferences(from, n.X)
+			}
+			return false
+		}
+		return true
+	})
+}
+
+// mayUseRealClock is false for a test that stays in bubbles, and for one that only computes.
+func (p *testPackage) mayUseRealClock(test string) bool {
+	// Methods of different types share names. So a bubble counts only if functions lead to it, and a clock if anything does.
+	all, direct := p.reachable(test, true), p.reachable(test, false)
+	if direct["synctest.Test"] {
+		all = direct
+	}
+	for name := range all {
+		if outsideBubbles.MatchString(name) || !direct["synctest.Test"] && usesClock.MatchString(name) && !usesNoClock.MatchString(name) {
+			return true
+		}
+	}
+	return p.isCommand && !direct["synctest.Test"] // its tests run the program
+}
+
+func (p *testPackage) reachable(from string, throughMethods bool) map[string]bool {
+	seen := map[string]bool{from: true}
+	for queue := []string{from}; len(queue) > 0; queue = queue[1:] {
+		for _, name := range p.references[queue[0]] {
+			if !seen[name] && (throughMethods || name[0] != '.') {
+				seen[name] = true
+				queue = append(queue, name)
+			}
+		}
+	}
+	return seen
+}

@@ -1,0 +1,43 @@
+package main
+
+import (
+	"strings"
+	"testing"
+	"testing/fstest"
+)
+
+func TestClocks(t *testing.T) {
+	const shared = `
+		func inBubble(t *testing.T, f func()) { synctest.Test(t, f) }
+		func (w *world) wait() { time.Sleep(time.Second) }
+		func (w *world) simulate() { inBubble(w.t, nil) }
+		var start = func() { part.Open(part.Config{}) }
+		func TestMain(m *testing.M) { nstest.Main(m) }
+		func Testify() {}
+		`
+	const independent, realClock = "^(TestX)$ 0 true\n", "^()$ 1 true\n"
+	for body, want := range map[string]string{
+		`t.Run("a", func(t *testing.T) { os.Open("f") })`: independent,
+		"inBubble(t, func() { start(); w.wait() })":       independent,
+		"time.Sleep(1)":                   realClock,
+		"newWorld().wait()":               realClock,
+		"start()":                         realClock,
+		"Open(Config{})":                  realClock,
+		"raftstoretest.New(t)":            realClock,
+		"w.simulate(); w.wait()":          realClock,
+		"inBubble(t, nil); nstest.New(t)": realClock,
+	} {
+		expectClocks(t, "package p"+shared+"func TestX(t *testing.T) { "+body+" }", want)
+	}
+	expectClocks(t, "package main; func TestX(t *testing.T) {}", "^()$ 1 false\n")
+	expectClocks(t, "package p; func Example() {}; func FuzzX(f *testing.F) {}", "^(Example|FuzzX)$ 0 false\n")
+	expectClocks(t, "package p", "")
+}
+
+func expectClocks(t *testing.T, source, want string) {
+	t.Helper()
+	var got strings.Builder
+	if err := printClocks(&got, fstest.MapFS{"x_test.go": {Data: []byte(source)}}); err != nil || got.String() != want {
+		t.Errorf("got %q, %v, want %q for\n%s", &got, err, want, source)
+	}
+}

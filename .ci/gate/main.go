@@ -1,0 +1,47 @@
+// Command gate does the parts of .ci/run that are too much for a shell. It runs in the root of the repository.
+//
+//	gate api                        compares the exported API with that of each release in testdata/released
+//	gate pin RELEASE [PACKAGE...]   records the API of these packages, or of all that no release has yet
+//	gate affected [BASE]            lists the folders of the packages that the changes since a commit can affect, or all
+//	gate clocks DIR                 says which tests of a package may run beside others under the race detector
+//	gate report FILE                prints the output of go test -json as go test would, and adds the results to FILE
+//	gate summary FILE...            lists the skipped tests of such files and counts all; in CI, a missing tool is a failure
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+)
+
+func main() {
+	if err := run(os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "gate:", err)
+		os.Exit(1)
+	}
+}
+
+var errUsage = errors.New("usage: see `go doc -C .ci/gate`")
+
+func run(args []string) error {
+	if len(args) == 0 {
+		return errUsage
+	}
+	switch command, args := args[0], args[1:]; {
+	case command == "api" && len(args) == 0:
+		return checkAPI(os.Stdout)
+	case command == "pin" && len(args) >= 1:
+		return pinAPI(os.Stdout, args[0], args[1:])
+	case command == "affected" && len(args) == 0:
+		return printAffected(os.Stdout, "")
+	case command == "affected" && len(args) == 1:
+		return printAffected(os.Stdout, args[0])
+	case command == "clocks" && len(args) == 1:
+		return printClocks(os.Stdout, os.DirFS(args[0]))
+	case command == "report" && len(args) == 1:
+		return report(os.Stdout, os.Stdin, args[0])
+	case command == "summary":
+		return summarize(os.Stdout, args, os.Getenv("CI") != "")
+	}
+	return errUsage
+}
