@@ -3,7 +3,7 @@ module github.com/clusterparts/clusterparts/raftstore/etcdapi
 go 1.26.0
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261226035437-3de6a43c0598
+	github.com/clusterparts/clusterparts v0.0.0-20261226084627-d18717cd272c
 	go.etcd.io/etcd/api/v3 v3.7.3
 	google.golang.org/grpc v1.83.2
 	google.golang.org/protobuf v1.36.12
@@ -29,5 +29,3 @@ require (
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260803160001-6ac0973c030d // indirect
 	sigs.k8s.io/json v0.0.0-20260909141634-11ed52e25bc5 // indirect
 )
-
-replace github.com/clusterparts/clusterparts => ../..
