@@ -319,7 +319,7 @@ func (c *cluster) dump() string {
 
 func udpAddr(a netip.AddrPort) net.Addr { return net.UDPAddrFromAddrPort(a) }
 
-// forEachSeed runs f with scale.N(n) random seeds; -short sets n to 1.
+// forEachSeed runs f with scale.N(n) seeds; -short sets n to 1.
 func forEachSeed(t *testing.T, n int, f func(t *testing.T, seed uint64)) {
 	t.Helper()
 	if testing.Short() {

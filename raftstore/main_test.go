@@ -36,7 +36,7 @@ func fullOrQuick[T any](full, quick T) T {
 	return quick
 }
 
-// seeds yields n random seeds at scale 1, and one with -short.
+// seeds yields n seeds at scale 1, and one with -short.
 func seeds(t *testing.T, n int) iter.Seq[int] {
 	t.Helper()
 	all := scale.Seeds(t, n)
@@ -49,7 +49,7 @@ func seeds(t *testing.T, n int) iter.Seq[int] {
 	}
 }
 
-// firstSeed returns a random seed for a test that counts up from it until it has met its scenario.
+// firstSeed returns a seed for a test that counts up from it until it has met its scenario.
 func firstSeed(t *testing.T) int {
 	t.Helper()
 	return slices.Collect(seeds(t, 1))[0]

@@ -104,8 +104,9 @@ func TestStreamsAreCompleteAndInOrder(t *testing.T) {
 		sent := make([]byte, 300_000)
 		rand.NewChaCha8([32]byte{}).Read(sent)
 		go func() {
+			sizes := rand.New(rand.NewPCG(3, 0))
 			for b := sent; len(b) > 0; {
-				k := min(len(b), 1+rand.IntN(3000))
+				k := min(len(b), 1+sizes.IntN(3000))
 				if _, err := ca.Write(b[:k]); err != nil {
 					t.Error(err)
 				}

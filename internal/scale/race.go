@@ -14,13 +14,13 @@ func ForRace[T any](usual, raced T) T {
 }
 
 // RaceSample returns a function that reports whether to run the case with a given index. Under the race detector below scale 1
-// it selects every nth case, from an offset that is drawn like a seed; otherwise it selects all.
+// it selects every nth case, from an offset that depends on the first seed; otherwise it selects all.
 func RaceSample(t testing.TB, n int) func(index int) bool {
 	t.Helper()
 	if ForRace(1, n) == 1 {
 		return func(int) bool { return true }
 	}
-	seed := drawFirstSeed(t)
+	seed := firstSeed(t)
 	t.Logf("one case in %d; %s=%d repeats them", n, SeedEnv, seed)
 	return func(index int) bool { return uint64(index%n) == seed%uint64(n) }
 }

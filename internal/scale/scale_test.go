@@ -2,8 +2,10 @@ package scale
 
 import (
 	"math"
+	"os"
 	"slices"
 	"testing"
+	"testing/fstest"
 )
 
 func TestParse(t *testing.T) {
@@ -32,8 +34,27 @@ func TestTimes(t *testing.T) {
 
 func TestSeedsAreRepeatable(t *testing.T) {
 	t.Setenv(SeedEnv, "42")
-	if got, want := slices.Collect(Seeds(t, 1)), []uint64{42}; !slices.Equal(got, want) {
+	if got, want := slices.Collect(Seeds(t, 1))[:1], []uint64{42}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestPinnedSeedsComeFirst(t *testing.T) {
+	t.Chdir(t.TempDir())
+	pins := "# a comment\n" + t.Name() + " 77 # a fault\nTestPinned 78\n\n" + t.Name() + "/other 79\n"
+	if err := os.CopyFS(".", fstest.MapFS{pinsFile: {Data: []byte(pins)}}); err != nil {
+		t.Fatal(err)
+	}
+	for env, want := range map[string][]uint64{"": {77, defaultSeed}, "42": {42, 43}} {
+		t.Run("seed="+env, func(t *testing.T) {
+			t.Setenv(SeedEnv, env)
+			if got := slices.Collect(Seeds(t, int(2/Factor())+1))[:2]; !slices.Equal(got, want) {
+				t.Errorf("got %v, want %v", got, want)
+			}
+		})
+	}
+	if seeds, err := parsePins("TestX\n", "TestY"); err == nil {
+		t.Errorf("a line without a seed gives %v", seeds)
 	}
 }
 

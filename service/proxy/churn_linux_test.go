@@ -44,7 +44,7 @@ func TestKernelRandom(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r, have := rand.New(rand.NewPCG(5, uint64(os.Getpid()))), map[string]clusterparts.Service{}
+		r, have := rand.New(rand.NewPCG(5, slices.Collect(scale.Seeds(t, 1))[0])), map[string]clusterparts.Service{}
 		if err := p.Apply(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
@@ -61,6 +61,7 @@ func TestKernelRandom(t *testing.T) {
 		node := nstest.New(t).Router("node")
 		child := exec.Command(os.Args[0], "-test.run=^TestKernelRandom$")
 		child.Env = append(os.Environ(), fmt.Sprintf("PROXY_RANDOM=/proc/%d/fd/%s", os.Getpid(), node.Path()[strings.LastIndex(node.Path(), "/")+1:]))
+		child.Env = append(child.Env, fmt.Sprint(scale.SeedEnv, "=", seed))
 		child.Stderr = os.Stderr
 		out, err := child.StdoutPipe()
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,13 +22,25 @@ func addressOf(name string) string {
 	return net.IPv4(10, byte(h>>16), byte(h>>8), byte(h)).String()
 }
 
+// lockedSource lets the upstreams' goroutines draw from one seed.
+type lockedSource struct {
+	mu     sync.Mutex
+	source rand.Source
+}
+
+func (s *lockedSource) Uint64() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.source.Uint64()
+}
+
 // erratic answers correctly, or fails in a random way.
-func erratic(q query) {
-	truth := func() { q.answer(fmt.Sprintf("%s %d IN A %s", q.name(), 1+rand.IntN(20), addressOf(q.name()))) }
-	switch rand.IntN(12) {
+func erratic(rng *rand.Rand, q query) {
+	truth := func() { q.answer(fmt.Sprintf("%s %d IN A %s", q.name(), 1+rng.IntN(20), addressOf(q.name()))) }
+	switch rng.IntN(12) {
 	case 0: // no reply
 	case 1:
-		time.AfterFunc(rand.N(4*time.Second), truth)
+		time.AfterFunc(time.Duration(rng.Int64N(int64(4*time.Second))), truth)
 	case 2:
 		truth()
 		truth()
@@ -44,9 +57,9 @@ func erratic(q query) {
 		m.Question[0].Name = "x" + q.name()
 		q.send(pack(replyTo(m, mdns.RcodeSuccess, q.name()+" 60 IN A 203.0.113.66")))
 	case 6:
-		garbage := make([]byte, rand.IntN(100))
+		garbage := make([]byte, rng.IntN(100))
 		for i := range garbage {
-			garbage[i] = byte(rand.Uint32())
+			garbage[i] = byte(rng.Uint32())
 		}
 		q.send(garbage)
 		truth()
@@ -57,8 +70,9 @@ func erratic(q query) {
 
 // Whatever upstreams and the network do, each query gets one correct answer or a failure in time, and no flight is left.
 func TestErraticUpstreams(t *testing.T) {
-	for round := range scale.N(20) {
-		do := slices.Repeat([]func(query){erratic}, 1+round%3)
+	for round := range scale.Seeds(t, 20) {
+		rng := rand.New(&lockedSource{source: rand.NewPCG(round, 0)})
+		do := slices.Repeat([]func(query){func(q query) { erratic(rng, q) }}, int(1+round%3))
 		runTestbed(t, Config{RandomCase: round%2 == 0, MaxInFlight: 50, CacheBytes: 10_000}, do, func(w *testbed) {
 			w.net.SetLinks(memnet.Link{Latency: time.Millisecond, Jitter: 20 * time.Millisecond, Loss: 0.05, Duplicate: 0.05, Reorder: 0.1})
 			type asked struct {
@@ -67,9 +81,9 @@ func TestErraticUpstreams(t *testing.T) {
 			}
 			var all []asked
 			for range 1000 {
-				name := fmt.Sprintf("%d.example.org.", rand.IntN(100))
+				name := fmt.Sprintf("%d.example.org.", rng.IntN(100))
 				all = append(all, asked{name, w.ask(question(name, mdns.TypeA))})
-				time.Sleep(time.Duration(rand.ExpFloat64() * float64(50*time.Millisecond)))
+				time.Sleep(time.Duration(rng.ExpFloat64() * float64(50*time.Millisecond)))
 			}
 			time.Sleep(w.f.cfg.Timeout)
 			synctest.Wait()

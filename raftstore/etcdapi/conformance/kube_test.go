@@ -64,7 +64,7 @@ func (s *apiServer) isReady() bool {
 
 func TestKubeAPIServerOutlastsTheLeader(t *testing.T) {
 	if os.Getenv(toolsEnv) == "" {
-		t.Skip("it needs kube-apiserver: see " + toolsEnv)
+		t.Skip("only by night, since kube-apiserver takes many minutes to compile: see " + toolsEnv)
 	}
 	c := startProcessCluster(t)
 	s, kubectl := startAPIServer(t, c.endpoints...), filepath.Join(os.Getenv(toolsEnv), "kubectl")

@@ -84,8 +84,8 @@ func TestBackupCorruption(t *testing.T) {
 	refuse("missing", 0, slices.Concat(good[:head], two, good[head+2*(8+blockSize):]))
 	refuse("swapped", 0, slices.Concat(good[:head], two, one, good[head+2*(8+blockSize):]))
 	refuse("no blocks", 0, slices.Concat(good[:head], good[len(good)-16:]))
-	for range scale.N(300) {
-		i := rand.Intn(len(good))
+	for seed := range scale.Seeds(t, 300) {
+		i := rand.New(rand.NewSource(int64(seed))).Intn(len(good))
 		bad := slices.Clone(good)
 		bad[i] ^= 0x10
 		refuse("byte", i, bad)

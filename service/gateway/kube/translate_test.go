@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -335,8 +336,8 @@ func TestStatusHasTheJSONOfKubernetes(t *testing.T) {
 func TestOrderOfObjectsDoesNotMatter(t *testing.T) {
 	objects := decodeAll(everything())
 	want := translateEverything(t, objects)
-	for range 10 {
-		rand.Shuffle(len(objects), func(i, j int) { objects[i], objects[j] = objects[j], objects[i] })
+	for seed := range scale.Seeds(t, 100) {
+		rand.New(rand.NewPCG(seed, 0)).Shuffle(len(objects), func(i, j int) { objects[i], objects[j] = objects[j], objects[i] })
 		if got := translateEverything(t, objects); !reflect.DeepEqual(got, want) {
 			t.Fatalf("got\n%v\nwant\n%v", describe(got), describe(want))
 		}
