@@ -21,7 +21,7 @@ var (
 	// What reads a clock or starts something that does. All that runs in this project is made by a function called Open.
 	usesClock = regexp.MustCompile(`^(time\.(Now|Since|Until|Sleep|After|AfterFunc|Tick|NewTimer|NewTicker)|context\.With(Timeout|Deadline)\w*|` +
 		`\w+test\.\w+|\w*\.?(Open|Local|Listen|Dial|Run|Follow)\w*)$`)
-	usesNoClock = regexp.MustCompile(`^(os\.Open\w*|(t|b|f)\.Run|\.Run|(fs|io)test\.\w+)$`)
+	usesNoClock = regexp.MustCompile(`^((os)?\.Open\w*|[tbf]?\.Run|(fs|io)test\.\w+)$`)
 )
 
 // printClocks prints three words for a package: a pattern for the tests that cannot depend on the load of the machine, the number
