@@ -34,18 +34,18 @@ func CatchPanic(f func() error) (err error) {
 // Forever runs a loop until ctx ends. If the loop returns earlier or panics, Forever calls failed and starts it again, after a
 // wait that doubles from 20 ms to maxWait. A run that lasted longer than maxWait resets the wait.
 func Forever(ctx context.Context, maxWait time.Duration, loop func(context.Context) error, failed func(error)) {
-	const firstWait = 20 * time.Millisecond
-	for wait := firstWait; ; wait = min(2*wait, maxWait) {
+	backoff := Backoff{First: 20 * time.Millisecond, Max: maxWait}
+	for {
 		began := time.Now()
 		err := CatchPanic(func() error { return loop(ctx) })
 		if ctx.Err() != nil {
 			return
 		}
 		if time.Since(began) > maxWait {
-			wait = firstWait
+			backoff.Reset()
 		}
 		failed(cmp.Or(err, errReturned))
-		if !Sleep(ctx, wait) {
+		if !Sleep(ctx, backoff.Next()) {
 			return
 		}
 	}
