@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
 )
 
@@ -30,13 +32,6 @@ func newWorkQueue(cfg ReconcileConfig) *workQueue {
 	return &workQueue{cfg: cfg, wake: make(chan struct{}, 1), keys: map[string]*keyState{}}
 }
 
-func (q *workQueue) wakeDispatcher() {
-	select {
-	case q.wake <- struct{}{}:
-	default:
-	}
-}
-
 // markChanged makes a key due.
 func (q *workQueue) markChanged(key string, now time.Time) {
 	q.mu.Lock()
@@ -53,7 +48,7 @@ func (q *workQueue) markChanged(key string, now time.Time) {
 		at, _ := q.due.At(key)
 		q.due.Set(key, q.dueAfterChange(it, at, now))
 	}
-	q.wakeDispatcher()
+	chans.Signal(q.wake)
 }
 
 // dueAfterChange returns the new due time of a changed key that was due at at. That is now or, after a failure, MinBackoff from
@@ -120,16 +115,12 @@ func (q *workQueue) finishKey(key string, after time.Duration, err error, exists
 	}
 	it.working, it.dirty = false, false
 	q.due.Set(key, at)
-	q.wakeDispatcher()
+	chans.Signal(q.wake)
 }
 
 // backoffAfter returns the delay after a failure, given the number of earlier consecutive failures.
 func (q *workQueue) backoffAfter(failures int) time.Duration {
-	wait := q.cfg.MinBackoff
-	for i := 0; i < failures && wait < q.cfg.MaxBackoff; i++ {
-		wait *= 2
-	}
-	wait = min(wait, q.cfg.MaxBackoff)
+	wait := retry.Delay(q.cfg.MinBackoff, q.cfg.MaxBackoff, failures)
 	return wait - rand.N(wait/2+1)
 }
 

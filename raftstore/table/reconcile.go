@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -97,6 +97,10 @@ func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Conte
 	if f == nil {
 		return &clusterparts.FieldError{Object: "table.Reconcile", Path: "f", Reason: "is nil"}
 	}
+	return c.core.reconcile(ctx, f, cfg)
+}
+
+func (c *cacheCore) reconcile(ctx context.Context, f func(context.Context, string) (time.Duration, error), cfg ReconcileConfig) error {
 	run, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -109,7 +113,7 @@ func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Conte
 			case <-run.Done():
 			}
 		})
-		if err := c.WaitRevision(run, cfg.Held.Since()); err != nil {
+		if err := c.waitRevision(run, cfg.Held.Since()); err != nil {
 			return reconcileResult(ctx, run, err)
 		}
 	}
@@ -117,7 +121,7 @@ func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Conte
 	due := func(key string) { q.markChanged(key, time.Now()) }
 	for _, also := range cfg.Also {
 		wg.Go(func() {
-			err := catchPanic(func() error { return also(run, due) })
+			err := retry.CatchPanic(func() error { return also(run, due) })
 			if err == nil {
 				err = clusterparts.ErrWatchEnded
 			}
@@ -134,7 +138,7 @@ func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Conte
 					if err != nil && run.Err() == nil {
 						cfg.Logger.Warn("reconciling failed", "key", key, "error", err)
 					}
-					_, exists := c.Get(key)
+					_, exists := c.get(key)
 					q.finishKey(key, after, err, exists, time.Now())
 				case <-run.Done():
 					return
@@ -143,7 +147,7 @@ func Reconcile[T any](ctx context.Context, c *Cache[T], f func(ctx context.Conte
 		})
 	}
 	wg.Go(func() { q.dispatchKeys(run, work) })
-	for ev, err := range c.Watch(run) {
+	for ev, err := range c.feed.Watch(run) {
 		if err != nil {
 			return reconcileResult(ctx, run, err)
 		}
@@ -179,12 +183,10 @@ func reconcileResult(ctx, run context.Context, err error) error {
 
 // callReconciler calls f and converts a panic into an error.
 func callReconciler(ctx context.Context, f func(context.Context, string) (time.Duration, error), key string) (after time.Duration, err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			after, err = 0, fmt.Errorf("table: panic: %v\n%s", p, debug.Stack())
-		}
-	}()
-	return f(ctx, key)
+	if panicked := retry.CatchPanic(func() error { after, err = f(ctx, key); return nil }); panicked != nil {
+		return 0, fmt.Errorf("table: %w", panicked)
+	}
+	return after, err
 }
 
 // Mapped turns a watch of other objects into a source for [ReconcileConfig.Also]. keys maps an object to the keys that it

@@ -18,7 +18,7 @@ type unknownMember struct {
 
 // keepUnknownMembers returns updated with the members that stored has and known lacks. known is stored, decoded and encoded
 // again. Comparing documents instead of reflecting on T also serves types that have their own JSON methods.
-func (t *Table[T]) keepUnknownMembers(stored, known, updated []byte) ([]byte, error) {
+func (t *tableCore) keepUnknownMembers(stored, known, updated []byte) ([]byte, error) {
 	switch {
 	case bytes.Equal(known, updated):
 		return stored, nil
@@ -41,7 +41,7 @@ func (t *Table[T]) keepUnknownMembers(stored, known, updated []byte) ([]byte, er
 }
 
 // addIfIgnored adds members to tree, provided that T still reads it as want.
-func (t *Table[T]) addIfIgnored(tree, want any, members ...unknownMember) bool {
+func (t *tableCore) addIfIgnored(tree, want any, members ...unknownMember) bool {
 	for _, m := range members {
 		m.object[m.name] = m.value
 	}
@@ -55,13 +55,16 @@ func (t *Table[T]) addIfIgnored(tree, want any, members ...unknownMember) bool {
 }
 
 // knownPartOf returns what is left of a tree after a round trip through T, or nil if that fails.
-func (t *Table[T]) knownPartOf(tree any) any {
-	var v T
-	if b, err := json.Marshal(tree); err != nil || t.decodeValue(b, &v) != nil {
+func (t *tableCore) knownPartOf(tree any) any {
+	b, err := json.Marshal(tree)
+	if err != nil {
 		return nil
 	}
-	b, err := json.Marshal(v)
+	v, err := t.decodeValue(b)
 	if err != nil {
+		return nil
+	}
+	if b, err = t.values.encode(v); err != nil {
 		return nil
 	}
 	return parseJSONTree(b)

@@ -1,0 +1,348 @@
+package table
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// tableCore does the work of a [Table] of any T. Each value of type any is a *T.
+type tableCore struct {
+	store   Store
+	prefix  string
+	values  valueType
+	indexes []index
+	err     error // set if New's arguments were invalid
+
+	mu          sync.Mutex
+	undecodable map[string]raftstore.Revision // by revision, so that a read of an old version neither logs again nor clears it
+	refused     uint64
+}
+
+func (t *tableCore) init(s Store, prefix string, values valueType, indexes []index) {
+	t.store, t.prefix, t.values, t.indexes = s, prefix, values, indexes
+	t.undecodable = map[string]raftstore.Revision{}
+	errs := validation.FieldErrors{Object: "table.New"}
+	if !strings.HasSuffix(prefix, "/") {
+		errs.Addf("prefix", "is %q; must end in \"/\"", prefix)
+	}
+	names := map[string]bool{}
+	for i, ix := range indexes {
+		if ix.name == "" || names[ix.name] {
+			errs.Addf(fmt.Sprintf("indexes[%d].Name", i), "is %q; must be unique and not empty", ix.name)
+		}
+		if ix.keys == nil {
+			errs.Add(fmt.Sprintf("indexes[%d].Keys", i), "is required")
+		}
+		names[ix.name] = true
+	}
+	t.err = errs.Err()
+}
+
+func (t *tableCore) stats() Stats {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return Stats{Undecodable: len(t.undecodable), Refused: t.refused}
+}
+
+func (t *tableCore) warn(msg string, args ...any) {
+	if log := t.values.settings().logger; log != nil {
+		log.Warn(msg, args...)
+	}
+}
+
+func (t *tableCore) checkRowKey(key string) error {
+	if t.err == nil && key == "" {
+		return &clusterparts.FieldError{Object: "table " + t.prefix, Path: "key", Reason: "is empty"}
+	}
+	return t.err
+}
+
+func (t *tableCore) encodeValue(key string, v any) ([]byte, error) {
+	b, err := t.values.encode(v)
+	if err != nil {
+		return nil, fmt.Errorf("table: encoding %q: %w", t.prefix+key, err)
+	}
+	if s := t.values.settings(); s.encodes && !s.decodes { // a table that only writes; its readers have the decoder
+		return b, nil
+	}
+	if _, err := t.decodeValue(bytes.Clone(b)); err != nil { // a decoder may work in place
+		return nil, fmt.Errorf("%w: %q: %w", ErrUndecodable, t.prefix+key, err)
+	}
+	return b, nil
+}
+
+// decodeValue catches the decoder's panic, so that a value written by another program cannot crash this one.
+func (t *tableCore) decodeValue(b []byte) (v any, err error) {
+	err = retry.CatchPanic(func() (err error) { v, err = t.values.decode(b); return err })
+	return v, err
+}
+
+// decodeRow converts a stored key to a row. Its error is a *DecodeError.
+func (t *tableCore) decodeRow(kv raftstore.KV) (Row[any], error) {
+	v, err := t.decodeValue(kv.Value)
+	if err != nil {
+		err = &DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
+	}
+	t.recordDecodeResult(kv.Key, kv.Mod, err)
+	if err != nil {
+		return Row[any]{}, err
+	}
+	return Row[any]{Key: strings.TrimPrefix(kv.Key, t.prefix), Value: v, Revision: kv.Mod}, nil
+}
+
+// indexValuesOf returns the strings under which ix indexes a row.
+func (t *tableCore) indexValuesOf(ix index, row Row[any]) (keys []string) {
+	err := retry.CatchPanic(func() error { keys = slices.Clone(ix.keys.of(row.Value)); return nil })
+	if err != nil {
+		t.warn("index function panicked; the row is not indexed", "index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
+	}
+	return keys
+}
+
+// recordDecodeResult tracks undecodable values and logs each version once.
+func (t *tableCore) recordDecodeResult(key string, rev raftstore.Revision, err error) {
+	t.mu.Lock()
+	had, was := t.undecodable[key]
+	fresh := err != nil && (!was || rev > had)
+	switch {
+	case fresh:
+		t.undecodable[key] = rev
+		t.refused++
+	case err == nil && was && rev >= had:
+		delete(t.undecodable, key)
+	}
+	t.mu.Unlock()
+	if fresh {
+		t.warn("value does not decode and was left out", "key", key, "revision", rev, "error", err)
+	}
+}
+
+func (t *tableCore) get(ctx context.Context, key string, opts []raftstore.ReadOption) (Row[any], error) {
+	if err := t.checkRowKey(key); err != nil {
+		return Row[any]{}, err
+	}
+	kv, err := t.store.Get(ctx, t.prefix+key, opts...)
+	if err != nil {
+		return Row[any]{}, err
+	}
+	return t.decodeRow(kv)
+}
+
+func (t *tableCore) getTx(tx *raftstore.Tx, key string) (Row[any], error) {
+	if err := t.checkRowKey(key); err != nil {
+		return Row[any]{}, err
+	}
+	kv, err := tx.Get(t.prefix + key)
+	if err != nil {
+		return Row[any]{}, err
+	}
+	return t.decodeRow(kv)
+}
+
+// admitWrite calls Admit, if it is set, with the stored value. v is nil for a deletion.
+func (t *tableCore) admitWrite(tx *raftstore.Tx, key string, v any) error {
+	if !t.values.settings().admits {
+		return nil
+	}
+	var old Row[any]
+	switch kv, err := tx.Get(t.prefix + key); {
+	case err == nil:
+		old, _ = t.decodeRow(kv) // a value that does not decode counts as none
+	case !errors.Is(err, raftstore.ErrNotFound):
+		return err
+	}
+	return t.values.admit(tx, key, old.Value, v)
+}
+
+func (t *tableCore) put(ctx context.Context, key string, v any, opts []raftstore.WriteOption) (raftstore.Revision, error) {
+	if err := t.checkRowKey(key); err != nil {
+		return 0, err
+	}
+	if t.values.settings().admits { // Admit may change the value, so each attempt gets a copy
+		return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.putTx(tx, key, t.values.copy(v), opts) })
+	}
+	b, err := t.encodeValue(key, v)
+	if err != nil {
+		return 0, err
+	}
+	return t.store.Put(ctx, t.prefix+key, b, opts...)
+}
+
+func (t *tableCore) putTx(tx *raftstore.Tx, key string, v any, opts []raftstore.WriteOption) error {
+	if err := t.checkRowKey(key); err != nil {
+		return err
+	}
+	if err := t.admitWrite(tx, key, v); err != nil {
+		return err
+	}
+	b, err := t.encodeValue(key, v)
+	if err == nil {
+		tx.Put(t.prefix+key, b, opts...)
+	}
+	return err
+}
+
+// update is [Table.Update]. f is a func(*T) error.
+func (t *tableCore) update(ctx context.Context, key string, f any, opts []raftstore.WriteOption) (raftstore.Revision, error) {
+	if err := t.checkRowKey(key); err != nil {
+		return 0, err
+	}
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.updateTx(tx, key, f, opts) })
+}
+
+func (t *tableCore) updateTx(tx *raftstore.Tx, key string, f any, opts []raftstore.WriteOption) error {
+	if err := t.checkRowKey(key); err != nil {
+		return err
+	}
+	kv, err := tx.Get(t.prefix + key)
+	if err != nil {
+		return err
+	}
+	b, err := t.modifyValue(kv, func(v any) error {
+		if err := t.values.modify(v, f); err != nil {
+			return err
+		}
+		return t.admitWrite(tx, key, v)
+	})
+	if err == nil && (len(opts) > 0 || !bytes.Equal(b, kv.Value)) {
+		tx.Put(t.prefix+key, b, append([]raftstore.WriteOption{raftstore.OnLease(kv.Lease)}, opts...)...)
+	}
+	return err
+}
+
+// modifyValue returns what a stored value becomes through f.
+func (t *tableCore) modifyValue(kv raftstore.KV, f func(any) error) ([]byte, error) {
+	row, err := t.decodeRow(kv)
+	if err != nil {
+		return nil, err
+	}
+	var known []byte
+	if !t.values.settings().encodes {
+		if known, err = t.values.encode(row.Value); err != nil {
+			return nil, fmt.Errorf("table: encoding %q: %w", kv.Key, err)
+		}
+	}
+	if err := f(row.Value); err != nil {
+		return nil, err
+	}
+	updated, err := t.encodeValue(row.Key, row.Value)
+	if err != nil || known == nil {
+		return updated, err
+	}
+	return t.keepUnknownMembers(kv.Value, known, updated)
+}
+
+func (t *tableCore) delete(ctx context.Context, key string, opts []raftstore.WriteOption) (raftstore.Revision, error) {
+	if err := t.checkRowKey(key); err != nil {
+		return 0, err
+	}
+	if !t.values.settings().admits {
+		return t.store.Delete(ctx, t.prefix+key, opts...)
+	}
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		if err := t.admitWrite(tx, key, nil); err != nil {
+			return err
+		}
+		tx.DeleteIf(t.prefix+key, opts...)
+		return nil
+	})
+}
+
+func (t *tableCore) deleteTx(tx *raftstore.Tx, key string) error {
+	err := t.checkRowKey(key)
+	if err == nil {
+		err = t.admitWrite(tx, key, nil)
+	}
+	if err == nil {
+		tx.Delete(t.prefix + key)
+	}
+	return err
+}
+
+//go:noinline
+func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption) iter.Seq2[Row[any], error] {
+	return func(yield func(Row[any], error) bool) {
+		if t.err != nil {
+			yield(Row[any]{}, t.err)
+			return
+		}
+		for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
+			if err != nil {
+				yield(Row[any]{}, err)
+				return
+			}
+			row, err := t.decodeRow(kv)
+			if err == nil && !yield(row, nil) {
+				return
+			}
+		}
+	}
+}
+
+//go:noinline
+func (t *tableCore) watch(ctx context.Context, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[any], error] {
+	return func(yield func(clusterparts.Event[any], error) bool) { t.yieldEvents(ctx, opts, yield) }
+}
+
+func (t *tableCore) yieldEvents(ctx context.Context, opts []raftstore.WatchOption, yield func(clusterparts.Event[any], error) bool) {
+	if t.err != nil {
+		yield(clusterparts.Event[any]{}, t.err)
+		return
+	}
+	good := map[string]Row[any]{}
+	var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
+	for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
+		if err != nil {
+			yield(clusterparts.Event[any]{}, err)
+			return
+		}
+		out := clusterparts.Event[any]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, t.prefix), Revision: ev.Revision}
+		switch ev.Op {
+		case clusterparts.Put:
+			row, err := t.decodeRow(ev.Value)
+			if err != nil {
+				// A new snapshot must have the last good value, or it would be dropped at Synced.
+				last, had := good[out.Key]
+				if !had || seen == nil {
+					continue
+				}
+				row = last
+			}
+			good[out.Key] = row
+			out.Value, out.Revision = row.Value, row.Revision
+			if seen != nil {
+				seen[out.Key] = true
+			}
+		case clusterparts.Delete:
+			t.recordDecodeResult(ev.Key, ev.Revision, nil)
+			delete(seen, out.Key)
+			if _, had := good[out.Key]; !had {
+				continue // it never decoded
+			}
+			delete(good, out.Key)
+		case clusterparts.Reset:
+			seen = map[string]bool{}
+		case clusterparts.Synced:
+			for key := range good {
+				if seen != nil && !seen[key] {
+					delete(good, key)
+				}
+			}
+			seen = nil
+		}
+		if !yield(out, nil) {
+			return
+		}
+	}
+}

@@ -1,0 +1,115 @@
+package table
+
+import (
+	"encoding/json"
+	"iter"
+	"log/slog"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Go compiles the methods of Table[T] and Cache[T] again in each package that can reach the type, also through private fields.
+// So they only convert between T and any, and this file is all that depends on T. A function that returns a closure is not
+// inlined, because each caller would get a copy of the closure.
+
+// valueType is what a tableCore needs to know of its T and its Table. Each value is a *T.
+type valueType interface {
+	settings() settings
+	encode(v any) ([]byte, error)
+	decode(b []byte) (any, error)
+	copy(v any) any
+	modify(v, f any) error                                // f is a func(*T) error
+	admit(tx *raftstore.Tx, key string, old, v any) error // old and v may be nil
+}
+
+// settings describes a Table's exported fields, which its user sets after New.
+type settings struct {
+	logger                   *slog.Logger
+	encodes, decodes, admits bool // Codec.Encode, Codec.Decode and Admit are set
+}
+
+type valuesOf[T any] struct{ t *Table[T] }
+
+func (o valuesOf[T]) settings() settings {
+	return settings{o.t.Logger, o.t.Codec.Encode != nil, o.t.Codec.Decode != nil, o.t.Admit != nil}
+}
+
+func (o valuesOf[T]) encode(v any) ([]byte, error) {
+	if o.t.Codec.Encode == nil {
+		return json.Marshal(*v.(*T)) // through the pointer, the methods of *T would change the stored form
+	}
+	return o.t.Codec.Encode(*v.(*T))
+}
+
+func (o valuesOf[T]) decode(b []byte) (any, error) {
+	v := new(T)
+	if o.t.Codec.Decode == nil {
+		return v, json.Unmarshal(b, v)
+	}
+	return v, o.t.Codec.Decode(b, v)
+}
+
+func (valuesOf[T]) copy(v any) any { return new(*v.(*T)) }
+
+func (valuesOf[T]) modify(v, f any) error { return f.(func(*T) error)(v.(*T)) }
+
+func (o valuesOf[T]) admit(tx *raftstore.Tx, key string, old, v any) error {
+	before, _ := old.(*T)
+	after, _ := v.(*T)
+	return o.t.Admit(tx, key, before, after)
+}
+
+// index is an [Index] of any T.
+type index struct {
+	name string
+	keys interface{ of(v any) []string }
+}
+
+type indexKeys[T any] func(T) []string
+
+func (f indexKeys[T]) of(v any) []string { return f(*v.(*T)) }
+
+// typedRow returns the zero T for a row without a value.
+func typedRow[T any](r Row[any]) (row Row[T]) {
+	row.Key, row.Revision = r.Key, r.Revision
+	if v, ok := r.Value.(*T); ok {
+		row.Value = *v
+	}
+	return row
+}
+
+func typedResult[T any](r Row[any], err error) (Row[T], error) { return typedRow[T](r), err }
+
+// typedEntries returns nil for nil.
+func typedEntries[T any](entries []*entry) []Row[T] {
+	if entries == nil {
+		return nil
+	}
+	rows := make([]Row[T], len(entries))
+	for i, e := range entries {
+		row := &rows[i]
+		row.Key, row.Value, row.Revision = e.Key, *e.Value.(*T), e.Revision
+	}
+	return rows
+}
+
+//go:noinline
+func typedRows[T any](rows iter.Seq2[Row[any], error]) iter.Seq2[Row[T], error] {
+	return func(yield func(Row[T], error) bool) {
+		rows(func(r Row[any], err error) bool { return yield(typedRow[T](r), err) })
+	}
+}
+
+//go:noinline
+func typedEvents[T any](events iter.Seq2[clusterparts.Event[any], error]) iter.Seq2[clusterparts.Event[T], error] {
+	return func(yield func(clusterparts.Event[T], error) bool) {
+		events(func(ev clusterparts.Event[any], err error) bool {
+			out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
+			if v, ok := ev.Value.(*T); ok {
+				out.Value = *v
+			}
+			return yield(out, err)
+		})
+	}
+}
