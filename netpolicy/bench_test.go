@@ -82,14 +82,14 @@ func BenchmarkLabelChange(b *testing.B) {
 	}
 	must(b, tr.Sync(1))
 	tables := newElementIndex(rules.Target{})
-	tables.advanceTo(tr.Policies().state)
+	tables.advanceTo(*snapshotOf(tr.Policies()))
 	i, elements := 0, 0
 	for b.Loop() {
 		i++
 		p := w.Pods[i%10000]
 		p.Labels = clusterparts.Labels{"app": fmt.Sprint("a", (i/100+i/10000+1)%100)}
 		must(b, tr.SetPod(p))
-		for _, d := range tables.advanceTo(tr.Policies().state) {
+		for _, d := range tables.advanceTo(*snapshotOf(tr.Policies())) {
 			elements += len(d.Add) + len(d.Del)
 		}
 	}

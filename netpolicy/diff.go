@@ -32,15 +32,8 @@ type Flows struct {
 // Pods that the policies cannot distinguish count as one. The cost is quadratic in the number of distinct pods, at one bit
 // per pair.
 func Diff(old, now *Policies) (opened, closed []Flows) {
-	_, opened, closed = diffSnapshots(old.snapshotOrNil(), now.snapshotOrNil())
+	_, opened, closed = diffSnapshots(snapshotOf(old), snapshotOf(now))
 	return opened, closed
-}
-
-func (p *Policies) snapshotOrNil() *snapshot {
-	if p == nil {
-		return nil
-	}
-	return &p.state
 }
 
 const otherProtocols clusterparts.Protocol = "other"

@@ -20,7 +20,7 @@ func (x testEnd) address(p *Policies, v6 bool) (netip.Addr, bool) {
 	if x.pod == "" {
 		return x.addr, p.podKeyAt(x.addr) == "" && x.addr.Is6() == v6
 	}
-	pod, _ := p.state.podByKey(x.pod)
+	pod, _ := snapshotOf(p).podByKey(x.pod)
 	for _, a := range pod.Addrs {
 		if a.Is6() == v6 && p.podKeyAt(a) == x.pod {
 			return a, true
@@ -93,7 +93,7 @@ func TestDiffAgainstAllowed(t *testing.T) {
 				for _, n := range []string{"n1", "n2", "n3"} {
 					key := n + "/" + g.pod(i).Name
 					if x := (testEnd{pod: key}); p != nil && !slices.Contains(ends, x) {
-						if _, there := p.state.podByKey(key); there {
+						if _, there := snapshotOf(p).podByKey(key); there {
 							ends = append(ends, x)
 						}
 					}

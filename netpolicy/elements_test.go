@@ -27,8 +27,8 @@ func TestNamedPortOfLaterPod(t *testing.T) {
 	later.Ports = []clusterparts.PodPort{{Name: "web", Port: 8080}}
 	after := before.withOverlay([]clusterparts.Pod{later}, nil)
 	index, have, want := newElementIndex(rules.Target{}), kernelSets{}, kernelSets{}
-	must(t, have.apply(index.advanceTo(before.state)), have.apply(index.advanceTo(after.state)))
-	must(t, want.apply(newElementIndex(rules.Target{}).advanceTo(after.state)))
+	must(t, have.apply(index.advanceTo(*snapshotOf(before))), have.apply(index.advanceTo(*snapshotOf(after))))
+	must(t, want.apply(newElementIndex(rules.Target{}).advanceTo(*snapshotOf(after))))
 	if diff := have.diff(want); diff != "" {
 		t.Error(diff)
 	}

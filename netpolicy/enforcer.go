@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
@@ -116,7 +117,7 @@ type Enforcer struct {
 	ns          *os.File // the network namespace, as Denied may run on another thread; nil unless LogDenied
 
 	// Guarded by the table's lock, which is held while talking to the kernel.
-	elements     *elementIndex            // the last desired content; nil before the first commit
+	elements     any                      // the last desired content (see elementsOf); nil before the first commit
 	cutPending   bool                     // established flows have yet to be checked against the last change
 	dryRunCuts   map[conntrack.Tuple]bool // flows that a dry run would have cut
 	unreadLogged *validation.Rejections   // see logUnreadLabels
@@ -225,13 +226,13 @@ func (e *Enforcer) applyPolicies(ctx context.Context, p *Policies) error {
 	if p == nil || !p.synced {
 		return ErrNotSynced
 	}
-	if err := e.checkNodeKnown(&p.state); err != nil {
+	if err := e.checkNodeKnown(p); err != nil {
 		return err
 	}
 	e.mu.Lock()
 	e.policies = p
 	for k, x := range e.pins {
-		have, ok := p.state.podByKey(k)
+		have, ok := snapshotOf(p).podByKey(k)
 		if ok && (have.Finished || have.HostNetwork || p.ownsAddresses(k, x.pod.Addrs)) || !ok && x.seen {
 			delete(e.pins, k)
 		} else if ok {
@@ -255,8 +256,8 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 		return err
 	}
 	defer end()
-	const minWait, maxWait = 50 * time.Millisecond, 10 * time.Second
-	for wait, last := minWait, ""; ; wait = min(2*wait, maxWait) {
+	backoff := retry.Backoff{First: 50 * time.Millisecond, Max: 10 * time.Second}
+	for last := ""; ; {
 		applied, err := e.followUntilError(run, t)
 		switch {
 		case ctx.Err() != nil:
@@ -266,16 +267,14 @@ func (e *Enforcer) Follow(ctx context.Context, t *Tracker) error {
 		case errors.Is(err, os.ErrPermission) || errors.Is(err, errors.ErrUnsupported) || errors.Is(err, ErrUnknownNode):
 			return err
 		case applied:
-			wait, last = minWait, ""
+			backoff.Reset()
+			last = ""
 		}
 		if reason := fmt.Sprint(err); reason != last {
 			last = reason
 			e.owner.Log.Error("netpolicy: applying policies failed; the previous ones stay in force", "table", e.cfg.Table, "error", err)
 		}
-		select {
-		case <-time.After(wait):
-		case <-run.Done():
-		}
+		retry.Sleep(run, backoff.Next())
 	}
 }
 

@@ -53,7 +53,7 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		e.base = nil
 	}
 	e.appliedSeq = max(e.appliedSeq, now)
-	e.stats.Policies, e.stats.Elements = p.Len(), e.elements.total
+	e.stats.Policies, e.stats.Elements = p.Len(), elementsOf(e).total
 	if inputsChanged { // otherwise Follow may have recorded a later revision
 		e.stats.Revision = p.rev
 	}
@@ -77,8 +77,8 @@ func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, 
 	overlay, from := e.applied, e.base
 	e.mu.Unlock()
 	if inputsChanged && from != nil && len(pods) == 0 {
-		if state, ok := overlay.state.rebaseDomains(from.state, base.state); ok {
-			overlay, inputsChanged = &Policies{state: state, rev: base.rev, synced: base.synced}, false
+		if state, ok := snapshotOf(overlay).rebaseDomains(*snapshotOf(from), *snapshotOf(base)); ok {
+			overlay, inputsChanged = &Policies{state: &state, rev: base.rev, synced: base.synced}, false
 		}
 	}
 	e.mu.Lock()
@@ -91,7 +91,7 @@ func (e *Enforcer) overlayPinsAndNames(base *Policies, pods []clusterparts.Pod, 
 	} else {
 		pods = nil // the overlay already has them
 		for _, x := range e.changedNames {
-			named[x] = e.names.isCached(x) || base.state.hasDomainAddr(x.domain, x.addr)
+			named[x] = e.names.isCached(x) || snapshotOf(base).hasDomainAddr(x.domain, x.addr)
 		}
 	}
 	e.changedNames = nil
@@ -105,13 +105,13 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 	want := e.desiredPlan
 	if e.elements == nil || e.owner.NeedsSync() {
 		var plan *nft.Plan
-		plan, e.elements = p.state.compileUnsorted(rules.Target(e.target), e.sourceCheck)
+		plan, e.elements = snapshotOf(p).compileUnsorted(rules.Target(e.target), e.sourceCheck)
 		want = sync.OnceValue(func() *nft.Plan { return sortPlan(plan) })
 		if missing, _ := e.owner.Conn.TableMissing(ctx); missing && !e.owner.NeedsSync() { // only a comparison needs the order
 			d = nft.Diff(nil, plan)
 		}
 	} else {
-		d = &nft.Delta{Table: e.cfg.Table, Elements: e.elements.advanceTo(p.state), EpochMap: e.elements.epochMap()}
+		d = &nft.Delta{Table: e.cfg.Table, Elements: elementsOf(e).advanceTo(*snapshotOf(p)), EpochMap: elementsOf(e).epochMap()}
 	}
 	result, err := e.owner.Update(ctx, d, want)
 	if err != nil {

@@ -93,7 +93,7 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		return all, fmt.Errorf("netpolicy: reading counters: %w", err)
 	}
 	for _, x := range elements {
-		refs, ok := e.elements.policiesOfCounter(x.Key)
+		refs, ok := elementsOf(e).policiesOfCounter(x.Key)
 		if !ok || x.Packets == 0 {
 			continue
 		}

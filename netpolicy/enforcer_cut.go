@@ -53,7 +53,7 @@ func (e *Enforcer) withExpiredNames(p *Policies, flows []conntrack.Flow) *Polici
 	maps.DeleteFunc(e.expiredNames, func(x domainAddr, _ bool) bool { return !used[x.addr] })
 	expired := maps.Clone(e.expiredNames)
 	e.mu.Unlock()
-	if domains := p.state.domainPatterns(); first && len(domains) > 0 {
+	if domains := snapshotOf(p).domainPatterns(); first && len(domains) > 0 {
 		// The names that an earlier process resolved are lost, so its flows may have used any name that a rule mentions.
 		for _, f := range flows {
 			for i := 0; i < len(domains) && p.forbidsFlow(e.target, f); i++ {
@@ -77,7 +77,7 @@ func (p *Policies) forbidsFlow(t Target, f conntrack.Flow) bool {
 
 // isGuardedAt reports whether t enforces the policies of the pod at a.
 func (p *Policies) isGuardedAt(t Target, a netip.Addr) bool {
-	pod, ok := p.state.podByAddress(canonicalAddr(a))
+	pod, ok := snapshotOf(p).podByAddress(canonicalAddr(a))
 	at := rules.Target(t)
 	return ok && at.Guards(&pod)
 }

@@ -43,7 +43,7 @@ func (e *Enforcer) Resolved(ctx context.Context, name string, addrs []netip.Addr
 // queueNameChanges records added and removed names for the next commit. The caller holds e.mu.
 func (e *Enforcer) queueNameChanges(changed []domainAddr) {
 	for _, x := range changed {
-		if !e.policies.state.hasRuleForDomain(x.domain) { // if a later rule matches it, the overlay is rebuilt from the cache
+		if !snapshotOf(e.policies).hasRuleForDomain(x.domain) { // if a later rule matches it, the overlay is rebuilt from the cache
 			continue
 		}
 		e.changedNames = append(e.changedNames, x)

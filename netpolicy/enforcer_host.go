@@ -16,7 +16,8 @@ import (
 var ErrUnknownNode = errors.New("netpolicy: unknown node")
 
 // checkNodeKnown checks only the first policies: a node that is deleted later must not freeze the rules of its pods.
-func (e *Enforcer) checkNodeKnown(s *snapshot) error {
+func (e *Enforcer) checkNodeKnown(policies *Policies) error {
+	s := snapshotOf(policies)
 	e.mu.Lock()
 	first := e.policies == nil
 	e.mu.Unlock()
@@ -60,7 +61,7 @@ func (c *coverage) countAddress(a netip.Addr, p *podInfo, by int) {
 // recordCoverage publishes what the last commit guards, and checks the host again if a family came or went. The caller holds
 // the table's lock.
 func (e *Enforcer) recordCoverage() {
-	c := e.elements.coverage
+	c := elementsOf(e).coverage
 	families := [...]bool{c.addrs[0] > 0, c.addrs[1] > 0}
 	e.logUnreadLabels(c.unreadLabels)
 	e.mu.Lock()
@@ -84,7 +85,7 @@ func (e *Enforcer) hostNeeds() nft.HostNeeds {
 	needs := nft.HostNeeds{Kernel: nft.KernelVersion{5, 7}, IPv4: families[0], IPv6: families[1], Forwarding: !t.InsidePods(), BridgeFilter: !t.InsidePods()}
 	if applied != nil || len(t.PodPrefixes) > 0 {
 		needs.HasPodIn = func(network netip.Prefix) bool {
-			return slices.ContainsFunc(t.PodPrefixes, network.Overlaps) || applied != nil && applied.state.hasGuardedPodIn(network, &t)
+			return slices.ContainsFunc(t.PodPrefixes, network.Overlaps) || applied != nil && snapshotOf(applied).hasGuardedPodIn(network, &t)
 		}
 	}
 	return needs

@@ -62,7 +62,7 @@ func (e *Enforcer) updatePin(ctx context.Context, key string, p *clusterparts.Po
 	if p != nil {
 		now := pinnedPod{pod: *p, seq: e.desiredSeq}
 		if e.policies != nil {
-			_, now.seen = e.policies.state.podByKey(key)
+			_, now.seen = snapshotOf(e.policies).podByKey(key)
 		}
 		e.pins[key] = now
 	} else {
@@ -94,7 +94,7 @@ func (e *Enforcer) pinnedPods() (pods []clusterparts.Pod) {
 	for _, k := range keys {
 		x := e.pins[k]
 		pod := x.pod
-		if have, ok := e.policies.state.podByKey(k); ok { // its labels and ports may be newer than those from Add
+		if have, ok := snapshotOf(e.policies).podByKey(k); ok { // its labels and ports may be newer than those from Add
 			pod = have
 			pod.Addrs, pod.Node = x.pod.Addrs, x.pod.Node
 		}

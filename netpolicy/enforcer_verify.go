@@ -34,7 +34,7 @@ func (e *Enforcer) Verify(ctx context.Context) (found []Drift, err error) {
 
 // desiredPlan returns the complete desired table. The caller holds the table's lock, and e.elements is set.
 func (e *Enforcer) desiredPlan() *nft.Plan {
-	plan := e.elements.state.compilePlan(rules.Target(e.target), e.sourceCheck)
+	plan := elementsOf(e).state.compilePlan(rules.Target(e.target), e.sourceCheck)
 	return plan
 }
 

@@ -26,10 +26,10 @@ func (p *Policies) describeEnd(a netip.AddrPort, port bool) string {
 	if port {
 		s = netip.AddrPortFrom(addr, a.Port()).String()
 	}
-	if pod, ok := p.state.podByAddress(addr); ok {
+	if pod, ok := snapshotOf(p).podByAddress(addr); ok {
 		return "pod " + pod.Key() + " (" + s + ")"
 	}
-	if node := p.state.nodeByAddress(addr); node != "" {
+	if node := snapshotOf(p).nodeByAddress(addr); node != "" {
 		return "node " + node + " (" + s + ")"
 	}
 	return s

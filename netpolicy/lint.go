@@ -59,7 +59,7 @@ func (p *Policies) Lint() []Finding { return p.LintWithServices(nil) }
 
 // LintWithServices is Lint, and also finds DNSOnlyToService.
 func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
-	s := &p.state
+	s := snapshotOf(p)
 	l := &linter{s: s, portSets: newPortSetCache(), inUse: map[contentID]bool{}, stacksByPolicy: map[string][]*policyStack{}}
 	if !l.collectStacks() {
 		return nil

@@ -20,7 +20,7 @@ type Matrix struct {
 
 // Matrix computes everything that p allows.
 func (p *Policies) Matrix() *Matrix {
-	all, allowed, _ := diffSnapshots(nil, &p.state)
+	all, allowed, _ := diffSnapshots(nil, snapshotOf(p))
 	ends := all.ends
 	m := &Matrix{Flows: allowed, groupOf: make([]int, len(ends))}
 	groups := map[int]int{}

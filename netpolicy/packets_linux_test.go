@@ -267,6 +267,6 @@ func TestKernelAgainstEvaluator(t *testing.T) {
 
 // compileForKernel returns the table that an Enforcer writes on this machine.
 func compileForKernel(p *Policies, t Target) *nft.Plan {
-	plan := p.state.compilePlan(rules.Target(t), rules.SourceCheckFor(nft.RunningKernel()))
+	plan := snapshotOf(p).compilePlan(rules.Target(t), rules.SourceCheckFor(nft.RunningKernel()))
 	return plan
 }

@@ -54,7 +54,7 @@ func (p *Plan) Elements() int {
 // Compile builds the plan for t. It does no I/O, and takes time proportional to the plan's size. Before Linux 5.19, an
 // Enforcer's table differs from it: the check for spoofed sources has a chain of its own.
 func (p *Policies) Compile(t Target) *Plan {
-	plan := p.state.compilePlan(rules.Target(t), rules.WithPolicies)
+	plan := snapshotOf(p).compilePlan(rules.Target(t), rules.WithPolicies)
 	return &Plan{*plan}
 }
 

@@ -23,7 +23,7 @@ type World struct {
 // Policies is a compiled snapshot of a World and its policies, which decides flows. It is immutable and safe for concurrent
 // use.
 type Policies struct {
-	state  snapshot
+	state  any // see snapshotOf
 	rev    uint64
 	synced bool
 }
@@ -80,14 +80,14 @@ func New(w World, o Objects) (*Policies, error) {
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
 	}
-	return &Policies{state: b.buildSnapshot(), synced: true}, nil
+	return &Policies{state: new(b.buildSnapshot()), synced: true}, nil
 }
 
 // Revision returns the store revision that the Tracker had reached, or 0.
 func (p *Policies) Revision() uint64 { return p.rev }
 
 // Len returns the number of policies of both kinds.
-func (p *Policies) Len() int { return p.state.policyCount }
+func (p *Policies) Len() int { return snapshotOf(p).policyCount }
 
 // Allowed decides a flow. It does not allocate, and at most visits each rule of the policies that select the two pods. A
 // flow without a valid address at both ends is denied.
@@ -95,7 +95,7 @@ func (p *Policies) Allowed(f Flow) Decision {
 	if !f.Src.Addr().IsValid() || !f.Dst.Addr().IsValid() {
 		return Decision{Egress: Step{Why: NoAddress}, Ingress: Step{Why: NoAddress}}
 	}
-	egress, ingress := p.state.evaluateFlow(canonicalAddr(f.Src.Addr()), canonicalAddr(f.Dst.Addr()), f.canonicalProto(), f.Dst.Port(), f.Service)
+	egress, ingress := snapshotOf(p).evaluateFlow(canonicalAddr(f.Src.Addr()), canonicalAddr(f.Dst.Addr()), f.canonicalProto(), f.Dst.Port(), f.Service)
 	d := Decision{Egress: egress, Ingress: ingress}
 	d.Allow = d.Egress.Allows() && d.Ingress.Allows()
 	return d
@@ -113,7 +113,7 @@ func (p *Policies) Admit(_ context.Context, client, target netip.AddrPort, proto
 
 // podKeyAt returns the key of the pod that owns a, or "".
 func (p *Policies) podKeyAt(a netip.Addr) string {
-	if pod, ok := p.state.podByAddress(canonicalAddr(a)); ok {
+	if pod, ok := snapshotOf(p).podByAddress(canonicalAddr(a)); ok {
 		return pod.Key()
 	}
 	return ""
@@ -125,14 +125,14 @@ func (p *Policies) withOverlay(pods []clusterparts.Pod, named map[domainAddr]boo
 	if len(pods)+len(named) == 0 {
 		return p
 	}
-	b := newSnapshotBuilder(p.state)
+	b := newSnapshotBuilder(*snapshotOf(p))
 	for i, q := range pods {
 		b.putPinnedPod(q, i+1)
 	}
 	for x, on := range named {
-		if p.state.hasRuleForDomain(x.domain) {
+		if snapshotOf(p).hasRuleForDomain(x.domain) {
 			b.setDomainAddr(x.domain, x.addr, on)
 		}
 	}
-	return &Policies{state: b.buildSnapshot(), rev: p.rev, synced: p.synced}
+	return &Policies{state: new(b.buildSnapshot()), rev: p.rev, synced: p.synced}
 }

@@ -43,7 +43,7 @@ type Tracker struct {
 	reached watch.Revision
 
 	mu         sync.Mutex
-	builder    *snapshotBuilder
+	builder    any // see builderOf
 	names      domainCache
 	rejections *validation.Rejections
 	unread     *validation.Rejections
@@ -70,7 +70,7 @@ func (t *Tracker) SetNamespace(n clusterparts.Namespace) error {
 	if err := t.rejections.Record("Namespace "+n.Name, validateNamespaceInput(n)); err != nil {
 		return err
 	}
-	if t.builder.putNamespace(n.Name, n.Labels, true) {
+	if builderOf(t).putNamespace(n.Name, n.Labels, true) {
 		t.invalidatePolicies()
 	}
 	return nil
@@ -79,7 +79,7 @@ func (t *Tracker) SetNamespace(n clusterparts.Namespace) error {
 // DeleteNamespace removes a namespace; its pods and policies stay until they are deleted.
 func (t *Tracker) DeleteNamespace(key string) error {
 	return t.deleteObject("Namespace "+key, func() bool {
-		return t.builder.putNamespace(key, nil, false)
+		return builderOf(t).putNamespace(key, nil, false)
 	})
 }
 
@@ -91,7 +91,7 @@ func (t *Tracker) SetNode(n clusterparts.Node) error {
 		return err
 	}
 	_ = t.unread.Record("Node "+n.Name, unreadError(n.Unread))
-	if t.builder.putNode(n) {
+	if builderOf(t).putNode(n) {
 		t.invalidatePolicies()
 	}
 	return nil
@@ -99,7 +99,7 @@ func (t *Tracker) SetNode(n clusterparts.Node) error {
 
 // DeleteNode removes a node.
 func (t *Tracker) DeleteNode(key string) error {
-	return t.deleteObject("Node "+key, func() bool { return t.builder.deleteNode(key) })
+	return t.deleteObject("Node "+key, func() bool { return builderOf(t).deleteNode(key) })
 }
 
 // SetPod adds or updates a pod. Names are validated as leniently as [World] describes.
@@ -110,7 +110,7 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 		return err
 	}
 	_ = t.unread.Record("Pod "+p.Key(), unreadError(p.Unread))
-	if t.builder.putPod(p) {
+	if builderOf(t).putPod(p) {
 		t.invalidatePolicies()
 	}
 	return nil
@@ -118,7 +118,7 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 
 // DeletePod removes a pod.
 func (t *Tracker) DeletePod(key string) error {
-	return t.deleteObject("Pod "+key, func() bool { return t.builder.deletePod(key) })
+	return t.deleteObject("Pod "+key, func() bool { return builderOf(t).deletePod(key) })
 }
 
 // SetPolicy adds or updates a policy. An invalid policy returns an error and fails closed: the pods that it selects are
@@ -141,15 +141,15 @@ func (t *Tracker) SetPolicy(p NetworkPolicy) error {
 
 // putPolicyIfChanged stores p unless an equal policy is stored already.
 func (t *Tracker) putPolicyIfChanged(p *compiledPolicy) {
-	if !reflect.DeepEqual(t.builder.policySource(p.key), p.source) {
-		t.builder.putPolicy(p)
+	if !reflect.DeepEqual(builderOf(t).policySource(p.key), p.source) {
+		builderOf(t).putPolicy(p)
 		t.invalidatePolicies()
 	}
 }
 
 // DeletePolicy removes a policy.
 func (t *Tracker) DeletePolicy(key string) error {
-	return t.deleteObject(kindNetworkPolicy+" "+key, func() bool { return t.builder.deletePolicy(key) })
+	return t.deleteObject(kindNetworkPolicy+" "+key, func() bool { return builderOf(t).deletePolicy(key) })
 }
 
 // SetClusterPolicy adds or updates a ClusterPolicy. An invalid policy returns an error, but still takes effect if its name,
@@ -167,7 +167,7 @@ func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 
 // DeleteClusterPolicy removes a ClusterPolicy.
 func (t *Tracker) DeleteClusterPolicy(key string) error {
-	return t.deleteObject(kindClusterPolicy+" "+key, func() bool { return t.builder.deletePolicy(clusterPolicyKey(key)) })
+	return t.deleteObject(kindClusterPolicy+" "+key, func() bool { return builderOf(t).deletePolicy(clusterPolicyKey(key)) })
 }
 
 // Resolved records that a domain name resolved to addrs. Rules for that name match each address from now on for ttl, and at
@@ -197,7 +197,7 @@ func (t *Tracker) Expire(now time.Time) time.Time {
 
 func (t *Tracker) applyNameChanges(changed []domainAddr) {
 	for _, x := range changed {
-		t.builder.setDomainAddr(x.domain, x.addr, t.names.isCached(x))
+		builderOf(t).setDomainAddr(x.domain, x.addr, t.names.isCached(x))
 		t.invalidatePolicies()
 	}
 }
@@ -229,7 +229,7 @@ func (t *Tracker) Policies() *Policies {
 
 func (t *Tracker) policiesLocked() *Policies {
 	if t.cached == nil {
-		t.cached = &Policies{state: t.builder.buildSnapshot(), rev: t.rev, synced: t.synced}
+		t.cached = &Policies{state: new(builderOf(t).buildSnapshot()), rev: t.rev, synced: t.synced}
 	}
 	return t.cached
 }
@@ -287,13 +287,13 @@ func (t *Tracker) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[*Polic
 }
 
 // sameSnapshot reports whether p and q differ at most in their revision.
-func (p *Policies) sameSnapshot(q *Policies) bool { return p.state == q.state }
+func (p *Policies) sameSnapshot(q *Policies) bool { return *snapshotOf(p) == *snapshotOf(q) }
 
 // Stats returns the current counts.
 func (t *Tracker) Stats() TrackerStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c := t.policiesLocked().state.countObjects()
+	c := snapshotOf(t.policiesLocked()).countObjects()
 	c.Refused, c.Unread = t.rejections.Total(), t.unread.Len()
 	return c
 }

@@ -51,15 +51,15 @@ func TestTrackerFollows(t *testing.T) {
 				var l clusterparts.Labels
 				switch source {
 				case 0:
-					if x, ok := p.state.podByKey("a/" + key); ok {
+					if x, ok := snapshotOf(p).podByKey("a/" + key); ok {
 						l = x.Labels
 					}
 				case 1:
-					if x, ok := p.state.policySource("a/" + key).(NetworkPolicy); ok {
+					if x, ok := snapshotOf(p).policySource("a/" + key).(NetworkPolicy); ok {
 						l = x.Labels
 					}
 				case 2:
-					if x, ok := p.state.policySource(clusterPolicyKey(key)).(ClusterPolicy); ok {
+					if x, ok := snapshotOf(p).policySource(clusterPolicyKey(key)).(ClusterPolicy); ok {
 						l = x.Labels
 					}
 				}

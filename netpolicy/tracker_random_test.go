@@ -120,15 +120,15 @@ func TestTrackerAgainstNew(t *testing.T) {
 			}
 			whole := now.withOverlay(nil, extra)
 			if steps++; base != nil {
-				if state, ok := overlay.state.rebaseDomains(base.state, now.state); ok {
+				if state, ok := snapshotOf(overlay).rebaseDomains(*snapshotOf(base), *snapshotOf(now)); ok {
 					rebased++
 					have, want := kernelSets{}, kernelSets{}
 					_ = have.apply(newElementIndex(target).advanceTo(state))
-					_ = want.apply(newElementIndex(target).advanceTo(whole.state))
-					if diff := have.diff(want); diff != "" || state.describeSize() != whole.state.describeSize() {
-						t.Fatalf("seed %d step %d: rebased: %s, whole: %s; %s\n%s", seed, step, state.describeSize(), whole.state.describeSize(), diff, describeInput(w, o))
+					_ = want.apply(newElementIndex(target).advanceTo(*snapshotOf(whole)))
+					if diff := have.diff(want); diff != "" || state.describeSize() != snapshotOf(whole).describeSize() {
+						t.Fatalf("seed %d step %d: rebased: %s, whole: %s; %s\n%s", seed, step, state.describeSize(), snapshotOf(whole).describeSize(), diff, describeInput(w, o))
 					}
-					whole = &Policies{state: state}
+					whole = &Policies{state: &state}
 				}
 			}
 			base, overlay = now, whole
@@ -137,16 +137,16 @@ func TestTrackerAgainstNew(t *testing.T) {
 				if g.chance(20) {
 					seen = now.withOverlay([]clusterparts.Pod{g.pod(g.IntN(g.pods))}, nil)
 				}
-				if err := kernel.apply(moving.advanceTo(seen.state)); err != nil {
+				if err := kernel.apply(moving.advanceTo(*snapshotOf(seen))); err != nil {
 					t.Fatalf("seed %d step %d: %v", seed, step, err)
 				}
 				want := kernelSets{}
-				_ = want.apply(newElementIndex(target).advanceTo(seen.state))
+				_ = want.apply(newElementIndex(target).advanceTo(*snapshotOf(seen)))
 				if diff := kernel.diff(want); diff != "" || moving.total != kernel.len() {
 					t.Fatalf("seed %d step %d: %d elements counted, %d there: %s\n%s", seed, step, moving.total, kernel.len(), diff, describeInput(w, o))
 				}
 			}
-			if a, b := now.state.describeSize(), fresh.state.describeSize(); a != b {
+			if a, b := snapshotOf(now).describeSize(), snapshotOf(fresh).describeSize(); a != b {
 				t.Fatalf("seed %d step %d: inside the tracker %s, of new %s", seed, step, a, b)
 			}
 			if step%10 == 0 {
