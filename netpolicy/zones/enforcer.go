@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
@@ -73,7 +74,7 @@ type Stats struct {
 type Enforcer struct {
 	owner  *nft.Owner // its Revision is that of the pods
 	table  string
-	routes *routeConn // nil unless Config.Cut is set
+	routes *rtnetlink.Conn // nil unless Config.Cut is set
 
 	mu    sync.Mutex
 	stats Stats
@@ -118,7 +119,7 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(new(definition).hostNeeds())}
 	if cfg.Cut {
-		if e.routes, err = openRoutes(cfg.NetNS); err != nil {
+		if e.routes, err = rtnetlink.Dial(cfg.NetNS); err != nil {
 			return nil, fmt.Errorf("netpolicy/zones: opening: %w", owner.Abort(err))
 		}
 		owner.AddCloser(e.routes)

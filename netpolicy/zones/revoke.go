@@ -31,7 +31,7 @@ func (e *Enforcer) markForbiddenFlows(ctx context.Context) (marked uint64, err e
 	if err != nil {
 		return 0, err
 	}
-	to, err := e.routes.cachedRouteLookup()
+	to, err := cachedRouteLookup(e.routes)
 	if err != nil {
 		return 0, err
 	}

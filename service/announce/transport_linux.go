@@ -9,10 +9,11 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/mdlayher/netlink"
 	"github.com/mdlayher/socket"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
 // socketTransport is the transport of one network namespace. Its packet sockets are not bound to an interface, so they cover
@@ -22,9 +23,9 @@ import (
 // groups, and would miss the unicast probes that neighbours send to the announced address.
 type socketTransport struct {
 	arp, nd *socket.Conn
-	groups  *socket.Conn  // holds the group memberships, which the kernel reports by MLD; nil without IPv6
-	rtnl    *netlink.Conn // lists interfaces and addresses
-	events  *netlink.Conn
+	groups  *socket.Conn    // holds the group memberships, which the kernel reports by MLD; nil without IPv6
+	rtnl    *rtnetlink.Conn // lists interfaces and addresses
+	events  *rtnetlink.Conn
 	files   []interface{ Close() error }
 }
 
@@ -58,17 +59,14 @@ func (s *socketTransport) openSockets(netns string) (err error) {
 	} else if !errors.Is(err, unix.EAFNOSUPPORT) {
 		return err
 	}
-	for _, c := range []**netlink.Conn{&s.rtnl, &s.events} {
-		if *c, err = netlink.Dial(unix.NETLINK_ROUTE, &netlink.Config{NetNS: fd}); err != nil {
-			return err
-		}
-		s.files = append(s.files, *c)
+	if s.rtnl, err = rtnetlink.Dial(netns); err != nil {
+		return err
 	}
-	for _, g := range []uint32{unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR} {
-		if err := s.events.JoinGroup(g); err != nil {
-			return err
-		}
+	s.files = append(s.files, s.rtnl)
+	if s.events, err = rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR); err != nil {
+		return err
 	}
+	s.files = append(s.files, s.events)
 	return nil
 }
 
@@ -205,87 +203,32 @@ func (s *socketTransport) listLinks() ([]link, error) {
 	return nil, errors.New("the listing was repeatedly interrupted by changes")
 }
 
-const skipStats = 1 << 3 // RTEXT_FILTER_SKIP_STATS
-
 func (s *socketTransport) dumpLinks() (all []link, complete bool, err error) {
-	complete = true
+	links, allLinks, err := s.rtnl.Links()
+	if err != nil {
+		return nil, false, err
+	}
+	addrs, allAddrs, err := s.rtnl.Addrs(rtnetlink.AnyFamily)
+	if err != nil {
+		return nil, false, err
+	}
 	at := map[uint32]int{}
-	ext := netlink.NewAttributeEncoder()
-	ext.Uint32(unix.IFLA_EXT_MASK, skipStats)
-	mask, err := ext.Encode()
-	if err != nil {
-		return nil, false, err
-	}
-	err = s.forEachDumped(unix.RTM_GETLINK, append(make([]byte, unix.SizeofIfInfomsg), mask...), unix.SizeofIfInfomsg, &complete,
-		func(head []byte, attrs *netlink.AttributeDecoder) {
-			index, flags := binary.NativeEndian.Uint32(head[4:]), binary.NativeEndian.Uint32(head[8:])
-			l := link{index: int(index)}
-			for attrs.Next() {
-				switch attrs.Type() {
-				case unix.IFLA_IFNAME:
-					l.name = attrs.String()
-				case unix.IFLA_CARRIER_CHANGES:
-					l.carrierChanges = attrs.Uint32()
-				case unix.IFLA_ADDRESS:
-					if b := attrs.Bytes(); len(b) == len(l.mac) {
-						l.mac = mac(b)
-					}
-				}
-			}
-			const running = unix.IFF_UP | unix.IFF_RUNNING
-			l.active = binary.NativeEndian.Uint16(head[2:]) == unix.ARPHRD_ETHER && flags&(running|unix.IFF_NOARP) == running
-			at[index] = len(all)
-			all = append(all, l)
-		})
-	if err != nil {
-		return nil, false, err
-	}
-	err = s.forEachDumped(unix.RTM_GETADDR, make([]byte, unix.SizeofIfAddrmsg), unix.SizeofIfAddrmsg, &complete,
-		func(head []byte, attrs *netlink.AttributeDecoder) {
-			i, ok := at[binary.NativeEndian.Uint32(head[4:])]
-			var own netip.Addr
-			for attrs.Next() {
-				a, valid := netip.AddrFromSlice(attrs.Bytes())
-				if !valid || !ok {
-					continue
-				}
-				switch attrs.Type() {
-				case unix.IFA_LOCAL:
-					own = a
-				case unix.IFA_ADDRESS: // the peer's address on a point-to-point link
-					if !own.IsValid() {
-						own = a
-					}
-					if p, err := a.Prefix(int(head[1])); err == nil {
-						all[i].networks = append(all[i].networks, p)
-					}
-				}
-			}
-			if own.IsValid() {
-				all[i].addrs = append(all[i].addrs, own)
-			}
-		})
-	return all, complete, err
-}
-
-// forEachDumped calls f with the header and attributes of each object of a netlink dump.
-func (s *socketTransport) forEachDumped(typ netlink.HeaderType, body []byte, header int, complete *bool, f func([]byte, *netlink.AttributeDecoder)) error {
-	msgs, err := s.rtnl.Execute(netlink.Message{Header: netlink.Header{Type: typ, Flags: netlink.Request | netlink.Dump}, Data: body})
-	if err != nil {
-		return err
-	}
-	for _, m := range msgs {
-		if m.Header.Flags&netlink.DumpInterrupted != 0 {
-			*complete = false
+	for i, from := range links {
+		const running = unix.IFF_UP | unix.IFF_RUNNING
+		l := link{index: int(from.Index), name: from.Name, carrierChanges: from.CarrierChanges}
+		l.active = from.Type == unix.ARPHRD_ETHER && from.Flags&(running|unix.IFF_NOARP) == running
+		if len(from.HardwareAddr) == len(l.mac) {
+			l.mac = mac(from.HardwareAddr)
 		}
-		if len(m.Data) < header {
-			continue
-		}
-		attrs, err := netlink.NewAttributeDecoder(m.Data[header:])
-		if err != nil {
-			return err
-		}
-		f(m.Data, attrs)
+		all, at[from.Index] = append(all, l), i
 	}
-	return nil
+	for _, a := range addrs {
+		if i, ok := at[a.Link]; ok && a.Local.IsValid() {
+			all[i].addrs = append(all[i].addrs, a.Local)
+			if a.Prefix.IsValid() {
+				all[i].networks = append(all[i].networks, a.Prefix.Masked())
+			}
+		}
+	}
+	return all, allLinks && allAddrs, nil
 }

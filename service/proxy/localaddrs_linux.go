@@ -5,13 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"os"
-	"slices"
 	"syscall"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
 // localAddrs finds out from the kernel's routes which addresses are local to a network namespace. It is not safe for
@@ -21,7 +21,7 @@ import (
 // local route, and IPv6 addresses that have no route yet because of duplicate address detection. It lists these once and
 // then follows netlink events. The kernel queues the event before it acknowledges a new address, so none is missed.
 type localAddrs struct {
-	nl, events *netlink.Conn
+	nl, events *rtnetlink.Conn
 	raw        syscall.RawConn // of events
 	buf        []byte
 
@@ -31,16 +31,8 @@ type localAddrs struct {
 	version    uint64                // counts the messages about candidates
 }
 
-// A message about a route or an address is a header (rtmsg, ifaddrmsg), which begins with the family, and attributes.
-const (
-	rtmsg       = unix.SizeofRtMsg
-	ifaddrmsg   = unix.SizeofIfAddrmsg
-	rtmsgDstLen = 1 // offset of the prefix length in rtmsg
-	rtmsgType   = 7 // offset of the route type
-)
-
 // The route types that count as local: local, broadcast, anycast and multicast.
-const firstLocalType, lastLocalType = unix.RTN_LOCAL, unix.RTN_MULTICAST
+const firstLocalType, lastLocalType = rtnetlink.Local, rtnetlink.Multicast
 
 // limitedBroadcast is a broadcast address that has no route.
 var limitedBroadcast = netip.MustParsePrefix("255.255.255.255/32")
@@ -48,30 +40,21 @@ var limitedBroadcast = netip.MustParsePrefix("255.255.255.255/32")
 // openLocalAddrs opens the sockets in the network namespace at a path, or in that of the calling thread if the path is
 // empty.
 func openLocalAddrs(netns string) (*localAddrs, error) {
-	var cfg netlink.Config
-	if netns != "" {
-		f, err := os.Open(netns)
-		if err != nil {
-			return nil, fmt.Errorf("opening the network namespace: %w", err)
-		}
-		defer f.Close()
-		cfg.NetNS = int(f.Fd())
-	}
 	c := &localAddrs{buf: make([]byte, 1<<13)}
-	if err := c.openRouteSockets(&cfg); err != nil {
-		return nil, errors.Join(fmt.Errorf("opening route sockets: %w", err), c.Close())
+	if err := c.openRouteSockets(netns); err != nil {
+		return nil, errors.Join(fmt.Errorf("following local addresses: %w", err), c.Close())
 	}
 	return c, nil
 }
 
-func (c *localAddrs) openRouteSockets(cfg *netlink.Config) (err error) {
-	if c.nl, err = netlink.Dial(unix.NETLINK_ROUTE, cfg); err != nil {
+func (c *localAddrs) openRouteSockets(netns string) (err error) {
+	if c.nl, err = rtnetlink.Dial(netns); err != nil {
 		return err
 	}
 	if err = c.nl.SetOption(netlink.GetStrictCheck, true); err != nil { // otherwise dumps ignore the route type
 		return err
 	}
-	if c.events, err = netlink.Dial(unix.NETLINK_ROUTE, cfg); err != nil {
+	if c.events, err = rtnetlink.Dial(netns); err != nil {
 		return err
 	}
 	// Filter out other routes, which may change many times a second on a router.
@@ -79,9 +62,9 @@ func (c *localAddrs) openRouteSockets(cfg *netlink.Config) (err error) {
 	filter, err := bpf.Assemble([]bpf.Instruction{
 		bpf.LoadAbsolute{Off: 4, Size: 2}, // nlmsg_type
 		bpf.JumpIf{Cond: bpf.JumpEqual, Val: uint32(newAddr), SkipTrue: 3},
-		bpf.LoadAbsolute{Off: unix.SizeofNlMsghdr + rtmsgType, Size: 1},
-		bpf.JumpIf{Cond: bpf.JumpLessThan, Val: firstLocalType, SkipTrue: 2},
-		bpf.JumpIf{Cond: bpf.JumpGreaterThan, Val: lastLocalType, SkipTrue: 1},
+		bpf.LoadAbsolute{Off: unix.SizeofNlMsghdr + rtnetlink.RouteTypeOffset, Size: 1},
+		bpf.JumpIf{Cond: bpf.JumpLessThan, Val: uint32(firstLocalType), SkipTrue: 2},
+		bpf.JumpIf{Cond: bpf.JumpGreaterThan, Val: uint32(lastLocalType), SkipTrue: 1},
 		bpf.RetConstant{Val: 1 << 16},
 		bpf.RetConstant{Val: 0},
 	})
@@ -101,7 +84,7 @@ func (c *localAddrs) openRouteSockets(cfg *netlink.Config) (err error) {
 
 func (c *localAddrs) Close() error {
 	var errs []error
-	for _, s := range []*netlink.Conn{c.nl, c.events} {
+	for _, s := range []*rtnetlink.Conn{c.nl, c.events} {
 		if s != nil {
 			errs = append(errs, s.Close())
 		}
@@ -142,7 +125,7 @@ func (c *localAddrs) drainEvents() {
 		case err != nil, got != nil && !errors.Is(got, unix.ENOBUFS):
 			c.candidates = nil
 			return
-		case got != nil, n < unix.SizeofNlMsghdr, !c.addCandidate(binary.NativeEndian.Uint16(c.buf[4:]), c.buf[unix.SizeofNlMsghdr:n]):
+		case got != nil, n < unix.SizeofNlMsghdr, !c.applyEvent(binary.NativeEndian.Uint16(c.buf[4:]), c.buf[unix.SizeofNlMsghdr:n]):
 			c.candidates = nil // events were lost; the next listing supersedes the rest of the queue
 		}
 	}
@@ -151,59 +134,47 @@ func (c *localAddrs) drainEvents() {
 // listCandidates dumps all local routes and IPv6 addresses. If that fails, every address is a candidate until the next
 // change.
 func (c *localAddrs) listCandidates() {
-	c.candidates, c.lengths = map[netip.Prefix]bool{limitedBroadcast: true}, [129]bool{32: true}
-	ask := func(kind uint16, header []byte) bool {
-		msgs, err := c.nl.Execute(netlink.Message{Header: netlink.Header{Type: netlink.HeaderType(kind), Flags: netlink.Request | netlink.Dump}, Data: header})
-		return err == nil && !slices.ContainsFunc(msgs, func(m netlink.Message) bool { return !c.addCandidate(uint16(m.Header.Type), m.Data) })
+	c.candidates, c.lengths = map[netip.Prefix]bool{}, [129]bool{}
+	c.addCandidate(limitedBroadcast)
+	addrs, _, failed := c.nl.Addrs(rtnetlink.IPv6)
+	for _, a := range addrs {
+		c.addCandidateAddr(a)
 	}
-	complete := ask(unix.RTM_GETADDR, []byte{0: unix.AF_INET6, ifaddrmsg - 1: 0})
-	for t := byte(firstLocalType); t <= lastLocalType; t++ {
-		for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-			complete = complete && ask(unix.RTM_GETROUTE, []byte{0: family, rtmsgType: t, rtmsg - 1: 0})
+	for t := firstLocalType; t <= lastLocalType && failed == nil; t++ {
+		for _, family := range []rtnetlink.Family{rtnetlink.IPv4, rtnetlink.IPv6} {
+			routes, _, err := c.nl.Routes(family, t)
+			failed = errors.Join(failed, err)
+			for _, r := range routes {
+				c.addCandidate(r.Dst)
+			}
 		}
 	}
-	if c.listed = len(c.candidates); !complete {
+	if c.listed = len(c.candidates); failed != nil {
 		c.candidates = nil
 	}
 }
 
-// addCandidate records a route or address message, even one about a deletion. It returns false if the message is malformed.
-func (c *localAddrs) addCandidate(kind uint16, msg []byte) bool {
-	c.version++
-	header := rtmsg
+// applyEvent records a route or address message, even one about a deletion. It returns false if the message is malformed.
+func (c *localAddrs) applyEvent(kind uint16, msg []byte) bool {
 	if kind == unix.RTM_NEWADDR {
-		header = ifaddrmsg
+		a, err := rtnetlink.ParseAddr(msg)
+		c.addCandidateAddr(a)
+		return err == nil
 	}
-	if len(msg) < header {
-		return false
+	r, err := rtnetlink.ParseRoute(msg)
+	c.addCandidate(r.Dst)
+	return err == nil
+}
+
+func (c *localAddrs) addCandidateAddr(a rtnetlink.Addr) {
+	c.addCandidate(netip.PrefixFrom(a.Local, a.Local.BitLen()))
+}
+
+func (c *localAddrs) addCandidate(p netip.Prefix) {
+	c.version++
+	if p.IsValid() && c.candidates != nil {
+		c.candidates[p.Masked()], c.lengths[p.Bits()] = true, true
 	}
-	ad, err := netlink.NewAttributeDecoder(msg[header:])
-	if err != nil {
-		return false
-	}
-	put := func(a netip.Addr, bits int) {
-		if p, err := a.Prefix(bits); err == nil && c.candidates != nil {
-			c.candidates[p], c.lengths[bits] = true, true
-		}
-	}
-	to := netip.IPv4Unspecified()
-	if msg[0] == unix.AF_INET6 {
-		to = netip.IPv6Unspecified()
-	}
-	for ad.Next() {
-		a, ok := netip.AddrFromSlice(ad.Bytes())
-		switch t := ad.Type(); {
-		case !ok:
-		case header == ifaddrmsg && (t == unix.IFA_ADDRESS || t == unix.IFA_LOCAL): // IFA_ADDRESS may be the peer's
-			put(a, a.BitLen())
-		case header == rtmsg && t == unix.RTA_DST:
-			to = a
-		}
-	}
-	if header == rtmsg {
-		put(to, int(msg[rtmsgDstLen]))
-	}
-	return ad.Err() == nil
 }
 
 func (c *localAddrs) isCandidate(a netip.Addr) bool {
@@ -222,25 +193,9 @@ func (c *localAddrs) isCandidate(a netip.Addr) bool {
 }
 
 func (c *localAddrs) lookUpRoute(a netip.Addr) bool {
-	e := netlink.NewAttributeEncoder()
-	e.Bytes(unix.RTA_DST, a.AsSlice()) // or IFA_ADDRESS, which is the same
-	attrs, err := e.Encode()
-	if err != nil {
-		return false
+	if a.Is6() && c.nl.HasIPv6Addr(a) {
+		return true
 	}
-	get := func(kind netlink.HeaderType, header []byte) []byte {
-		msgs, err := c.nl.Execute(netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: append(header, attrs...)})
-		if err != nil || len(msgs) != 1 {
-			return nil
-		}
-		return msgs[0].Data
-	}
-	family := byte(unix.AF_INET)
-	if a.Is6() {
-		if family = unix.AF_INET6; get(unix.RTM_GETADDR, []byte{0: family, ifaddrmsg - 1: 0}) != nil {
-			return true
-		}
-	}
-	route := get(unix.RTM_GETROUTE, []byte{0: family, rtmsgDstLen: byte(a.BitLen()), rtmsg - 1: 0})
-	return len(route) >= rtmsg && route[rtmsgType] >= firstLocalType && route[rtmsgType] <= lastLocalType
+	r, err := c.nl.LookUpRoute(a)
+	return err == nil && r.Type >= firstLocalType && r.Type <= lastLocalType
 }
