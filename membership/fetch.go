@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // startMissingFetches requests attributes that gossip did not deliver, because they are large or a packet was lost. If many
@@ -51,11 +53,8 @@ func (m *Members) fetchAttributes(wire string, wait time.Duration) {
 		m.inbox().wakeReader() // other fetches may be waiting for this slot
 	}()
 	for try := 0; ; try++ {
-		d := wait/2 + rand.N(wait/2) // jitter, so that members do not all ask at once
-		if try > 0 {
-			wait = min(2*wait, 5*time.Second)
-		}
-		if !m.sleepUnlessClosed(d) {
+		d := retry.Delay(wait, max(wait, 5*time.Second), try-1)
+		if !m.sleepUnlessClosed(d/2 + rand.N(d/2)) { // jitter, so that members do not all ask at once
 			return
 		}
 		m.mu.Lock()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
 )
 
@@ -80,12 +81,7 @@ func (in *inbox) countUpMembers() int {
 	return len(in.up)
 }
 
-func (in *inbox) wakeReader() {
-	select {
-	case in.wake <- struct{}{}:
-	default:
-	}
-}
+func (in *inbox) wakeReader() { chans.Signal(in.wake) }
 
 // inboxBatch is everything that arrived since the inbox was last read.
 type inboxBatch struct {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -17,7 +18,7 @@ import (
 func (m *Members) runJoinLoop(saved []netip.AddrPort) {
 	var written []netip.AddrPort
 	var reaped reapedAddrs
-	wait := 200 * time.Millisecond
+	backoff := retry.Backoff{First: 200 * time.Millisecond, Max: m.cfg.RejoinInterval}
 	for {
 		m.runJoinRound(saved, reaped.trackReaped(m.addrsByState()))
 		m.refreshDetectedAddrs()
@@ -26,7 +27,7 @@ func (m *Members) runJoinLoop(saved []netip.AddrPort) {
 		}
 		d := m.cfg.RejoinInterval
 		if !m.hasJoined() {
-			d, wait = wait, min(2*wait, m.cfg.RejoinInterval)
+			d = backoff.Next()
 		}
 		if !m.sleepUnlessClosed(d*4/5 + rand.N(d*2/5)) {
 			if m.cfg.Dir != "" {

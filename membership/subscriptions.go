@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"iter"
 	"sync"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 // maxSubscriberBacklog is how far a subscriber may fall behind before it ends with ErrBehind.
@@ -30,12 +32,7 @@ type subscriber struct {
 	err     error
 }
 
-func (sub *subscriber) wakeSubscriber() {
-	select {
-	case sub.wake <- struct{}{}:
-	default:
-	}
-}
+func (sub *subscriber) wakeSubscriber() { chans.Signal(sub.wake) }
 
 // deliverToTopic queues a message for each subscriber of its topic.
 func (s *subscriptionSet) deliverToTopic(m Message) {

@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"sync"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 // lifecycle tracks a store's goroutines and the reason why it stops. All parts of a store share it.
@@ -126,9 +128,4 @@ type wakeup chan struct{}
 
 func newWakeup() wakeup { return make(wakeup, 1) }
 
-func (w wakeup) wakeLoop() {
-	select {
-	case w <- struct{}{}:
-	default:
-	}
-}
+func (w wakeup) wakeLoop() { chans.Signal(w) }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -188,7 +189,7 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 		if rev, conflict, err = tryUpdate(ctx, h, f, &o); conflict == nil {
 			return rev, err
 		}
-		switch err := h.lifecycle().sleepUnlessStopped(ctx, time.Duration(rand.Int64N(int64(time.Millisecond)<<min(try, 8)))); {
+		switch err := h.lifecycle().sleepUnlessStopped(ctx, rand.N(retry.Delay(time.Millisecond, 256*time.Millisecond, try))); {
 		case err != nil && h.lifecycle().isStopping():
 			return 0, err
 		case err != nil:

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -260,13 +261,7 @@ func (q *Queue) Retry(ref PodRef, now time.Time) {
 }
 
 func (q *Queue) backoffDuration(tries int) time.Duration {
-	d := q.cfg.Backoff
-	for range tries {
-		if d *= 2; d >= q.cfg.MaxBackoff {
-			return q.cfg.MaxBackoff
-		}
-	}
-	return d
+	return retry.Delay(q.cfg.Backoff, q.cfg.MaxBackoff, tries)
 }
 
 // Event wakes the pods that a change can help; each is tried again when its backoff expires. It examines each group of

@@ -109,15 +109,17 @@ func (p *serverPicker) publishChoice(c *choice) {
 // keepConnected is the only goroutine that changes the choice.
 func (p *serverPicker) keepConnected() {
 	var current *server
+	backoff := retry.Backoff{First: p.cfg.Timeout / 100, Max: p.cfg.Timeout / 2}
 	for pause := time.Duration(0); retry.Sleep(p.ctx, pause); {
 		next := p.findServer(p.ctx, firstReady)
 		if next == nil {
 			if refusal := p.commonRefusal(); current == nil {
 				p.publishChoice(&choice{refusal: refusal})
 			}
-			pause = min(max(2*pause, p.cfg.Timeout/100), p.cfg.Timeout/2)
+			pause = backoff.Next()
 			continue
 		}
+		backoff.Reset()
 		for ; next != nil; next = p.watchServer(current) {
 			p.moveTo(next, current)
 			current, pause = next, time.Millisecond

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 // segment is a file of the log. Its fields do not change once it is in the log.
@@ -54,10 +56,7 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 	l.stats.Bytes += uint64(len(b.buf))
 	done()
 	l.mu.Unlock()
-	select {
-	case l.wrote <- struct{}{}:
-	default:
-	}
+	chans.Signal(l.wrote)
 	if l.spareReady == nil && l.end > g.size/2 {
 		l.prepareSpare()
 	}

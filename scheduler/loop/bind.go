@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -78,7 +79,7 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		l.queue.Failed(ref, why, now)
 		if l.cfg.Pending != nil {
 			l.unreported[ref] = why
-			signalOnce(l.diagnosesReady)
+			chans.Signal(l.diagnosesReady)
 		}
 	}
 	for _, ref := range batch {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -104,15 +105,7 @@ func newLoop(cfg Config) (*loop, error) {
 	}, nil
 }
 
-func (l *loop) wakeScheduler() { signalOnce(l.wake) }
-
-// signalOnce sends on a channel of capacity one, unless a signal is already pending.
-func signalOnce(flag chan<- struct{}) {
-	select {
-	case flag <- struct{}{}:
-	default:
-	}
-}
+func (l *loop) wakeScheduler() { chans.Signal(l.wake) }
 
 // runScheduler plans and binds until ctx is done.
 func (l *loop) runScheduler(ctx context.Context) {

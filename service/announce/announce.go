@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/internal/watch"
 )
@@ -205,12 +206,7 @@ func (a *Announcer) publishStats(s Stats) {
 	a.stats = s
 }
 
-func (a *Announcer) signalLinkChange() {
-	select {
-	case a.linksChanged <- struct{}{}:
-	default:
-	}
-}
+func (a *Announcer) signalLinkChange() { chans.Signal(a.linksChanged) }
 
 func (a *Announcer) receiveLoop(src transport, ipv6 bool) {
 	for {

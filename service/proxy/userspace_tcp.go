@@ -10,24 +10,25 @@ import (
 	"time"
 
 	"github.com/pires/go-proxyproto"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 func (u *userspacePlane) acceptClients(e *listener, l net.Listener) {
-	wait := time.Duration(0)
+	backoff := retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	for {
 		c, err := l.Accept()
 		if err != nil {
 			if errors.Is(err, net.ErrClosed) || u.ctx.Err() != nil {
 				return
 			}
-			wait = min(max(2*wait, 5*time.Millisecond), time.Second) // most likely out of file descriptors, which is temporary
 			u.log.Warn("proxy: accepting", "service", e.state.Load().frontend.service, "error", err)
-			if !u.sleepUnlessClosed(wait) {
+			if !u.sleepUnlessClosed(backoff.Next()) { // most likely out of file descriptors, which is temporary
 				return
 			}
 			continue
 		}
-		wait = 0
+		backoff.Reset()
 		if !u.trackConn(c) {
 			c.Close()
 			return

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 const (
@@ -33,7 +35,7 @@ type upstream struct {
 	unanswered      bool // it was queried after its last answer
 	unansweredSince time.Duration
 	nextProbe       time.Duration // when it is queried even though another upstream is better
-	backoff         time.Duration // between probes while it does not answer
+	backoff         retry.Backoff // between probes while it does not answer
 
 	ednsWorksUntil time.Duration // ednsMemory after its last answer to a query with EDNS; 0: it has given none
 	noEDNSUntil    time.Duration // until then, queries start without EDNS
@@ -94,13 +96,11 @@ func (u *upstream) noteQuery(now time.Duration) {
 	switch {
 	case !u.unanswered:
 		u.unanswered, u.unansweredSince = true, now
-		u.backoff = minProbeBackoff
+		u.backoff = retry.Backoff{First: minProbeBackoff, Max: maxProbeBackoff}
 	case now < u.nextProbe:
 		return
-	default:
-		u.backoff = min(2*u.backoff, maxProbeBackoff)
 	}
-	u.nextProbe = now + u.backoff
+	u.nextProbe = now + u.backoff.Next()
 }
 
 // noteAnswer records an answer. Error replies do not count.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
 
@@ -73,7 +74,7 @@ type pendingBoot struct {
 	announcement []byte
 	heardAt      time.Time
 	requestAt    time.Time // earliest time of the next request for the proof
-	backoff      time.Duration
+	backoff      retry.Backoff
 	proven       bool // the proof has arrived, and the announcement is being redelivered
 }
 
@@ -240,10 +241,10 @@ func (r *Authenticator) dueProofRequests(now time.Time) map[string]netip.AddrPor
 		case now.Sub(d.heardAt) > unusedEntryTTL:
 			delete(r.pending, w)
 		case d.proven || now.Before(d.requestAt):
-		case d.backoff == 0: // just announced: its proof may be in flight
-			d.backoff = firstRequestBackoff
+		case d.backoff.First == 0: // just announced: its proof may be in flight
+			d.backoff = retry.Backoff{First: firstRequestBackoff, Max: renewInterval}
 		default:
-			d.requestAt, d.backoff = now.Add(d.backoff), min(2*d.backoff, renewInterval)
+			d.requestAt = now.Add(d.backoff.Next())
 			if all == nil {
 				all = map[string]netip.AddrPort{}
 			}

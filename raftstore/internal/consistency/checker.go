@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
@@ -46,10 +47,7 @@ func (a *Checker) Submit(f *mvcc.Frozen, index uint64) {
 	if old != nil {
 		old.Release()
 	}
-	select {
-	case a.work <- struct{}{}:
-	default:
-	}
+	chans.Signal(a.work)
 }
 
 // HandleReport processes another node's report.

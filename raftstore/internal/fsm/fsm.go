@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
 	"github.com/clusterparts/clusterparts/raftstore/internal/watch"
@@ -109,10 +110,7 @@ func (m *FSM) publishView() {
 	m.applied.Reached(v.Applied)
 	m.revs.Reached(v.Rev)
 	for _, ch := range []chan struct{}{m.WatchSignal, m.CommitSignal} {
-		select {
-		case ch <- struct{}{}:
-		default:
-		}
+		chans.Signal(ch)
 	}
 }
 

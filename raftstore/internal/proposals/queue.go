@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -101,12 +102,7 @@ func NewQueue() *Queue { return &Queue{ready: make(chan struct{}, 1)} }
 func (q *Queue) Ready() <-chan struct{} { return q.ready }
 
 // Wake signals Ready.
-func (q *Queue) Wake() {
-	select {
-	case q.ready <- struct{}{}:
-	default:
-	}
-}
+func (q *Queue) Wake() { chans.Signal(q.ready) }
 
 // Session returns the current session and the nonce of a pending request for one. Either may be 0.
 func (q *Queue) Session() (id, nonce uint64) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
@@ -157,7 +158,7 @@ func (s *Session) endCall(c *Call, err error) {
 	c.err = err
 	s.load.removeCall(c.requestBytes)
 	delete(s.calls, c.id)
-	signalOnce(c.arrived)
+	chans.Signal(c.arrived)
 }
 
 func (s *Session) readReplies(c *conn) {
@@ -189,7 +190,7 @@ func (s *Session) deliverFrame(id uint64, f fragment) (isFinished bool) {
 		if c.fragments = append(c.fragments, f); f.kind == frameLast {
 			s.endCall(c, io.EOF)
 		}
-		signalOnce(c.arrived)
+		chans.Signal(c.arrived)
 	}
 	return s.isRetired && len(s.calls) == 0
 }

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
@@ -202,10 +203,10 @@ func (s *serverSession) controlCall(kind byte, id uint64, body []byte) {
 	case frameCredit:
 		d := codec.Decoder{B: body}
 		call.credit += int(min(d.Uint(), 1<<30))
-		signalOnce(call.credited)
+		chans.Signal(call.credited)
 	case frameNudge:
 		call.wasNudged = true
-		signalOnce(call.nudges)
+		chans.Signal(call.nudges)
 	}
 }
 
@@ -213,7 +214,7 @@ func (s *serverSession) controlCall(kind byte, id uint64, body []byte) {
 func (c *ServerCall) abandonReply() {
 	c.isAbandoned = true
 	c.cancel()
-	signalOnce(c.credited)
+	chans.Signal(c.credited)
 }
 
 // Nudges returns a channel that becomes ready when the client calls [Call.Nudge]. Nudges that wait are merged.
@@ -221,7 +222,7 @@ func (c *ServerCall) Nudges() <-chan struct{} {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
 	if c.nudges = make(chan struct{}, 1); c.wasNudged {
-		signalOnce(c.nudges)
+		chans.Signal(c.nudges)
 	}
 	return c.nudges
 }

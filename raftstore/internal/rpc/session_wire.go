@@ -137,11 +137,3 @@ func (w *batchWriter) closeConnection() {
 	w.mu.Unlock()
 	w.conn.closeAbruptly()
 }
-
-// signalOnce makes a channel with room for one ready.
-func signalOnce(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}

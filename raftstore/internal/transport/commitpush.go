@@ -5,6 +5,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -37,7 +38,7 @@ func (t *Transport) RunCommitPush() {
 				t.cfg.Go(func() { t.runCommitSender(p) })
 			}
 			for _, p := range due {
-				wakeSender(p.wake)
+				chans.Signal(p.wake)
 			}
 			if deferred {
 				later.Reset(soon / 2)
@@ -86,15 +87,7 @@ func (t *Transport) recordAppended(id raft.ServerID, q *raft.AppendEntriesReques
 	t.progress.recordAck(datadir.NodeID(id), q.Term, has, q.LeaderCommitIndex)
 	// Entries that are not applied here yet trigger a push when they are.
 	if len(q.Entries) > 0 && t.cfg.FSM.View().Applied >= has {
-		wakeSender(t.followerAdvanced)
-	}
-}
-
-// wakeSender signals ch without blocking.
-func wakeSender(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
+		chans.Signal(t.followerAdvanced)
 	}
 }
 

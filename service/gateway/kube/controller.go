@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/service/gateway"
@@ -164,12 +165,7 @@ func (c *Controller) markStale() {
 	c.wakeFollower()
 }
 
-func (c *Controller) wakeFollower() {
-	select {
-	case c.changed <- struct{}{}:
-	default:
-	}
-}
+func (c *Controller) wakeFollower() { chans.Signal(c.changed) }
 
 // Sync makes the gateway serve the objects and services as they are now, and then publishes their status as complete up to
 // revision rev, which may be 0. Without a change it costs nothing, except that it tries again to bind what could not be bound.
