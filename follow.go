@@ -27,7 +27,7 @@ type Input struct{ state untypedInput }
 type untypedInput interface {
 	validateWatch() error
 	tryAcquire() bool
-	releaseInput()
+	release()
 	beginSnapshot()
 	consumeWatch(ctx context.Context, f *follower, i int) error
 	deleteStale() error
@@ -62,7 +62,7 @@ func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) e
 		case !in.state.tryAcquire():
 			errs = append(errs, fmt.Errorf("clusterparts: follow: input %d: %w", i, ErrInputBusy))
 		default:
-			defer in.state.releaseInput()
+			defer in.state.release()
 		}
 	}
 	if len(errs) > 0 {
@@ -188,7 +188,7 @@ type deliveredKey struct {
 }
 
 func (in *typedInput[T]) tryAcquire() bool { return in.busy.CompareAndSwap(false, true) }
-func (in *typedInput[T]) releaseInput()    { in.busy.Store(false) }
+func (in *typedInput[T]) release()         { in.busy.Store(false) }
 
 func (in *typedInput[T]) validateWatch() error {
 	if in.watch == nil {

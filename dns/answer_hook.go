@@ -51,8 +51,8 @@ func (g *answerHook) holdAnswer(l *pendingQuery, reply []byte) {
 	}
 }
 
-// runHookWorker processes the queue until ctx ends.
-func (g *answerHook) runHookWorker(ctx context.Context) {
+// runWorker processes the queue until ctx ends.
+func (g *answerHook) runWorker(ctx context.Context) {
 	for {
 		select {
 		case h := <-g.queue:

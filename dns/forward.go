@@ -127,11 +127,11 @@ func (f *Forwarder) isReady() bool { return true }
 
 func (f *Forwarder) lookupCached(dst []byte, q question) ([]byte, bool) {
 	var name [maxName + 1]byte
-	return f.f.Lookup(dst, q.forwardQuestion(name[:0]))
+	return f.f.Lookup(dst, q.forward(name[:0]))
 }
 
 func (f *Forwarder) resolveAsync(s *Server, q question, done func([]byte)) {
-	asked := q.forwardQuestion(nil)
+	asked := q.forward(nil)
 	if reply := s.answerSpecialUse(asked.Name, asked.Type); reply != nil { // never cached, so cache hits need no check
 		done(reply)
 		return
@@ -139,8 +139,8 @@ func (f *Forwarder) resolveAsync(s *Server, q question, done func([]byte)) {
 	f.f.Resolve(asked, done)
 }
 
-// forwardQuestion converts q for package forward. It appends the lower-case name to dst.
-func (q question) forwardQuestion(dst []byte) forward.Question {
+// forward converts q for package forward. It appends the lower-case name to dst.
+func (q question) forward(dst []byte) forward.Question {
 	for _, c := range q.name {
 		if 'A' <= c && c <= 'Z' { // length octets are below 'A'
 			c += 'a' - 'A'

@@ -113,7 +113,7 @@ func (z *Zone) updateReverseIndex(old, r *serviceRecord, id uint32) {
 		}
 		removed, added := trimCommonAddrs(old.dataSection(section), r.dataSection(section), size)
 		z.eachReverseAddr(removed, size, func(a netip.Addr) {
-			if others.indexOfAddr(a) < 0 {
+			if others.indexOf(a) < 0 {
 				z.owners.removeOwner(a, id)
 			}
 		})

@@ -88,7 +88,7 @@ func Open(cfg Config) (*Server, error) {
 	}
 	if s.hook != nil {
 		for range hookWorkers {
-			s.work.Go(func() { s.hook.runHookWorker(s.ctx) })
+			s.work.Go(func() { s.hook.runWorker(s.ctx) })
 		}
 	}
 	go func() { // Close waits for it

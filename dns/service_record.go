@@ -86,16 +86,16 @@ func (p packedAddrs) addrAt(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte([]byte(p.v4[4*i:])))
 }
 
-// singleAddr returns a list of only the i-th address.
-func (p packedAddrs) singleAddr(i int) packedAddrs {
+// single returns a list of only the i-th address.
+func (p packedAddrs) single(i int) packedAddrs {
 	if n := len(p.v4) / 4; i >= n {
 		return packedAddrs{v6: p.v6[16*(i-n):][:16]}
 	}
 	return packedAddrs{v4: p.v4[4*i:][:4]}
 }
 
-// indexOfAddr returns the index of a, or -1.
-func (p packedAddrs) indexOfAddr(a netip.Addr) int {
+// indexOf returns the index of a, or -1.
+func (p packedAddrs) indexOf(a netip.Addr) int {
 	all, size, first := p.v6, 16, len(p.v4)/4
 	b := a.As16()
 	want := b[:]
@@ -129,8 +129,8 @@ func (r *serviceRecord) hostnameAt(i int) string {
 // addrsByLabel returns the addresses of the endpoints with this label: a hostname, or an address with dashes.
 func (r *serviceRecord) addrsByLabel(label []byte) packedAddrs {
 	if a, ok := parseAddrLabel(label); ok {
-		if i := r.endpointAddrs().indexOfAddr(a); i >= 0 && r.hostnameAt(i) == "" {
-			return r.endpointAddrs().singleAddr(i)
+		if i := r.endpointAddrs().indexOf(a); i >= 0 && r.hostnameAt(i) == "" {
+			return r.endpointAddrs().single(i)
 		}
 		return packedAddrs{}
 	}
@@ -140,7 +140,7 @@ func (r *serviceRecord) addrsByLabel(label []byte) packedAddrs {
 // addrsSharingName returns the addresses of all endpoints with the same label as the i-th.
 func (r *serviceRecord) addrsSharingName(i int) packedAddrs {
 	if r.hostnameAt(i) == "" {
-		return r.endpointAddrs().singleAddr(i)
+		return r.endpointAddrs().single(i)
 	}
 	return r.addrsByHostname(r.hosts[i])
 }
@@ -214,8 +214,8 @@ func (r *serviceRecord) eachSRVTarget(name, proto []byte, from int, f func(p *na
 
 // endpointIndex returns the index of the endpoint with address a, or -1 if a is a VIP of the service.
 func (r *serviceRecord) endpointIndex(a netip.Addr) int {
-	if r.vipAddrs().indexOfAddr(a) >= 0 {
+	if r.vipAddrs().indexOf(a) >= 0 {
 		return -1
 	}
-	return r.endpointAddrs().indexOfAddr(a)
+	return r.endpointAddrs().indexOf(a)
 }

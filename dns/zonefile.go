@@ -18,7 +18,7 @@ import (
 //
 // If the file has faults nothing is changed, and the error joins a [*clusterparts.FieldError] for each, which names its line.
 func (z *Zone) Load(zonefile io.Reader) error {
-	f, err := z.parseZoneFile(zonefile)
+	f, err := z.parseFile(zonefile)
 	if err != nil || len(f.skipped) > 0 {
 		return errors.Join(append(f.skipped, err)...)
 	}
@@ -32,7 +32,7 @@ func (z *Zone) Load(zonefile io.Reader) error {
 // It fails and changes nothing if all records are invalid, or if a fault puts the following lines in doubt: a read error, an
 // invalid $ORIGIN or $TTL, or a quote or parenthesis that is never closed.
 func (z *Zone) LoadPartial(zonefile io.Reader) (skipped []error, err error) {
-	f, err := z.parseZoneFile(zonefile)
+	f, err := z.parseFile(zonefile)
 	if err != nil || len(f.skipped) > 0 && len(f.records) == 0 {
 		return nil, errors.Join(append(f.skipped, err)...)
 	}
@@ -55,7 +55,7 @@ type zoneFile struct {
 	fixedTTL bool   // ttl is from $TTL, and not from the previous record
 }
 
-func (z *Zone) parseZoneFile(r io.Reader) (*zoneFile, error) {
+func (z *Zone) parseFile(r io.Reader) (*zoneFile, error) {
 	f := &zoneFile{zone: z, records: map[string][]mdns.RR{}, line: 1, origin: z.origin, owner: z.origin, ttl: z.ttl}
 	data, readErr := io.ReadAll(r)
 	data, err := manifest.DecodeText(data)

@@ -99,7 +99,7 @@ func (m *Members) refreshOwnMeta(n *swimNode) {
 	b := nodeMeta{
 		gen: m.gen, long: len(m.ownRecord.raw) > maxGossipedAttributes, health: m.health,
 		rev: m.ownRecord.rev, hash: hashAttributes(m.ownRecord.raw), incarnation: m.incarnation,
-	}.encodeMeta()
+	}.encode()
 	// memberlist's queue sometimes confuses two messages of equal length and loses one. Padding varies the lengths.
 	b = append(b, make([]byte, n.boot[bootLen-1]%32)...)
 	b = n.inbox.auth.SignAnnouncement(n.advertise, b)
@@ -124,7 +124,7 @@ func (m *Members) WaitConverged(ctx context.Context) error {
 	have := map[string]netip.AddrPort{}
 	for {
 		req.wire = m.ownWireName() // changes with our address
-		pending := m.upMemberAddrs()
+		pending := m.upAddrs()
 		for name, addr := range have {
 			if pending[name] == addr {
 				delete(pending, name)

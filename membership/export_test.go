@@ -20,7 +20,7 @@ func MemberlistStates(m *Members) map[string]int {
 // Encoders for tests that forge messages.
 var (
 	ForgeMeta = func(gen uint32, rev uint64, raw []byte) []byte {
-		return nodeMeta{gen: gen, rev: rev, hash: hashAttributes(raw)}.encodeMeta()
+		return nodeMeta{gen: gen, rev: rev, hash: hashAttributes(raw)}.encode()
 	}
 	ForgeRecord = func(wire string, rev uint64, raw []byte) []byte {
 		return attributeRecord{wire, rev, raw}.encodeMessage()

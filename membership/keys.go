@@ -83,10 +83,10 @@ func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.
 		return fmt.Errorf("membership: %s: %w", doing, err)
 	}
 	for _, step := range append(checks, op) {
-		missing, why := m.downMemberNames(), error(nil)
+		missing, why := m.downNames(), error(nil)
 		if len(missing) == 0 {
 			req := rpcRequest{m.chooseKeyMethod(op, key), m.ownWireName(), append([]byte{byte(step)}, key...)}
-			m.callMembers(ctx, m.upMemberAddrs(), req, func(name string, _ []byte, err error) bool {
+			m.callMembers(ctx, m.upAddrs(), req, func(name string, _ []byte, err error) bool {
 				if err != nil {
 					missing, why = append(missing, name), errors.Join(why, err)
 				}
@@ -112,8 +112,8 @@ func (m *Members) chooseKeyMethod(op packet.KeyOp, key []byte) rpcMethod {
 	return methodKeyOp
 }
 
-// downMemberNames lists the members that are down and may return.
-func (m *Members) downMemberNames() (names []string) {
+// downNames lists the members that are down and may return.
+func (m *Members) downNames() (names []string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for name, x := range m.view.members {

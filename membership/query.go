@@ -49,7 +49,7 @@ func (m *Members) Answer(topic string, f Handler) (stop func()) {
 // ErrTooLarge for every member.
 func (m *Members) Query(ctx context.Context, topic string, data []byte) iter.Seq2[Reply, error] {
 	return func(yield func(Reply, error) bool) {
-		m.queryAddrs(ctx, m.upMemberAddrs(), topic, data, yield)
+		m.queryAddrs(ctx, m.upAddrs(), topic, data, yield)
 	}
 }
 
@@ -114,8 +114,8 @@ func (m *Members) handleQueryRequest(ctx context.Context, req rpcRequest) ([]byt
 	return (*handler)(ctx, from, data)
 }
 
-// upMemberAddrs returns the addresses of the live members, by name.
-func (m *Members) upMemberAddrs() map[string]netip.AddrPort {
+// upAddrs returns the addresses of the live members, by name.
+func (m *Members) upAddrs() map[string]netip.AddrPort {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	up := map[string]netip.AddrPort{}

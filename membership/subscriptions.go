@@ -32,7 +32,7 @@ type subscriber struct {
 	err     error
 }
 
-func (sub *subscriber) wakeSubscriber() { chans.Signal(sub.wake) }
+func (sub *subscriber) wakeUp() { chans.Signal(sub.wake) }
 
 // deliverToTopic queues a message for each subscriber of its topic.
 func (s *subscriptionSet) deliverToTopic(m Message) {
@@ -44,7 +44,7 @@ func (s *subscriptionSet) deliverToTopic(m Message) {
 		} else if sub.err == nil {
 			sub.backlog = append(sub.backlog, m)
 		}
-		sub.wakeSubscriber()
+		sub.wakeUp()
 	}
 }
 
@@ -64,7 +64,7 @@ func (s *subscriptionSet) offerToTopic(m Message) error {
 	}
 	for sub := range subscribers {
 		sub.backlog, sub.offered = append(sub.backlog, m), sub.offered+len(m.Data)
-		sub.wakeSubscriber()
+		sub.wakeUp()
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (s *subscriptionSet) endSubscriptions(err error) {
 	for _, rs := range s.subscribers {
 		for sub := range rs {
 			sub.err = err
-			sub.wakeSubscriber()
+			sub.wakeUp()
 		}
 	}
 }

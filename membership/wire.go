@@ -59,7 +59,7 @@ const (
 	metaHealthShift    = 2                  // position of the health within the flags
 )
 
-func (m nodeMeta) encodeMeta() []byte {
+func (m nodeMeta) encode() []byte {
 	b := make([]byte, 0, metaLen+4)
 	flags := metaHasIncarnation | m.health<<metaHealthShift
 	if m.long {
@@ -75,7 +75,7 @@ func (m nodeMeta) encodeMeta() []byte {
 // justify a push/pull.
 func (m nodeMeta) encodeForViewHash() []byte {
 	m.health, m.incarnation = 0, 0
-	return m.encodeMeta()
+	return m.encode()
 }
 
 // decodeMeta ignores trailing bytes, so that a later version can append fields.

@@ -91,11 +91,11 @@ func FuzzState(f *testing.F) {
 }
 
 func FuzzMeta(f *testing.F) {
-	f.Add(nodeMeta{gen: 1, long: true, health: 5, rev: 2, hash: digest{3}, incarnation: 6}.encodeMeta())
+	f.Add(nodeMeta{gen: 1, long: true, health: 5, rev: 2, hash: digest{3}, incarnation: 6}.encode())
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, ok := decodeMeta(b)
-		if again, ok2 := decodeMeta(m.encodeMeta()); ok && (!ok2 || again != m) {
+		if again, ok2 := decodeMeta(m.encode()); ok && (!ok2 || again != m) {
 			t.Errorf("%+v, then %+v", m, again)
 		}
 	})

@@ -87,7 +87,7 @@ func (b *snapshotBuilder) setAddressOwner(a netip.Addr, p *podInfo, claimants []
 func (b *snapshotBuilder) internIdentity(x *identity) *identity {
 	for n := contentID(x.contentHash()); ; n = max(n+1, 3) {
 		c, taken := b.idents.Get(n)
-		if taken && !c.v.sameIdentity(x) {
+		if taken && !c.v.equal(x) {
 			continue
 		}
 		if !taken {

@@ -71,7 +71,7 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 	})
 	from.idents.Diff(&to.idents, func(n contentID, was refCounted[*identity], had bool, now refCounted[*identity], has bool) {
 		have, exists := s.idents.Get(n)
-		if had && has && !was.v.sameIdentity(now.v) || has && exists && !have.v.sameIdentity(now.v) { // hash collision
+		if had && has && !was.v.equal(now.v) || has && exists && !have.v.equal(now.v) { // hash collision
 			good = false
 		}
 		if has {

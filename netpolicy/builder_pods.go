@@ -181,7 +181,7 @@ func (b *snapshotBuilder) internClass(d directionIndex, t tierIndex, policies []
 	}
 	for n := contentID(x.contentHash()); ; n = max(n+1, 3) {
 		c, taken := b.classes.Get(n)
-		if taken && !c.v.sameClass(x) {
+		if taken && !c.v.equal(x) {
 			continue
 		}
 		if !taken || !slices.Equal(c.v.policies, x.policies) {

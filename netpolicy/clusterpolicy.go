@@ -78,7 +78,7 @@ func (p ClusterPolicy) Key() string { return p.Name }
 // applies the rules of the API's experimental channel, and allows domain names only with Accept.
 func (p ClusterPolicy) Validate() error {
 	f := newValidator(kindClusterPolicy + " " + p.Name)
-	p.validatePolicy(f)
+	p.validate(f)
 	return f.Err()
 }
 
@@ -92,11 +92,11 @@ func (p *ClusterPolicy) rulesFor(d Direction) []ClusterRule {
 // hasValidScope reports whether the name, tier and subject of p are valid, so that it can be enforced despite other faults.
 func (p *ClusterPolicy) hasValidScope() bool {
 	f := newValidator("")
-	p.Subject.validatePeer(f, "", Ingress)
+	p.Subject.validate(f, "", Ingress)
 	return manifest.DNSSubdomain(p.Name) == "" && (p.Tier == Admin || p.Tier == Baseline) && len(f.Faults) == 0
 }
 
-func (p *ClusterPolicy) validatePolicy(f *validator) {
+func (p *ClusterPolicy) validate(f *validator) {
 	f.validateMetadata(p.Name, p.Labels, p.Annotations)
 	if p.Tier != Admin && p.Tier != Baseline {
 		f.addFault("spec.tier", "%q is neither Admin nor Baseline", p.Tier)
@@ -104,18 +104,18 @@ func (p *ClusterPolicy) validatePolicy(f *validator) {
 	if p.Priority < 0 || p.Priority > 1000 {
 		f.addFault("spec.priority", "%d is not from 0 to 1000", p.Priority)
 	}
-	p.Subject.validatePeer(f, "spec.subject", Ingress)
+	p.Subject.validate(f, "spec.subject", Ingress)
 	f.checkListLength("spec.ingress", 0, len(p.Ingress))
 	f.checkListLength("spec.egress", 0, len(p.Egress))
 	for i, r := range p.Ingress {
-		r.validateRule(f, fmt.Sprintf("spec.ingress[%d]", i), "from", Ingress)
+		r.validate(f, fmt.Sprintf("spec.ingress[%d]", i), "from", Ingress)
 	}
 	for i, r := range p.Egress {
-		r.validateRule(f, fmt.Sprintf("spec.egress[%d]", i), "to", Egress)
+		r.validate(f, fmt.Sprintf("spec.egress[%d]", i), "to", Egress)
 	}
 }
 
-func (r *ClusterRule) validateRule(f *validator, path, peers string, d Direction) {
+func (r *ClusterRule) validate(f *validator, path, peers string, d Direction) {
 	if utf8.RuneCountInString(r.Name) > 100 {
 		f.addFault(path+".name", "must be no more than 100 characters")
 	}
@@ -132,7 +132,7 @@ func (r *ClusterRule) validateRule(f *validator, path, peers string, d Direction
 	others := false
 	for i, q := range r.Peers {
 		at := fmt.Sprintf("%s.%s[%d]", path, peers, i)
-		q.validatePeer(f, at, d)
+		q.validate(f, at, d)
 		others = others || q.Nodes != nil || q.Networks != nil || q.DomainNames != nil
 		if q.DomainNames != nil && r.Action != Accept {
 			f.addFault(at+".domainNames", "only allowed with Accept: a name's addresses are unknown until it is resolved")
@@ -148,7 +148,7 @@ func (r *ClusterRule) validateRule(f *validator, path, peers string, d Direction
 
 var clusterPeerFields = [...]string{"namespaces", "pods", "nodes", "networks", "domainNames"}
 
-func (q *ClusterPeer) validatePeer(f *validator, path string, d Direction) {
+func (q *ClusterPeer) validate(f *validator, path string, d Direction) {
 	has := [...]bool{q.Namespaces != nil && q.Pods == nil, q.Pods != nil, q.Nodes != nil, q.Networks != nil, q.DomainNames != nil}
 	f.requireOneOf(path, clusterPeerFields[:], has[:])
 	if q.Pods != nil && q.Namespaces == nil {

@@ -108,7 +108,7 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	})
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
 	f.endPhase()
-	p.validatePolicy(f)
+	p.validate(f)
 	err := f.Err()
 	if err == nil {
 		return p, nil
@@ -205,21 +205,21 @@ func (p ClusterPolicy) MarshalJSON() ([]byte, error) {
 	j := clusterPolicyJSON{
 		TypeMeta: manifest.TypeMeta{APIVersion: clusterAPIVersion, Kind: kindClusterPolicy},
 		Metadata: manifest.Meta{Name: p.Name, Labels: p.Labels, Annotations: encodeLimits(p.Annotations, p.limitFields())},
-		Spec:     clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toPeerJSON()},
+		Spec:     clusterSpecJSON{Tier: p.Tier, Priority: &p.Priority, Subject: p.Subject.toJSON()},
 	}
 	for _, r := range p.Ingress {
-		j.Spec.Ingress = append(j.Spec.Ingress, r.toRuleJSON())
+		j.Spec.Ingress = append(j.Spec.Ingress, r.toJSON())
 	}
 	for _, r := range p.Egress {
-		j.Spec.Egress = append(j.Spec.Egress, clusterEgressJSON(r.toRuleJSON()))
+		j.Spec.Egress = append(j.Spec.Egress, clusterEgressJSON(r.toJSON()))
 	}
 	return json.Marshal(j)
 }
 
-func (r *ClusterRule) toRuleJSON() clusterRuleJSON {
+func (r *ClusterRule) toJSON() clusterRuleJSON {
 	j := clusterRuleJSON{Name: r.Name, Action: r.Action}
 	for _, q := range r.Peers {
-		j.Peers = append(j.Peers, q.toPeerJSON())
+		j.Peers = append(j.Peers, q.toJSON())
 	}
 	for _, q := range r.Ports {
 		var t transportJSON
@@ -244,7 +244,7 @@ func (r *ClusterRule) toRuleJSON() clusterRuleJSON {
 	return j
 }
 
-func (q *ClusterPeer) toPeerJSON() clusterPeerJSON {
+func (q *ClusterPeer) toJSON() clusterPeerJSON {
 	j := clusterPeerJSON{Namespaces: q.Namespaces, Nodes: q.Nodes, DomainNames: q.DomainNames}
 	if q.Pods != nil {
 		j.Namespaces, j.Pods = nil, &clusterPodsJSON{q.Namespaces, q.Pods}

@@ -3,8 +3,8 @@ package netpolicy
 // directions maps a directionIndex to its Direction.
 var directions = [...]Direction{dirIngress: Ingress, dirEgress: Egress}
 
-// compilePolicy translates p, which must be valid.
-func (p NetworkPolicy) compilePolicy() *compiledPolicy {
+// compile translates p, which must be valid.
+func (p NetworkPolicy) compile() *compiledPolicy {
 	c := &compiledPolicy{key: p.Key(), tier: standardTier, subject: podSelection{namespace: p.Namespace, labels: p.PodSelector}, source: p}
 	for d, name := range directions {
 		if c.applies[d] = p.isolatesDirection(name); !c.applies[d] {
@@ -13,7 +13,7 @@ func (p NetworkPolicy) compilePolicy() *compiledPolicy {
 		for _, r := range p.rulesFor(name) {
 			x := compiledRule{action: Accept, anyPeer: len(r.Peers) == 0, anyPort: len(r.Ports) == 0, limit: r.Limit}
 			for _, q := range r.Peers {
-				x.selections = append(x.selections, q.compilePeer(p.Namespace))
+				x.selections = append(x.selections, q.compile(p.Namespace))
 			}
 			for _, q := range r.Ports {
 				q.addToRule(&x)
@@ -24,7 +24,7 @@ func (p NetworkPolicy) compilePolicy() *compiledPolicy {
 	return c
 }
 
-func (q Peer) compilePeer(namespace string) peerSelection {
+func (q Peer) compile(namespace string) peerSelection {
 	if q.Block != nil {
 		return peerSelection{block: q.Block}
 	}
@@ -51,19 +51,19 @@ func clusterPolicyKey(key string) string { return "/" + key }
 
 var tierIndexes = map[Tier]tierIndex{Admin: adminTier, Baseline: baselineTier}
 
-// compilePolicy translates p, whose tier and subject must be valid. Invalid rules fail closed, as the API requires: an
+// compile translates p, whose tier and subject must be valid. Invalid rules fail closed, as the API requires: an
 // Accept rule matches nothing, and any other rule denies everything.
-func (p ClusterPolicy) compilePolicy() *compiledPolicy {
+func (p ClusterPolicy) compile() *compiledPolicy {
 	c := &compiledPolicy{key: clusterPolicyKey(p.Key()), tier: tierIndexes[p.Tier], priority: p.Priority, subject: *p.Subject.selectedPods(), source: p}
 	for d, name := range directions {
 		rules := p.rulesFor(name)
 		c.applies[d] = len(rules) > 0
 		for _, r := range rules {
 			f := newValidator("")
-			r.validateRule(f, "", "", name)
+			r.validate(f, "", "", name)
 			switch {
 			case len(f.Faults) == 0:
-				c.appendRule(directionIndex(d), r.compileRule())
+				c.appendRule(directionIndex(d), r.compile())
 			case r.Action == Accept:
 				c.appendRule(directionIndex(d), compiledRule{action: Accept})
 			default:
@@ -74,7 +74,7 @@ func (p ClusterPolicy) compilePolicy() *compiledPolicy {
 	return c
 }
 
-func (r *ClusterRule) compileRule() compiledRule {
+func (r *ClusterRule) compile() compiledRule {
 	x := compiledRule{action: r.Action, anyPort: r.Ports == nil, limit: r.Limit}
 	for _, q := range r.Peers {
 		switch {

@@ -99,7 +99,7 @@ func (t *elementIndex) advanceTo(s snapshot) []nft.ElementDelta {
 	}
 	removed, added := t.updateIdentities(&old.idents, &s.idents)
 	old.classes.Diff(&s.classes, func(n contentID, x refCounted[*policyClass], had bool, y refCounted[*policyClass], has bool) {
-		if !had || !has || !x.v.sameClass(y.v) || !slices.Equal(x.v.policies, y.v.policies) {
+		if !had || !has || !x.v.equal(y.v) || !slices.Equal(x.v.policies, y.v.policies) {
 			stale[n] = true
 		}
 	})
@@ -177,7 +177,7 @@ func (t *elementIndex) updateAddress(a netip.Addr, ep *addressInfo, by int, befo
 // updateIdentities updates the indexes of identities, and returns the difference.
 func (t *elementIndex) updateIdentities(old, now *persistentMap[contentID, refCounted[*identity]]) (removed, added []*identity) {
 	old.Diff(now, func(_ contentID, x refCounted[*identity], had bool, y refCounted[*identity], has bool) {
-		if had && has && x.v.sameIdentity(y.v) {
+		if had && has && x.v.equal(y.v) {
 			return
 		}
 		if had {

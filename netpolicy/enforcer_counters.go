@@ -14,7 +14,7 @@ import (
 // ones are not evaluated.
 type Count struct{ Packets, Bytes uint64 }
 
-func (c *Count) addCount(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
+func (c *Count) add(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
 
 // Counters holds the kernel's counts since the table was created, or last rebuilt because a change was too large for one
 // transaction.
@@ -70,17 +70,17 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 			}
 			switch what {
 			case rules.CountsRevoked:
-				all.Cut.addCount(n)
+				all.Cut.add(n)
 			case rules.CountsUnknown:
-				all.Unknown.addCount(n)
+				all.Unknown.add(n)
 			case rules.CountsSpoofed:
-				all.Spoofed.addCount(n)
+				all.Spoofed.add(n)
 			case rules.CountsAllowed:
-				d.Allowed.addCount(n)
+				d.Allowed.add(n)
 			case rules.CountsDenied:
-				d.Denied.addCount(n)
+				d.Denied.add(n)
 			case rules.CountsLimited:
-				d.Limited.addCount(n)
+				d.Limited.add(n)
 			}
 		}
 	}

@@ -65,7 +65,7 @@ func (x *identity) contentHash() uint32 {
 	return h.sumID()
 }
 
-func (x *identity) sameIdentity(y *identity) bool {
+func (x *identity) equal(y *identity) bool {
 	return slices.Equal(x.groups, y.groups) && slices.Equal(x.ports, y.ports)
 }
 
@@ -101,8 +101,8 @@ func (c *policyClass) contentHash() uint32 {
 	return h.sumID()
 }
 
-// sameClass reports whether c and d stand for the same policies, in any version.
-func (c *policyClass) sameClass(d *policyClass) bool {
+// equal reports whether c and d stand for the same policies, in any version.
+func (c *policyClass) equal(d *policyClass) bool {
 	return c.direction == d.direction && c.tier == d.tier && slices.Equal(c.ports, d.ports) &&
 		slices.EqualFunc(c.policies, d.policies, func(p, q *compiledPolicy) bool { return p.key == q.key })
 }

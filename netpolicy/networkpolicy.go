@@ -88,11 +88,11 @@ func (p *NetworkPolicy) rulesFor(d Direction) []Rule {
 // applies the rules of Kubernetes 1.37 with strict CIDRs: no host bits and no IPv4-mapped addresses.
 func (p NetworkPolicy) Validate() error {
 	f := newValidator(kindNetworkPolicy + " " + p.Key())
-	p.validatePolicy(f)
+	p.validate(f)
 	return f.Err()
 }
 
-func (p *NetworkPolicy) validatePolicy(f *validator) {
+func (p *NetworkPolicy) validate(f *validator) {
 	if why := manifest.DNSLabel(p.Namespace); why != "" {
 		f.addFault("metadata.namespace", "%q: %s", p.Namespace, why)
 	}
@@ -118,7 +118,7 @@ func (p *NetworkPolicy) validatePolicy(f *validator) {
 				q.validatePolicyPort(f, fmt.Sprintf("%s[%d].ports[%d]", list, i, j))
 			}
 			for j, q := range r.Peers {
-				q.validatePeer(f, fmt.Sprintf("%s[%d].%s[%d]", list, i, peers, j))
+				q.validate(f, fmt.Sprintf("%s[%d].%s[%d]", list, i, peers, j))
 			}
 		}
 	}
@@ -148,7 +148,7 @@ func (q *Port) validatePolicyPort(f *validator, path string) {
 	}
 }
 
-func (q *Peer) validatePeer(f *validator, path string) {
+func (q *Peer) validate(f *validator, path string) {
 	block := q.Block != nil || f.isUnreadable(path+".ipBlock")
 	pods := q.Pods != nil || q.Namespaces != nil || f.isUnreadable(path+".podSelector") || f.isUnreadable(path+".namespaceSelector")
 	switch {

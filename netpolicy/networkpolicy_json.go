@@ -102,7 +102,7 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	}
 	p.Annotations = f.decodeLimits(p.Annotations, p.limitFields)
 	f.endPhase()
-	p.validatePolicy(f)
+	p.validate(f)
 	err := f.Err()
 	if err == nil {
 		return p, nil

@@ -63,13 +63,13 @@ func New(w World, o Objects) (*Policies, error) {
 		if once("NetworkPolicy ", p.Key()); !good(p.Validate()) {
 			continue
 		}
-		b.putPolicy(p.compilePolicy())
+		b.putPolicy(p.compile())
 	}
 	for _, p := range o.ClusterPolicies {
 		if once(kindClusterPolicy+" ", p.Key()); !good(p.Validate()) {
 			continue
 		}
-		b.putPolicy(p.compilePolicy())
+		b.putPolicy(p.compile())
 	}
 	for _, p := range w.Pods {
 		if once("Pod ", p.Key()); !good(podFaults(p).Err()) {

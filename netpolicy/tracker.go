@@ -135,7 +135,7 @@ func (t *Tracker) SetPolicy(p NetworkPolicy) error {
 		}
 		p = closed
 	}
-	t.putPolicyIfChanged(p.compilePolicy())
+	t.putPolicyIfChanged(p.compile())
 	return err
 }
 
@@ -160,7 +160,7 @@ func (t *Tracker) SetClusterPolicy(p ClusterPolicy) error {
 	defer t.mu.Unlock()
 	err := t.rejections.Record(kindClusterPolicy+" "+p.Key(), p.Validate())
 	if err == nil || p.hasValidScope() {
-		t.putPolicyIfChanged(p.compilePolicy())
+		t.putPolicyIfChanged(p.compile())
 	}
 	return err
 }

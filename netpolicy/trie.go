@@ -210,10 +210,10 @@ func (n *trieNode[K, V]) walkEntries(yield func(K, V) bool) bool {
 
 // Diff calls f, with both values, for each key that may differ between t and u. It skips the subtrees that they share.
 func (t *persistentMap[K, V]) Diff(u *persistentMap[K, V], f func(k K, old V, had bool, now V, has bool)) {
-	t.root.diffNodes(u.root, f)
+	t.root.diff(u.root, f)
 }
 
-func (n *trieNode[K, V]) diffNodes(m *trieNode[K, V], f func(k K, old V, had bool, now V, has bool)) {
+func (n *trieNode[K, V]) diff(m *trieNode[K, V], f func(k K, old V, had bool, now V, has bool)) {
 	if n == m {
 		return
 	}
@@ -236,7 +236,7 @@ func (n *trieNode[K, V]) diffNodes(m *trieNode[K, V], f func(k K, old V, had boo
 		a, b := n.slotAt(bit), m.slotAt(bit)
 		switch {
 		case a.node != nil && b.node != nil:
-			a.node.diffNodes(b.node, f)
+			a.node.diff(b.node, f)
 		case a.node == nil && b.node == nil:
 			a.entryAsList().diffEntries(b.entryAsList(), f)
 		default: // an entry or nothing against a subtree

@@ -39,7 +39,7 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 		return c.serveStatus(ctx)
 	}
 	c.reply.out = append(make([]byte, 0, 32), 0) // no error
-	err := c.dispatchCall(ctx)
+	err := c.dispatch(ctx)
 	if err == nil {
 		return c.reply.out
 	}
@@ -49,7 +49,7 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 	return append(failure.out, c.reply.out[1:]...)
 }
 
-func (c *clientCall) dispatchCall(ctx context.Context) error {
+func (c *clientCall) dispatch(ctx context.Context) error {
 	switch c.Kind {
 	case callGet:
 		return c.serveGet(ctx)
@@ -98,18 +98,18 @@ func (c *clientCall) authorizeTxn(t *Txn) error {
 	return checkPermission(c.store.node.acl, c.Names, t)
 }
 
-func (c *clientCall) authorizeCall() error { return c.authorizeTxn(&Txn{}) }
+func (c *clientCall) authorize() error { return c.authorizeTxn(&Txn{}) }
 
 func (c *clientCall) authorizeRead(r Range) error {
 	if c.store.node.cfg.Permissions == nil {
-		return c.authorizeCall()
+		return c.authorize()
 	}
 	return c.authorizeTxn(&Txn{Then: []Op{{Kind: GetKey, Range: &r}}})
 }
 
 func (c *clientCall) authorizeKey(key string) error {
 	if c.store.node.cfg.Permissions == nil {
-		return c.authorizeCall()
+		return c.authorize()
 	}
 	return c.authorizeTxn(&Txn{Then: []Op{{Kind: GetKey, Key: key}}})
 }
@@ -165,7 +165,7 @@ func (c *clientCall) openView(ctx context.Context, opts []ReadOption) (v *mvcc.V
 
 func (c *clientCall) serveRevision(ctx context.Context) error {
 	opts := c.takeReadOptions()
-	err := c.authorizeCall()
+	err := c.authorize()
 	if err == nil {
 		_, _, err = c.openView(ctx, opts)
 	}

@@ -39,7 +39,7 @@ func (c *clientCall) checkLeaseOwner(ctx context.Context, ids ...int64) error {
 func (c *clientCall) serveGrant(ctx context.Context) (err error) {
 	var g grant
 	c.args.grant(&g)
-	if err := c.authorizeCall(); err != nil {
+	if err := c.authorize(); err != nil {
 		return err
 	}
 	if !c.store.node.acl.CanWriteAny(c.Names) {
@@ -55,7 +55,7 @@ func (c *clientCall) serveLeaseRequests(ctx context.Context) error {
 	var batch []byte
 	c.args.bytes(&batch)
 	requests, err := lease.DecodeRequests(batch)
-	if err := errors.Join(err, c.authorizeCall()); err != nil {
+	if err := errors.Join(err, c.authorize()); err != nil {
 		return err
 	}
 	if len(requests) > lease.MaxRenewalsPerMessage {
@@ -100,7 +100,7 @@ func (c *clientCall) routeLeaseRequests(ctx context.Context, requests []lease.Re
 func (c *clientCall) serveRevoke(ctx context.Context) error {
 	var id int64
 	wireNumber(&c.args, &id)
-	if err := c.authorizeCall(); err != nil {
+	if err := c.authorize(); err != nil {
 		return err
 	}
 	if err := c.checkLeaseOwner(ctx, id); err != nil {
@@ -124,7 +124,7 @@ func (c *clientCall) serveLeases(ctx context.Context) error {
 func (c *clientCall) serveLeaseKeys(ctx context.Context) error {
 	var id LeaseID
 	wireNumber(&c.args, &id)
-	if err := c.authorizeCall(); err != nil {
+	if err := c.authorize(); err != nil {
 		return err
 	}
 	keys, err := c.store.LeaseKeys(ctx, id)

@@ -41,7 +41,7 @@ func newReadIndexer(n *raftNode) *readIndexer {
 }
 
 func (r *readIndexer) runReadLoop() {
-	r.rounds.serveRounds(r.node.cfg.HeartbeatTimeout/50, r.life.stopping)
+	r.rounds.serve(r.node.cfg.HeartbeatTimeout/50, r.life.stopping)
 }
 
 // linearizableView returns a view that includes every write acknowledged before the call.
@@ -53,7 +53,7 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 		if r.life.isStopping() {
 			return nil, r.life.stopReason()
 		}
-		round := r.rounds.joinNextRound(nil)
+		round := r.rounds.joinNext(nil)
 		select {
 		case <-round.done:
 		case <-ctx.Done():
@@ -78,7 +78,7 @@ func (r *readIndexer) linearizableView(ctx context.Context) (*mvcc.View, error) 
 
 // confirmLeadership calls then after a new round has confirmed this node's leadership and the round's index is applied.
 func (r *readIndexer) confirmLeadership(then func(ok bool)) {
-	r.rounds.joinNextRound(func(index uint64, err error) {
+	r.rounds.joinNext(func(index uint64, err error) {
 		applied := func(v *mvcc.View) bool { return v.Applied >= index }
 		switch {
 		case err != nil:
@@ -101,7 +101,7 @@ func (r *readIndexer) handleReadIndex(from datadir.NodeID, reply rpc.ReplyFunc) 
 		return
 	}
 	r.node.transport.FollowerIsWaiting(from)
-	r.rounds.joinNextRound(func(index uint64, err error) {
+	r.rounds.joinNext(func(index uint64, err error) {
 		if err != nil {
 			reply(rpc.NotLeader, nil)
 			return

@@ -16,7 +16,7 @@ type readRound struct {
 
 func newReadRound() *readRound { return &readRound{done: make(chan struct{})} }
 
-func (r *readRound) completeRound(index uint64, err error) {
+func (r *readRound) complete(index uint64, err error) {
 	r.index, r.err = index, err
 	close(r.done)
 	for _, f := range r.callbacks {
@@ -40,8 +40,8 @@ func newReadRounds(fetchIndex func() (uint64, error)) *readRounds {
 	return &readRounds{fetchIndex: fetchIndex, joined: newWakeup(), retry: newWakeup(), next: newReadRound()}
 }
 
-// joinNextRound returns a round that has not begun yet. If callback is not nil, it is called with the round's result.
-func (r *readRounds) joinNextRound(callback func(uint64, error)) *readRound {
+// joinNext returns a round that has not begun yet. If callback is not nil, it is called with the round's result.
+func (r *readRounds) joinNext(callback func(uint64, error)) *readRound {
 	r.mu.Lock()
 	round := r.next
 	if callback != nil {
@@ -67,8 +67,8 @@ func (r *readRounds) roundCounts() (rounds, readers uint64) {
 	return r.rounds, r.readers
 }
 
-// beginNextRound closes the next round to new readers and returns it, or nil if it has none.
-func (r *readRounds) beginNextRound() *readRound {
+// beginNext closes the next round to new readers and returns it, or nil if it has none.
+func (r *readRounds) beginNext() *readRound {
 	runtime.Gosched() // the readers that are ready join first, or the first of a batch would get a round of its own
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,8 +81,8 @@ func (r *readRounds) beginNextRound() *readRound {
 	return round
 }
 
-// serveRounds runs rounds while there are readers. When stop is closed, it fails the waiting readers and returns.
-func (r *readRounds) serveRounds(retryDelay time.Duration, stop <-chan struct{}) {
+// serve runs rounds while there are readers. When stop is closed, it fails the waiting readers and returns.
+func (r *readRounds) serve(retryDelay time.Duration, stop <-chan struct{}) {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	<-pause.C
@@ -90,14 +90,14 @@ func (r *readRounds) serveRounds(retryDelay time.Duration, stop <-chan struct{})
 		select {
 		case <-r.joined:
 		case <-stop:
-			if round := r.beginNextRound(); round != nil {
-				round.completeRound(0, errClosed)
+			if round := r.beginNext(); round != nil {
+				round.complete(0, errClosed)
 			}
 			return
 		}
-		for round := r.beginNextRound(); round != nil; round = r.beginNextRound() {
+		for round := r.beginNext(); round != nil; round = r.beginNext() {
 			index, err := r.fetchIndex()
-			round.completeRound(index, err)
+			round.complete(index, err)
 			if err != nil {
 				// The readers rejoin at once, so pause instead of spinning while there is no leader.
 				pause.Reset(retryDelay)

@@ -26,7 +26,7 @@ func TestReadRounds(t *testing.T) {
 		})
 		stop := make(chan struct{})
 		var wg sync.WaitGroup
-		wg.Go(func() { r.serveRounds(time.Minute, stop) })
+		wg.Go(func() { r.serve(time.Minute, stop) })
 		for i := range uint64(50) {
 			wg.Go(func() {
 				time.Sleep(time.Duration(i) * 300 * time.Millisecond)
@@ -34,7 +34,7 @@ func TestReadRounds(t *testing.T) {
 				now++
 				least := now
 				mu.Unlock()
-				n := r.joinNextRound(nil)
+				n := r.joinNext(nil)
 				<-n.done
 				if n.err != nil || n.index < least {
 					t.Errorf("%d: %d, %v", least, n.index, n.err)
@@ -49,13 +49,13 @@ func TestReadRounds(t *testing.T) {
 		fail = true
 		mu.Unlock()
 		got := make(chan error, 1)
-		r.joinNextRound(func(_ uint64, err error) { got <- err })
+		r.joinNext(func(_ uint64, err error) { got <- err })
 		if err := <-got; !errors.Is(err, bad) {
 			t.Error(err)
 		}
 		fail = false
 		begin := time.Now()
-		n := r.joinNextRound(nil) // waits for the pause to end, or for retryNow
+		n := r.joinNext(nil) // waits for the pause to end, or for retryNow
 		time.Sleep(time.Second)
 		r.retryNow()
 		<-n.done

@@ -101,13 +101,13 @@ func (r *Remote) joinFeed(request historyRequest, from Revision, mayShare bool) 
 		}
 		r.feeds.shared[request] = f
 	}
-	if !r.life.goUnlessStopping(func() { f.endFeed(f.receiveBatches(ctx)) }) {
-		f.endFeed(r.life.stopReason())
+	if !r.life.goUnlessStopping(func() { f.end(f.receiveBatches(ctx)) }) {
+		f.end(r.life.stopReason())
 	}
 	return feedCursor{feed: f}
 }
 
-func (f *feed) leaveFeed() {
+func (f *feed) leave() {
 	feeds := &f.remote.feeds
 	feeds.mu.Lock()
 	defer feeds.mu.Unlock()
@@ -126,7 +126,7 @@ func (f *feed) isShared() bool {
 
 // deliverBatches advances next, and leaves the feed when it returns.
 func (c *feedCursor) deliverBatches(ctx context.Context, next *Revision, progressRequests <-chan struct{}, deliver func([]Batch) error) error {
-	defer c.feed.leaveFeed()
+	defer c.feed.leave()
 	for hasAsked := false; ; {
 		batches, arrived, err := c.takeBatches(*next)
 		if err != nil {
@@ -276,7 +276,7 @@ func (f *feed) wakeWatchers() (woken int) {
 	return woken
 }
 
-func (f *feed) endFeed(err error) {
+func (f *feed) end(err error) {
 	f.mu.Lock()
 	f.err = cmp.Or(f.remote.life.errIfStopping(), err)
 	f.mu.Unlock()

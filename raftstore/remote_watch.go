@@ -67,7 +67,7 @@ func (w *remoteWatch) followFromSnapshot(ctx context.Context, read readOptions) 
 			for _, c := range b.Changes {
 				event := clusterparts.Event[KV]{Op: c.Op, Key: c.KV.Key, Revision: b.Revision}
 				if c.Op == clusterparts.Put {
-					event.Value = c.KV.cloneKV()
+					event.Value = c.KV.clone()
 				}
 				if err := w.sendEvent(ctx, event); err != nil {
 					return err
@@ -92,7 +92,7 @@ func (r *Remote) History(ctx context.Context, keys Range, from Revision, opts ..
 					}
 					b.Revision = max(b.Revision, reported) // progress of a server that is behind the last one
 					reported = b.Revision
-					if !yield(b.cloneBatch(), nil) {
+					if !yield(b.clone(), nil) {
 						return errEnough
 					}
 				}
@@ -105,17 +105,17 @@ func (r *Remote) History(ctx context.Context, keys Range, from Revision, opts ..
 	}
 }
 
-func (kv KV) cloneKV() KV {
+func (kv KV) clone() KV {
 	kv.Value = slices.Clone(kv.Value)
 	return kv
 }
 
-func (b Batch) cloneBatch() Batch {
+func (b Batch) clone() Batch {
 	b.Changes = slices.Clone(b.Changes)
 	for i := range b.Changes {
 		c := &b.Changes[i]
-		if c.KV = c.KV.cloneKV(); c.Prev != nil {
-			c.Prev = new(c.Prev.cloneKV())
+		if c.KV = c.KV.clone(); c.Prev != nil {
+			c.Prev = new(c.Prev.clone())
 		}
 	}
 	return b

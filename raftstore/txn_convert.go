@@ -80,7 +80,7 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 			bad(at("Query"), "is only for reading, without Key and Range")
 		default:
 			q.reportFaults(func(path, reason string) { bad(at("Query."+path), reason) })
-			r, e.Query, shape = &q.Range, q.toMVCCQuery(), func(string, string) {}
+			r, e.Query, shape = &q.Range, q.toMVCC(), func(string, string) {}
 		}
 		switch {
 		case o.Kind == Nested && o.Txn == nil:
@@ -147,7 +147,7 @@ func (o *Op) isKeysOnly() bool {
 	return o.Range != nil && o.Range.KeysOnly || o.Query != nil && o.Query.KeysOnly
 }
 
-func (q *Query) toMVCCQuery() *mvcc.Query {
+func (q *Query) toMVCC() *mvcc.Query {
 	return &mvcc.Query{
 		MinMod: q.MinMod, MaxMod: q.MaxMod, MinCreate: q.MinCreate, MaxCreate: q.MaxCreate,
 		By: mvcc.SortBy(q.By), Order: mvcc.Order(q.Order), CountOnly: q.CountOnly,

@@ -40,7 +40,7 @@ func DaemonSetPod(template Pod, node string) Pod {
 }
 
 func asDaemonTemplate(template Pod) Pod {
-	p := template.clonePod()
+	p := template.clone()
 	p.DaemonSet, p.Tolerations = template.Name, append(p.Tolerations, daemonTolerations...)
 	return p
 }
@@ -63,7 +63,7 @@ func (s *sharedState) passesStaticFilters(spec *compiledSpec, n *Node) bool {
 
 // pinDaemonPod returns the template's pod for a node. The pin is the last requirement of each term.
 func pinDaemonPod(template Pod, node string) Pod {
-	p := template.clonePod()
+	p := template.clone()
 	p.Name += "-" + node
 	if len(p.NodeAffinity) == 0 {
 		p.NodeAffinity = []NodeTerm{{}}

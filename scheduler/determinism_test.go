@@ -38,11 +38,11 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 		}
 		all := func(node func(Node) Node, pod func(Pod) Pod) (tell []func(*State)) {
 			for _, key := range slices.Sorted(maps.Keys(nodes)) {
-				n := node(nodes[key].cloneNode())
+				n := node(nodes[key].clone())
 				tell = append(tell, func(s *State) { must(t, s.SetNode(n)) })
 			}
 			for _, key := range slices.Sorted(maps.Keys(pods)) {
-				p := pod(pods[key].clonePod())
+				p := pod(pods[key].clone())
 				tell = append(tell, func(s *State) { must(t, s.SetPod(p)) })
 			}
 			return tell

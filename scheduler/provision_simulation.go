@@ -178,7 +178,7 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 func (s *State) newNodeOfShape(shape Node, index int) Node {
 	s.lockForRead()
 	defer s.mu.Unlock()
-	n := shape.cloneNode()
+	n := shape.clone()
 	for ; ; index++ {
 		if n.Name = fmt.Sprintf("%s-%d", shape.Name, index); s.eng.Node(n.Name) == nil {
 			break

@@ -17,7 +17,7 @@ var start = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 func TestWokenByTheRightChange(t *testing.T) {
 	full := Node{Name: "n", Allocatable: Resources{"cpu": 2, "memory": 2, "pods": 2}}
 	with := func(f func(*Node)) Node {
-		n := full.cloneNode()
+		n := full.clone()
 		if n.Labels == nil {
 			n.Labels = clusterparts.Labels{}
 		}
@@ -26,7 +26,7 @@ func TestWokenByTheRightChange(t *testing.T) {
 	}
 	plain := Pod{Namespace: "d", Name: "p", Requests: Resources{"cpu": 1}}
 	pod := func(f func(*Pod)) Pod {
-		p := plain.clonePod()
+		p := plain.clone()
 		f(&p)
 		return p
 	}

@@ -168,7 +168,7 @@ func (n *Node) validateOrSalvage(decoding []manifest.Fault) error {
 func (n *Node) salvageTaints() {
 	var kept []Taint
 	for _, t := range n.Taints {
-		if !t.Effect.isKnownEffect() {
+		if !t.Effect.isKnown() {
 			t.Effect = NoSchedule
 		}
 		switch i := slices.IndexFunc(kept, t.sameKeyAndEffect); {

@@ -52,7 +52,7 @@ func TestSetPodSalvagesEveryField(t *testing.T) {
 		Requests: Resources{"cpu": -1, "memory": 5, "pods": 1}, Share: Share{Resource: "gpu", Milli: 1200}, Tolerations: []Toleration{{}},
 		NodeAffinity: []NodeTerm{{Names: []clusterparts.Requirement{{}}}}, PreferNodes: []PreferredNodes{{}}, PreferPods: []PreferredPods{{}},
 		PodAffinity: []PodTerm{{}}, PodAntiAffinity: []PodTerm{{}, {TopologyKey: "zone"}}, Spread: []Spread{{}}, HostPorts: []HostPort{{}, {Port: 1}, {Port: 1}}}
-	s, before := newTestState(t), p.clonePod()
+	s, before := newTestState(t), p.clone()
 	must(t, s.SetPod(Pod{Namespace: "d", Name: "p", Node: "n", Requests: Resources{"cpu": 3}}))
 	must(t, s.SetPod(p))
 	got, _ := s.Pod(p.Ref())

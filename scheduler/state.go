@@ -79,7 +79,7 @@ func samePodState(p, o *engine.Pod) bool {
 }
 
 func exportPod(p *engine.Pod) Pod {
-	v := compiledSpecOf(p.Spec).pod.clonePod()
+	v := compiledSpecOf(p.Spec).pod.clone()
 	v.Name, v.Labels, v.Node, v.Terminating, v.Finished = p.Name, maps.Clone(p.Labels.Labels), p.Node, p.Terminating, p.Finished
 	if v.Nominated = p.Nominated; p.Node != "" {
 		v.Share.Device = p.Device
@@ -151,7 +151,7 @@ func (s *State) SetNode(new Node) error {
 		return err
 	}
 	if n := s.nodes[new.Name]; n == nil || !n.sameAttributes(&new) {
-		new = new.cloneNode()
+		new = new.clone()
 		if i := slices.IndexFunc(s.recentAllocatable[:], func(r Resources) bool { return maps.Equal(r, new.Allocatable) }); i >= 0 {
 			new.Allocatable = s.recentAllocatable[i]
 		} else {
@@ -271,7 +271,7 @@ func (s *State) Node(name string) (Node, bool) {
 	s.lockForRead()
 	defer s.mu.Unlock()
 	if n := s.nodes[name]; n != nil {
-		return n.cloneNode(), true
+		return n.clone(), true
 	}
 	return Node{}, false
 }

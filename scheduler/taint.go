@@ -43,13 +43,13 @@ func ParseTaint(s string) (Taint, error) {
 	what, effect, ok := strings.Cut(s, ":")
 	key, value, _ := strings.Cut(what, "=")
 	t := Taint{Key: key, Value: value, Effect: Effect(effect)}
-	if !ok || key == "" || !t.Effect.isKnownEffect() {
+	if !ok || key == "" || !t.Effect.isKnown() {
 		return Taint{}, &clusterparts.FieldError{Object: fmt.Sprintf("taint %q", s), Reason: "want key=value:NoSchedule, PreferNoSchedule or NoExecute"}
 	}
 	return t, nil
 }
 
-func (e Effect) isKnownEffect() bool {
+func (e Effect) isKnown() bool {
 	return e == NoSchedule || e == PreferNoSchedule || e == NoExecute
 }
 

@@ -132,7 +132,7 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	if sp := s.eng.LookupSpec(string(b)); sp != nil {
 		return sp
 	}
-	t := &compiledSpec{pod: p.clonePod(), pinned: len(p.NodeAffinity) > 0}
+	t := &compiledSpec{pod: p.clone(), pinned: len(p.NodeAffinity) > 0}
 	if !custom {
 		t.pod.Labels = nil
 	}

@@ -113,14 +113,14 @@ func (n *Node) sameAttributes(o *Node) bool {
 		maps.Equal(n.Allocatable, o.Allocatable) && slices.Equal(n.Unread, o.Unread)
 }
 
-func (n Node) cloneNode() Node {
+func (n Node) clone() Node {
 	n.Labels, n.Allocatable, n.Taints = maps.Clone(n.Labels), maps.Clone(n.Allocatable), slices.Clone(n.Taints)
 	n.Unread = slices.Clone(n.Unread)
 	return n
 }
 
-// clonePod copies the maps and slices. Those inside terms are shared, because they are never modified.
-func (p Pod) clonePod() Pod {
+// clone copies the maps and slices. Those inside terms are shared, because they are never modified.
+func (p Pod) clone() Pod {
 	p.Labels, p.Requests, p.NodeSelector = maps.Clone(p.Labels), maps.Clone(p.Requests), maps.Clone(p.NodeSelector)
 	p.Tolerations, p.Unread, p.Gates, p.Claims = slices.Clone(p.Tolerations), slices.Clone(p.Unread), slices.Clone(p.Gates), slices.Clone(p.Claims)
 	p.NodeAffinity, p.PodAffinity, p.PodAntiAffinity = slices.Clone(p.NodeAffinity), slices.Clone(p.PodAffinity), slices.Clone(p.PodAntiAffinity)

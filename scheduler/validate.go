@@ -101,7 +101,7 @@ func (n *Node) findFaults() validator {
 		if t.Key == "" {
 			c.Add(path+".key", "required")
 		}
-		if !t.Effect.isKnownEffect() {
+		if !t.Effect.isKnown() {
 			c.Addf(path+".effect", "%q is not NoSchedule, PreferNoSchedule or NoExecute", t.Effect)
 		}
 		if slices.ContainsFunc(n.Taints[:i], t.sameKeyAndEffect) {
@@ -169,7 +169,7 @@ func (c *validator) checkToleration(path string, t Toleration) {
 	if t.Operator != OpExists && t.Key == "" {
 		c.Add(path+".operator", "must be Exists where key is empty")
 	}
-	if t.Effect != "" && !t.Effect.isKnownEffect() {
+	if t.Effect != "" && !t.Effect.isKnown() {
 		c.Addf(path+".effect", "%q is not NoSchedule, PreferNoSchedule or NoExecute", t.Effect)
 	}
 }

@@ -15,7 +15,7 @@ import (
 func backupCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("backup", " FILE", "Backs up the running store. FILE appears only after the backup has been verified.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ type clientFlags struct {
 	onlyGiven                   bool // the command is about a node, and not about the cluster
 }
 
-func (c *clientFlags) addClientFlags(f *flag.FlagSet, reads bool) {
+func (c *clientFlags) register(f *flag.FlagSet, reads bool) {
 	f.StringVar(&c.servers, "server", "127.0.0.1:8001", "`addresses` (-listen or -http) of any nodes, comma-separated")
 	f.StringVar(&c.cluster, "cluster", "", "`name` of the cluster, if it has one")
 	f.StringVar(&c.certs, "certs", "", "`folder` with ca.crt and this user's certificate, for nodes that have -certs too")

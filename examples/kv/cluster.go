@@ -24,7 +24,7 @@ func membersCommand(ctx context.Context, args []string, _ io.Reader, stdout, std
 	f := newCommandFlags("members", " [lead NAME | forget NAME]", "Lists the cluster's nodes. lead transfers leadership to a voter. forget removes a lost\n"+
 		"node permanently; it can rejoin only with an empty folder.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	if err := parseCommandArgs(f, args, 0, 2); err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (o output) printMembers(stdout io.Writer, all []member) error {
 func compactCommand(ctx context.Context, args []string, _ io.Reader, _, stderr io.Writer) error {
 	f := newCommandFlags("compact", " REVISION", "Discards the history before a revision. Nodes also compact automatically when the history is large.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func compactCommand(ctx context.Context, args []string, _ io.Reader, _, stderr i
 func hashCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("hash", "", "Prints a hash of all keys, and its revision. It is equal on all nodes, which also compare hashes automatically.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	revision := f.Uint64("revision", 0, "hash the keys at this `revision`; 0: now")
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
@@ -101,7 +101,7 @@ func newColumnWriter(w io.Writer) *tabwriter.Writer { return tabwriter.NewWriter
 func statusCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("status", "", "Prints a node's statistics and peers as JSON.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	if err := parseCommandArgs(f, args, 0, 0); err != nil {
 		return err
 	}

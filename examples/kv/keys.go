@@ -31,7 +31,7 @@ func addConditionFlags(f *flag.FlagSet) func() ([]raftstore.WriteOption, error) 
 func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("put", " KEY VALUE", "Sets a key, and prints the new revision. VALUE \"-\" is standard input.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	only := addConditionFlags(f)
 	lease := f.Int64("lease", 0, "attach the key to the lease with this `ID`, whose end deletes it")
 	if err := parseCommandArgs(f, args, 2, 2); err != nil {
@@ -56,7 +56,7 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("get", " KEY", "Prints a key's value, as it is.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, true)
+	c.register(f, true)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
 	}
@@ -72,7 +72,7 @@ func getCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr 
 func deleteCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("del", " KEY", "Deletes a key, and prints the store's revision. A missing key is not an error.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	only := addConditionFlags(f)
 	if err := parseCommandArgs(f, args, 1, 1); err != nil {
 		return err
@@ -91,7 +91,7 @@ func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 	f := newCommandFlags("list", " [PREFIX]", "Prints all keys that begin with PREFIX, with revision and value.", stderr)
 	var c clientFlags
 	var keys raftstore.Range
-	c.addClientFlags(f, true)
+	c.register(f, true)
 	f.StringVar(&keys.From, "from", "", "only from this `key` on, instead of PREFIX")
 	f.StringVar(&keys.To, "to", "", "only before this `key`")
 	f.IntVar(&keys.Limit, "limit", 0, "maximum number of `keys`")
@@ -117,7 +117,7 @@ func listCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr
 func watchCommand(ctx context.Context, args []string, _ io.Reader, stdout, stderr io.Writer) error {
 	f := newCommandFlags("watch", " [PREFIX]", "Prints all keys that begin with PREFIX, and then every change until it is interrupted.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, true)
+	c.register(f, true)
 	if err := parseCommandArgs(f, args, 0, 1); err != nil {
 		return err
 	}

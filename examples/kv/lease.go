@@ -28,7 +28,7 @@ func leaseCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
   keep ID     keep one alive, until interrupted
   revoke ID   end one, and delete its keys`, stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	if err := parseCommandArgs(f, args, 1, 2); err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 		"lock is lost. kv exits with COMMAND's status, with 127 if COMMAND is not found (checked before locking),\n"+
 		"or with 128 plus the number of the signal that ended it.", stderr)
 	var c clientFlags
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	if err := checkParsedArgs(f, cli.ParseBeforeCommand(f, args, 1), 1, anyNumber); err != nil {
 		return err
 	}

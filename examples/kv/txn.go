@@ -40,7 +40,7 @@ Prints the branch taken ("then" or "else"), the store's revision, and the result
   -then, -else   put KEY VALUE | del KEY | get KEY`, stderr)
 	var c clientFlags
 	var t clauses
-	c.addClientFlags(f, false)
+	c.register(f, false)
 	f.Var((*repeatedFlag)(&t.If), "if", "a `condition`; all must hold")
 	f.Var((*repeatedFlag)(&t.Then), "then", "an `operation` to run if all conditions hold")
 	f.Var((*repeatedFlag)(&t.Else), "else", "an `operation` to run otherwise")

@@ -19,7 +19,7 @@ type objectKey string
 
 func (k objectKey) Key() string { return string(k) }
 
-func (k objectKey) splitKey() (namespace, name string) {
+func (k objectKey) split() (namespace, name string) {
 	namespace, name, _ = strings.Cut(string(k), "/")
 	return namespace, name
 }
@@ -82,7 +82,7 @@ func (l *zoneLoader) decodePod(obj manifests.Object) (clusterparts.Keyed, error)
 	return &compactPod{objectKey(p.Key()), p.Addrs}, err
 }
 
-func (c *compactSlice) expandSlice() *clusterparts.EndpointSlice {
+func (c *compactSlice) expand() *clusterparts.EndpointSlice {
 	s := &clusterparts.EndpointSlice{Ports: c.ports}
 	for rest := c.endpoints; rest != ""; {
 		var fields [4]string
@@ -96,12 +96,12 @@ func (c *compactSlice) expandSlice() *clusterparts.EndpointSlice {
 	return s
 }
 
-func (c *compactService) expandService(own []*compactSlice) clusterparts.Service {
+func (c *compactService) expand(own []*compactSlice) clusterparts.Service {
 	s := clusterparts.Service{ExternalName: c.externalName, Distribution: c.distribution, VIPs: c.vips, Ports: c.ports, Headless: c.headless}
-	s.Namespace, s.Name = c.splitKey()
+	s.Namespace, s.Name = c.split()
 	slices.SortFunc(own, func(a, b *compactSlice) int { return strings.Compare(a.Key(), b.Key()) })
 	for _, slice := range own {
-		s.Slices = append(s.Slices, slice.expandSlice())
+		s.Slices = append(s.Slices, slice.expand())
 	}
 	return s
 }
@@ -120,9 +120,9 @@ func setZoneObjects(zone *dns.Zone, objects map[string]clusterparts.Keyed) (err 
 		case clusterparts.Namespace:
 			err = errors.Join(err, zone.SetNamespace(obj))
 		case *compactService:
-			_ = zone.SetService(obj.expandService(byService[obj.Key()]))
+			_ = zone.SetService(obj.expand(byService[obj.Key()]))
 		case *compactPod:
-			namespace, name := obj.splitKey()
+			namespace, name := obj.split()
 			err = errors.Join(err, zone.SetPod(clusterparts.Pod{Namespace: namespace, Name: name, Addrs: obj.addrs}))
 		}
 	}

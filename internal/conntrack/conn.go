@@ -137,13 +137,13 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	if orig|reply != 0 {
 		if orig != 0 {
 			e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error {
-				Tuple{Proto: f.Proto, Src: f.Src, Dst: f.Dst}.encodeTuple(e, orig)
+				Tuple{Proto: f.Proto, Src: f.Src, Dst: f.Dst}.encode(e, orig)
 				return nil
 			})
 		}
 		if reply != 0 {
 			e.Nested(ctaTupleReply, func(e *netlink.AttributeEncoder) error {
-				Tuple{Proto: f.Proto, Src: f.Reply.Src, Dst: f.Reply.Dst}.encodeTuple(e, reply)
+				Tuple{Proto: f.Proto, Src: f.Reply.Src, Dst: f.Reply.Dst}.encode(e, reply)
 				return nil
 			})
 		}
@@ -187,7 +187,7 @@ func (c *Conn) Delete(ctx context.Context, f Flow) error {
 		return err
 	}
 	e := newAttrEncoder()
-	e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error { f.Orig.encodeTuple(e, 0); return nil })
+	e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error { f.Orig.encode(e, 0); return nil })
 	if f.ID != 0 {
 		e.Uint32(ctaID, f.ID)
 	}
@@ -200,7 +200,7 @@ func (c *Conn) SetMark(ctx context.Context, orig Tuple, mark, mask uint32) error
 		return err
 	}
 	e := newAttrEncoder()
-	e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error { orig.encodeTuple(e, 0); return nil })
+	e.Nested(ctaTupleOrig, func(e *netlink.AttributeEncoder) error { orig.encode(e, 0); return nil })
 	e.Uint32(ctaMark, mark&mask)
 	e.Uint32(ctaMarkMask, mask)
 	return c.modifyFlow("marking a flow", msgNew, orig, e)

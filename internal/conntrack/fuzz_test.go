@@ -8,7 +8,7 @@ import (
 func FuzzFlow(f *testing.F) {
 	e := newAttrEncoder()
 	t := Tuple{Proto: UDP, Src: netip.MustParseAddrPort("10.0.0.1:5"), Dst: netip.MustParseAddrPort("10.0.0.2:53")}
-	t.encodeTuple(e, 0)
+	t.encode(e, 0)
 	b, _ := e.Encode()
 	f.Add(append([]byte{byte(4 + len(b)), 0, ctaTupleOrig, 0x80}, b...))
 	f.Add([]byte{8, 0, ctaMark, 0, 0, 0, 0, 1})

@@ -94,8 +94,8 @@ const (
 	filterDstPort = 1 << 5
 )
 
-// encodeTuple writes the selected fields of t, or all of them if fields is 0.
-func (t Tuple) encodeTuple(e *netlink.AttributeEncoder, fields uint32) {
+// encode writes the selected fields of t, or all of them if fields is 0.
+func (t Tuple) encode(e *netlink.AttributeEncoder, fields uint32) {
 	all := fields == 0
 	e.Nested(ctaTupleIP, func(e *netlink.AttributeEncoder) error {
 		put := func(v4, v6 uint16, a netip.Addr) {
@@ -140,7 +140,7 @@ func (t Tuple) encodeTuple(e *netlink.AttributeEncoder, fields uint32) {
 	})
 }
 
-func (t *Tuple) decodeTuple(d *netlink.AttributeDecoder) error {
+func (t *Tuple) decode(d *netlink.AttributeDecoder) error {
 	var src, dst netip.Addr
 	var sport, dport uint16
 	for d.Next() {
@@ -200,9 +200,9 @@ func decodeFlow(b []byte) (Flow, error) {
 	for d.Next() {
 		switch d.Type() {
 		case ctaTupleOrig:
-			d.Nested(f.Orig.decodeTuple)
+			d.Nested(f.Orig.decode)
 		case ctaTupleReply:
-			d.Nested(f.Reply.decodeTuple)
+			d.Nested(f.Reply.decode)
 		case ctaStatus:
 			f.Status = d.Uint32()
 		case ctaTimeout:

@@ -107,7 +107,7 @@ func (h *Host) closeSockets(err error) {
 		s.closeLocked()
 	}
 	for d := range h.dials {
-		d.finishDial(nil, err)
+		d.finish(nil, err)
 	}
 	for _, p := range h.net.sortedPairs() {
 		for _, c := range p.ends {

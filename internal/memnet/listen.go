@@ -105,11 +105,11 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 	n.stats.Dials++
 	switch {
 	case ctx.Err() != nil:
-		d.finishDial(nil, ctx.Err())
+		d.finish(nil, ctx.Err())
 	case n.closed:
-		d.finishDial(nil, net.ErrClosed)
+		d.finish(nil, net.ErrClosed)
 	case h.down:
-		d.finishDial(nil, os.NewSyscallError("connect", syscall.ENETUNREACH))
+		d.finish(nil, os.NewSyscallError("connect", syscall.ENETUNREACH))
 	default:
 		d.sendSYN()
 	}
@@ -128,7 +128,7 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 			err = os.NewSyscallError("connect", syscall.ETIMEDOUT)
 		}
 		n.mu.Lock()
-		d.finishDial(nil, err) // no effect if the dial has finished
+		d.finish(nil, err) // no effect if the dial has finished
 		n.mu.Unlock()
 	}
 	if d.err != nil {
@@ -137,8 +137,8 @@ func (h *Host) dialStream(ctx context.Context, network string, to netip.AddrPort
 	return d.conn, nil
 }
 
-// finishDial ends the dial, once.
-func (d *dial) finishDial(c *conn, err error) {
+// finish ends the dial, once.
+func (d *dial) finish(c *conn, err error) {
 	if d.ended {
 		return
 	}
@@ -192,7 +192,7 @@ func (d *dial) receiveSYN(peer *Host) {
 		l, ok := lookupBinding(peer.listeners, d.to)
 		switch {
 		case !ok:
-			d.sendHandshakeSegment(back, func() { d.finishDial(nil, os.NewSyscallError("connect", syscall.ECONNREFUSED)) })
+			d.sendHandshakeSegment(back, func() { d.finish(nil, os.NewSyscallError("connect", syscall.ECONNREFUSED)) })
 			return
 		case len(l.backlog) >= d.host.net.cfg.Backlog:
 			return
@@ -201,5 +201,5 @@ func (d *dial) receiveSYN(peer *Host) {
 		l.backlog = append(l.backlog, d.pair.ends[1])
 		l.cond.Broadcast()
 	}
-	d.sendHandshakeSegment(back, func() { d.finishDial(d.pair.ends[0], nil) })
+	d.sendHandshakeSegment(back, func() { d.finish(d.pair.ends[0], nil) })
 }

@@ -91,7 +91,7 @@ func (c *Conn) removeStaged(first *Delta) {
 
 func (c *Conn) applyTransaction(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
 	for i := range d.AddChains {
-		if d.AddChains[i].isBaseChain() {
+		if d.AddChains[i].isBase() {
 			c.unversioned[d.AddChains[i].Name] = true
 		}
 	}

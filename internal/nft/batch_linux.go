@@ -83,9 +83,9 @@ func (t *batch) addRawMessage(typ, flags uint16, family byte, res uint16, body f
 	t.buf = b
 }
 
-// finishBatch ends the batch, and requests an acknowledgement for the last message only. The kernel reports every failed
+// finish ends the batch, and requests an acknowledgement for the last message only. The kernel reports every failed
 // message anyway, and a single answer cannot overflow the receive buffer.
-func (t *batch) finishBatch() []byte {
+func (t *batch) finish() []byte {
 	flags := t.buf[t.lastOffset+6:]
 	binary.NativeEndian.PutUint16(flags, binary.NativeEndian.Uint16(flags)|unix.NLM_F_ACK)
 	if !t.checkOnly {
@@ -110,7 +110,7 @@ func (t *batch) addChain(c *Chain) {
 	t.addMessage(msgNewChain, unix.NLM_F_CREATE|unix.NLM_F_EXCL, func(b []byte) []byte {
 		b = appendString(b, unix.NFTA_CHAIN_TABLE, t.table)
 		b = appendString(b, unix.NFTA_CHAIN_NAME, t.kernelName(c.Name))
-		if !c.isBaseChain() {
+		if !c.isBase() {
 			return b
 		}
 		b = appendNested(b, unix.NFTA_CHAIN_HOOK, func(b []byte) []byte {

@@ -160,7 +160,7 @@ func (c *Conn) sendBatch(t *batch, op string) error {
 		return nil
 	}
 	last := t.messages - 1
-	if err := c.writeSocket(t.finishBatch()); err != nil {
+	if err := c.writeSocket(t.finish()); err != nil {
 		return wrapErrno(op, err)
 	}
 	var failure error

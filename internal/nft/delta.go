@@ -90,7 +90,7 @@ func sameElements(a, b []ElementDelta) bool {
 func (d *Delta) splitNewChains() (first, rest *Delta) {
 	ahead := map[string]bool{}
 	for i := range d.AddChains {
-		if !d.AddChains[i].isBaseChain() {
+		if !d.AddChains[i].isBase() {
 			ahead[d.AddChains[i].Name] = true
 		}
 	}

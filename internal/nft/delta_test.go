@@ -50,7 +50,7 @@ func TestSplitNewChains(t *testing.T) {
 		r := rand.New(rand.NewPCG(6, seed))
 		old, new := randomPlan(r), randomPlan(r)
 		first, rest := Diff(old, new).splitNewChains()
-		if slices.ContainsFunc(rest.AddChains, func(c Chain) bool { return !c.isBaseChain() }) {
+		if slices.ContainsFunc(rest.AddChains, func(c Chain) bool { return !c.isBase() }) {
 			t.Fatalf("seed %d: a new chain comes with what leads to it:\n%v", seed, rest)
 		}
 		got := old

@@ -47,7 +47,7 @@ func (p *Plan) String() string {
 	for i := range p.Chains {
 		c := &p.Chains[i]
 		fmt.Fprintf(&b, "  chain %s", c.Name)
-		if c.isBaseChain() {
+		if c.isBase() {
 			fmt.Fprintf(&b, ": %s %s %d", c.Type, c.Hook, c.Priority)
 			if c.DropByDefault {
 				b.WriteString(" drop")

@@ -71,7 +71,7 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	}
 	unversioned, fits := map[string]bool{}, true
 	for i := range p.Chains {
-		if p.Chains[i].isBaseChain() {
+		if p.Chains[i].isBase() {
 			unversioned[p.Chains[i].Name] = true
 		}
 	}
@@ -103,7 +103,7 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	var gone, goneSets []string
 	for i := range old.chainsOrNil() {
 		o := &old.Chains[i]
-		if !o.isBaseChain() {
+		if !o.isBase() {
 			gone = append(gone, c.newBatch(c.gen).kernelName(o.Name))
 			continue
 		}
@@ -114,7 +114,7 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 	}
 	for i := range p.Chains {
 		n := &p.Chains[i]
-		if !n.isBaseChain() {
+		if !n.isBase() {
 			continue
 		}
 		if o := old.Chain(n.Name); o == nil || !n.sameDefinition(o) {
@@ -227,7 +227,7 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 		}
 	}
 	for i := range p.Chains {
-		if p.Chains[i].isBaseChain() {
+		if p.Chains[i].isBase() {
 			continue
 		}
 		t.addChain(&p.Chains[i])
@@ -236,7 +236,7 @@ func (c *Conn) loadGeneration(ctx context.Context, t *batch, old *Plan, p *Plan)
 		}
 	}
 	for i := range p.Chains {
-		if p.Chains[i].isBaseChain() {
+		if p.Chains[i].isBase() {
 			continue
 		}
 		for j := range p.Chains[i].Rules {

@@ -41,7 +41,7 @@ func TestKernelNoBaseRule(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range p.Chains {
-		for p.Chains[i].isBaseChain() && len(p.Chains[i].Rules) > 0 { // one after the other, which fits
+		for p.Chains[i].isBase() && len(p.Chains[i].Rules) > 0 { // one after the other, which fits
 			next := *p
 			next.Chains = slices.Clone(p.Chains)
 			next.Chains[i].Rules = next.Chains[i].Rules[1:]

@@ -139,7 +139,7 @@ func (c *Conn) listForwardChains(f tableFamily) (chains []forwardChain, interrup
 	interrupted, err = c.requestFamilyDump(f.number, msgGetChain, nil, func(b []byte) error {
 		table, ch, err := decodeChain(b)
 		own := f.number == unix.NFPROTO_INET && table == c.cfg.Table
-		if ch.isBaseChain() && ch.Hook == Forward && !dormant[table] && !own {
+		if ch.isBase() && ch.Hook == Forward && !dormant[table] && !own {
 			chains = append(chains, forwardChain{table, ch.Name, ch.DropByDefault})
 		}
 		return err

@@ -63,7 +63,7 @@ type Chain struct {
 	Rules         []Rule
 }
 
-func (c *Chain) isBaseChain() bool { return c.Type != Regular }
+func (c *Chain) isBase() bool { return c.Type != Regular }
 
 func (c *Chain) sameDefinition(d *Chain) bool {
 	return c.Name == d.Name && c.Type == d.Type && c.Hook == d.Hook && c.Priority == d.Priority && c.DropByDefault == d.DropByDefault

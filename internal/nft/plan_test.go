@@ -135,7 +135,7 @@ func randomElement(r *rand.Rand, p *Plan, s *Set) Element {
 	if s.isVerdictMap() {
 		e.Verdict = []*Verdict{Accept, Drop, Return}[r.IntN(3)]
 		for i := range p.Chains {
-			if !p.Chains[i].isBaseChain() && r.IntN(3) == 0 {
+			if !p.Chains[i].isBase() && r.IntN(3) == 0 {
 				e.Verdict = Goto(p.Chains[i].Name)
 			}
 		}

@@ -130,7 +130,7 @@ func (c *Conn) readObjects(ctx context.Context) (*Plan, error) {
 
 	base := map[string]bool{}
 	for i := range chains {
-		if chains[i].isBaseChain() {
+		if chains[i].isBase() {
 			base[chains[i].Name] = true
 		}
 	}

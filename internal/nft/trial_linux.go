@@ -69,7 +69,7 @@ func (p *Plan) withoutRepetition() *Plan {
 				}
 				seen[key] = true
 			}
-			return len(seen) == before && !c.isBaseChain()
+			return len(seen) == before && !c.isBase()
 		})
 	}
 	return small

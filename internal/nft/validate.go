@@ -55,12 +55,12 @@ func (p *Plan) Validate() error {
 		chains[c.Name] = c
 	}
 	for name, s := range sets { // batch.unversioned does not tell sets from chains
-		if c := chains[name]; c != nil && (s.Dynamic || c.isBaseChain()) {
+		if c := chains[name]; c != nil && (s.Dynamic || c.isBase()) {
 			faults.Addf("Sets["+name+"]", "a chain has this name too")
 		}
 	}
 	target := func(path string, v *Verdict) {
-		if v != nil && v.Chain != "" && (chains[v.Chain] == nil || chains[v.Chain].isBaseChain()) {
+		if v != nil && v.Chain != "" && (chains[v.Chain] == nil || chains[v.Chain].isBase()) {
 			faults.Addf(path, "no regular chain %q", v.Chain)
 		}
 	}

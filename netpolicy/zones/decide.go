@@ -20,7 +20,7 @@ type Packet struct {
 }
 
 func (p *Packet) protocolAsPort() Port {
-	return Port{Protocol: clusterparts.Protocol(strings.ToUpper(string(p.Protocol)))}.canonicalPort()
+	return Port{Protocol: clusterparts.Protocol(strings.ToUpper(string(p.Protocol)))}.canonical()
 }
 
 // protoPortKey returns the number that rules match on: see span.

@@ -63,7 +63,7 @@ func (m *definition) canonicalCopy() definition {
 	for i := range c.Rules {
 		ports := cloneOrNil(c.Rules[i].Ports)
 		for j := range ports {
-			ports[j] = ports[j].canonicalPort()
+			ports[j] = ports[j].canonical()
 		}
 		c.Rules[i].Ports = ports
 	}

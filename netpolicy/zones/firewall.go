@@ -34,7 +34,7 @@ type pairClass struct {
 // *clusterparts.FieldError for each fault. If two zones claim the same member, the fault names both.
 func New(zones []Zone, rules []Rule) (*Firewall, error) {
 	m := definition{zones, rules}
-	if err := m.validateDefinition().Err(); err != nil {
+	if err := m.validate().Err(); err != nil {
 		return nil, err
 	}
 	return buildFirewall(m.canonicalCopy()), nil
@@ -83,7 +83,7 @@ func (fw *Firewall) UnmarshalJSON(data []byte) error {
 	var m definition
 	f := &validation.FieldErrors{Object: firewallObject, Faults: manifest.Decode(data, &m)}
 	if len(f.Faults) == 0 {
-		f = m.validateDefinition()
+		f = m.validate()
 		for i := range f.Faults {
 			f.Faults[i].Path = strings.ToLower(f.Faults[i].Path)
 		}

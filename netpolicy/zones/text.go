@@ -111,7 +111,7 @@ func Parse(text string) (*Firewall, error) {
 			p.parseLine(n, line)
 		}
 	}
-	for _, f := range p.def.validateDefinition().Faults {
+	for _, f := range p.def.validate().Faults {
 		entry, field, _ := strings.Cut(f.Path, ".")
 		if n := p.lineOf[entry]; !p.malformed[n] { // further faults of a malformed line would mislead
 			p.addLineFault(n, columnOfField(field), f.Reason)

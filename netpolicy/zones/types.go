@@ -106,8 +106,8 @@ var protocolSpans = map[clusterparts.Protocol][]span{
 	"VRRP":            {protocolSpan(112)},
 }
 
-// canonicalPort normalizes p, so that New and Parse give equal values for the same rule.
-func (p Port) canonicalPort() Port {
+// canonical normalizes p, so that New and Parse give equal values for the same rule.
+func (p Port) canonical() Port {
 	p.Protocol = cmp.Or(p.Protocol, clusterparts.TCP)
 	if p.Last == p.First {
 		p.Last = 0
@@ -131,7 +131,7 @@ func (r *Rule) keySpans() []span {
 }
 
 func (p Port) keySpans() []span {
-	p = p.canonicalPort()
+	p = p.canonical()
 	all := protocolSpans[p.Protocol]
 	if p.First == 0 {
 		return all
@@ -141,7 +141,7 @@ func (p Port) keySpans() []span {
 }
 
 func (p Port) invalidReason() string {
-	p = p.canonicalPort()
+	p = p.canonical()
 	_, known := protocolSpans[p.Protocol]
 	switch {
 	case !known:
@@ -158,7 +158,7 @@ func (p Port) invalidReason() string {
 
 // String returns the port as it is written in a table, for example "tcp/80".
 func (p Port) String() string {
-	p = p.canonicalPort()
+	p = p.canonical()
 	s := strings.ToLower(string(p.Protocol))
 	if p.First != 0 {
 		s += "/" + strconv.Itoa(int(p.First))

@@ -12,9 +12,9 @@ import (
 // firewallObject names a firewall in field errors.
 const firewallObject = "zones.Firewall"
 
-// validateDefinition returns all faults. When two zones claim the same member, the fault is reported on the second and names
+// validate returns all faults. When two zones claim the same member, the fault is reported on the second and names
 // both.
-func (m *definition) validateDefinition() *validation.FieldErrors {
+func (m *definition) validate() *validation.FieldErrors {
 	f := &validation.FieldErrors{Object: firewallObject}
 	if len(m.Zones) == 0 {
 		f.Add("Zones", "at least one zone is required: without any, all traffic is dropped")

@@ -167,14 +167,14 @@ func (p *serverPicker) watchServer(current *server) *server {
 			if other != nil && other.status.IsReady && !p.checkReady(ctx, current, p.cfg.Timeout/8) {
 				return other
 			}
-			other.closeServer()
+			other.close()
 		} else if time.Now().After(nextSurvey) && len(p.knownAddresses()) > 1 {
 			nextSurvey = time.Now().Add(surveyInterval)
 			other := p.findServer(ctx, nearestReady)
 			if other != nil && other.status.IsReady && other.isMuchNearerThan(current) {
 				return other
 			}
-			other.closeServer()
+			other.close()
 		}
 	}
 	return nil

@@ -22,7 +22,7 @@ type server struct {
 	roundTrip time.Duration
 }
 
-func (s *server) closeServer() {
+func (s *server) close() {
 	if s != nil {
 		s.Close()
 	}
@@ -92,7 +92,7 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 			if isBetter {
 				best, got.server = got.server, best
 			}
-			got.server.closeServer()
+			got.server.close()
 			if isOver = isEnough; isOver {
 				cancel()
 			}

@@ -27,13 +27,13 @@ const (
 // BuildSegment encodes the batches as a segment with correct checksums, without validating them.
 func BuildSegment(batches ...[]Rec) []byte {
 	h := segmentHeader{log: 0x1111, seq: 1, id: 0x2222}
-	buf := h.encodeSegmentHeader()
+	buf := h.encode()
 	b := batch{buf: buf, base: 0, seed: checksumSeed(h.id), sum: le.Uint32(buf[60:])}
 	for i, recs := range batches {
 		if i > 0 {
 			b.addRecord(rawRecord{kind: kindMark})
 		}
-		b.beginBatch()
+		b.begin()
 		for _, r := range recs {
 			b.addRecord(rawRecord{kind: r.Kind, typ: r.Type, index: r.Index, term: r.Term, a: r.A, b: r.B})
 		}

@@ -52,7 +52,7 @@ type segmentHeader struct {
 	size     int64  // the file's durable size at creation; 0 if unknown
 }
 
-func (h *segmentHeader) encodeSegmentHeader() []byte {
+func (h *segmentHeader) encode() []byte {
 	b := make([]byte, segmentHeaderSize)
 	copy(b, magic)
 	le.PutUint16(b[8:], major)
@@ -180,8 +180,8 @@ func (b *batch) addRecord(r rawRecord) {
 	b.count++
 }
 
-// beginBatch starts the batch proper; what was added before (a mark) is not part of it.
-func (b *batch) beginBatch() { b.start, b.count = b.base+int64(len(b.buf)), 0 }
+// begin starts the batch proper; what was added before (a mark) is not part of it.
+func (b *batch) begin() { b.start, b.count = b.base+int64(len(b.buf)), 0 }
 
 // addCommitRecord ends the batch. Replay ignores a batch without its commit record.
 func (b *batch) addCommitRecord() {

@@ -40,7 +40,7 @@ func (l *Log) commitBatch(doing string, size int64, fill func(*batch), done func
 	g := l.activeSegment()
 	b := batch{buf: l.buf[:0], base: l.end, seed: g.seed, sum: l.sum}
 	b.addRecord(rawRecord{kind: kindMark}) // identical to a mark that is already there, so a torn write cannot damage it
-	b.beginBatch()
+	b.begin()
 	fill(&b)
 	b.addCommitRecord()
 	if cap(b.buf) <= 4<<20 {
@@ -99,9 +99,9 @@ func (l *Log) rotateSegment(size int64) error {
 	l.recycled = false
 	g.size, h.size = size, size
 
-	enc := h.encodeSegmentHeader()
+	enc := h.encode()
 	b := batch{base: segmentHeaderSize, seed: g.seed, sum: le.Uint32(enc[60:])}
-	b.beginBatch()
+	b.begin()
 	b.addRecord(rawRecord{kind: kindHead, index: l.first, term: l.last, a: le.AppendUint64(nil, l.next)})
 	for _, k := range slices.Sorted(maps.Keys(l.stable)) {
 		b.addRecord(rawRecord{kind: kindStable, a: []byte(k), b: l.stable[k]})

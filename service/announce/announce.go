@@ -94,7 +94,7 @@ type transport interface {
 // problem. It matches os.ErrPermission if the process may not open packet sockets (CAP_NET_RAW), and errors.ErrUnsupported
 // on systems other than Linux.
 func Open(cfg Config) (*Announcer, error) {
-	if err := cfg.checkConfigFields(); err != nil {
+	if err := cfg.checkFields(); err != nil {
 		return nil, err
 	}
 	src, err := openTransport(cfg.NetNS)
@@ -104,7 +104,7 @@ func Open(cfg Config) (*Announcer, error) {
 	return startAnnouncer(cfg, src)
 }
 
-func (c *Config) checkConfigFields() error {
+func (c *Config) checkFields() error {
 	errs := validation.FieldErrors{Object: "announce.Config"}
 	for i, name := range c.Interfaces {
 		if name == "" || len(name) > 15 {

@@ -65,7 +65,7 @@ func (x *exchange) logRequest(o outcome) {
 	x.gateway.writeAccessLog(x.start, "request", attrs)
 }
 
-func (s *stream) logStream(o outcome, reason string) {
+func (s *stream) writeLog(o outcome, reason string) {
 	attrs := logAttrs{}.addText("client", s.client.String()).addText("protocol", string(s.protocol)).addText("listener", s.listener).
 		addText("host", s.serverName).addOutcome(o, s.state, s.backend, s.endpoint, s.tries, reason)
 	s.gateway.writeAccessLog(s.start, "stream", attrs)

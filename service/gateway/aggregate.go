@@ -83,7 +83,7 @@ func (c *compiler) compileAggregate(spec *Aggregate, matches []Match) *aggregate
 
 type jsonObject = map[string]json.RawMessage
 
-func (a *aggregate) serveAggregate(x *exchange) *refusal {
+func (a *aggregate) serve(x *exchange) *refusal {
 	if x.body != nil {
 		if _, err := io.CopyN(io.Discard, x.body.newReader(), int64(x.body.capacity)+1); x.ctx.Err() != nil {
 			return refusalOfContext(x.ctx)
@@ -100,7 +100,7 @@ func (a *aggregate) serveAggregate(x *exchange) *refusal {
 		c := x.newPartCall(p)
 		running.Go(func() {
 			var failure *refusal
-			if results[i], failure = p.fetchPart(ctx, c, a.maxBytes); failure == nil {
+			if results[i], failure = p.fetch(ctx, c, a.maxBytes); failure == nil {
 				return
 			}
 			if failures[i] = (&refusal{failure.status, "part " + p.label}).withCause(failure); !p.optional {
@@ -131,8 +131,8 @@ func (x *exchange) newPartCall(p *part) *call {
 	return c
 }
 
-// fetchPart returns the members that the part contributes.
-func (p *part) fetchPart(ctx context.Context, c *call, maxBytes int64) (jsonObject, *refusal) {
+// fetch returns the members that the part contributes.
+func (p *part) fetch(ctx context.Context, c *call, maxBytes int64) (jsonObject, *refusal) {
 	if p.timeout > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, p.timeout, &refusal{http.StatusGatewayTimeout, "its Timeout has passed"})

@@ -101,8 +101,8 @@ func (b *requestBody) bytesRead() int64 {
 	return b.read
 }
 
-// closeBody makes sure that the client's body is not read after the handler has returned.
-func (b *requestBody) closeBody() {
+// close makes sure that the client's body is not read after the handler has returned.
+func (b *requestBody) close() {
 	if b == nil {
 		return
 	}
@@ -142,7 +142,7 @@ func (r *bodyReader) Read(p []byte) (int, error) {
 }
 
 // readKept returns 0 and nil if the reader has got all that was read so far. With willRead, the watchdog then learns of the coming
-// read under the lock, so that closeBody cannot miss it.
+// read under the lock, so that close cannot miss it.
 func (r *bodyReader) readKept(p []byte, willRead bool) (int, error) {
 	b := r.body
 	b.mu.Lock()

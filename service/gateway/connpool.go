@@ -40,16 +40,16 @@ func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response
 			return response, delivered, err
 		}
 	}
-	socket, secured, err := p.endpoint.dialEndpoint(ctx, nil, "http/1.1")
+	socket, secured, err := p.endpoint.dial(ctx, nil, "http/1.1")
 	if err != nil {
 		return nil, notSent, err
 	}
 	return newHTTP1Conn(p, socket, secured).roundTrip(ctx, req)
 }
 
-// dialEndpoint returns a connection, and the same with TLS if the backend has it. greeting is sent before anything else, and
+// dial returns a connection, and the same with TLS if the backend has it. greeting is sent before anything else, and
 // protocols are offered by ALPN.
-func (e *endpoint) dialEndpoint(ctx context.Context, greeting []byte, protocols ...string) (socket, secured net.Conn, err error) {
+func (e *endpoint) dial(ctx context.Context, greeting []byte, protocols ...string) (socket, secured net.Conn, err error) {
 	u := e.upstream
 	ctx, cancel := context.WithTimeout(ctx, u.gateway.limits.Connect)
 	defer cancel()

@@ -64,13 +64,13 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 	}
 	x.answerRequest()
 	x.endEncoders()
-	x.body.closeBody()
+	x.body.close()
 	x.finishResponse()
 	if x.tunnel != nil {
 		x.handOverToTunnel()
 		return
 	}
-	x.recordExchange()
+	x.record()
 	if x.isBroken && r.Context().Value(http.ServerContextKey) != nil {
 		panic(http.ErrAbortHandler) // the only way to tell the client that the response is incomplete
 	}
@@ -215,7 +215,7 @@ func (x *exchange) serveRoute() *refusal {
 		return refused
 	}
 	if route.fault != nil {
-		if refused := route.fault.injectFault(x); refused != nil {
+		if refused := route.fault.inject(x); refused != nil {
 			return refused
 		}
 	}
@@ -230,10 +230,10 @@ func (x *exchange) serveRoute() *refusal {
 	}
 	switch {
 	case route.redirect != nil:
-		route.redirect.sendRedirect(x)
+		route.redirect.send(x)
 		return nil
 	case route.aggregate != nil:
-		return route.aggregate.serveAggregate(x)
+		return route.aggregate.serve(x)
 	case route.handler != nil:
 		return x.serveHandler()
 	}
@@ -305,10 +305,10 @@ func (x *exchange) consumerName() string {
 	return x.identity.Consumer
 }
 
-// recordExchange counts and logs a request that has ended.
-func (x *exchange) recordExchange() {
+// record counts and logs a request that has ended.
+func (x *exchange) record() {
 	g := x.gateway
-	defer g.requests.leaveGroup()
+	defer g.requests.leave()
 	g.counters.inFlight.Add(-1)
 	o := outcome{
 		status: x.response.loggedStatus(), duration: time.Since(x.start), received: x.body.bytesRead(), sent: x.response.written,

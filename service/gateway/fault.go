@@ -30,7 +30,7 @@ func (c *compiler) compileFault(spec *Fault) *Fault {
 	return &Fault{spec.Delay, c.checkShare("DelayShare", spec.DelayShare), spec.AbortStatus, c.checkShare("AbortShare", spec.AbortShare)}
 }
 
-func (f *Fault) injectFault(x *exchange) *refusal {
+func (f *Fault) inject(x *exchange) *refusal {
 	if f.Delay > 0 && rand.Float64() < f.DelayShare && !retry.Sleep(x.ctx, f.Delay) {
 		return refusalOfContext(x.ctx)
 	}

@@ -135,11 +135,11 @@ func (g *Gateway) SetRoutes(routes *Routes) error {
 	g.snapshot.Store(next)
 	g.switchSockets(next, opened)
 	for _, u := range unused {
-		u.retireUpstream()
+		u.retire()
 	}
 	g.routeStates.retainRoutes(routes)
 	g.keySets.retainSources(routes.keySets)
-	g.limitTables.dropUnusedTables()
+	g.limitTables.dropUnused()
 	g.counters.reloads.Add(1)
 	return nil
 }
@@ -232,7 +232,7 @@ func (g *Gateway) Close() error {
 		g.mu.Lock()
 		g.closeSockets()
 		for _, u := range g.upstreams {
-			u.retireUpstream()
+			u.retire()
 		}
 		g.upstreams, g.byService = nil, nil
 		g.mu.Unlock()
@@ -264,7 +264,7 @@ type workGroup struct {
 	running sync.WaitGroup
 }
 
-// tryEnter must be followed by leaveGroup if it returns true.
+// tryEnter must be followed by leave if it returns true.
 func (w *workGroup) tryEnter() bool {
 	w.mu.RLock()
 	defer w.mu.RUnlock()
@@ -274,7 +274,7 @@ func (w *workGroup) tryEnter() bool {
 	return !w.closed
 }
 
-func (w *workGroup) leaveGroup() { w.running.Done() }
+func (w *workGroup) leave() { w.running.Done() }
 
 // Go runs f in a goroutine. It may only be called by work that is waited for before or with this group.
 func (w *workGroup) Go(f func()) { w.running.Go(f) }
@@ -283,7 +283,7 @@ func (w *workGroup) Go(f func()) { w.running.Go(f) }
 func (w *workGroup) tryGo(f func()) {
 	if w.tryEnter() {
 		go func() {
-			defer w.leaveGroup()
+			defer w.leave()
 			f()
 		}()
 	}

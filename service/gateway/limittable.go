@@ -36,7 +36,7 @@ func (all *limitTables) tableOf(l *limit) *limitTable {
 	return table.(*limitTable)
 }
 
-func (all *limitTables) dropUnusedTables() {
+func (all *limitTables) dropUnused() {
 	for id, value := range all.byID.Range {
 		t := value.(*limitTable)
 		t.mu.Lock()

@@ -144,7 +144,7 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 			result.answer.Close()
 		}
 		if result.delivery.mayBeApplied() && c.retry != nil && c.retry.Backoff > 0 && !retry.Sleep(ctx, c.backoffTime()) {
-			e.releaseEndpoint()
+			e.release()
 			return nil, refusalOfContext(ctx)
 		}
 	}

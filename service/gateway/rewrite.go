@@ -119,7 +119,7 @@ func defaultPort(scheme string) uint16 {
 	return 80
 }
 
-func (r *redirect) sendRedirect(x *exchange) {
+func (r *redirect) send(x *exchange) {
 	scheme, host, port := cmp.Or(r.Scheme, x.scheme), cmp.Or(r.Host, x.host), r.Port
 	if host == "" {
 		x.sendRefusal(&refusal{http.StatusBadRequest, "the request names no host to redirect to"})

@@ -284,7 +284,7 @@ func (g *Gateway) trackConnState(conn net.Conn, state http.ConnState) {
 	case http.StateNew:
 		g.work.running.Add(1)
 	case http.StateClosed, http.StateHijacked:
-		g.work.leaveGroup()
+		g.work.leave()
 	default:
 		clientConnOf(conn).setIdle(state == http.StateIdle)
 	}

@@ -24,8 +24,8 @@ type stream struct {
 	tries    int
 }
 
-// connectStream finds the route and connects to an endpoint, which the caller releases. greeting returns what is sent first.
-func (s *stream) connectStream(routes *snapshot, l *listener, greeting func(*route) []byte) (*route, *endpoint, *upgradedConn, *refusal) {
+// connect finds the route and connects to an endpoint, which the caller releases. greeting returns what is sent first.
+func (s *stream) connect(routes *snapshot, l *listener, greeting func(*route) []byte) (*route, *endpoint, *upgradedConn, *refusal) {
 	m := l.table.findRoute(nil, s.serverName, "")
 	if m == nil {
 		return nil, nil, nil, errNoRoute
@@ -49,13 +49,13 @@ func (s *stream) connectStream(routes *snapshot, l *listener, greeting func(*rou
 			return nil, nil, nil, cmp.Or(failure, refused)
 		}
 		s.endpoint, s.tries, tried = e.addr, s.tries+1, append(tried, e)
-		socket, conn, err := e.dialEndpoint(s.gateway.ctx, greeting(r))
+		socket, conn, err := e.dial(s.gateway.ctx, greeting(r))
 		if err == nil {
 			return r, e, &upgradedConn{Conn: conn, socket: socket}, nil
 		}
 		failure = errUnreachable.withCause(err)
 		e.recordFailure(failure.reason)
-		e.releaseEndpoint()
+		e.release()
 	}
 	return nil, nil, nil, errShuttingDown
 }
@@ -69,18 +69,18 @@ func (g *Gateway) relayStream(routes *snapshot, l *listener, c *clientConn, conn
 	s := &stream{
 		gateway: g, protocol: l.protocol, listener: l.name, client: parseAddr(c.remote.String()), serverName: c.serverName, start: time.Now(),
 	}
-	r, e, backend, refused := s.connectStream(routes, l, func(r *route) []byte { return formatProxyHeader(r.proxyProtocol, c) })
+	r, e, backend, refused := s.connect(routes, l, func(r *route) []byte { return formatProxyHeader(r.proxyProtocol, c) })
 	if refused != nil {
 		c.Close()
-		s.recordStream(outcome{failed: true}, refused.reason)
-		g.requests.leaveGroup()
+		s.record(outcome{failed: true}, refused.reason)
+		g.requests.leave()
 		return
 	}
 	e.recordSuccess()
 	t := &tunnel{client: &upgradedConn{Conn: conn, socket: c}, backend: backend, endpoint: e, idle: g.tunnelIdle(r)}
 	g.startTunnel(t, func(reason string) {
-		s.recordStream(outcome{received: t.received.Load(), sent: t.sent.Load()}, reason)
-		g.requests.leaveGroup()
+		s.record(outcome{received: t.received.Load(), sent: t.sent.Load()}, reason)
+		g.requests.leave()
 	}, s.state.gone, c.socket.closed)
 }
 
@@ -94,13 +94,13 @@ func formatProxyHeader(version int, client net.Conn) []byte {
 	return header
 }
 
-func (s *stream) recordStream(o outcome, reason string) {
+func (s *stream) record(o outcome, reason string) {
 	if o.duration = time.Since(s.start); s.state == nil {
 		s.gateway.recordUnmatched(s.serverName, s.client, reason)
 	} else {
 		s.state.countOutcome(o)
 	}
 	if s.gateway.accessLog != nil {
-		s.logStream(o, reason)
+		s.writeLog(o, reason)
 	}
 }

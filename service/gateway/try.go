@@ -199,5 +199,5 @@ func (a *answer) Close() {
 	if a.cancel != nil {
 		a.cancel()
 	}
-	a.endpoint.releaseEndpoint()
+	a.endpoint.release()
 }

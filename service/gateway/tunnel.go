@@ -48,17 +48,17 @@ func (g *Gateway) startTunnel(t *tunnel, ended func(reason string), owners ...co
 	if c, ok := t.client.socket.(*clientConn); ok {
 		c.tunnel.Store(t)
 	}
-	t.stops = append(t.stops, context.AfterFunc(g.ctx, func() { t.closeTunnel(errShuttingDown.reason) }))
+	t.stops = append(t.stops, context.AfterFunc(g.ctx, func() { t.close(errShuttingDown.reason) }))
 	for _, owner := range append(owners, t.endpoint.gone, g.draining) {
 		t.stops = append(t.stops, context.AfterFunc(owner, func() { t.closeAfterDrain(g.limits.Drain) }))
 	}
 	relay := func(to, from *upgradedConn, count *atomic.Int64) {
 		if t.copyDirection(to, from, count) != nil || closeWrite(to.Conn) != nil {
-			t.closeTunnel("")
+			t.close("")
 		}
 		if t.directions.Add(1) == 2 {
-			t.closeTunnel("")
-			t.endpoint.releaseEndpoint()
+			t.close("")
+			t.endpoint.release()
 			g.counters.tunnels.Add(-1)
 			ended(t.reason)
 		}
@@ -116,7 +116,7 @@ func (t *tunnel) closeIfIdle() {
 	}
 	t.mu.Unlock()
 	if left <= 0 {
-		t.closeTunnel(errIdle.reason)
+		t.close(errIdle.reason)
 	}
 }
 
@@ -124,11 +124,11 @@ func (t *tunnel) closeAfterDrain(drain time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.drainTimer == nil && !t.isClosed {
-		t.drainTimer = time.AfterFunc(drain, func() { t.closeTunnel("Limits.Drain has passed") })
+		t.drainTimer = time.AfterFunc(drain, func() { t.close("Limits.Drain has passed") })
 	}
 }
 
-func (t *tunnel) closeTunnel(reason string) {
+func (t *tunnel) close(reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.isClosed {

@@ -74,7 +74,7 @@ func (all *udpSessions) sessionFor(s *socket, m *udpbatch.Message) *udpSession {
 	session.ctx, session.end = context.WithCancel(s.closed)
 	all.byClient[client] = session
 	g.work.Go(func() {
-		session.runSession(s, routes, l)
+		session.run(s, routes, l)
 		session.end()
 		all.mu.Lock()
 		defer all.mu.Unlock()
@@ -122,13 +122,13 @@ func (u *udpSession) sendToBackend(datagram []byte) {
 	}
 }
 
-func (u *udpSession) runSession(s *socket, routes *snapshot, l *listener) {
-	r, e, conn, refused := u.connectStream(routes, l, func(*route) []byte { return nil })
+func (u *udpSession) run(s *socket, routes *snapshot, l *listener) {
+	r, e, conn, refused := u.connect(routes, l, func(*route) []byte { return nil })
 	if refused != nil {
-		u.recordStream(outcome{failed: true, received: u.received.Load()}, refused.reason)
+		u.record(outcome{failed: true, received: u.received.Load()}, refused.reason)
 		return
 	}
-	defer e.releaseEndpoint()
+	defer e.release()
 	defer conn.Close()
 	defer context.AfterFunc(e.gone, u.end)()
 	defer context.AfterFunc(u.state.gone, u.end)()
@@ -149,7 +149,7 @@ func (u *udpSession) runSession(s *socket, routes *snapshot, l *listener) {
 		reason = errUnreachable.withCause(err).reason
 		e.recordFailure(reason)
 	}
-	u.recordStream(outcome{failed: reason != "", received: u.received.Load(), sent: u.sent.Load()}, reason)
+	u.record(outcome{failed: reason != "", received: u.received.Load(), sent: u.sent.Load()}, reason)
 }
 
 var datagramBuffers = sync.Pool{New: func() any { return new([maxDatagramSize]byte) }}

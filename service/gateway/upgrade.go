@@ -75,6 +75,6 @@ func (x *exchange) handOverToTunnel() {
 	x.snapshot, x.listener, x.matcher, x.route, x.response.ResponseWriter, x.out, x.encoders = nil, nil, nil, nil, nil, nil, nil
 	g.startTunnel(x.tunnel, func(reason string) {
 		x.reason = reason
-		x.recordExchange()
+		x.record()
 	}, owners...)
 }

@@ -152,7 +152,7 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 	}
 	u.publishUsable()
 	for _, e := range removed {
-		e.retireEndpoint()
+		e.retire()
 	}
 }
 
@@ -170,17 +170,17 @@ func (u *upstream) addEndpoint(addr string) *endpoint {
 	return e
 }
 
-// retireUpstream ends what the upstream owns. Its endpoints stay usable for the requests that began under the old routes.
-func (u *upstream) retireUpstream() {
+// retire ends what the upstream owns. Its endpoints stay usable for the requests that began under the old routes.
+func (u *upstream) retire() {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	for _, e := range u.endpoints {
-		e.retireEndpoint()
+		e.retire()
 	}
 }
 
-// retireEndpoint needs upstream.mu.
-func (e *endpoint) retireEndpoint() {
+// retire needs upstream.mu.
+func (e *endpoint) retire() {
 	e.remove()
 	if e.readmission != nil {
 		e.readmission.Stop()
@@ -188,7 +188,7 @@ func (e *endpoint) retireEndpoint() {
 	e.conns.closeUnused()
 }
 
-// tryAcquire counts a request, unless the endpoint is at its limit. It must be followed by releaseEndpoint if it returns true.
+// tryAcquire counts a request, unless the endpoint is at its limit. It must be followed by release if it returns true.
 func (e *endpoint) tryAcquire() bool {
 	for limit := int64(e.upstream.balance.MaxInFlight); ; {
 		if n := e.inFlight.Load(); limit > 0 && n >= limit {
@@ -202,7 +202,7 @@ func (e *endpoint) tryAcquire() bool {
 	return true
 }
 
-func (e *endpoint) releaseEndpoint() {
+func (e *endpoint) release() {
 	e.upstream.inFlight.Add(-1)
 	if e.inFlight.Add(-1) == 0 && e.gone.Err() != nil {
 		e.conns.closeUnused()

@@ -139,7 +139,7 @@ type Flow struct {
 	Pod      string         // namespace/name of the endpoint's pod, if it has one
 }
 
-func (c Config) validateConfig() error {
+func (c Config) validate() error {
 	errs := validation.FieldErrors{Object: "proxy.Config"}
 	if c.Mode > Userspace {
 		errs.Add("Mode", "must be Auto, NFTables or Userspace")

@@ -10,7 +10,7 @@ import (
 )
 
 // dataPlane forwards traffic, by nftables or in userspace. It knows only frontends, whose endpoints are already chosen, and
-// no two services share a frontend. Proxy calls its methods one at a time, except readCounters and addPlaneStats.
+// no two services share a frontend. Proxy calls its methods one at a time, except readCounters and addStats.
 type dataPlane interface {
 	// applyChange returns when c is in effect for new connections. After an error nothing has changed, and the change may be
 	// retried.
@@ -33,11 +33,11 @@ type dataPlane interface {
 	// localAddrsVersion returns a number that grows whenever an address may have become local.
 	localAddrsVersion() uint64
 
-	// addPlaneStats fills in the plane's own counters.
-	addPlaneStats(*Stats)
+	// addStats fills in the plane's own counters.
+	addStats(*Stats)
 
-	// closePlane joins the plane's goroutines and closes its sockets. Config.OnClose decides about its rules.
-	closePlane() error
+	// close joins the plane's goroutines and closes its sockets. Config.OnClose decides about its rules.
+	close() error
 }
 
 // lockFunc is Proxy.lockChanges. A plane that works in the background uses it to exclude calls of its methods.

@@ -56,7 +56,7 @@ func (f *fakePlane) applyChange(ctx context.Context, c change) error {
 		delete(next, k)
 	}
 	for _, x := range c.set {
-		if o, ok := next[x.frontendKey]; ok && o.equalsFrontend(&x) {
+		if o, ok := next[x.frontendKey]; ok && o.equal(&x) {
 			f.t.Errorf("%v is set to what it is", x.frontendKey)
 		}
 		next[x.frontendKey] = x
@@ -66,7 +66,7 @@ func (f *fakePlane) applyChange(ctx context.Context, c change) error {
 		f.t.Errorf("after the change there are %d frontends, and should be %d", len(next), len(whole))
 	}
 	for i := range whole {
-		if o := next[whole[i].frontendKey]; !o.equalsFrontend(&whole[i]) {
+		if o := next[whole[i].frontendKey]; !o.equal(&whole[i]) {
 			f.t.Errorf("after the change there is %+v, and should be %+v", o, whole[i])
 		}
 	}
@@ -108,14 +108,14 @@ func wantApplied(t *testing.T, p *Proxy, f *fakePlane) {
 		t.Errorf("%d frontends are said to be applied, %d were", len(all), len(f.have))
 	}
 	for i := range all {
-		if o := f.have[all[i].frontendKey]; !o.equalsFrontend(&all[i]) {
+		if o := f.have[all[i].frontendKey]; !o.equal(&all[i]) {
 			t.Errorf("%+v is said to be applied, %+v was", all[i], o)
 		}
 	}
 }
 
-func (f *fakePlane) addPlaneStats(s *Stats) { s.Slots = 7 }
-func (f *fakePlane) closePlane() error {
+func (f *fakePlane) addStats(s *Stats) { s.Slots = 7 }
+func (f *fakePlane) close() error {
 	keep := f.cfg.OnClose == Keep
 	f.kept = &keep
 	return nil

@@ -285,7 +285,7 @@ func ipProtocolNumber(p clusterparts.Protocol) uint8 {
 	return 0
 }
 
-func (f *frontend) equalsFrontend(g *frontend) bool {
+func (f *frontend) equal(g *frontend) bool {
 	return f.frontendKey == g.frontendKey && f.service == g.service && f.port == g.port && f.verdict == g.verdict && f.foreign == g.foreign &&
 		f.affinity == g.affinity && f.byClient == g.byClient && f.proxyProtocol == g.proxyProtocol && f.published == g.published &&
 		slices.Equal(f.sources, g.sources) && slices.Equal(f.targets, g.targets) && slices.Equal(f.serving, g.serving)

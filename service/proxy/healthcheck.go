@@ -43,8 +43,8 @@ func (c *healthCheck) stopServer() {
 	_ = c.server.Close()
 }
 
-// setHealthCheck starts or updates the server of a service.
-func (h *healthChecks) setHealthCheck(s *clusterparts.Service) {
+// set starts or updates the server of a service.
+func (h *healthChecks) set(s *clusterparts.Service) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.checks == nil {
@@ -67,8 +67,8 @@ func (h *healthChecks) setHealthCheck(s *clusterparts.Service) {
 	}
 }
 
-// removeHealthCheck stops the server of a service, if it has one.
-func (h *healthChecks) removeHealthCheck(key string) {
+// remove stops the server of a service, if it has one.
+func (h *healthChecks) remove(key string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if c := h.checks[key]; c != nil {
@@ -77,8 +77,8 @@ func (h *healthChecks) removeHealthCheck(key string) {
 	}
 }
 
-// stopAllChecks stops all servers and waits for them.
-func (h *healthChecks) stopAllChecks() {
+// stopAll stops all servers and waits for them.
+func (h *healthChecks) stopAll() {
 	h.mu.Lock()
 	h.closed = true
 	for key, c := range h.checks {

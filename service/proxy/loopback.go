@@ -68,11 +68,11 @@ func (w *loopbackPlane) findDrift(ctx context.Context, all []frontend) ([]Drift,
 	return append(a, b...), errors.Join(err, err2)
 }
 
-func (w *loopbackPlane) addPlaneStats(s *Stats) {
-	w.user.addPlaneStats(s)
-	w.dataPlane.addPlaneStats(s)
+func (w *loopbackPlane) addStats(s *Stats) {
+	w.user.addStats(s)
+	w.dataPlane.addStats(s)
 }
 
-func (w *loopbackPlane) closePlane() error {
-	return errors.Join(w.user.closePlane(), w.dataPlane.closePlane())
+func (w *loopbackPlane) close() error {
+	return errors.Join(w.user.close(), w.dataPlane.close())
 }

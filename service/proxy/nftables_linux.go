@@ -54,7 +54,7 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 	return p, nil
 }
 
-func (p *nftablesPlane) closePlane() error { return p.owner.Close() }
+func (p *nftablesPlane) close() error { return p.owner.Close() }
 
 // adoptOrCreateTable adopts the table of an earlier process, or installs one without frontends.
 func (p *nftablesPlane) adoptOrCreateTable(ctx context.Context) error {
@@ -295,7 +295,7 @@ func (p *nftablesPlane) publishSizes() {
 	}
 }
 
-func (p *nftablesPlane) addPlaneStats(s *Stats) {
+func (p *nftablesPlane) addStats(s *Stats) {
 	s.HostProblems, s.HostWarnings = p.owner.HostWarnings()
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -64,7 +64,7 @@ type Proxy struct {
 // matches os.ErrPermission or errors.ErrUnsupported; Auto falls back to Userspace instead. [ErrInUse] means that another
 // Proxy owns the table. A host that is not set up for forwarding is no error; see Stats.HostWarnings.
 func Open(cfg Config) (*Proxy, error) {
-	if err := cfg.validateConfig(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
 	if cfg.Table == "" {
@@ -162,8 +162,8 @@ func (p *Proxy) Close() error {
 	p.reached.Close(errClosed)
 	<-p.changeLock // the holder returns soon, because its ctx is cancelled
 	p.vipWatch.Wait()
-	p.health.stopAllChecks()
-	p.closeErr = p.plane.closePlane()
+	p.health.stopAll()
+	p.closeErr = p.plane.close()
 	close(p.done)
 	return p.closeErr
 }

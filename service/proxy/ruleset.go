@@ -144,7 +144,7 @@ func compareClasses(a, b rules.Class) int {
 // the text omits.
 func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	cfg.Mode = NFTables
-	if err := cfg.validateConfig(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return "", err
 	}
 	t, rejections := newServiceTable(), []error(nil)

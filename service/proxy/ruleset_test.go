@@ -265,7 +265,7 @@ func TestPlanAgainstFor(t *testing.T) {
 			whole := rules.withUpdate(st).buildPlan()
 			rules.commitUpdate(st)
 			tab.markApplied()
-			if got := tab.allFrontends(); !slices.EqualFunc(got, want, func(a, b frontend) bool { return a.equalsFrontend(&b) }) {
+			if got := tab.allFrontends(); !slices.EqualFunc(got, want, func(a, b frontend) bool { return a.equal(&b) }) {
 				t.Fatalf("seed %d: whole says %v, then there is %v", seed, want, got)
 			}
 			p := rules.buildPlan()

@@ -206,7 +206,7 @@ func (c *change) addFrontendDiff(old, new []frontend) {
 		switch {
 		case k < 0:
 			c.removed = append(c.removed, old[0].frontendKey)
-		case k > 0 || !old[0].equalsFrontend(&new[0]):
+		case k > 0 || !old[0].equal(&new[0]):
 			c.set = append(c.set, new[0])
 		}
 		if k <= 0 {

@@ -112,7 +112,7 @@ func (p *Proxy) Stats() Stats {
 	s.Unserved = len(p.unserved)
 	p.mu.Unlock()
 	s.Mode, s.Revision, s.Synced = p.cfg.Mode, rev, synced
-	p.plane.addPlaneStats(&s)
+	p.plane.addStats(&s)
 	return s
 }
 

@@ -212,9 +212,9 @@ func (p *Proxy) recordRejection(key string, faults []error) error {
 // serviceApplied updates the health check of a service, and logs its unserved fields if they have changed.
 func (p *Proxy) serviceApplied(s *clusterparts.Service) {
 	if servesHealthCheck(s, &p.cfg) {
-		p.health.setHealthCheck(s)
+		p.health.set(s)
 	} else {
-		p.health.removeHealthCheck(s.Key())
+		p.health.remove(s.Key())
 	}
 	parts := strings.Join(unservedFields(s, &p.cfg), ", ")
 	p.mu.Lock()
@@ -232,7 +232,7 @@ func (p *Proxy) serviceApplied(s *clusterparts.Service) {
 
 func (p *Proxy) serviceRemoved(key string) {
 	p.setWithheld(key, nil)
-	p.health.removeHealthCheck(key)
+	p.health.remove(key)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.unserved, key)

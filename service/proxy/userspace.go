@@ -28,7 +28,7 @@ type userspacePlane struct {
 	dialer  endpointDialer
 	log     *slog.Logger
 
-	ctx    context.Context // cancelled by closePlane
+	ctx    context.Context // cancelled by close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
@@ -264,7 +264,7 @@ func (u *userspacePlane) openFrontendSocket(ctx context.Context, e *listener) (s
 	return nil, nil, nil, fmt.Errorf("only TCP and UDP can be relayed in userspace: %w", errors.ErrUnsupported)
 }
 
-// trackConn registers c for closePlane. It returns false if the plane is closed already.
+// trackConn registers c for close. It returns false if the plane is closed already.
 func (u *userspacePlane) trackConn(c io.Closer) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -360,7 +360,7 @@ func (u *userspacePlane) localAddrChecker() func(netip.Addr) bool {
 
 func (u *userspacePlane) localAddrsVersion() uint64 { return 0 }
 
-func (u *userspacePlane) addPlaneStats(s *Stats) {
+func (u *userspacePlane) addStats(s *Stats) {
 	s.Connections = int(u.connections.Load() + u.sessions.Load())
 	s.Accepted, s.Denied, s.Failed = u.accepted.Load(), u.denied.Load(), u.failed.Load()
 	s.Retried, s.Dropped = u.retried.Load(), u.dropped.Load()
@@ -369,8 +369,8 @@ func (u *userspacePlane) addPlaneStats(s *Stats) {
 	s.Missing = u.missing
 }
 
-// closePlane closes all listeners and connections.
-func (u *userspacePlane) closePlane() error {
+// close closes all listeners and connections.
+func (u *userspacePlane) close() error {
 	u.mu.Lock()
 	u.closed = true
 	open := make([]io.Closer, 0, len(u.conns))

@@ -223,8 +223,8 @@ func (s *shard) evictOne() {
 	}
 }
 
-// addCacheStats fills in the cache's part of st.
-func (c *cache) addCacheStats(st *Stats) {
+// addStats fills in the cache's part of st.
+func (c *cache) addStats(st *Stats) {
 	for i := range c.shards {
 		s := &c.shards[i]
 		s.mu.Lock()

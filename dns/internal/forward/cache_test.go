@@ -89,7 +89,7 @@ func TestCacheAgainstModel(t *testing.T) {
 			"time": func(t *rapid.T) { now += time.Duration(rapid.IntRange(0, 30_000).Draw(t, "ms")) * time.Millisecond },
 			"": func(t *rapid.T) {
 				var s Stats
-				c.addCacheStats(&s)
+				c.addStats(&s)
 				used := 0
 				for e := c.shards[0].oldest; e != nil; e = e.newer {
 					used += e.sizeInBytes()
@@ -136,7 +136,7 @@ func TestCacheMemory(t *testing.T) {
 		c.storeAnswer(key, msg, ttls, time.Minute, 0)
 	}
 	var s Stats
-	c.addCacheStats(&s)
+	c.addStats(&s)
 	grown := heap() - before
 	t.Logf("%d answers, %d bytes counted, heap grew by %d", s.Answers, s.Bytes, grown)
 	if grown > size*11/10 || s.Answers < 25_000 {

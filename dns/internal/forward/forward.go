@@ -164,7 +164,7 @@ func (f *Forwarder) sendExchange(x *exchange) {
 // receiveReply handles a message that arrived on uc. A message that matches no pending query is ignored, because the genuine
 // reply may still arrive (RFC 5452, section 9.1).
 func (f *Forwarder) receiveReply(uc *upstreamConn, msg []byte, r *reply) {
-	wellFormed := r.parseReply(msg)
+	wellFormed := r.parse(msg)
 	f.mu.Lock()
 	var x *exchange
 	if wellFormed {

@@ -129,9 +129,9 @@ func (r *reply) isFailure() bool {
 	return r.rcode != rcodeSuccess && r.rcode != rcodeNXDomain || r.truncated
 }
 
-// parseReply parses msg and rewrites it in place for clients. It returns false unless msg is a well-formed reply to one
+// parse parses msg and rewrites it in place for clients. It returns false unless msg is a well-formed reply to one
 // question. A rejection of EDNS may lack the question, and a truncated reply may be malformed after it.
-func (r *reply) parseReply(msg []byte) bool {
+func (r *reply) parse(msg []byte) bool {
 	*r = reply{msg: msg, ttls: r.ttls[:0], ttl: 1<<32 - 1}
 	if len(msg) < headerLen || msg[2]>>3 != 0x10 { // QR, opcode QUERY
 		return false

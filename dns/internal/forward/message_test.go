@@ -24,7 +24,7 @@ func seeds() [][]byte {
 	}
 }
 
-// FuzzParse checks that miekg/dns reads an accepted reply the same before and after parseReply, up to the OPT record.
+// FuzzParse checks that miekg/dns reads an accepted reply the same before and after parse, up to the OPT record.
 func FuzzParse(f *testing.F) {
 	for _, s := range seeds() {
 		f.Add(s)
@@ -33,7 +33,7 @@ func FuzzParse(f *testing.F) {
 		var want, got mdns.Msg
 		valid := want.Unpack(msg) == nil
 		var r reply
-		if !r.parseReply(bytes.Clone(msg)) || r.truncated || r.question == nil || !valid {
+		if !r.parse(bytes.Clone(msg)) || r.truncated || r.question == nil || !valid {
 			return
 		}
 		if err := got.Unpack(r.msg); err != nil {

@@ -49,6 +49,6 @@ func (f *Forwarder) Stats() Stats {
 		})
 	}
 	f.mu.Unlock()
-	f.cache.addCacheStats(&s)
+	f.cache.addStats(&s)
 	return s
 }

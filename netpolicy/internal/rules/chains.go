@@ -59,7 +59,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		out, egress := f.directionChains(Egress, t)
 		in, ingress := f.directionChains(Ingress, t)
 		if t.InsidePods() {
-			regular = append(regular, f.withFamilyMatch(slices.Concat(f.insidePodChains(out, in, t), egress, ingress))...)
+			regular = append(regular, f.withMatch(slices.Concat(f.insidePodChains(out, in, t), egress, ingress))...)
 			continue
 		}
 		forward, input := nft.Chain{Name: ChainForward + f.Suffix}, nft.Chain{Name: ChainInput + f.Suffix}
@@ -77,7 +77,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		forward.Rules, input.Rules = append(forward.Rules, attempts...), append(input.Rules, attemptRules(t, out)...)
 		known := []nft.Chain{forward, input,
 			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t), unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t)}
-		regular = append(regular, f.withFamilyMatch(slices.Concat(known, egress, ingress))...)
+		regular = append(regular, f.withMatch(slices.Concat(known, egress, ingress))...)
 	}
 	return append(all, regular...)
 }
@@ -91,9 +91,9 @@ func earlyFastPathRule(check SourceCheck) nft.Rule {
 	return r
 }
 
-// withFamilyMatch prepends a match of the family to each rule that loads an address. The family is already known there, but nft lists
+// withMatch prepends a match of the family to each rule that loads an address. The family is already known there, but nft lists
 // each rule on its own, and could not load its listing otherwise.
-func (f family) withFamilyMatch(chains []nft.Chain) []nft.Chain {
+func (f family) withMatch(chains []nft.Chain) []nft.Chain {
 	for i := range chains {
 		rules := slices.Clone(chains[i].Rules)
 		for j, r := range rules {

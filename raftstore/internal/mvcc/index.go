@@ -33,8 +33,8 @@ func keyRank[K string | []byte](prefix string, key K) uint64 {
 	}
 }
 
-// cloneIndex costs O(1). The clone can be read while the original changes.
-func (x *index) cloneIndex() index { return index{tree: x.tree.cloneTree(), prefix: x.prefix} }
+// clone costs O(1). The clone can be read while the original changes.
+func (x *index) clone() index { return index{tree: x.tree.clone(), prefix: x.prefix} }
 
 // positionOf returns a key's position in the key index.
 func (x *index) positionOf(t chunkTable, key string) searchKey {

@@ -58,7 +58,7 @@ type Frozen struct {
 // Freeze copies the state in O(1), apart from the sessions.
 func (s *State) Freeze() *Frozen {
 	return &Frozen{
-		keyspace: keyspace{s.keys.cloneIndex(), s.arena.table}, leases: s.leases.Copy(), sessions: maps.Clone(s.sessions),
+		keyspace: keyspace{s.keys.clone(), s.arena.table}, leases: s.leases.Copy(), sessions: maps.Clone(s.sessions),
 		head:     [7]uint64{s.rev, s.floor, s.applied, s.term, s.leaderTerm, s.opened, s.granted},
 		settings: [3]uint64{uint64(s.format), uint64(s.quota), uint64(s.maxHistoryBytes)},
 	}

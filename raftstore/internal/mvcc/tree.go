@@ -39,8 +39,8 @@ type treeNode struct {
 	refs       [fanout]ref
 }
 
-// cloneTree returns a read-only copy in O(1).
-func (t *tree) cloneTree() tree {
+// clone returns a read-only copy in O(1).
+func (t *tree) clone() tree {
 	t.generation++
 	return *t
 }

@@ -45,7 +45,7 @@ func TestTreeAgainstModel(t *testing.T) {
 				model[i] = r
 				live.setRef(keyOf(i), r)
 			}
-			clones, models = append(clones, live.cloneTree()), append(models, slices.Clone(model))
+			clones, models = append(clones, live.clone()), append(models, slices.Clone(model))
 		}
 		for c, clone := range clones {
 			height = max(height, checkTreeShape(t, clone.root))
@@ -102,7 +102,7 @@ func TestTreeWritesLeaveClonesAlone(t *testing.T) {
 		const puts = 200
 		for step, i := range append(rng.Perm(2 * keys)[:puts], rng.Perm(2*keys)...) {
 			if step%40 == 0 {
-				clones, models = append(clones, live.cloneTree()), append(models, slices.Clone(model))
+				clones, models = append(clones, live.clone()), append(models, slices.Clone(model))
 			}
 			if model[i] = 0; step < puts {
 				live.setRef(keyOf(i), newRecord(i))

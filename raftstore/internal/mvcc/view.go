@@ -34,7 +34,7 @@ func (s *State) View() *View {
 		Rev: s.rev, Floor: max(s.floor, 1), Keys: s.live, Bytes: s.bytes, Memory: s.arena.size, Size: s.quotaUsage(),
 		Version: s.format, Settings: s.currentSettings(),
 		Applied: s.applied, Term: s.term, LeaderTerm: s.leaderTerm,
-		keyspace: keyspace{s.keys.cloneIndex(), s.arena.table}, attached: s.attached.cloneIndex(), leases: s.leases.Copy(),
+		keyspace: keyspace{s.keys.clone(), s.arena.table}, attached: s.attached.clone(), leases: s.leases.Copy(),
 		history: s.historyRefs(),
 	}
 }

@@ -110,7 +110,7 @@ func (s *Session) Frames() uint64 { return s.frames.Load() }
 // half of patience to finish, and the other half to be canceled, by which the server tells whether they were proposed.
 func (s *Session) Drain(ctx context.Context, patience time.Duration) {
 	defer s.Close()
-	s.retireSession()
+	s.retire()
 	for range 2 {
 		timer := time.NewTimer(patience / 2)
 		select {
@@ -134,8 +134,8 @@ func (s *Session) runningCalls() (calls []*Call) {
 	return calls
 }
 
-// retireSession fails all calls but writes. The connection is closed when the last of these has its reply.
-func (s *Session) retireSession() {
+// retire fails all calls but writes. The connection is closed when the last of these has its reply.
+func (s *Session) retire() {
 	s.mu.Lock()
 	if !s.isRetired {
 		s.isRetired = true
@@ -169,13 +169,13 @@ func (s *Session) readReplies(c *conn) {
 			break
 		}
 		if s.frames.Add(1); kind == frameLeave || s.deliverFrame(id, fragment{kind, body}) {
-			s.retireSession()
+			s.retire()
 		}
 	}
 	s.mu.Lock()
 	s.hasEnded = true
 	s.mu.Unlock()
-	s.retireSession()
+	s.retire()
 }
 
 // deliverFrame reports whether the session has done its last work.

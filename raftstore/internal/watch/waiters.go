@@ -53,7 +53,7 @@ func (q *IndexWaiters) Wait(ctx context.Context, done <-chan struct{}, n uint64,
 	heap.Push(&q.order, t)
 	q.updateLowest()
 	q.mu.Unlock()
-	defer q.removeWaiter(t)
+	defer q.remove(t)
 	if now() >= n { // reached before the waiter was queued
 		return nil
 	}
@@ -67,7 +67,7 @@ func (q *IndexWaiters) Wait(ctx context.Context, done <-chan struct{}, n uint64,
 	}
 }
 
-func (q *IndexWaiters) removeWaiter(t *waiter) {
+func (q *IndexWaiters) remove(t *waiter) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if t.at >= 0 {

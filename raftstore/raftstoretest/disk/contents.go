@@ -32,7 +32,7 @@ func readOnlyCopy(p []byte) []byte {
 	return slices.Clone(p)
 }
 
-func (c *contents) cloneContents() contents { return contents{slices.Clone(c.head), c.size} }
+func (c *contents) clone() contents { return contents{slices.Clone(c.head), c.size} }
 
 // readRange copies the data at off to p, up to the end of the file, and returns the number of bytes.
 func (c *contents) readRange(p []byte, off int64) int {

@@ -189,7 +189,7 @@ func (d *Disk) WriteFile(name string, data []byte) {
 		return
 	}
 	given := contents{data, int64(len(data))}
-	n := &inode{data: given.cloneContents(), durable: given.cloneContents()}
+	n := &inode{data: given.clone(), durable: given.clone()}
 	d.used += int64(len(data))
 	d.dirs[filepath.Dir(name)] = true
 	d.names[name], d.durable[name] = n, n
@@ -203,7 +203,7 @@ func (d *Disk) Kill() *Disk {
 	copies := map[*inode]*inode{}
 	copyOf := func(n *inode) *inode {
 		if copies[n] == nil {
-			copies[n] = n.cloneInode()
+			copies[n] = n.clone()
 		}
 		return copies[n]
 	}
@@ -238,7 +238,7 @@ func (d *Disk) Crash(rng *rand.Rand) *Disk {
 	maps.Copy(out.dirs, d.dirs)
 	for name, n := range d.durable {
 		n.dropUnsyncedWrites(rng)
-		m := &inode{data: n.durable, durable: n.durable.cloneContents()}
+		m := &inode{data: n.durable, durable: n.durable.clone()}
 		out.names[name], out.durable[name] = m, m
 		out.used += m.data.size
 	}
@@ -254,8 +254,8 @@ func (c *dirChange) applyToEntries(names map[string]*inode) {
 	}
 }
 
-func (n *inode) cloneInode() *inode {
-	return &inode{data: n.data.cloneContents(), durable: n.durable.cloneContents(), pending: slices.Clone(n.pending)}
+func (n *inode) clone() *inode {
+	return &inode{data: n.data.clone(), durable: n.durable.clone(), pending: slices.Clone(n.pending)}
 }
 
 // sector is the unit of atomic writes.
@@ -295,8 +295,8 @@ func (w *pendingWrite) applyToContents(c *contents) {
 	}
 }
 
-// runDiskCall consults the interceptor and, unless that injects a fault, calls f with mu held.
-func (d *Disk) runDiskCall(op Op, f func() error) error {
+// runCall consults the interceptor and, unless that injects a fault, calls f with mu held.
+func (d *Disk) runCall(op Op, f func() error) error {
 	d.mu.Lock()
 	hook := d.fault
 	d.mu.Unlock()
@@ -331,7 +331,7 @@ func notExistError(op, name string) error {
 
 // MkdirAll implements wal.FS. Directories are durable at once.
 func (d *Disk) MkdirAll(dir string) error {
-	return d.runDiskCall(Op{Kind: Mkdir, Name: dir}, func() error {
+	return d.runCall(Op{Kind: Mkdir, Name: dir}, func() error {
 		d.dirs[filepath.Clean(dir)] = true
 		return nil
 	})
@@ -339,7 +339,7 @@ func (d *Disk) MkdirAll(dir string) error {
 
 // List implements wal.FS.
 func (d *Disk) List(dir string) (names []string, err error) {
-	err = d.runDiskCall(Op{Kind: List, Name: dir}, func() error {
+	err = d.runCall(Op{Kind: List, Name: dir}, func() error {
 		if !d.dirs[filepath.Clean(dir)] {
 			return notExistError("list", dir)
 		}
@@ -362,7 +362,7 @@ func (d *Disk) recordDirChange(c dirChange) {
 
 // Create implements wal.FS.
 func (d *Disk) Create(name string) (f wal.File, err error) {
-	err = d.runDiskCall(Op{Kind: Create, Name: name}, func() error {
+	err = d.runCall(Op{Kind: Create, Name: name}, func() error {
 		if !d.dirs[filepath.Dir(name)] {
 			return notExistError("create", name)
 		}
@@ -384,7 +384,7 @@ func (d *Disk) Create(name string) (f wal.File, err error) {
 
 // Open implements wal.FS.
 func (d *Disk) Open(name string) (f wal.File, err error) {
-	err = d.runDiskCall(Op{Kind: Open, Name: name}, func() error {
+	err = d.runCall(Op{Kind: Open, Name: name}, func() error {
 		n := d.names[name]
 		if n == nil {
 			return notExistError("open", name)
@@ -397,7 +397,7 @@ func (d *Disk) Open(name string) (f wal.File, err error) {
 
 // Rename implements wal.FS.
 func (d *Disk) Rename(from, to string) error {
-	return d.runDiskCall(Op{Kind: Rename, Name: from, To: to}, func() error {
+	return d.runCall(Op{Kind: Rename, Name: from, To: to}, func() error {
 		n := d.names[from]
 		if n == nil {
 			return notExistError("rename", from)
@@ -412,7 +412,7 @@ func (d *Disk) Rename(from, to string) error {
 
 // Remove implements wal.FS. A file that is open stays readable.
 func (d *Disk) Remove(name string) error {
-	return d.runDiskCall(Op{Kind: Remove, Name: name}, func() error {
+	return d.runCall(Op{Kind: Remove, Name: name}, func() error {
 		n := d.names[name]
 		if n == nil {
 			return notExistError("remove", name)
@@ -425,7 +425,7 @@ func (d *Disk) Remove(name string) error {
 
 // SyncDir implements wal.FS.
 func (d *Disk) SyncDir(dir string) error {
-	return d.runDiskCall(Op{Kind: SyncDir, Name: dir}, func() error {
+	return d.runCall(Op{Kind: SyncDir, Name: dir}, func() error {
 		var left []dirChange
 		for _, c := range d.renames {
 			if c.dir == filepath.Clean(dir) {
@@ -441,7 +441,7 @@ func (d *Disk) SyncDir(dir string) error {
 
 // Lock implements wal.FS.
 func (d *Disk) Lock(name string) (c wal.Lock, err error) {
-	err = d.runDiskCall(Op{Kind: Lock, Name: name}, func() error {
+	err = d.runCall(Op{Kind: Lock, Name: name}, func() error {
 		if !d.dirs[filepath.Dir(name)] {
 			return notExistError("lock", name)
 		}

@@ -22,10 +22,10 @@ func (d *Disk) newFileHandle(name string, n *inode) wal.File {
 	return &file{d: d, name: name, n: n}
 }
 
-// runFileCall executes a call on an open file. If a fault is injected, it calls onFault instead, to apply the partial effect.
-func (f *file) runFileCall(op Op, do func() error, onFault func(Fault)) error {
+// runCall executes a call on an open file. If a fault is injected, it calls onFault instead, to apply the partial effect.
+func (f *file) runCall(op Op, do func() error, onFault func(Fault)) error {
 	op.Name = f.name
-	err := f.d.runDiskCall(op, func() error {
+	err := f.d.runCall(op, func() error {
 		if f.closed {
 			return &fs.PathError{Op: op.Kind.String(), Path: f.name, Err: fs.ErrClosed}
 		}
@@ -40,7 +40,7 @@ func (f *file) runFileCall(op Op, do func() error, onFault func(Fault)) error {
 }
 
 func (f *file) ReadAt(p []byte, off int64) (n int, err error) {
-	err = f.runFileCall(Op{Kind: Read, Off: off, Len: len(p)}, func() error {
+	err = f.runCall(Op{Kind: Read, Off: off, Len: len(p)}, func() error {
 		if n = f.n.data.readRange(p, off); n < len(p) {
 			return io.EOF
 		}
@@ -68,7 +68,7 @@ func (f *file) writeVisible(p []byte, off int64) pendingWrite {
 }
 
 func (f *file) WriteAt(p []byte, off int64) (n int, err error) {
-	err = f.runFileCall(Op{Kind: Write, Off: off, Len: len(p)}, func() error {
+	err = f.runCall(Op{Kind: Write, Off: off, Len: len(p)}, func() error {
 		if err := f.checkCapacity(p, off); err != nil {
 			return err
 		}
@@ -86,7 +86,7 @@ func (f *file) WriteAt(p []byte, off int64) (n int, err error) {
 }
 
 func (f *file) WriteSync(p []byte, off int64) error {
-	return f.runFileCall(Op{Kind: WriteSync, Off: off, Len: len(p)}, func() error {
+	return f.runCall(Op{Kind: WriteSync, Off: off, Len: len(p)}, func() error {
 		if err := f.checkCapacity(p, off); err != nil {
 			return err
 		}
@@ -135,7 +135,7 @@ func (f *file) makeDurable(w pendingWrite) {
 }
 
 func (f *file) Sync() error {
-	return f.runFileCall(Op{Kind: Sync}, func() error {
+	return f.runCall(Op{Kind: Sync}, func() error {
 		for i := range f.n.pending {
 			f.n.pending[i].applyToContents(&f.n.durable)
 		}
@@ -149,7 +149,7 @@ func (f *file) Sync() error {
 }
 
 func (f *file) Truncate(size int64) error {
-	return f.runFileCall(Op{Kind: Truncate, Off: size}, func() error {
+	return f.runCall(Op{Kind: Truncate, Off: size}, func() error {
 		f.d.used += size - f.n.data.size
 		f.n.data.truncateTo(size)
 		f.n.pending = append(f.n.pending, pendingWrite{off: size})
@@ -158,7 +158,7 @@ func (f *file) Truncate(size int64) error {
 }
 
 func (f *file) Size() (size int64, err error) {
-	err = f.runFileCall(Op{Kind: Size}, func() error {
+	err = f.runCall(Op{Kind: Size}, func() error {
 		size = f.n.data.size
 		return nil
 	}, nil)

@@ -18,7 +18,7 @@ type preemptionCost struct {
 	feasible      bool
 }
 
-func (a *preemptionCost) compareCost(b *preemptionCost) int {
+func (a *preemptionCost) compare(b *preemptionCost) int {
 	if a.maxPriority != b.maxPriority && a.violations == b.violations {
 		return cmp.Compare(a.maxPriority, b.maxPriority)
 	}
@@ -51,7 +51,7 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 	best, least := -1, preemptionCost{}
 	consider := func(i int, p preemptionCost) {
 		if p.feasible && (!withinBudget || p.violations == 0) && e.slots[i] != excluded {
-			if c := p.compareCost(&least); best < 0 || c < 0 || c == 0 && e.nameRank[i] < e.nameRank[best] {
+			if c := p.compare(&least); best < 0 || c < 0 || c == 0 && e.nameRank[i] < e.nameRank[best] {
 				best, least = i, p
 			}
 		}
@@ -179,7 +179,7 @@ func (cache *preemptionCache) cheaperSlot(e *Engine, a, b int32) int32 {
 	if a < 0 || b < 0 {
 		return max(a, b)
 	}
-	if c := cache.costs[a].compareCost(&cache.costs[b]); c < 0 || c == 0 && e.nameRank[a] < e.nameRank[b] {
+	if c := cache.costs[a].compare(&cache.costs[b]); c < 0 || c == 0 && e.nameRank[a] < e.nameRank[b] {
 		return a
 	}
 	return b

@@ -33,12 +33,12 @@ func (f *Family) loadAffinityKey(frontend []nft.Expr) []nft.Expr {
 		return append([]nft.Expr{nft.JenkinsHash(nft.R0, f.AddrLen(), seed, 1<<32-1, nft.R5)}, nft.Move(nft.R5, to, nft.Mark)...)
 	}
 	return slices.Concat([]nft.Expr{nft.Mark(affinityKeyReg + 2), nft.Mark(affinityKeyReg + 3)}, frontend, // decoys for the frontend's ID, which follows the class
-		[]nft.Expr{nft.MapGet("keeps"+f.baseFamily().Suffix, nft.R0, affinityKeyReg+1), f.SrcAddr(nft.R0)}, hash(affinityKeyReg+1, 1), hash(affinityKeyReg, 2))
+		[]nft.Expr{nft.MapGet("keeps"+f.base().Suffix, nft.R0, affinityKeyReg+1), f.SrcAddr(nft.R0)}, hash(affinityKeyReg+1, 1), hash(affinityKeyReg, 2))
 }
 
 // affinityLookupRules translate to the client's recorded endpoint, or delete the record if that endpoint is gone.
 func (f *Family) affinityLookupRules() []nft.Rule {
-	affinity := "affinity" + f.baseFamily().Suffix
+	affinity := "affinity" + f.base().Suffix
 	loadKey := slices.Concat(f.Match(), f.loadAffinityKey(f.loadFrontendKey(nft.R0)), []nft.Expr{nft.LoadData(affinityValueReg, affinityDecoy),
 		nft.LoadMeta(nft.L4Proto, affinityValueReg+1), nft.Mark(affinityValueReg + 2), nft.Mark(affinityValueReg + 3)})
 	return []nft.Rule{

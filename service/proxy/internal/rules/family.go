@@ -39,8 +39,8 @@ func (f *Family) externalVariant() *Family {
 	return &o
 }
 
-// baseFamily returns V4 or V6, also for an external variant.
-func (f *Family) baseFamily() *Family {
+// base returns V4 or V6, also for an external variant.
+func (f *Family) base() *Family {
 	if f.Base != nil {
 		return f.Base
 	}
