@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Operator is the comparison of a [Requirement].
@@ -58,7 +59,7 @@ func buildSelector(f *manifest.Faults, match Labels, exprs []Requirement) *Selec
 		r.Values = slices.Compact(slices.Sorted(slices.Values(r.Values)))
 		s.reqs = append(s.reqs, r)
 	}
-	slices.SortFunc(s.reqs, Requirement.compare)
+	sorting.Func(s.reqs, Requirement.compare)
 	s.reqs = slices.CompactFunc(s.reqs, func(a, b Requirement) bool { return a.compare(b) == 0 })
 	return s
 }

@@ -5,6 +5,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // RTT returns the round-trip time to a member. It is a moving average of probes if the member answered one in the last five
@@ -45,7 +47,7 @@ func (m *Members) Nearest(n int) []Member {
 		}
 		far[x.Name] = d
 	}
-	slices.SortStableFunc(all, func(a, b Member) int { return cmp.Compare(far[a.Name], far[b.Name]) })
+	sorting.Stable(all, func(a, b Member) int { return cmp.Compare(far[a.Name], far[b.Name]) })
 	if n >= 0 {
 		all = all[:min(n, len(all))]
 	}

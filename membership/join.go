@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -85,7 +86,7 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool {
 		return a == m.node.Load().advertise || a == m.Addr() || slices.Contains(up, a)
 	})
-	slices.SortFunc(seeds, netip.AddrPort.Compare)
+	sorting.Func(seeds, netip.AddrPort.Compare)
 	seeds = sampleAddrs(slices.Compact(seeds), 32)
 	if !joined {
 		m.joinAddrs(seeds)
@@ -227,11 +228,11 @@ func (m *Members) savePeers(written []netip.AddrPort) []netip.AddrPort {
 // peerAddrs returns, sorted, the addresses of up to MaxPeers other members that have not left. It prefers those that are up.
 func (m *Members) peerAddrs() []netip.AddrPort {
 	up, down, _ := m.addrsByState()
-	slices.SortFunc(up, netip.AddrPort.Compare) // the same members give the same choice
-	slices.SortFunc(down, netip.AddrPort.Compare)
+	sorting.Func(up, netip.AddrPort.Compare) // the same members give the same choice
+	sorting.Func(down, netip.AddrPort.Compare)
 	all := slices.DeleteFunc(append(up, down...), func(a netip.AddrPort) bool { return a == m.node.Load().advertise })
 	all = all[:min(len(all), discovery.MaxPeers)]
-	slices.SortFunc(all, netip.AddrPort.Compare)
+	sorting.Func(all, netip.AddrPort.Compare)
 	return all
 }
 

@@ -7,13 +7,13 @@ import (
 	"iter"
 	"log/slog"
 	"net/netip"
-	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/membership/internal/discovery"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
@@ -199,7 +199,7 @@ func (m *Members) All() []Member {
 		all = append(all, *x)
 	}
 	m.mu.Unlock()
-	slices.SortFunc(all, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
+	sorting.Func(all, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
 	return all
 }
 

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // putPod stores a pod, and reports whether that changed anything.
@@ -49,7 +50,7 @@ func namedPortsOf(p clusterparts.Pod) []namedPort {
 			ports = append(ports, namedPort{canonicalProtocol(q.Protocol), q.Name, q.Port})
 		}
 	}
-	slices.SortFunc(ports, namedPort.compareTo)
+	sorting.Func(ports, namedPort.compareTo)
 	return slices.Compact(ports)
 }
 
@@ -176,7 +177,7 @@ func (b *snapshotBuilder) internClass(d directionIndex, t tierIndex, policies []
 			}
 			return true
 		})
-		slices.SortFunc(x.ports, namedPort.compareTo)
+		sorting.Func(x.ports, namedPort.compareTo)
 		x.ports = slices.Compact(x.ports)
 	}
 	for n := contentID(x.contentHash()); ; n = max(n+1, 3) {

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
@@ -43,7 +44,7 @@ func newElementIndex(t rules.Target) *elementIndex {
 	for _, p := range t.PodPrefixes {
 		prefixes = append(prefixes, p.Masked())
 	}
-	slices.SortFunc(prefixes, netip.Prefix.Compare)
+	sorting.Func(prefixes, netip.Prefix.Compare)
 	for _, p := range outermostPrefixes(prefixes) {
 		tb.changes.addElement(rules.SetPods+nft.FamilyOf(p.Addr()).Suffix, addressRangeElement(p.Addr(), lastAddrOfPrefix(p), ""))
 	}

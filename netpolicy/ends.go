@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Ends is a set of sources or destinations: pods, and addresses that belong to no pod.
@@ -32,7 +33,7 @@ func (e Ends) Addresses() []Range {
 	for i := range e.in.All() {
 		list = append(list, e.all.ends[i].addrs...)
 	}
-	slices.SortFunc(list, func(a, b Range) int { return a.First.Compare(b.First) })
+	sorting.Func(list, func(a, b Range) int { return a.First.Compare(b.First) })
 	joined := list[:0]
 	for _, r := range list {
 		if n := len(joined); n > 0 && joined[n-1].Last.Next() == r.First {
@@ -214,7 +215,7 @@ func partitionEnds(states ...*snapshot) []flowEnd {
 		slices.Sort(e.pods)
 		ends = append(ends, *e)
 	}
-	slices.SortFunc(ends, func(a, b flowEnd) int { return strings.Compare(a.pods[0], b.pods[0]) })
+	sorting.Func(ends, func(a, b flowEnd) int { return strings.Compare(a.pods[0], b.pods[0]) })
 	return append(ends, partitionAddresses(states)...)
 }
 
@@ -239,7 +240,7 @@ func partitionAddresses(states []*snapshot) (ends []flowEnd) {
 				}
 			}
 		}
-		slices.SortFunc(edges, netip.Addr.Compare)
+		sorting.Func(edges, netip.Addr.Compare)
 		edges = slices.Compact(edges)
 		for i, from := range edges {
 			var known [2]*identity

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/netpolicy/internal/rules"
 )
 
@@ -100,7 +101,7 @@ func (e *Enforcer) Counters(ctx context.Context) (Counters, error) {
 		c := PolicyCount{Direction: refs[0].Direction, Policies: refs, Denied: Count{x.Packets, x.Bytes}}
 		all.ByPolicies = append(all.ByPolicies, c)
 	}
-	slices.SortFunc(all.ByPolicies, func(a, b PolicyCount) int {
+	sorting.Func(all.ByPolicies, func(a, b PolicyCount) int {
 		return cmp.Or(strings.Compare(string(a.Direction), string(b.Direction)), slices.CompareFunc(a.Policies, b.Policies,
 			func(r, s RuleRef) int { return strings.Compare(r.Object, s.Object) }))
 	})

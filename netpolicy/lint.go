@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Problem is a kind of Finding.
@@ -74,7 +75,7 @@ func (p *Policies) LintWithServices(services []clusterparts.Service) []Finding {
 		l.lintPolicy(policy)
 		l.lintHostNetwork(policy)
 	}
-	slices.SortStableFunc(l.found, compareFindings)
+	sorting.Stable(l.found, compareFindings)
 	return l.found
 }
 

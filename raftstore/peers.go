@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -57,7 +57,7 @@ func (s *Store) Peers() []Peer {
 		a, _ := netip.ParseAddrPort(host) // zero for a DNS name
 		out = append(out, Peer{Name: id.Name(), Addr: a, Host: host, Learner: m.Suffrage != raft.Voter})
 	}
-	slices.SortFunc(out, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
+	sorting.Func(out, func(a, b Peer) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 

@@ -6,11 +6,11 @@ import (
 	"errors"
 	"iter"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -83,7 +83,7 @@ func (t *Tx) Range(r Range) iter.Seq[KV] {
 				own = append(own, o)
 			}
 		}
-		slices.SortFunc(own, func(a, b Op) int { return order(a.Key, b.Key) })
+		sorting.Func(own, func(a, b Op) int { return order(a.Key, b.Key) })
 		n, more := 0, true
 		give := func(kv KV) {
 			n++

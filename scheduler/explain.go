@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -70,7 +70,7 @@ func (d Diagnosis) String() string {
 		return "0/0 nodes: there are none"
 	}
 	var parts []string
-	for _, r := range slices.SortedFunc(maps.Keys(d.Refused), func(a, b Refusal) int {
+	for _, r := range sorting.Collect(maps.Keys(d.Refused), func(a, b Refusal) int {
 		return cmp.Or(cmp.Compare(d.Refused[b], d.Refused[a]), cmp.Compare(a.Filter, b.Filter), cmp.Compare(a.Detail, b.Detail))
 	}) {
 		parts = append(parts, fmt.Sprintf("%d %s", d.Refused[r], r))

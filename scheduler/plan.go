@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -137,7 +138,7 @@ func (s *sharedState) pendingPods(refs []PodRef) []*engine.Pod {
 				refs = append(refs, podRefOf(p))
 			}
 		}
-		slices.SortFunc(refs, comparePodRefs)
+		sorting.Func(refs, comparePodRefs)
 	}
 	seen, pods := make(map[*engine.Pod]struct{}, len(refs)), make([]*engine.Pod, 0, len(refs))
 	for _, ref := range refs {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler/internal/engine"
 )
 
@@ -288,7 +289,7 @@ func (s *State) Lost() []PodRef {
 	for p := range s.eng.LostPods {
 		lost = append(lost, podRefOf(p))
 	}
-	slices.SortFunc(lost, comparePodRefs)
+	sorting.Func(lost, comparePodRefs)
 	return lost
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Effect is what a taint does to pods that do not tolerate it.
@@ -133,7 +134,7 @@ func (s *State) Evictions(now time.Time) (due []Due) {
 			}
 		}
 	}
-	slices.SortFunc(due, func(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) })
+	sorting.Func(due, func(a, b Due) int { return cmp.Or(a.At.Compare(b.At), comparePodRefs(a.Pod, b.Pod)) })
 	return due
 }
 

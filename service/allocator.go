@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Allocator completes a service before it is stored, as Kubernetes' API server does: it chooses the address families,
@@ -93,7 +94,7 @@ func ServiceClaims(s clusterparts.Service) []Claim {
 	for _, addr := range s.VIPs {
 		claims = append(claims, Claim{Owner: key, Addr: addr})
 	}
-	slices.SortFunc(claims, compareClaims)
+	sorting.Func(claims, compareClaims)
 	return deleteValue(slices.Compact(claims), Claim{Owner: key})
 }
 

@@ -3,6 +3,8 @@ package service
 import (
 	"fmt"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // ProblemKind classifies a Problem.
@@ -65,7 +67,7 @@ func (p *Pool) Repair(live []Claim) []Problem {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	live = slices.Clone(live)
-	slices.SortFunc(live, compareClaims)
+	sorting.Func(live, compareClaims)
 	live = slices.Compact(live)
 	var found []Problem
 	users := map[string][]string{} // the owners that use each key

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	k8sjson "sigs.k8s.io/json"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // findAllFaults compares a JSON document with the type of into, returns every mismatch, and decodes the rest. It is slow, so
@@ -34,7 +36,7 @@ func findAllFaults(data []byte, into any) []Fault {
 			reflect.ValueOf(into).Elem().Set(clean.Elem())
 		}
 	}
-	slices.SortStableFunc(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
+	sorting.Stable(in.faults, func(a, b Fault) int { return strings.Compare(a.Path, b.Path) })
 	return in.faults
 }
 

@@ -10,6 +10,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Expr is one step of a rule. A rule runs its steps in order; a comparison or lookup that fails ends the rule, and the
@@ -190,7 +192,7 @@ func canonicalAttrs(e Expr, attrs []netlink.Attribute) []netlink.Attribute {
 		order := []uint16{unix.NFTA_LOOKUP_SREG, unix.NFTA_LOOKUP_DREG, unix.NFTA_LOOKUP_SET, unix.NFTA_LOOKUP_SET_ID, unix.NFTA_LOOKUP_FLAGS}
 		position = func(a netlink.Attribute) int { return slices.Index(order, a.Type) }
 	}
-	slices.SortStableFunc(attrs, func(a, b netlink.Attribute) int { return cmp.Compare(position(a), position(b)) })
+	sorting.Stable(attrs, func(a, b netlink.Attribute) int { return cmp.Compare(position(a), position(b)) })
 	return slices.DeleteFunc(attrs, func(a netlink.Attribute) bool {
 		return slices.Contains(omitIfZero, a.Type) && len(bytes.Trim(a.Data, "\x00")) == 0
 	})

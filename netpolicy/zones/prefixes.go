@@ -2,7 +2,8 @@ package zones
 
 import (
 	"net/netip"
-	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // addrSegment is the address range from an address up to the next segment. Its zone is none if no prefix covers it.
@@ -19,7 +20,7 @@ type zonePrefix struct {
 
 // segmentPrefixes flattens one family's prefixes into segments, so that each address has the zone of its longest prefix.
 func segmentPrefixes(claims []zonePrefix) []addrSegment {
-	slices.SortFunc(claims, func(a, b zonePrefix) int { return a.prefix.Compare(b.prefix) }) // a prefix comes after those that contain it
+	sorting.Func(claims, func(a, b zonePrefix) int { return a.prefix.Compare(b.prefix) }) // a prefix comes after those that contain it
 	var segments []addrSegment
 	var open []zonePrefix // a stack of nested prefixes
 	put := func(from netip.Addr) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // The header lines of the two tables.
@@ -118,7 +119,7 @@ func Parse(text string) (*Firewall, error) {
 		}
 	}
 	if len(p.faults) > 0 {
-		slices.SortStableFunc(p.faults, func(a, b lineFault) int { return a.line - b.line })
+		sorting.Stable(p.faults, func(a, b lineFault) int { return a.line - b.line })
 		errs := make([]error, len(p.faults))
 		for i, f := range p.faults {
 			object := firewallObject // it has no zone

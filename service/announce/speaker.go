@@ -10,6 +10,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // An address is announced several times, because frames get lost and a switch port that has just come up may drop the first
@@ -197,7 +199,7 @@ func (s *speaker) reconcileBindings(now time.Time) {
 			fresh = append(fresh, p)
 		}
 	}
-	slices.SortFunc(fresh, linkAddr.compare)
+	sorting.Func(fresh, linkAddr.compare)
 	s.repeats = slices.DeleteFunc(s.repeats, func(a announcement) bool {
 		m, still := bindings[a.linkAddr]
 		return !still || m != s.bindings[a.linkAddr]

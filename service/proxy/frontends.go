@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // buildFrontends returns the frontends of a service on this node, sorted by key, and an error for each field that cannot be
@@ -175,7 +176,7 @@ func inAnyPrefix(ps []netip.Prefix, a netip.Addr) bool {
 
 // disjointPrefixes returns the prefixes of one family, sorted, without those contained in others.
 func disjointPrefixes(ps []netip.Prefix, ipv6 bool) (out []netip.Prefix) {
-	sorted := slices.SortedFunc(slices.Values(ps), func(a, b netip.Prefix) int {
+	sorted := sorting.Collect(slices.Values(ps), func(a, b netip.Prefix) int {
 		return cmp.Or(a.Masked().Addr().Compare(b.Masked().Addr()), cmp.Compare(a.Bits(), b.Bits()))
 	})
 	for _, p := range sorted {
@@ -269,7 +270,7 @@ func servingEndpoints(s *clusterparts.Service, port string, ipv6 bool) []netip.A
 			}
 		}
 	}
-	slices.SortFunc(out, netip.AddrPort.Compare)
+	sorting.Func(out, netip.AddrPort.Compare)
 	return slices.Compact(out)
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
@@ -121,7 +122,7 @@ func (r *ruleset) buildPlan() *nft.Plan {
 			put(rules.FamilyOf(p.Addr()), set, nft.Element{Key: string(nft.Bytes(nil).Addr(p.Addr())), End: string(nft.Bytes(nil).Addr(lastAddrOf(p)))})
 		}
 	}
-	for _, c := range slices.SortedFunc(maps.Keys(r.classes), compareClasses) {
+	for _, c := range sorting.Collect(maps.Keys(r.classes), compareClasses) {
 		p.Chains = append(p.Chains, c.Chain())
 		s := p.Set(c.VerdictMapName())
 		s.Elements = append(s.Elements, c.Element())
@@ -148,7 +149,7 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 		return "", err
 	}
 	t, rejections := newServiceTable(), []error(nil)
-	for _, s := range slices.SortedFunc(slices.Values(services), func(a, b clusterparts.Service) int { return cmp.Compare(a.Key(), b.Key()) }) {
+	for _, s := range sorting.Collect(slices.Values(services), func(a, b clusterparts.Service) int { return cmp.Compare(a.Key(), b.Key()) }) {
 		fs, faults := buildFrontends(&s, &cfg)
 		if rejections = append(rejections, faults...); len(faults) == 0 {
 			t.putService(s.Key(), fs, false)

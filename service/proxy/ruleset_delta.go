@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy/internal/rules"
 )
 
@@ -178,7 +179,7 @@ func (r *ruleset) buildDelta(s *rulesetUpdate) *nft.Delta {
 	}
 	if len(classes) > 0 {
 		verdicts := newVerdictDeltas(r.table)
-		for _, c := range slices.SortedFunc(maps.Keys(classes), compareClasses) {
+		for _, c := range sorting.Collect(maps.Keys(classes), compareClasses) {
 			ch := c.Chain()
 			for _, rule := range ch.Rules {
 				d.AddRules = append(d.AddRules, nft.RuleAdd{Chain: ch.Name, Rule: rule})
@@ -220,7 +221,7 @@ func (r *ruleset) sweepUnusedClasses() *nft.Delta {
 	if len(unused) <= maxUnusedClasses {
 		return nil
 	}
-	slices.SortFunc(unused, compareClasses)
+	sorting.Func(unused, compareClasses)
 	d := &nft.Delta{Table: r.table}
 	verdicts := newVerdictDeltas(r.table)
 	for _, c := range unused {

@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"sort"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // serviceTable holds the desired frontends of each service, resolves conflicts between them, and tracks what the data plane
@@ -258,6 +260,6 @@ func (t *serviceTable) frontendsByService() [][]frontend {
 }
 
 func sortFrontends(fs []frontend) []frontend {
-	slices.SortFunc(fs, func(a, b frontend) int { return compareFrontendKeys(a.frontendKey, b.frontendKey) })
+	sorting.Func(fs, func(a, b frontend) int { return compareFrontendKeys(a.frontendKey, b.frontendKey) })
 	return fs
 }

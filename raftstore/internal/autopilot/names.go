@@ -3,6 +3,7 @@ package autopilot
 import (
 	"slices"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -24,7 +25,7 @@ func (d *decision) findNameConflicts() (conflicts []NameConflict) {
 		return 0
 	}
 	servers := slices.Clone(d.Servers) // Raft keeps them in the order in which they were added
-	slices.SortStableFunc(servers, func(a, b Server) int { return rank(a) - rank(b) })
+	sorting.Stable(servers, func(a, b Server) int { return rank(a) - rank(b) })
 	holders := map[string]Server{}
 	for _, m := range servers {
 		if _, alive := d.reachable[m.ID]; !alive || d.leaving[m.ID] != "" {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
 
@@ -181,7 +182,7 @@ func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []Peer
 			out = append(out, c)
 		}
 	}
-	slices.SortFunc(out, func(a, b PeerStatus) int { return strings.Compare(string(a.ID), string(b.ID)) })
+	sorting.Func(out, func(a, b PeerStatus) int { return strings.Compare(string(a.ID), string(b.ID)) })
 	return out
 }
 

@@ -3,6 +3,8 @@ package autopilot
 import (
 	"cmp"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // The rules are those of hashicorp/raft-autopilot, except that a failed voter is removed only if Timing.DeadAfter is set.
@@ -70,7 +72,7 @@ func (d *decision) planPromotion() Step {
 		return Step{}
 	}
 	zones := d.votersPerZone()
-	slices.SortStableFunc(eligible, func(a, b Server) int {
+	sorting.Stable(eligible, func(a, b Server) int {
 		return cmp.Or(cmp.Compare(d.votersInZoneOf(zones, a), d.votersInZoneOf(zones, b)), cmp.Compare(a.ID, b.ID))
 	})
 	best := eligible[0]
@@ -197,7 +199,7 @@ func (d *decision) planRemoval() Step {
 		return n
 	}
 	servers := slices.Clone(d.Servers)
-	slices.SortStableFunc(servers, func(a, b Server) int { return cmp.Or(order(a)-order(b), cmp.Compare(a.ID, b.ID)) })
+	sorting.Stable(servers, func(a, b Server) int { return cmp.Or(order(a)-order(b), cmp.Compare(a.ID, b.ID)) })
 	for _, m := range servers {
 		why := d.leaving[m.ID]
 		if why == "" || m.ID == d.Self.ID {

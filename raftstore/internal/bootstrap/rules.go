@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/autopilot"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 )
@@ -67,7 +68,7 @@ func initialMembers(self autopilot.PeerStatus, recent []autopilot.PeerStatus) []
 	for _, c := range by {
 		ms = append(ms, datadir.Member{ID: c.ID, Addr: c.Addr})
 	}
-	slices.SortFunc(ms, func(a, b datadir.Member) int { return strings.Compare(a.ID.Name(), b.ID.Name()) })
+	sorting.Func(ms, func(a, b datadir.Member) int { return strings.Compare(a.ID.Name(), b.ID.Name()) })
 	return ms[:self.Expect]
 }
 

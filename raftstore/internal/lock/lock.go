@@ -8,8 +8,8 @@ package lock
 import (
 	"cmp"
 	"fmt"
-	"slices"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
@@ -52,7 +52,7 @@ func Predecessors(v *mvcc.View, name string, token uint64) (contenders []Contend
 		}
 		return true
 	})
-	slices.SortFunc(contenders, func(a, b Contender) int { return cmp.Compare(a.Token, b.Token) })
+	sorting.Func(contenders, func(a, b Contender) int { return cmp.Compare(a.Token, b.Token) })
 	return contenders
 }
 

@@ -7,12 +7,12 @@ import (
 	"io"
 	"log/slog"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync"
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -107,7 +107,7 @@ func (s *Store) listSnapshotIDs() ([]snapshotID, error) {
 			ids = append(ids, id)
 		}
 	}
-	slices.SortFunc(ids, func(a, b snapshotID) int {
+	sorting.Func(ids, func(a, b snapshotID) int {
 		return -a.compareAge(b)
 	})
 	return ids, nil

@@ -6,6 +6,8 @@ import (
 	"math"
 	"math/bits"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 const (
@@ -116,7 +118,7 @@ func largeRequestsOf(m *packingModel, nodes []packedNode) (large []largeRequest)
 			large = append(large, largeRequest{workloadEntry: p})
 		}
 	}
-	slices.SortStableFunc(large, func(a, b largeRequest) int { return cmp.Compare(b.Devices, a.Devices) })
+	sorting.Stable(large, func(a, b largeRequest) int { return cmp.Compare(b.Devices, a.Devices) })
 	return large
 }
 

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"math"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // packingState connects the engine to a packingModel. It records the arriving pods, from which the model is trained, and
@@ -91,7 +93,7 @@ func (e *Engine) maybeRetrainModel() {
 	for a, n := range ps.arrivals {
 		arrivals = append(arrivals, countedArrival{a, n})
 	}
-	slices.SortFunc(arrivals, func(a, b countedArrival) int {
+	sorting.Func(arrivals, func(a, b countedArrival) int {
 		return cmp.Or(cmp.Compare(b.n, a.n), cmp.Compare(a.CPU, b.CPU), cmp.Compare(a.Memory, b.Memory), cmp.Compare(a.Devices, b.Devices),
 			cmp.Compare(a.Share, b.Share), cmp.Compare(a.staticKey, b.staticKey))
 	})

@@ -2,7 +2,8 @@ package engine
 
 import (
 	"cmp"
-	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // requestStreak tracks how often an equivalence class is scheduled.
@@ -123,6 +124,6 @@ func (e *Engine) RankNodes(tmpl Template, limit int) (all []RankedNode) {
 		}
 		all = append(all, RankedNode{n, v / penaltyUnit, float64(v%penaltyUnit) / (1 << 30), v})
 	}
-	slices.SortStableFunc(all, func(a, b RankedNode) int { return cmp.Compare(a.total, b.total) })
+	sorting.Stable(all, func(a, b RankedNode) int { return cmp.Compare(a.total, b.total) })
 	return all[:min(limit, len(all))]
 }
