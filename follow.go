@@ -21,26 +21,17 @@ var ErrWatchEnded = errors.New("clusterparts: watch ended without an error")
 //
 // An Input remembers the keys that it has delivered. Following it again after a failure therefore repairs the consumer: keys
 // that disappeared in the meantime are deleted.
-type Input struct{ state untypedInput }
-
-// untypedInput is a typedInput with its type parameter erased.
-type untypedInput interface {
-	validateWatch() error
-	tryAcquire() bool
-	release()
-	beginSnapshot()
-	consumeWatch(ctx context.Context, f *follower, i int) error
-	deleteStale() error
-}
+type Input struct{ state *inputState }
 
 // In creates an Input from a watch and the set and delete functions of the part that follows it. Either function may be nil.
 // del receives the Key of the value that was passed to set, which may differ from the key in the watch. If two keys of the
 // watch carry values with the same Key, the latest one wins.
 func In[T Keyed](watch Watch[T], set func(T) error, del func(key string) error) Input {
-	return Input{&typedInput[T]{
-		watch: watch, set: set, del: del,
-		delivered: map[string]deliveredKey{}, owner: map[string]string{}, stale: map[string]bool{},
-	}}
+	in := newInputState(del)
+	if watch != nil {
+		in.source = &typedSource[T]{watch: watch, set: set}
+	}
+	return Input{in}
 }
 
 // Follow delivers the events of the inputs' watches to a part. It calls sync once all inputs have sent Synced, and again
@@ -57,8 +48,8 @@ func Follow(ctx context.Context, sync func(rev uint64) error, inputs ...Input) e
 		switch {
 		case in.state == nil:
 			errs = append(errs, &FieldError{"clusterparts.Follow", fmt.Sprintf("inputs[%d]", i), "must be made by In"})
-		case in.state.validateWatch() != nil:
-			errs = append(errs, &FieldError{"clusterparts.Follow", fmt.Sprintf("inputs[%d]", i), in.state.validateWatch().Error()})
+		case in.state.source == nil:
+			errs = append(errs, &FieldError{"clusterparts.Follow", fmt.Sprintf("inputs[%d]", i), "its watch is nil"})
 		case !in.state.tryAcquire():
 			errs = append(errs, fmt.Errorf("clusterparts: follow: input %d: %w", i, ErrInputBusy))
 		default:
@@ -98,7 +89,7 @@ func (f *follower) runInputs(parent context.Context) error {
 	for i, in := range f.inputs {
 		in.state.beginSnapshot()
 		wg.Go(func() {
-			cancel(fmt.Errorf("clusterparts: follow: input %d: %w", i, in.state.consumeWatch(ctx, f, i)))
+			cancel(fmt.Errorf("clusterparts: follow: input %d: %w", i, in.state.source.consumeWatch(ctx, f, i)))
 		})
 	}
 	wg.Wait()
@@ -167,12 +158,47 @@ func onlyFieldErrors(err error) bool {
 	return false
 }
 
-// typedInput is the state of an Input.
-type typedInput[T Keyed] struct {
+// eventSource is the part of an Input that depends on the type of its values, and is compiled for each.
+type eventSource interface {
+	consumeWatch(ctx context.Context, f *follower, i int) error
+	// valueKey and setValue use the value of the Put that is being delivered.
+	valueKey() string
+	setValue() error
+}
+
+type typedSource[T Keyed] struct {
 	watch Watch[T]
 	set   func(T) error
-	del   func(key string) error
-	busy  atomic.Bool
+	value T
+}
+
+func (s *typedSource[T]) consumeWatch(ctx context.Context, f *follower, i int) error {
+	for ev, err := range s.watch(ctx) {
+		if err == nil {
+			s.value = ev.Value
+			err = f.inputs[i].state.deliverEvent(ctx, f, i, Event[struct{}]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return ErrWatchEnded
+}
+
+func (s *typedSource[T]) valueKey() string { return s.value.Key() }
+
+func (s *typedSource[T]) setValue() error {
+	if s.set == nil {
+		return nil
+	}
+	return s.set(s.value)
+}
+
+// inputState is the state of an Input.
+type inputState struct {
+	source eventSource // nil if the watch is
+	del    func(key string) error
+	busy   atomic.Bool
 
 	snapshotID uint64                  // number of the latest snapshot
 	inSnapshot bool                    // a snapshot is being received
@@ -187,34 +213,19 @@ type deliveredKey struct {
 	snapshotID uint64 // the last snapshot that contained it
 }
 
-func (in *typedInput[T]) tryAcquire() bool { return in.busy.CompareAndSwap(false, true) }
-func (in *typedInput[T]) release()         { in.busy.Store(false) }
-
-func (in *typedInput[T]) validateWatch() error {
-	if in.watch == nil {
-		return errors.New("its watch is nil")
-	}
-	return nil
+func newInputState(del func(key string) error) *inputState {
+	return &inputState{del: del, delivered: map[string]deliveredKey{}, owner: map[string]string{}, stale: map[string]bool{}}
 }
 
-func (in *typedInput[T]) beginSnapshot() {
+func (in *inputState) tryAcquire() bool { return in.busy.CompareAndSwap(false, true) }
+func (in *inputState) release()         { in.busy.Store(false) }
+
+func (in *inputState) beginSnapshot() {
 	in.snapshotID++
 	in.inSnapshot = true
 }
 
-func (in *typedInput[T]) consumeWatch(ctx context.Context, f *follower, i int) error {
-	for ev, err := range in.watch(ctx) {
-		if err == nil {
-			err = in.deliverEvent(ctx, f, i, ev)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return ErrWatchEnded
-}
-
-func (in *typedInput[T]) deliverEvent(ctx context.Context, f *follower, i int, ev Event[T]) error {
+func (in *inputState) deliverEvent(ctx context.Context, f *follower, i int, ev Event[struct{}]) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err := ctx.Err(); err != nil { // another input has failed, or the caller's ctx has ended
@@ -248,8 +259,8 @@ func (in *typedInput[T]) deliverEvent(ctx context.Context, f *follower, i int, e
 	return nil
 }
 
-func (in *typedInput[T]) deliverPut(ev Event[T], allSynced bool) error {
-	key := ev.Value.Key()
+func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
+	key := in.source.valueKey()
 	if old, had := in.delivered[ev.Key]; had && old.key != key {
 		in.forgetKey(ev.Key)
 		if err := in.deleteStaleIf(allSynced); err != nil {
@@ -259,17 +270,14 @@ func (in *typedInput[T]) deliverPut(ev Event[T], allSynced bool) error {
 	in.delivered[ev.Key] = deliveredKey{key, in.snapshotID}
 	in.owner[key] = ev.Key
 	delete(in.stale, key)
-	if in.set == nil {
-		return nil
-	}
-	if err := in.set(ev.Value); err != nil && !onlyFieldErrors(err) {
+	if err := in.source.setValue(); err != nil && !onlyFieldErrors(err) {
 		return fmt.Errorf("setting %q: %w", key, err)
 	}
 	return nil
 }
 
 // forgetKey forgets a key of the watch. Its value becomes stale, unless another key of the watch now carries it.
-func (in *typedInput[T]) forgetKey(key string) {
+func (in *inputState) forgetKey(key string) {
 	h, had := in.delivered[key]
 	delete(in.delivered, key)
 	if had && in.owner[h.key] == key {
@@ -278,7 +286,7 @@ func (in *typedInput[T]) forgetKey(key string) {
 	}
 }
 
-func (in *typedInput[T]) deleteStaleIf(allSynced bool) error {
+func (in *inputState) deleteStaleIf(allSynced bool) error {
 	if !allSynced || len(in.stale) == 0 {
 		return nil
 	}
@@ -286,7 +294,7 @@ func (in *typedInput[T]) deleteStaleIf(allSynced bool) error {
 }
 
 // deleteStale deletes the stale keys from the part. After a failure the remaining keys stay stale for the next Follow.
-func (in *typedInput[T]) deleteStale() error {
+func (in *inputState) deleteStale() error {
 	for _, key := range slices.Sorted(maps.Keys(in.stale)) {
 		if in.del != nil {
 			if err := in.del(key); err != nil && !onlyFieldErrors(err) {

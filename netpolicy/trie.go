@@ -126,7 +126,7 @@ func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) 
 		n.children[i] = child
 		return n, added
 	case n.entryBits&bit == 0:
-		n.entries = slices.Insert(n.entries, slotIndex(n.entryBits, bit), trieEntry[K, V]{k, v})
+		n.entries = insertAt(n.entries, slotIndex(n.entryBits, bit), trieEntry[K, V]{k, v})
 		n.entryBits |= bit
 		return n, true
 	}
@@ -141,9 +141,17 @@ func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) 
 	child, _ = child.setEntry(e, shift+trieFanBits, h, k, v)
 	n.entries = slices.Delete(n.entries, i, i+1)
 	n.entryBits &^= bit
-	n.children = slices.Insert(n.children, slotIndex(n.childBits, bit), child)
+	n.children = insertAt(n.children, slotIndex(n.childBits, bit), child)
 	n.childBits |= bit
 	return n, true
+}
+
+// insertAt is slices.Insert for one element, which takes a fraction of the machine code for each type.
+func insertAt[E any](s []E, i int, e E) []E {
+	s = append(s, e)
+	copy(s[i+1:], s[i:])
+	s[i] = e
+	return s
 }
 
 // Delete removes k, if it is present.
@@ -178,7 +186,7 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 	if len(child.children) == 0 && len(child.entries) == 1 { // one entry left: it moves up, so that equal maps have equal shapes
 		n.children = slices.Delete(n.children, i, i+1)
 		n.childBits &^= bit
-		n.entries = slices.Insert(n.entries, slotIndex(n.entryBits, bit), child.entries[0])
+		n.entries = insertAt(n.entries, slotIndex(n.entryBits, bit), child.entries[0])
 		n.entryBits |= bit
 		return n
 	}
