@@ -6,16 +6,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
-	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
-	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"sigs.k8s.io/yaml"
 )
@@ -36,25 +32,28 @@ type Applied struct {
 // text is YAML or JSON, in UTF-8 or UTF-16, and may have several documents and Lists. The default namespace is "default". Each
 // object replaces its row; no fields are merged.
 //
-//	Deployment, ReplicaSet, StatefulSet, DaemonSet,    Tables.Manifests, as written; see [workload.FromManifest]
+//	Deployment, ReplicaSet, StatefulSet, DaemonSet,    Tables.Manifests; see workload.FromManifest
 //	Job, CronJob, HorizontalPodAutoscaler
-//	Pod, PersistentVolumeClaim, PodDisruptionBudget    Tables.Pods, Claims and Budgets; unread fields are not stored
-//	Service, EndpointSlice, Namespace,                 Tables.Services, Slices, Namespaces, Policies and ClusterPolicies;
-//	NetworkPolicy, ClusterNetworkPolicy                unknown fields are refused
+//	Pod, PersistentVolumeClaim, PodDisruptionBudget    Tables.Pods, Claims and Budgets
+//	Service, EndpointSlice, Namespace                  Tables.Services, Slices and Namespaces
+//	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies
+//
+// Each object is stored as it was written, and [Kind.Get] returns it. An unknown field is kept and named in Unread. A near miss
+// of a known one, such as "replica", is refused, as is any unknown field of a network policy.
 //
 // Apply returns the revision and the objects in the order of the text. It does not wait for pods: Tables.Manifests.Wait does.
 //
 // Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not YAML or has
 // no object, joined, each after the line of its document; raftstore.ErrTooLarge if the objects do not fit one transaction, which
-// has at most 1 MiB and about 2,000 rows; those of the tables' Put.
+// has at most 1 MiB and 4,096 reads and writes: a workload takes two, and another object at least three and its size twice; those of
+// the tables' Put.
 func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, err := t.parseManifests(manifests)
 	errs := []error{err}
 	skipControlledObjects(objects)
 	for _, o := range objects {
 		if !o.Skipped {
-			o.write, o.Unread, err = o.table.preparePut(o.Key, o.data)
-			errs = append(errs, locateError(o.source, err))
+			errs = append(errs, locateError(o.source, o.preparePut()))
 		}
 	}
 	if err := errors.Join(errs...); err != nil {
@@ -72,58 +71,9 @@ func (t *Tables) Delete(ctx context.Context, manifests []byte) (raftstore.Revisi
 		return 0, nil, err
 	}
 	for _, o := range objects {
-		o.write = func(tx *raftstore.Tx) error { return o.table.deleteTx(tx, o.Key) }
+		o.write = func(tx *raftstore.Tx) error { return o.kind.DeleteTx(tx, o.id.namespace, o.id.name) }
 	}
 	return t.writeObjects(ctx, objects)
-}
-
-// manifestTable is where the objects of one kind go.
-type manifestTable struct {
-	keyOf      func(kind, namespace, name string) string
-	preparePut func(key string, data []byte) (put func(*raftstore.Tx) error, unread []string, err error)
-	deleteTx   func(tx *raftstore.Tx, key string) error
-}
-
-type writableTable[T any] interface {
-	PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.WriteOption) error
-	DeleteTx(tx *raftstore.Tx, key string) error
-}
-
-func newManifestTable[T any](t writableTable[T], keyOf func(kind, namespace, name string) string,
-	convert func(json.RawMessage) (T, []string, error),
-) manifestTable {
-	return manifestTable{keyOf: keyOf, deleteTx: t.DeleteTx, preparePut: func(key string, data []byte) (func(*raftstore.Tx) error, []string, error) {
-		value, unread, err := convert(data)
-		return func(tx *raftstore.Tx) error { return t.PutTx(tx, key, value) }, unread, err
-	}}
-}
-
-func decodeStrictly[T any](data json.RawMessage) (value T, unread []string, err error) { //nolint:unparam // the form of a conversion
-	err = json.Unmarshal(data, &value)
-	return value, nil, err
-}
-
-func (t *Tables) tablesByKind() map[string]manifestTable {
-	withKind := func(kind, namespace, name string) string { return kind + "/" + namespace + "/" + name }
-	namespaced := func(_, namespace, name string) string { return namespace + "/" + name }
-	global := func(_, _, name string) string { return name }
-	asWritten := newManifestTable(t.Manifests, withKind, func(data json.RawMessage) (json.RawMessage, []string, error) {
-		unread, err := workload.UnreadFields(data)
-		return data, unread, err
-	})
-	return map[string]manifestTable{
-		"Deployment": asWritten, "ReplicaSet": asWritten, "StatefulSet": asWritten, "DaemonSet": asWritten,
-		"Job": asWritten, "CronJob": asWritten, "HorizontalPodAutoscaler": asWritten,
-
-		"Pod":                   newManifestTable(t.Pods, namespaced, workload.PodFromManifest),
-		"PersistentVolumeClaim": newManifestTable(t.Claims, namespaced, workload.ClaimFromManifest),
-		"PodDisruptionBudget":   newManifestTable(t.Budgets, namespaced, workload.BudgetFromManifest),
-		"Service":               newManifestTable(t.Services, namespaced, decodeStrictly[clusterparts.Service]),
-		"EndpointSlice":         newManifestTable(t.Slices, namespaced, decodeStrictly[clusterparts.EndpointSlice]),
-		"Namespace":             newManifestTable(t.Namespaces, global, decodeStrictly[clusterparts.Namespace]),
-		"NetworkPolicy":         newManifestTable(t.Policies, namespaced, decodeStrictly[netpolicy.NetworkPolicy]),
-		"ClusterNetworkPolicy":  newManifestTable(t.ClusterPolicies, global, decodeStrictly[netpolicy.ClusterPolicy]),
-	}
 }
 
 // manifestObject is an object on its way into the store.
@@ -133,21 +83,33 @@ type manifestObject struct {
 	data       []byte
 	id         objectID
 	controller objectID // zero if it has none
-	table      manifestTable
+	kind       Kind
 	write      func(*raftstore.Tx) error
 }
 
 type objectID struct{ kind, namespace, name string }
 
+// preparePut converts the object, which needs no store.
+func (o *manifestObject) preparePut() error {
+	put, unread, err := o.kind.rows.read(o.data)
+	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
+		if err := put(tx, o.Key); err != nil || o.kind.rows.asWritten {
+			return err
+		}
+		return keepObject(tx, o.kind.storeKey(o.id.namespace, o.id.name), o.data)
+	}
+	return err
+}
+
 // parseManifests returns the objects that it can identify, and the errors of the others.
 func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err error) {
-	if t.store == nil {
+	if t.kinds == nil {
 		return nil, schema.ErrNoStore
 	}
-	tables := t.tablesByKind()
-	checkKind := func(t manifest.TypeMeta) string {
-		if _, ok := tables[t.Kind]; !ok {
-			return fmt.Sprintf("is %q; must be one of %v", t.Kind, slices.Sorted(maps.Keys(tables)))
+	checkKind := func(meta manifest.TypeMeta) string {
+		_, err := t.Kind(meta.Kind)
+		if unknown, ok := errors.AsType[*clusterparts.FieldError](err); ok {
+			return unknown.Reason
 		}
 		return ""
 	}
@@ -155,11 +117,15 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err err
 	for found, err := range manifest.Parse("manifests", text, yaml.YAMLToJSONStrict, checkKind) {
 		if fault, ok := errors.AsType[*manifest.SourceError](err); ok {
 			errs = append(errs, &clusterparts.FieldError{Object: fault.Source, Path: fault.Path, Reason: fault.Reason})
-		} else if o, err := identifyObject(found, tables[found.Kind]); err != nil {
-			errs = append(errs, locateError(found.Source, err))
-		} else {
-			objects = append(objects, o)
+			continue
 		}
+		kind, _ := t.Kind(found.Kind) // checkKind has found it
+		o, err := identifyObject(found.Object, kind)
+		if err != nil {
+			errs = append(errs, locateError(found.Source, err))
+			continue
+		}
+		o.source, objects = found.Source, append(objects, o)
 	}
 	if len(objects)+len(errs) == 0 {
 		return nil, &clusterparts.FieldError{Object: "manifests", Reason: "must have at least one object"}
@@ -167,7 +133,8 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err err
 	return objects, errors.Join(errs...)
 }
 
-func identifyObject(found manifest.Located, table manifestTable) (*manifestObject, error) {
+// identifyObject reads what all kinds have. An object without a kind and an API version gets those of found.
+func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 	var head struct {
 		manifest.TypeMeta
 		Metadata struct {
@@ -181,9 +148,10 @@ func identifyObject(found manifest.Located, table manifestTable) (*manifestObjec
 		} `json:"metadata"`
 	}
 	errs, meta := validation.FieldErrors{Object: found.Kind}, &head.Metadata
-	errs.Faults = slices.DeleteFunc(manifest.Decode(found.Data, &head), func(f manifest.Fault) bool {
-		return strings.HasPrefix(f.Reason, manifest.UnknownField)
-	})
+	errs.Faults = slices.DeleteFunc(manifest.Decode(found.Data, &head), manifest.Fault.IsUnknown)
+	if head.Kind != "" && head.Kind != kind.Name {
+		errs.Addf("kind", "is %q; must be %q", head.Kind, kind.Name)
+	}
 	if len(errs.Faults) == 0 && meta.Name == "" {
 		errs.Add("metadata.name", "is required")
 	}
@@ -191,8 +159,8 @@ func identifyObject(found manifest.Located, table manifestTable) (*manifestObjec
 		return nil, errs.Err()
 	}
 	id := objectID{found.Kind, cmp.Or(meta.Namespace, "default"), meta.Name}
-	o := &manifestObject{source: found.Source, data: found.Data, id: id, table: table}
-	o.Kind, o.Key = id.kind, table.keyOf(id.kind, id.namespace, id.name)
+	o := &manifestObject{data: found.Data, id: id, kind: kind}
+	o.Kind, o.Key = id.kind, kind.rowKey(id.namespace, id.name)
 	for _, owner := range meta.OwnerReferences {
 		if owner.Controller {
 			o.controller = objectID{owner.Kind, id.namespace, owner.Name}

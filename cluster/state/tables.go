@@ -35,39 +35,42 @@ type Tables struct {
 	Quotas          *table.Table[scheduler.Quota]
 	Gangs           *table.Table[scheduler.Gang]
 
-	store *raftstore.Store
+	store table.Store
+	kinds *[]Kind // nil without a store; a pointer keeps Tables comparable
 }
 
-// NewTables returns the tables of a store. It does no I/O. network is the cluster's, as [PodNetwork.Complete] returns it. log gets
-// a line for each row that cannot be decoded, and may be nil.
-func NewTables(store *raftstore.Store, network PodNetwork, log *slog.Logger) Tables {
-	t := Tables{store: store, Tables: workload.NewTables(store, log), Nodes: table.New[NodeInfo](store, schema.Nodes)}
-	t.Nodes.Admit, t.Nodes.Logger = admitNode, log
-	f := tableFactory{store, log}
-	t.Services = newCheckedTable(f, "Service", "services/", func(s *clusterparts.Service) (*string, *string) { return &s.Namespace, &s.Name })
-	t.Services.Admit = ipam.AdmitService(network.Services)
-	t.Slices = newCheckedTable(f, "EndpointSlice", "slices/", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name })
-	t.Namespaces = newCheckedTable(f, "Namespace", "namespaces/", func(s *clusterparts.Namespace) (*string, *string) { return nil, &s.Name })
-	t.Quotas = newCheckedTable(f, "Quota", "quotas/", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })
-	t.Gangs = newCheckedTable(f, "Gang", "gangs/", func(g *scheduler.Gang) (*string, *string) { return &g.Namespace, &g.Name })
-	t.Policies = newCheckedTable(f, "NetworkPolicy", "policies/", func(p *netpolicy.NetworkPolicy) (*string, *string) { return &p.Namespace, &p.Name })
-	t.ClusterPolicies = newCheckedTable(f, "ClusterPolicy", "clusterpolicies/", func(p *netpolicy.ClusterPolicy) (*string, *string) { return nil, &p.Name })
-	if network.Mode == SharedAddress {
-		t.Policies.Admit, t.ClusterPolicies.Admit = refusePolicy, refusePolicy
+// NewTables returns the tables of a store: a *raftstore.Store, or a client. It does no I/O.
+//
+// A service needs the cluster's Services from network, and a policy its Mode. With the zero PodNetwork, each such write reads
+// them from the store, where the nodes have put them. log gets a line for each row that cannot be decoded, and may be nil.
+func NewTables(store table.Store, network PodNetwork, log *slog.Logger) Tables {
+	f := tableFactory{store, network, log}
+	t := Tables{
+		Tables: workload.NewTablesOn(store, log), store: store, Nodes: newTable(f, schema.Nodes, admitNode),
+		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })),
+		Gangs:  newTable(f, workload.Prefix+"gangs/", admitValid("Gang", func(g *scheduler.Gang) (*string, *string) { return &g.Namespace, &g.Name })),
+	}
+	if kinds := t.openKinds(f); store != nil && store != (*raftstore.Store)(nil) {
+		t.kinds = &kinds
 	}
 	return t
 }
 
 type tableFactory struct {
-	store *raftstore.Store
-	log   *slog.Logger
+	store   table.Store
+	network PodNetwork
+	log     *slog.Logger
 }
 
-// newCheckedTable returns a table that fills in the names of its values and validates them.
-func newCheckedTable[T interface{ Validate() error }](f tableFactory, kind, prefix string, names func(*T) (namespace, name *string)) *table.Table[T] {
-	t := table.New[T](f.store, workload.Prefix+prefix)
-	t.Logger = f.log
-	t.Admit = func(_ *raftstore.Tx, key string, _, v *T) error {
+func newTable[T any](f tableFactory, prefix string, admit func(tx *raftstore.Tx, key string, old, v *T) error) *table.Table[T] {
+	t := table.NewOn[T](f.store, prefix)
+	t.Admit, t.Logger = admit, f.log
+	return t
+}
+
+// admitValid returns an Admit that fills in the names of a value and validates it.
+func admitValid[T interface{ Validate() error }](kind string, names func(*T) (namespace, name *string)) func(*raftstore.Tx, string, *T, *T) error {
+	return func(_ *raftstore.Tx, key string, _, v *T) error {
 		if v == nil {
 			return nil
 		}
@@ -77,14 +80,65 @@ func newCheckedTable[T interface{ Validate() error }](f tableFactory, kind, pref
 		}
 		return (*v).Validate()
 	}
-	return t
 }
 
-func refusePolicy[T any](_ *raftstore.Tx, key string, _, v *T) error {
-	if v == nil {
-		return nil
+// admitPolicy is admitValid in a cluster that can enforce policies.
+func admitPolicy[T interface{ Validate() error }](f tableFactory, kind string, names func(*T) (namespace, name *string)) func(*raftstore.Tx, string, *T, *T) error {
+	admit := admitValid(kind, names)
+	return func(tx *raftstore.Tx, key string, old, v *T) error {
+		if v != nil {
+			if err := f.checkEnforceable(tx, key); err != nil {
+				return err
+			}
+		}
+		return admit(tx, key, old, v)
 	}
-	return &clusterparts.FieldError{Object: "Policy " + key, Reason: "cannot be enforced: with PodNetwork.Mode SharedAddress, pods have their node's address"}
+}
+
+func (f tableFactory) checkEnforceable(tx *raftstore.Tx, key string) error {
+	network, err := f.findNetwork(tx)
+	if err == nil && network.Mode == SharedAddress {
+		err = &clusterparts.FieldError{Object: "Policy " + key, Reason: "cannot be enforced: with PodNetwork.Mode SharedAddress, pods have their node's address"}
+	}
+	return err
+}
+
+func (f tableFactory) admitService(tx *raftstore.Tx, key string, old, s *clusterparts.Service) (err error) {
+	var network PodNetwork
+	if s != nil {
+		if network, err = f.findNetwork(tx); err != nil {
+			return err
+		}
+		if len(network.Services) == 0 {
+			return errUnknownNetwork("Services")
+		}
+	}
+	return ipam.AdmitService(network.Services)(tx, key, old, s)
+}
+
+// findNetwork returns the Mode and the Services. Nodes of commit d18717c have stored only the Mode.
+func (f tableFactory) findNetwork(tx *raftstore.Tx) (PodNetwork, error) {
+	switch n := f.network; {
+	case n.Mode != "" && len(n.Services) > 0:
+		return n, nil
+	case n.Mode != "":
+		return n.Complete()
+	}
+	kv, err := tx.Get(schema.Settings)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return PodNetwork{}, errUnknownNetwork("Mode")
+	} else if err != nil {
+		return PodNetwork{}, err
+	}
+	stored, err := schema.DecodeAgreed(kv.Value)
+	if len(f.network.Services) > 0 {
+		stored.Services = f.network.Services
+	}
+	return PodNetwork{Mode: NetworkMode(stored.Mode), Services: stored.Services}, err
+}
+
+func errUnknownNetwork(field string) error {
+	return &clusterparts.FieldError{Object: "PodNetwork", Path: field, Reason: "is required in NewTables, since no node has stored it"}
 }
 
 // ErrNodeInUse means that a node cannot be removed, because its program may still run.

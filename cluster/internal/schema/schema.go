@@ -2,9 +2,11 @@
 package schema
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -31,17 +33,36 @@ type Agreed struct {
 	Version  int    `json:"version"`
 	Mode     string `json:"mode"`
 	NodeBits int    `json:"nodeBits,omitempty"`
+	// Services are the ranges of the node that last joined, for clients. They may change, so Check ignores them.
+	Services []netip.Prefix `json:"services,omitempty"`
+}
+
+// DecodeAgreed reads the stored settings. The error wraps raftstore.ErrVersion.
+func DecodeAgreed(data []byte) (stored Agreed, err error) {
+	if err := json.Unmarshal(data, &stored); err != nil || stored.Version != Version {
+		return Agreed{}, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", Settings, stored.Version, Version, raftstore.ErrVersion)
+	}
+	return stored, nil
 }
 
 // Check compares a node's own settings with the stored ones.
 func (own Agreed) Check(data []byte) error {
-	var stored Agreed
-	if err := json.Unmarshal(data, &stored); err != nil || stored.Version != own.Version {
-		return fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", Settings, stored.Version, own.Version, raftstore.ErrVersion)
-	}
-	if stored != own {
-		return &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork", Reason: fmt.Sprintf(
+	stored, err := DecodeAgreed(data)
+	if err == nil && (stored.Mode != own.Mode || stored.NodeBits != own.NodeBits) {
+		err = &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork", Reason: fmt.Sprintf(
 			"has Mode %s and NodeBits %d; the cluster has %s and %d", own.Mode, own.NodeBits, stored.Mode, stored.NodeBits)}
 	}
+	return err
+}
+
+// PutTx stores a joining node's settings, unless Check refuses them.
+func (own Agreed) PutTx(tx *raftstore.Tx) error {
+	data, _ := json.Marshal(own) // plain fields
+	if kv, err := tx.Get(Settings); err == nil {
+		if err := own.Check(kv.Value); err != nil || bytes.Equal(kv.Value, data) {
+			return err
+		}
+	}
+	tx.Put(Settings, data)
 	return nil
 }

@@ -1,0 +1,192 @@
+package state
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// Kind is a kind of Kubernetes object that the tables take. Get one from [Tables.Kind] or [Tables.Kinds]. Its methods are safe for
+// concurrent use.
+type Kind struct {
+	Name       string // as in a manifest: "Service"
+	APIVersion string // the preferred one: "v1"
+	Namespaced bool
+	// Prefix begins the store keys of its rows, for a watch. namespace/name or the name follows.
+	Prefix string
+
+	store table.Store
+	rows  kindRows
+}
+
+// openKinds is the table of kinds. An entry is all that Apply, Delete and reading back need, and opens its table if this
+// package has the field.
+func (t *Tables) openKinds(f tableFactory) []Kind {
+	const namespaced, global = true, false
+	workloads := storeAsWritten(t.Manifests, workload.UnreadFields)
+	return []Kind{
+		f.newKind("apps/v1", "Deployment", namespaced, workloads),
+		f.newKind("apps/v1", "ReplicaSet", namespaced, workloads),
+		f.newKind("apps/v1", "StatefulSet", namespaced, workloads),
+		f.newKind("apps/v1", "DaemonSet", namespaced, workloads),
+		f.newKind("batch/v1", "Job", namespaced, workloads),
+		f.newKind("batch/v1", "CronJob", namespaced, workloads),
+		f.newKind("autoscaling/v2", "HorizontalPodAutoscaler", namespaced, workloads),
+
+		f.newKind("v1", "Pod", namespaced, derivePods(t.Pods)),
+		f.newKind("v1", "PersistentVolumeClaim", namespaced, derive(t.Claims, workload.ClaimFromManifest)),
+		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
+
+		f.newKind("v1", "Service", namespaced, deriveInto(f, &t.Services, "services/", decodeKnown[clusterparts.Service], f.admitService)),
+		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced, deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
+			admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name }))),
+		f.newKind("v1", "Namespace", global, deriveInto(f, &t.Namespaces, "namespaces/", decodeKnown[clusterparts.Namespace],
+			admitValid("Namespace", func(n *clusterparts.Namespace) (*string, *string) { return nil, &n.Name }))),
+
+		// A policy without one of its fields could allow what its author forbids.
+		f.newKind("networking.k8s.io/v1", "NetworkPolicy", namespaced, deriveInto(f, &t.Policies, "policies/", decodeStrictly[netpolicy.NetworkPolicy],
+			admitPolicy(f, "NetworkPolicy", func(p *netpolicy.NetworkPolicy) (*string, *string) { return &p.Namespace, &p.Name }))),
+		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global, deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
+			decodeStrictly[netpolicy.ClusterPolicy],
+			admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) { return nil, &p.Name }))),
+	}
+}
+
+// Kinds returns all kinds, in a new slice. On a node without a store there are none.
+func (t *Tables) Kinds() []Kind {
+	if t.kinds == nil {
+		return nil
+	}
+	return slices.Clone(*t.kinds)
+}
+
+// Kind returns the kind with a name. Errors: a *clusterparts.FieldError if there is none; cluster.ErrNoStore.
+func (t *Tables) Kind(name string) (Kind, error) {
+	if t.kinds == nil {
+		return Kind{}, schema.ErrNoStore
+	}
+	var names []string
+	for _, k := range *t.kinds {
+		if names = append(names, k.Name); k.Name == name {
+			return k, nil
+		}
+	}
+	slices.Sort(names)
+	return Kind{}, &clusterparts.FieldError{Object: "Manifest", Path: "kind", Reason: fmt.Sprintf("is %q; must be one of %v", name, names)}
+}
+
+// kindRows is how the objects of a kind become rows. It has no type parameter, so that an importer instantiates nothing for it.
+type kindRows struct {
+	table rowTable
+	// asWritten means that the row is the object, under kind/namespace/name. Otherwise the object is kept beside its row.
+	asWritten bool
+	// read converts an object, and returns the write of its row.
+	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
+}
+
+type rowWrite = func(tx *raftstore.Tx, key string) error
+
+type rowTable interface {
+	Prefix() string
+	DeleteTx(tx *raftstore.Tx, key string) error
+}
+
+type tableOf[T any] interface {
+	rowTable
+	PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.WriteOption) error
+}
+
+func (f tableFactory) newKind(apiVersion, name string, namespaced bool, rows kindRows) Kind {
+	k := Kind{Name: name, APIVersion: apiVersion, Namespaced: namespaced, Prefix: rows.table.Prefix(), store: f.store, rows: rows}
+	if rows.asWritten {
+		k.Prefix += name + "/"
+	}
+	return k
+}
+
+// storeAsWritten is for kinds whose row is the object itself. check returns its unread fields.
+func storeAsWritten(t tableOf[json.RawMessage], check func(json.RawMessage) ([]string, error)) kindRows {
+	rows := derive(t, func(data json.RawMessage) (json.RawMessage, []string, error) {
+		unread, err := check(data)
+		return data, unread, err
+	})
+	rows.asWritten = true
+	return rows
+}
+
+// derive is for kinds with a flat row. The table must delete a row's object with it: see dropObjects.
+func derive[T any](t tableOf[T], convert func(json.RawMessage) (T, []string, error)) kindRows {
+	return kindRows{table: t, read: func(data json.RawMessage) (rowWrite, []string, error) {
+		value, unread, err := convert(data)
+		return func(tx *raftstore.Tx, key string) error { return t.PutTx(tx, key, value) }, unread, err
+	}}
+}
+
+// deriveInto is derive for a new table, which it stores in field.
+func deriveInto[T any](f tableFactory, field **table.Table[T], prefix string, convert func(json.RawMessage) (T, []string, error),
+	admit func(tx *raftstore.Tx, key string, old, v *T) error,
+) kindRows {
+	*field = dropObjects(newTable(f, workload.Prefix+prefix, admit))
+	return derive(*field, convert)
+}
+
+// derivePods passes on the manifest that a pod was made from, so that applying it again replaces nothing.
+func derivePods(t *workload.Pods) kindRows {
+	return kindRows{table: t, read: func(data json.RawMessage) (rowWrite, []string, error) {
+		_, unread, err := workload.PodFromManifest(data)
+		return func(tx *raftstore.Tx, key string) error {
+			_, previous, err := readRowAndObject(tx, t.Prefix()+key)
+			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+				return err
+			}
+			return t.PutManifestTx(tx, data, previous)
+		}, unread, err
+	}}
+}
+
+// decodeStrictly refuses all unknown fields.
+func decodeStrictly[T any](data json.RawMessage) (value T, unread []string, err error) { //nolint:unparam // the form of a conversion
+	err = json.Unmarshal(data, &value)
+	return value, nil, err
+}
+
+// decodeKnown reads a type whose decoder is strict. It lists the unknown fields as unread, unless they are near misses.
+func decodeKnown[T any](data json.RawMessage) (value T, unread []string, err error) {
+	unread, err = decodeKnownFields(data, &value)
+	return value, unread, err
+}
+
+func decodeKnownFields(data []byte, into any) (unread []string, err error) {
+	err = json.Unmarshal(data, into)
+	first, invalid := errors.AsType[*clusterparts.FieldError](err)
+	if !invalid {
+		return nil, err
+	}
+	var all validation.FieldErrors
+	all.AddErrors("", err)
+	refused := validation.FieldErrors{Object: first.Object}
+	refused.Faults = slices.DeleteFunc(slices.Clone(all.Faults), func(f manifest.Fault) bool { return f.IsUnknown() && !f.IsNearMiss() })
+	if len(refused.Faults) > 0 {
+		return nil, refused.Err()
+	}
+	var tree map[string]any
+	if manifest.Decode(data, &tree) != nil {
+		return nil, err
+	}
+	for _, f := range manifest.DropUnknown(tree, all.Faults) {
+		unread = append(unread, f.Path)
+	}
+	slices.Sort(unread)
+	data, _ = json.Marshal(tree) // it was decoded
+	return unread, json.Unmarshal(data, into)
+}
