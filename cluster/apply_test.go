@@ -86,6 +86,10 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 			t.Errorf("an unread field is gone from %s", row.Value)
 		}
 
+		if o := must(must(n.Kind("Pod"))(t).Get(s.ctx, "shop", "shell"))(t); !strings.Contains(string(o.Written), `"tty":true`) {
+			t.Errorf("the running pod reads back as %s", o.Written)
+		}
+
 		before, stored := s.startsByPod(), s.dumpRows(n, "manifests/")
 		for name, saved := range map[string]string{
 			"again": shop, "BOM": "\ufeff" + shop, "CRLF": strings.ReplaceAll(shop, "\n", "\r\n"), "UTF-16": encodeUTF16("\ufeff" + shop),
@@ -105,7 +109,7 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 			}
 		}
 		s.within(2*time.Minute, "all is gone but the StatefulSet's claims", func() bool { return s.countPods(n) == 0 && len(s.dumpRows(n, "claims/")) == 2 })
-		for _, prefix := range strings.Fields("manifests/ sets/ budgets/ services/shop/ slices/ namespaces/ policies/ clusterpolicies/") {
+		for _, prefix := range strings.Fields("manifests/ sets/ budgets/ services/shop/ slices/ namespaces/ policies/ clusterpolicies/ objects/") {
 			if rows := s.dumpRows(n, prefix); len(rows) > 0 {
 				t.Errorf("left: %v", rows)
 			}

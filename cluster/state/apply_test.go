@@ -309,6 +309,19 @@ func TestKindsWorkInATransactionOfTheCaller(t *testing.T) {
 	})
 }
 
+func TestOneTransactionHolds1300Objects(t *testing.T) {
+	onStoreAndClient(t, func(l *lab) {
+		var text strings.Builder
+		for i := range 1300 {
+			fmt.Fprintf(&text, `{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"n%d"}}`+"\n---\n", i)
+		}
+		l.apply(text.String())
+		if all, _, err := l.kind("Namespace").List(l.ctx, ""); err != nil || len(all) != 1300 || all[1299].Written == nil {
+			l.Errorf("%d objects, %v", len(all), err)
+		}
+	})
+}
+
 func TestTablesWithoutANetworkAskTheStore(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
 		l.Tables = state.NewTables(l.store, state.PodNetwork{}, nil)

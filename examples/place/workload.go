@@ -13,7 +13,9 @@ import (
 // maxReplicas is the number of pods that a Kubernetes cluster is designed for.
 const maxReplicas = 150_000
 
-// workload is a Deployment, ReplicaSet, StatefulSet, DaemonSet or Job.
+// workload is a Deployment, ReplicaSet, StatefulSet, DaemonSet or Job. It is not read by cluster/workload.FromManifest, which
+// refuses a workload for fields that do not affect placement, and drops what does: the status, the selector, the priority class
+// and ephemeral claims.
 type workload struct {
 	kind, source string
 
