@@ -110,10 +110,15 @@ func (q *Query) reportFaults(bad func(path, reason string)) {
 }
 
 // copyKeyValue copies a version out of the store's memory.
-func copyKeyValue(v mvcc.Version, keysOnly bool) KV {
-	out := KV{Key: v.Key(), Create: v.Create(), Mod: v.Mod(), Version: v.Count(), Lease: LeaseID(v.Lease())}
+func copyKeyValue(v mvcc.Version, keysOnly bool) (kv KV) {
+	kv.copyFrom(v.Key(), v, keysOnly)
+	return kv
+}
+
+// copyFrom fills a zero KV from a version whose key the caller has copied already.
+func (kv *KV) copyFrom(key string, v mvcc.Version, keysOnly bool) {
+	kv.Key, kv.Create, kv.Mod, kv.Version, kv.Lease = key, v.Create(), v.Mod(), v.Count(), LeaseID(v.Lease())
 	if !keysOnly {
-		out.Value = v.Value()
+		kv.Value = v.Value()
 	}
-	return out
 }

@@ -102,7 +102,10 @@ func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Se
 		if err == nil {
 			err = watch.StreamEvents(ctx, s.newSubscription(r, o),
 				func() (*mvcc.View, Revision, error) { return s.viewForRead(ctx, o.read) },
-				func(ver mvcc.Version) (KV, int) { out := copyKeyValue(ver, r.KeysOnly); return out, len(out.Value) },
+				func(kv *KV, key string, ver mvcc.Version) int {
+					kv.copyFrom(key, ver, r.KeysOnly)
+					return len(kv.Value)
+				},
 				func(ev clusterparts.Event[KV]) bool { stopped = !yield(ev, nil); return !stopped })
 		}
 		if !stopped {
@@ -157,15 +160,17 @@ func (s *Store) History(ctx context.Context, r Range, from Revision, opts ...Wat
 
 // copyChange copies a change out of the store's memory, and returns the size of the values.
 func copyChange(ver, prev mvcc.Version, keysOnly bool) (Change, int) {
-	ch := Change{Op: clusterparts.Delete, KV: KV{Key: ver.Key(), Mod: ver.Mod()}}
+	key := ver.Key()
+	ch := Change{Op: clusterparts.Delete, KV: KV{Key: key, Mod: ver.Mod()}}
 	if ver.Exists() {
-		ch.Op, ch.KV = clusterparts.Put, copyKeyValue(ver, keysOnly)
+		ch.Op = clusterparts.Put
+		ch.KV.copyFrom(key, ver, keysOnly)
 	}
 	size := len(ch.KV.Value)
 	if prev.Exists() {
-		was := copyKeyValue(prev, keysOnly)
-		ch.Prev = &was
-		size += len(was.Value)
+		ch.Prev = new(KV)
+		ch.Prev.copyFrom(key, prev, keysOnly)
+		size += len(ch.Prev.Value)
 	}
 	return ch, size
 }

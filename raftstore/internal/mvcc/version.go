@@ -65,6 +65,9 @@ func (v Version) Key() string {
 	return s
 }
 
+// HasKey reports whether the key is key, without copying it.
+func (v Version) HasKey(key string) bool { return v.compareKeyTo(key) == 0 }
+
 // In reports whether the key is in sp.
 func (v Version) In(sp Span) bool {
 	k := v.rawKey()
@@ -75,7 +78,9 @@ func (v Version) In(sp Span) bool {
 
 // Value returns a copy of the value, never nil.
 func (v Version) Value() []byte {
-	b := append([]byte{}, v.rawValue()...)
+	raw := v.rawValue()
+	b := make([]byte, len(raw))
+	copy(b, raw)
 	runtime.KeepAlive(v.c)
 	return b
 }

@@ -2,7 +2,7 @@ package mvcc
 
 import (
 	"iter"
-	"slices"
+	"sort"
 
 	"github.com/tidwall/btree"
 )
@@ -52,19 +52,25 @@ func (v *View) Walk(sp Span, rev uint64, reverse bool, f func(Version) bool) {
 
 // Since yields the versions written after rev, including tombstones, by revision and key. rev must be at least Floor-1.
 func (v *View) Since(rev uint64) iter.Seq[Version] {
-	i, _ := slices.BinarySearchFunc(v.history, rev, func(r ref, rev uint64) int {
-		if v.table.versionAt(r).Mod() <= rev {
-			return -1
-		}
-		return 1
-	})
+	// Small enough to be inlined, so that a loop over it allocates nothing.
 	return func(yield func(Version) bool) {
-		for _, r := range v.history[i:] {
+		for _, r := range v.historyAfter(rev) {
 			if !yield(v.table.versionAt(r)) {
 				return
 			}
 		}
 	}
+}
+
+// historyAfter searches from the end in growing steps, because watchers are seldom far behind and the history is long.
+func (v *View) historyAfter(rev uint64) []ref {
+	isAfter := func(i int) bool { return v.table.versionAt(v.history[i]).Mod() > rev }
+	end, step := len(v.history), 1
+	for ; step <= end && isAfter(end-step); step *= 2 {
+		end -= step
+	}
+	start := max(end-step+1, 0)
+	return v.history[start+sort.Search(end-start, func(i int) bool { return isAfter(start + i) }):]
 }
 
 // Previous returns the predecessor of a version from Since. It returns the zero Version if the key did not exist or the

@@ -76,11 +76,13 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 		return enough
 	}
 	if n.complete {
-		for _, rev := range n.touched {
-			c.at = rev - 1 // the revisions in between did not touch the span
-			if t.More = read(rev); t.More {
-				break
+		for touched := n.touched; len(touched) > 0 && !t.More; {
+			run := 1 // consecutive revisions are read in one pass
+			for run < len(touched) && touched[run] == touched[run-1]+1 {
+				run++
 			}
+			c.at = touched[0] - 1 // the revisions in between did not touch the span
+			t.More, touched = read(touched[run-1]), touched[run:]
 		}
 		if !t.More {
 			c.at = max(c.at, n.seen)

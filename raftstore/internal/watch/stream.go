@@ -2,6 +2,7 @@ package watch
 
 import (
 	"context"
+	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
@@ -58,10 +59,10 @@ func (f *Subscription) terminalError(ctx context.Context) error {
 }
 
 // StreamEvents yields the events of a clusterparts.Watch, starting with a snapshot of the view and revision that open
-// returns. value copies a key's payload and returns its size. StreamEvents returns the error that ended the watch, or nil if
-// yield returned false.
-func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc.View, uint64, error), value func(mvcc.Version) (T, int),
-	yield func(clusterparts.Event[T]) bool) error {
+// returns. value copies the payload of a version with the given key, and returns its size. StreamEvents returns the error
+// that ended the watch, or nil if yield returned false.
+func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc.View, uint64, error),
+	value func(to *T, key string, ver mvcc.Version) int, yield func(clusterparts.Event[T]) bool) error {
 	w := eventStream[T]{Subscription: f, value: value, yield: yield}
 	w.cursor = f.Hub.NewCursor(f.Span, 0, f.View)
 	defer w.cursor.Close()
@@ -74,12 +75,16 @@ func StreamEvents[T any](ctx context.Context, f Subscription, open func() (*mvcc
 type eventStream[T any] struct {
 	Subscription
 	cursor  *Cursor
-	value   func(mvcc.Version) (T, int)
+	value   func(to *T, key string, ver mvcc.Version) int
 	yield   func(clusterparts.Event[T]) bool
-	stopped bool // yield has returned false
-	events  []clusterparts.Event[T]
+	stopped bool                     // yield has returned false
+	key     string                   // of the last event; further changes of that key share the string
+	events  *[]clusterparts.Event[T] // from eventBuffers; nil if there is nothing to deliver
 	size    int
 }
+
+// eventBuffers lends a buffer for one poll, so that idle watchers hold none and busy ones allocate none.
+var eventBuffers sync.Pool
 
 func (w *eventStream[T]) yieldEvent(ev clusterparts.Event[T]) bool {
 	w.stopped = !w.yield(ev)
@@ -94,9 +99,14 @@ func (w *eventStream[T]) sendSnapshot(ctx context.Context, open func() (*mvcc.Vi
 		return err
 	}
 	w.cursor.SkipTo(at)
+	var ev clusterparts.Event[T] // escapes, so there is one for all keys
 	v.Walk(w.Span, at, false, func(ver mvcc.Version) bool {
-		err = w.terminalError(ctx)
-		return err == nil && w.yieldEvent(w.eventForVersion(ver))
+		if err = w.terminalError(ctx); err != nil {
+			return false
+		}
+		ev = clusterparts.Event[T]{}
+		w.fillEvent(&ev, ver)
+		return w.yieldEvent(ev)
 	})
 	if w.stopped || err != nil {
 		return err
@@ -117,35 +127,56 @@ func (w *eventStream[T]) resendSnapshot(ctx context.Context) error {
 	})
 }
 
-func (w *eventStream[T]) eventForVersion(ver mvcc.Version) clusterparts.Event[T] {
-	ev := clusterparts.Event[T]{Op: clusterparts.Delete, Key: ver.Key(), Revision: ver.Mod()}
-	if ver.Exists() {
-		size := 0
-		ev.Op = clusterparts.Put
-		ev.Value, size = w.value(ver)
-		w.size += size
+// fillEvent sets a zero event in place, since it is too large to return cheaply through several calls.
+func (w *eventStream[T]) fillEvent(ev *clusterparts.Event[T], ver mvcc.Version) {
+	if !ver.HasKey(w.key) {
+		w.key = ver.Key()
 	}
-	return ev
+	ev.Op, ev.Key, ev.Revision = clusterparts.Delete, w.key, ver.Mod()
+	if ver.Exists() {
+		ev.Op = clusterparts.Put
+		w.size += w.value(&ev.Value, w.key, ver)
+	}
 }
 
 func (w *eventStream[T]) bufferEvent(_ *mvcc.View, ver mvcc.Version) (enough bool) {
-	w.events = append(w.events, w.eventForVersion(ver))
-	return len(w.events) >= maxPollChanges || w.size >= maxPollBytes
+	if w.events == nil {
+		if w.events, _ = eventBuffers.Get().(*[]clusterparts.Event[T]); w.events == nil {
+			w.events = new([]clusterparts.Event[T])
+		}
+	}
+	n := len(*w.events)
+	*w.events = append(*w.events, clusterparts.Event[T]{})
+	w.fillEvent(&(*w.events)[n], ver)
+	return n+1 >= maxPollChanges || w.size >= maxPollBytes
 }
 
-func (w *eventStream[T]) deliverEvents(ctx context.Context, t PollResult) (bool, error) {
-	for i := range w.events {
+// flushEvents yields the buffered events, and reports whether the watch goes on.
+func (w *eventStream[T]) flushEvents(ctx context.Context) (bool, error) {
+	if w.events == nil {
+		return true, nil
+	}
+	events := *w.events
+	for i := range events {
 		if err := w.terminalError(ctx); err != nil {
 			return false, err
 		}
-		if !w.yieldEvent(w.events[i]) {
+		if !w.yieldEvent(events[i]) {
 			return false, nil
 		}
 	}
-	clear(w.events)
-	w.events, w.size = w.events[:0], 0
-	if cap(w.events) > 16 {
-		w.events = nil // keeps idle watchers small
+	if cap(events) <= 2*maxPollChanges { // only one very large revision needs more
+		clear(events)
+		*w.events = events[:0]
+		eventBuffers.Put(w.events)
+	}
+	w.events, w.size = nil, 0
+	return true, nil
+}
+
+func (w *eventStream[T]) deliverEvents(ctx context.Context, t PollResult) (bool, error) {
+	if more, err := w.flushEvents(ctx); !more {
+		return false, err
 	}
 	switch {
 	case t.Oldest != 0:

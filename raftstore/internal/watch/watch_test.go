@@ -243,6 +243,42 @@ func TestCursors(t *testing.T) {
 	}
 }
 
+// The search in the history begins at its end, so it is tried at every distance from there.
+func TestPollFromEveryRevision(t *testing.T) {
+	s := newStore(t)
+	for i := range 70 {
+		s.put([]string{"a", "b", "c"}[:1+i%3]...)
+	}
+	h, all := New(s.view.Rev), mvcc.Span{Inf: true}
+	for at := s.view.Floor - 1; at <= s.view.Rev; at++ {
+		var got []string
+		c := h.NewCursor(all, at, func() *mvcc.View { return s.view })
+		c.Poll(true, func(_ *mvcc.View, ver mvcc.Version) bool { got = append(got, event(ver)); return false })
+		c.Close()
+		if want := s.want(all, at, s.view.Rev); !slices.Equal(got, want) {
+			t.Errorf("after %d: got %q, want %q", at, got, want)
+		}
+	}
+}
+
+// Every watcher polls for every change, so garbage here is multiplied by their number.
+func TestPollAllocatesNothing(t *testing.T) {
+	s := newStore(t)
+	h, from := New(s.view.Rev), s.view.Rev
+	c := h.NewCursor(mvcc.KeySpan("a"), from, func() *mvcc.View { return s.view })
+	defer c.Close()
+	for _, key := range []string{"a", "a", "b", "a"} {
+		s.put(key)
+	}
+	h.Advance(s.view)
+	seen := 0
+	count := func(*mvcc.View, mvcc.Version) bool { seen++; return false }
+	allocations := testing.AllocsPerRun(10, func() { seen = 0; c.SkipTo(from); c.Poll(false, count) })
+	if allocations != 0 || seen != 3 {
+		t.Errorf("%v allocations for %d changes, want 0 for 3", allocations, seen)
+	}
+}
+
 // A cursor on a span without writes survives any compaction, however long it is idle.
 func TestUntouchedIsNeverLost(t *testing.T) {
 	s := newStore(t)
