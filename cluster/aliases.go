@@ -1,6 +1,12 @@
 package cluster
 
-import "github.com/clusterparts/clusterparts/cluster/state"
+import (
+	"context"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/runner/process"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
 
 // The tables and their rows are those of package state.
 type (
@@ -8,6 +14,8 @@ type (
 	Tables = state.Tables
 	// Applied says what became of one object in the manifests given to Apply or Delete.
 	Applied = state.Applied
+	// Event is something that a node has seen happen.
+	Event = state.Event
 	// NodeInfo is a row of Tables.Nodes.
 	NodeInfo = state.NodeInfo
 	// NodeStatus is what a node says of itself, and what the leader has found.
@@ -40,3 +48,26 @@ const (
 
 // ErrNodeInUse means that a node cannot be removed, because its program may still run.
 var ErrNodeInUse = state.ErrNodeInUse
+
+// The contract of running a pod is that of package runner.
+type (
+	// Running is one run of a pod on this node, as Config.Run and Config.Probe get it.
+	Running = runner.Running
+	// Goroutines is a Config.Run for pods that are functions of this program.
+	Goroutines = runner.Goroutines
+	// Processes is a Config.Run for pods that are processes of the node's machine: cluster.Processes{}.Run.
+	Processes = process.Runner
+)
+
+var (
+	// ErrNodeClosed is the cause of a Run's context when only the node process ends.
+	ErrNodeClosed = runner.ErrNodeClosed
+	// ErrDetached is what Run returns after ErrNodeClosed to say that the pod runs on.
+	ErrDetached = runner.ErrDetached
+)
+
+// ProbeTCP is [runner.ProbeTCP]: each TCP port of the pod accepts a connection.
+func ProbeTCP(ctx context.Context, r Running) error { return runner.ProbeTCP(ctx, r) }
+
+// ProbeHTTP is [runner.ProbeHTTP]: a GET of path on the pod's first TCP port has a status from 200 to 399.
+func ProbeHTTP(path string) func(context.Context, Running) error { return runner.ProbeHTTP(path) }

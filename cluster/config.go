@@ -52,8 +52,8 @@ type Config struct {
 	Network clusterparts.Network
 
 	// Run runs one pod until it ends, and returns nil if the pod succeeded. An error with a method ExitCode() int sets the
-	// exit code; a panic is a failure. When ctx ends, Run stops the pod and returns; [Running] has the details. Calls for
-	// different pods are concurrent. [Processes] and [Goroutines] are ready to use. Default: the node takes no pods.
+	// exit code; a panic is a failure. When ctx ends, Run stops the pod and returns; package runner has the rules. Calls
+	// for different pods are concurrent. [Processes] and [Goroutines] are ready to use. Default: the node takes no pods.
 	Run func(ctx context.Context, r Running) error
 	// Probe is the check of pods that have no Readiness of their own, and of probes that name no check. It returns nil if the
 	// pod is well, and by ctx's end at the latest. Default [ProbeTCP].
@@ -72,28 +72,16 @@ type Config struct {
 	Failover time.Duration
 	// Controllers run on the node that leads, besides the built-in ones. Give all nodes that are not learners the same.
 	Controllers []workload.Controller
+	// Addons are optional features, which are opened in this order. Default: none.
+	Addons []Addon
 	// Tune is called once by Open. It may change the parts' configurations, replace parts, and leave them out.
 	Tune func(*Parts)
 	// Logger receives the log of all parts. Default: no logging.
 	Logger *slog.Logger
 }
 
-// timings follow from Failover. The worst case is the death of the node that leads: after up to four heartbeats the store has
-// a new leader, which gives every lease its whole time again, and then the node has to stay down for a while.
-type timings struct {
-	heartbeat time.Duration // of the store
-	lease     time.Duration // of a node, and of the leadership
-	lost      time.Duration // from the end of a node's lease to the eviction of its pods; AtMostOne pods stop within it
-	restart   time.Duration // that a node keeps its pods after Shutdown, and again while it catches up
-}
-
-func timingsFor(failover time.Duration) timings {
-	heartbeat := min(failover/20, 500*time.Millisecond)
-	return timings{heartbeat: heartbeat, lease: failover * 3 / 10, lost: failover / 4, restart: max(failover, time.Minute)}
-}
-
-// defaultAndValidateConfig checks what no part checks by itself, before anything is opened.
-func (c *Config) defaultAndValidateConfig() error {
+// defaultAndValidate checks what no part checks by itself, before anything is opened.
+func (c *Config) defaultAndValidate() error {
 	c.Cluster, c.Listen, c.Failover = cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, "127.0.0.1:0"), cmp.Or(c.Failover, 30*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {
@@ -134,6 +122,7 @@ func (c *Config) defaultAndValidateConfig() error {
 	}
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
 	errs.AddErrors("PodNetwork.", c.completePodNetwork())
+	validateAddons(&errs, c.Addons)
 	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
 	errs.AddErrors("", described.Validate())
 	return errors.Join(errs.Err(), workload.ValidateControllers(c.Controllers))

@@ -7,7 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/leader"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
@@ -40,13 +41,15 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon, and ctx's error with
 // what the drain waits for.
-func (n *Node) Drain(ctx context.Context, name string) error {
-	rev, err := n.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = true })
+func (n *Node) Drain(ctx context.Context, name string) error { return n.wiring.drain(ctx, name) }
+
+func (w *wiring) drain(ctx context.Context, name string) error {
+	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = true })
 	if err != nil {
 		return err
 	}
-	return n.awaitNode(ctx, name, rev, func(v *clusterView, i NodeInfo) (string, error) {
-		left := slices.DeleteFunc(v.pods.By(workload.ByNode, name), func(p table.Row[*workload.Pod]) bool { return !leavesOnDrain(p.Value) })
+	return w.awaitNode(ctx, name, rev, func(v *view.View, i NodeInfo) (string, error) {
+		left := slices.DeleteFunc(v.Pods.By(workload.ByNode, name), func(p table.Row[*workload.Pod]) bool { return !leader.LeavesOnDrain(p.Value) })
 		switch {
 		case len(left) == 0:
 			return "", nil
@@ -58,15 +61,15 @@ func (n *Node) Drain(ctx context.Context, name string) error {
 }
 
 // awaitNode waits until waitingFor has nothing to say about a node.
-func (n *Node) awaitNode(ctx context.Context, name string, rev raftstore.Revision, waitingFor func(*clusterView, NodeInfo) (string, error)) error {
-	ctx, cancel := n.untilStopped(ctx)
+func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revision, waitingFor func(*view.View, NodeInfo) (string, error)) error {
+	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
-	v, err := n.awaitView(ctx)
+	v, err := w.awaitCaches(ctx)
 	if err == nil {
-		err = errors.Join(v.nodes.WaitRevision(ctx, rev), v.pods.WaitRevision(ctx, rev))
+		err = errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Pods.WaitRevision(ctx, rev))
 	}
 	for err == nil {
-		row, _ := v.nodes.Get(name)
+		row, _ := v.Nodes.Get(name)
 		var waiting string
 		if waiting, err = waitingFor(v, row.Value); waiting == "" {
 			break
@@ -85,30 +88,32 @@ func (n *Node) awaitNode(ctx context.Context, name string, rev raftstore.Revisio
 // the brake holds. Its claims stay until they are deleted. A node that it does not know is no error.
 //
 // Errors: ErrNodeInUse if the node is not Down or Lost; those of raftstore.Store.Forget.
-func (n *Node) Forget(ctx context.Context, name string) error {
-	if err := n.deleteNodeRow(ctx, name); err != nil {
+func (n *Node) Forget(ctx context.Context, name string) error { return n.wiring.forget(ctx, name) }
+
+func (w *wiring) forget(ctx context.Context, name string) error {
+	if err := w.deleteNodeRow(ctx, name); err != nil {
 		return err
 	}
-	if n.Members != nil { // gossip may be slower than the lease to notice, and forgets a failed member by itself
-		if err := n.Members.Forget(ctx, name); err != nil && !errors.Is(err, membership.ErrAlive) {
+	if w.Members != nil { // gossip may be slower than the lease to notice, and forgets a failed member by itself
+		if err := w.Members.Forget(ctx, name); err != nil && !errors.Is(err, membership.ErrAlive) {
 			return err
 		}
 	}
-	if n.parts.Store == nil {
+	if w.parts.Store == nil {
 		return nil
 	}
-	return n.Store.Forget(ctx, name)
+	return w.Store.Forget(ctx, name)
 }
 
 // deleteNodeRow drains a node that is Down, which overrides the brake, and deletes its row once it is Lost.
-func (n *Node) deleteNodeRow(ctx context.Context, name string) error {
+func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 	var before NodeInfo
-	rev, err := n.updateNode(ctx, name, func(i *NodeInfo) { before, i.Draining = *i, i.Draining || i.Status.State == Down })
+	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) { before, i.Draining = *i, i.Draining || i.Status.State == Down })
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	}
 	if err == nil && before.Status.State == Down {
-		err = n.awaitNode(ctx, name, rev, func(_ *clusterView, i NodeInfo) (string, error) {
+		err = w.awaitNode(ctx, name, rev, func(_ *view.View, i NodeInfo) (string, error) {
 			if i.Status.State == Down {
 				return "its pods may still be stopping", nil
 			}
@@ -116,12 +121,12 @@ func (n *Node) deleteNodeRow(ctx context.Context, name string) error {
 		})
 	}
 	if err == nil {
-		_, err = n.Nodes.Delete(ctx, name)
+		_, err = w.Nodes.Delete(ctx, name)
 	}
 	if err != nil && before.Status.State == Down && !before.Draining { // it has come back, or may yet
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), n.timings.lease)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), w.timings.Lease)
 		defer cancel()
-		_, _ = n.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = false }) // err is the one to report
+		_, _ = w.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = false }) // err is the one to report
 	}
 	return err
 }
@@ -130,48 +135,38 @@ func (n *Node) deleteNodeRow(ctx context.Context, name string) error {
 // node's row, rules and routes, and gives up its vote. Dir stays, with the directories of its claims.
 //
 // If the drain fails, Leave returns its error, and the node keeps running and draining. After that it always closes.
-func (n *Node) Leave(ctx context.Context) error {
-	hasRow := n.Store != nil && !n.parts.WatchOnly
+func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
+
+func (w *wiring) leave(ctx context.Context) error {
+	hasRow := w.Store != nil && !w.parts.WatchOnly
 	if hasRow {
-		if err := n.Drain(ctx, n.cfg.Name); err != nil {
+		if err := w.Drain(ctx, w.cfg.Name); err != nil {
 			return err
 		}
 	}
-	n.shuttingDown.Store(true)
+	w.shuttingDown.Store(true)
 	var errs []error
 	if hasRow {
-		if err := n.heartbeat.announceAbsence(ctx); err != nil {
-			return errors.Join(fmt.Errorf("cluster: announcing the departure: %w", err), n.Close())
+		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
+			return errors.Join(fmt.Errorf("cluster: announcing the departure: %w", err), w.Close())
 		}
-		if n.agent != nil {
-			errs = append(errs, n.agent.evictAllPods(ctx))
+		if w.agent != nil {
+			errs = append(errs, w.agent.EvictAll(ctx))
 		}
-		n.leadership.resign(ctx)
-		errs = append(errs, n.heartbeat.removeOwnRow(ctx))
+		w.election.Resign(ctx)
+		errs = append(errs, w.heartbeat.RemoveRow(ctx))
 	}
-	n.stoppingParts.Store(true)
-	if n.parts.Store != nil && len(n.Store.Peers()) > 1 { // while it still counts towards the majority that has to agree
-		if err := n.Store.Forget(ctx, n.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
+	w.stoppingParts.Store(true)
+	if w.parts.Store != nil && len(w.Store.Peers()) > 1 { // while it still counts towards the majority that has to agree
+		if err := w.Store.Forget(ctx, w.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
 			errs = append(errs, err)
 		}
 	}
-	if n.parts.Gossip != nil {
-		errs = append(errs, n.Members.Leave(ctx))
+	if w.parts.Gossip != nil {
+		errs = append(errs, w.Members.Leave(ctx))
 	}
-	if errs = append(errs, n.Close()); n.namespaces != nil {
-		errs = append(errs, n.removeKernelState())
+	if errs = append(errs, w.Close()); w.network != nil {
+		errs = append(errs, w.network.Remove())
 	}
 	return errors.Join(errs...)
-}
-
-func (h *heartbeat) removeOwnRow(ctx context.Context) error {
-	name := h.node.cfg.Name
-	_, err := h.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if err := h.changeStatusTx(tx, func(s *NodeStatus) { s.State = Lost }); err != nil {
-			return err
-		}
-		tx.Delete(schema.Leases + name)
-		return h.node.Nodes.DeleteTx(tx, name)
-	})
-	return err
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -14,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -89,7 +89,7 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 
 func (c *LocalCluster) awaitNodes(ctx context.Context) error {
 	nodes := c.Nodes()
-	willHaveLeader := slices.ContainsFunc(nodes, (*Node).mayLead)
+	willHaveLeader := slices.ContainsFunc(nodes, func(n *Node) bool { return n.wiring.mayLead() })
 	for _, n := range nodes {
 		err := n.WaitReady(ctx)
 		for ; err == nil && willHaveLeader && n.Store != nil && n.Leader() == ""; err = n.WaitReady(ctx) {
@@ -110,7 +110,7 @@ func (c *LocalCluster) Start(name string) (*Node, error) {
 	c.mu.Lock() // held across Open, so that a node is not opened twice
 	defer c.mu.Unlock()
 	i := slices.Index(c.names, name)
-	if n := c.nodes[name]; i < 0 || n != nil && !isClosed(n.done) {
+	if n := c.nodes[name]; i < 0 || n != nil && !chans.IsClosed(n.done) {
 		return nil, &clusterparts.FieldError{Object: "cluster.LocalCluster", Path: "name", Reason: fmt.Sprintf("is %q; must be a node that is closed", name)}
 	}
 	n, err := Open(c.configureNode(name, i))
@@ -161,7 +161,7 @@ func (c *LocalCluster) Nodes() (open []*Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, name := range c.names {
-		if n := c.nodes[name]; n != nil && !isClosed(n.done) {
+		if n := c.nodes[name]; n != nil && !chans.IsClosed(n.done) {
 			open = append(open, n)
 		}
 	}
@@ -198,7 +198,7 @@ func (c *LocalCluster) Close() error {
 		if n := c.Node(name); n != nil {
 			wg.Go(func() {
 				errs[i] = n.Close()
-				n.killDetachedPods()
+				n.wiring.killDetachedPods()
 			})
 		}
 	}
@@ -207,29 +207,4 @@ func (c *LocalCluster) Close() error {
 		errs = append(errs, os.RemoveAll(c.cfg.Dir))
 	}
 	return errors.Join(errs...)
-}
-
-// killDetachedPods ends the pods that a closed node has left running, as the end of its machine would.
-func (n *Node) killDetachedPods() {
-	if n.agent == nil {
-		return
-	}
-	n.agent.mu.Lock()
-	records := n.agent.records
-	n.agent.records = nil
-	n.agent.mu.Unlock()
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	var wg sync.WaitGroup
-	for key, p := range records {
-		if !p.Finished() {
-			r := n.describeRun(ctx, p)
-			r.Resumed, r.Kill, r.Log = true, ctx.Done(), io.Discard
-			wg.Go(func() {
-				_ = retry.CatchPanic(func() error { return n.cfg.Run(ctx, r) }) // it can only say how the pod ended
-				_ = os.RemoveAll(n.podDir(key))
-			})
-		}
-	}
-	wg.Wait()
 }

@@ -1,14 +1,16 @@
 package cluster
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"maps"
+	"log/slog"
 	"net/netip"
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/leader"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership"
@@ -62,26 +64,26 @@ type Parts struct {
 	WaitRevision func(ctx context.Context, rev uint64) error
 
 	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file of a process is
-	// looked at once a second, and not while the node's program is away.
+	// looked at once a second, and not while the node process is away.
 	LogFileSize int64
 	// LogFiles is how many log files a pod keeps, with the one that it writes: 2 to 1,000. Default 5.
 	LogFiles int
 }
 
 // deriveParts returns what Tune sees.
-func (n *Node) deriveParts() Parts {
-	c, pods, log := &n.cfg, &n.cfg.PodNetwork, n.log
+func (w *wiring) deriveParts() Parts {
+	c, pods, log := &w.cfg, &w.cfg.PodNetwork, w.log
 	zone := c.Labels[clusterparts.LabelZone]
 	p := Parts{
 		Store: &raftstore.Config{
 			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "store"), Join: c.Join, BootstrapExpect: c.BootstrapExpect,
-			Learner: c.Learner, TLS: c.TLS, HeartbeatTimeout: n.timings.heartbeat, Logger: log,
-			Listen: n.port.addr.String(), Network: n.port.networkFor(storeProtocol),
+			Learner: c.Learner, TLS: c.TLS, HeartbeatTimeout: w.timings.Heartbeat, Logger: log,
+			Listen: w.port.Addr().String(), Network: w.port.Network(peer.Store),
 		},
 		Gossip: &membership.Config{
 			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "gossip"), Seeds: c.Join, Advertise: c.Advertise,
 			TLS: c.TLS, Attributes: c.initialAttributes(), Logger: log,
-			Listen: n.port.addr.String(), Network: n.port.networkFor(gossipProtocol),
+			Listen: w.port.Addr().String(), Network: w.port.Network(peer.Gossip),
 		},
 		Scheduler: &loop.Config{Preempt: scheduler.PreemptLower, Workers: 64, Logger: log},
 		Endpoints: &service.TrackerConfig{Logger: log},
@@ -100,6 +102,22 @@ func (n *Node) deriveParts() Parts {
 	return p
 }
 
+// useKernelDataPlanes changes the default parts for Namespaces mode, before Tune sees them. The rules outlive the node process,
+// as pods may.
+func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
+	network := &c.PodNetwork
+	p.Proxy.Mode, p.Proxy.NetNS, p.Proxy.OnClose = proxy.NFTables, network.NetNS, proxy.Keep
+	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
+	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}
+	p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(network.Network), Logger: log}
+	for _, pods := range network.Pods {
+		p.Proxy.Inside, p.DNS.Recursion = append(p.Proxy.Inside, pods), append(p.DNS.Recursion, pods)
+		// No pod has the first address. It tells the Enforcer which families to check the machine for, until it gets the node's prefixes.
+		p.Enforcer.PodPrefixes = append(p.Enforcer.PodPrefixes, netip.PrefixFrom(pods.Addr(), pods.Addr().BitLen()))
+		p.DNS.Listen = append(p.DNS.Listen, netip.AddrPortFrom(podnet.ResolverAddr(pods.Addr()), 53).String())
+	}
+}
+
 // unlessSystem returns nil for the operating system's network, which some parts use in faster ways than a Network offers.
 func unlessSystem(network clusterparts.Network) clusterparts.Network {
 	if _, system := network.(clusterparts.SystemNetwork); system {
@@ -108,23 +126,17 @@ func unlessSystem(network clusterparts.Network) clusterparts.Network {
 	return network
 }
 
-func (c *Config) initialAttributes() membership.Attributes {
-	a := membership.Attributes{Labels: c.Labels, Resources: c.Resources}
-	for _, t := range c.Taints {
-		a.Taints = append(a.Taints, t.String())
-	}
-	return a
-}
+func (p *Parts) hasStore() bool { return p.Store != nil || p.OwnStore != nil }
 
-// settleParts drops the parts that depend on missing ones, and refuses what contradicts Config.
-func (p *Parts) settleParts(c *Config) error {
+// settle drops the parts that depend on missing ones, and refuses what contradicts Config.
+func (p *Parts) settle(c *Config) error {
 	if p.OwnStore != nil {
 		p.Store = nil
 	}
 	if p.OwnGossip != nil {
 		p.Gossip = nil
 	}
-	hasStore := p.Store != nil || p.OwnStore != nil
+	hasStore := p.hasStore()
 	if !hasStore {
 		p.Endpoints, p.Policy = nil, nil
 	}
@@ -161,145 +173,5 @@ func (p *Parts) settleParts(c *Config) error {
 	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {
 		errs.Add("Scheduler", "must have no State and no LostAfter: each leader makes its own, and Config.Failover sets the time")
 	}
-	return errors.Join(errs.Err(), validateScheduler(*p.Scheduler))
-}
-
-// openGossip also settles the node's advertised address, which gossip finds for a wildcard.
-func (n *Node) openGossip() (err error) {
-	if n.Members = n.parts.OwnGossip; n.parts.Gossip != nil {
-		if n.Members, err = membership.Open(*n.parts.Gossip); err != nil {
-			return err
-		}
-		n.closers = append(n.closers, n.Members.Close)
-	}
-	addr := cmp.Or(n.cfg.Advertise.Addr(), n.port.addr.Addr())
-	if addr.IsUnspecified() && n.Members == nil {
-		return &clusterparts.FieldError{Object: "cluster.Config", Path: "Advertise", Reason: "is required if Listen is a wildcard and gossip is left out"}
-	}
-	if addr.IsUnspecified() {
-		addr = n.Members.Self().Addr.Addr()
-	}
-	n.addr = netip.AddrPortFrom(addr, cmp.Or(n.cfg.Advertise.Port(), n.port.addr.Port()))
-	return nil
-}
-
-func (n *Node) openStore() (err error) {
-	if n.Store = n.parts.OwnStore; n.parts.Store != nil {
-		cfg := *n.parts.Store
-		cfg.Advertise = cmp.Or(cfg.Advertise, n.addr.String())
-		if n.Store, err = raftstore.Open(cfg); err != nil {
-			return err
-		}
-		n.closers = append(n.closers, n.Store.Close)
-	}
-	if n.Store == nil || n.Members == nil {
-		return nil
-	}
-	return n.Members.Set(func(a *membership.Attributes) {
-		if offer := n.Store.Advertised(); offer.IsValid() {
-			a.Offers = withOffer(a.Offers, offer)
-		}
-		if initial := n.cfg.initialAttributes(); n.parts.OwnGossip != nil {
-			a.Labels, a.Resources = firstNonEmpty(a.Labels, initial.Labels), firstNonEmpty(a.Resources, initial.Resources)
-			if len(a.Taints) == 0 {
-				a.Taints = initial.Taints
-			}
-		}
-	})
-}
-
-const storeOffer = "store"
-
-func withOffer(offers map[string]netip.AddrPort, store netip.AddrPort) map[string]netip.AddrPort {
-	all := map[string]netip.AddrPort{}
-	maps.Copy(all, offers)
-	all[storeOffer] = store
-	return all
-}
-
-func firstNonEmpty[M ~map[string]V, V any](a, b M) M {
-	if len(a) > 0 {
-		return a
-	}
-	return b
-}
-
-// memberAsPeer is a member as the store's discovery sees it.
-func memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
-	addr, ok := m.Attributes.Offers[storeOffer]
-	return raftstore.Peer{
-		Name: m.Name, Boot: m.Boot, Addr: addr, Gone: m.State == membership.Left, State: raftstore.PeerState(m.State),
-		Degraded: m.Degraded, ViewAgrees: m.Agreed, Zone: m.Attributes.Labels[clusterparts.LabelZone],
-	}, ok
-}
-
-func (n *Node) openPolicy() (err error) {
-	if n.parts.Policy == nil {
-		return nil
-	}
-	if n.Policy, err = netpolicy.NewTracker(*n.parts.Policy); err != nil || n.parts.Enforcer == nil {
-		return err
-	}
-	if n.Enforcer, err = netpolicy.Open(*n.parts.Enforcer); err == nil {
-		n.closers = append(n.closers, n.Enforcer.Close)
-	}
-	return err
-}
-
-func (n *Node) openServices() (err error) {
-	p := &n.parts
-	if p.Endpoints == nil {
-		return nil
-	}
-	dialer := proxy.DialerConfig{Node: n.cfg.Name, Zone: n.cfg.Labels[clusterparts.LabelZone], Admit: n.admitDial, Network: callerNetwork{n}}
-	var errs [3]error
-	if p.Zone != nil {
-		n.Zone, errs[0] = dns.NewZone(*p.Zone)
-		dialer.Domain = p.Zone.Origin
-	}
-	n.Endpoints, errs[1] = service.NewTracker(*p.Endpoints)
-	n.Dialer, errs[2] = proxy.NewDialer(dialer)
-	if err := errors.Join(errs[:]...); err != nil || p.Proxy == nil {
-		return err
-	}
-	cfg := *p.Proxy
-	if cfg.NodeAddrs == nil {
-		cfg.NodeAddrs = n.machineAddrs()
-	}
-	if cfg.Admit == nil && cfg.Mode != proxy.NFTables && n.Policy != nil {
-		cfg.Admit = netpolicy.AdmitFunc[proxy.Flow](n.Policy)
-	}
-	if n.Proxy, err = proxy.Open(cfg); err == nil {
-		n.closers = append(n.closers, n.Proxy.Close)
-	}
-	return err
-}
-
-func (n *Node) openDNS() (err error) {
-	if n.parts.DNS == nil {
-		return nil
-	}
-	cfg, routes := *n.parts.DNS, map[string]dns.Source{}
-	for _, origin := range n.Zone.Origins() {
-		routes[origin] = n.Zone
-	}
-	if n.parts.Forward != nil {
-		forwarder, err := dns.NewForwarder(*n.parts.Forward)
-		switch fault, _ := errors.AsType[*clusterparts.FieldError](err); {
-		case err == nil:
-			n.closers, routes["."] = append(n.closers, forwarder.Close), forwarder
-		case fault != nil && fault.Path == "ResolvConf" && len(n.parts.Forward.Upstreams) == 0:
-			n.log.Warn("the machine has no resolver, so pods resolve only the cluster's names until the node is opened again", "error", err)
-		default:
-			return err
-		}
-	}
-	maps.Copy(routes, cfg.Routes)
-	if cfg.Routes = routes; cfg.Answered == nil && n.Enforcer != nil {
-		cfg.Answered = n.allowResolved
-	}
-	if n.DNS, err = dns.Open(cfg); err == nil {
-		n.closers = append(n.closers, n.DNS.Close)
-	}
-	return err
+	return errors.Join(errs.Err(), leader.ValidateScheduler(*p.Scheduler))
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/membership"
@@ -42,46 +43,56 @@ type Stats struct {
 	DNS       *dns.Stats
 	Policy    *netpolicy.TrackerStats
 	Enforcer  *netpolicy.Stats `prom:"omit=HostWarnings"`
+
+	Addons map[string]any `prom:"-"` // what each Attachment.Stats returns, by the addon's name
 }
 
 // Stats returns the node's state. It takes time in proportion to the nodes and to this node's pods.
-func (n *Node) Stats() Stats {
-	s := Stats{Name: n.cfg.Name, Leader: n.Leader(), Waiting: n.describeWait(), Nodes: map[NodeState]int{}}
+func (n *Node) Stats() Stats { return n.wiring.stats() }
+
+func (w *wiring) stats() Stats {
+	s := Stats{Name: w.cfg.Name, Leader: w.Leader(), Waiting: w.describeWait(), Nodes: map[NodeState]int{}}
 	s.Leading, s.Ready = s.Leader == s.Name, s.Waiting == ""
-	s.Draining, s.ShuttingDown = n.isDraining(), n.shuttingDown.Load()
-	n.events.mu.Lock()
-	s.Events, s.Warnings = n.events.total, n.events.warnings
-	n.events.mu.Unlock()
-	if v := n.view.Load(); v != nil {
-		s.Pods, s.Lagging = v.pods.Len(), n.hub.countLagging()
+	s.Draining, s.ShuttingDown = w.isDraining(), w.shuttingDown.Load()
+	s.Events, s.Warnings = w.events.Counts()
+	if v := w.caches.Load(); v != nil {
+		s.Pods, s.Lagging = v.Pods.Len(), w.hub.Lagging()
 		s.countNodesAndPods(v)
 	}
-	n.leadership.mu.Lock()
-	state := n.leadership.state
-	n.leadership.mu.Unlock()
-	s.Store, s.Members = statsOf(n.Store, (*raftstore.Store).Stats), statsOf(n.Members, (*membership.Members).Stats)
-	s.Scheduler, s.Endpoints = statsOf(state, (*scheduler.State).Stats), statsOf(n.Endpoints, (*service.Tracker).Stats)
-	s.Dialer, s.Proxy = statsOf(n.Dialer, (*proxy.Dialer).Stats), statsOf(n.Proxy, (*proxy.Proxy).Stats)
-	s.Zone, s.DNS = statsOf(n.Zone, (*dns.Zone).Stats), statsOf(n.DNS, (*dns.Server).Stats)
-	s.Policy, s.Enforcer = statsOf(n.Policy, (*netpolicy.Tracker).Stats), statsOf(n.Enforcer, (*netpolicy.Enforcer).Stats)
+	if w.election != nil {
+		s.Scheduler = statsOf(w.election.SchedulerState(), (*scheduler.State).Stats)
+	}
+	for _, a := range w.attachedAddons() {
+		if a.Stats != nil {
+			if s.Addons == nil {
+				s.Addons = map[string]any{}
+			}
+			s.Addons[a.name] = a.Stats()
+		}
+	}
+	s.Store, s.Members = statsOf(w.Store, (*raftstore.Store).Stats), statsOf(w.Members, (*membership.Members).Stats)
+	s.Endpoints = statsOf(w.Endpoints, (*service.Tracker).Stats)
+	s.Dialer, s.Proxy = statsOf(w.Dialer, (*proxy.Dialer).Stats), statsOf(w.Proxy, (*proxy.Proxy).Stats)
+	s.Zone, s.DNS = statsOf(w.Zone, (*dns.Zone).Stats), statsOf(w.DNS, (*dns.Server).Stats)
+	s.Policy, s.Enforcer = statsOf(w.Policy, (*netpolicy.Tracker).Stats), statsOf(w.Enforcer, (*netpolicy.Enforcer).Stats)
 	return s
 }
 
 // isDraining also asks gossip, which knows of the node's own wish before its row does, and without a store.
-func (n *Node) isDraining() bool {
-	if v := n.view.Load(); v != nil {
-		if row, _ := v.nodes.Get(n.cfg.Name); row.Value.IsDraining() {
+func (w *wiring) isDraining() bool {
+	if v := w.caches.Load(); v != nil {
+		if row, _ := v.Nodes.Get(w.cfg.Name); row.Value.IsDraining() {
 			return true
 		}
 	}
-	return n.Members != nil && n.Members.Self().Attributes.Draining
+	return w.Members != nil && w.Members.Self().Attributes.Draining
 }
 
-func (s *Stats) countNodesAndPods(v *clusterView) {
+func (s *Stats) countNodesAndPods(v *view.View) {
 	for _, state := range []NodeState{Starting, Up, Away, Down, Lost} {
 		s.Nodes[state] = 0
 	}
-	for _, row := range v.nodes.All() {
+	for _, row := range v.Nodes.All() {
 		if state := row.Value.Status.State; state != "" {
 			s.Nodes[state]++
 		}
@@ -89,7 +100,7 @@ func (s *Stats) countNodesAndPods(v *clusterView) {
 			s.Braked++
 		}
 	}
-	for _, row := range v.pods.By(workload.ByNode, s.Name) {
+	for _, row := range v.Pods.By(workload.ByNode, s.Name) {
 		if !row.Value.Finished() {
 			s.LocalPods++
 		}
@@ -105,3 +116,8 @@ func statsOf[Part, S any](part *Part, stats func(*Part) S) *S {
 	}
 	return new(stats(part))
 }
+
+// Events returns the latest events since Open, at most 1,000, the oldest first.
+func (n *Node) Events() []Event { return n.wiring.latestEvents() }
+
+func (w *wiring) latestEvents() []Event { return w.events.Latest() }

@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// Addon is an optional feature of a node, in a package that only its users import. One value may be given to several nodes.
+type Addon struct {
+	// Name is unique among a node's addons: 1 to 32 lower-case letters, digits and underscores, a letter first. Required.
+	Name string
+	// Open is called once by [Open], when the node's parts and tables exist and before it has joined the cluster. So it must not wait
+	// for the cluster, or close the node. Its error or panic is that of Open. Required.
+	Open func(*Node) (Attachment, error)
+}
+
+// Attachment is an addon on one node. Each field may be nil.
+type Attachment struct {
+	// Run works until ctx ends, when the node stops. If it returns earlier or panics, that is logged and it is called again, with
+	// backoff. It must not call [Node.Close], which waits for it.
+	Run func(ctx context.Context) error
+	// Steps prepare each pod of this node, after the node's own and those of the addons before.
+	Steps []runner.Step
+	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or with an error when ctx ends.
+	// Pods start and stop only when all nodes have, and the node is ready only when it has. Calls are concurrent.
+	WaitRevision func(ctx context.Context, rev uint64) error
+	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
+	// are concurrent, and may come after Close.
+	Stats func() any
+	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last addon first.
+	// Its error or panic is that of [Node.Close].
+	Close func() error
+}
+
+type attachedAddon struct {
+	Attachment
+	name    string
+	running *sync.WaitGroup
+}
+
+func validateAddons(errs *validation.FieldErrors, addons []Addon) {
+	for i, a := range addons {
+		path := fmt.Sprintf("Addons[%d].", i)
+		switch rest := strings.Trim(a.Name, "abcdefghijklmnopqrstuvwxyz0123456789_"); {
+		case a.Name == "" || len(a.Name) > 32 || rest != "" || a.Name[0] < 'a':
+			errs.Addf(path+"Name", "is %.40q; must be 1 to 32 lower-case letters, digits and underscores, a letter first", a.Name)
+		case slices.ContainsFunc(addons[:i], func(other Addon) bool { return other.Name == a.Name }):
+			errs.Addf(path+"Name", "is %q again; must be unique", a.Name)
+		}
+		if a.Open == nil {
+			errs.Add(path+"Open", "is required")
+		}
+	}
+}
+
+// attachedAddons may be called by a goroutine of one addon while the next is opened.
+func (w *wiring) attachedAddons() []attachedAddon {
+	if all := w.addons.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+func (w *wiring) openAddons() error {
+	for _, addon := range w.cfg.Addons {
+		a := attachedAddon{name: addon.Name, running: new(sync.WaitGroup)}
+		err := retry.CatchPanic(func() (err error) {
+			a.Attachment, err = addon.Open(w.Node)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("cluster: opening addon %s: %w", a.name, err)
+		}
+		w.closers = append(w.closers, a.close)
+		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
+		for i, step := range a.Steps {
+			if step.Name == "" {
+				return &clusterparts.FieldError{Object: "cluster.Attachment of " + a.name, Path: fmt.Sprintf("Steps[%d].Name", i), Reason: "is required"}
+			}
+			if w.agent != nil {
+				w.agent.AddStep(step)
+			}
+		}
+	}
+	return nil
+}
+
+func (w *wiring) startAddons() {
+	for _, a := range w.attachedAddons() {
+		if a.Run != nil {
+			a.running.Go(func() { w.repeatLoop(w.ctx, "addon "+a.name, a.Run) })
+		}
+	}
+}
+
+func (a attachedAddon) close() error {
+	if a.running.Wait(); a.Close == nil {
+		return nil
+	}
+	if err := retry.CatchPanic(a.Close); err != nil {
+		return fmt.Errorf("cluster: closing addon %s: %w", a.name, err)
+	}
+	return nil
+}

@@ -1,0 +1,58 @@
+package cluster
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+func (c *Config) initialAttributes() membership.Attributes {
+	a := membership.Attributes{Labels: c.Labels, Resources: c.Resources}
+	for _, t := range c.Taints {
+		a.Taints = append(a.Taints, t.String())
+	}
+	return a
+}
+
+func (w *wiring) currentAttributes() NodeAttributes {
+	a := w.cfg.initialAttributes()
+	if w.Members != nil {
+		a = w.Members.Self().Attributes
+	}
+	out := NodeAttributes{
+		Addrs: w.machineAddrs(), Labels: a.Labels, Resources: maps.Clone(a.Resources),
+		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining,
+	}
+	for _, text := range a.Taints {
+		if t, err := scheduler.ParseTaint(text); err == nil { // membership has validated it
+			out.Taints = append(out.Taints, t)
+		}
+	}
+	if addresses := int64(podnet.AddressesPerNode(w.cfg.PodNetwork)); addresses > 0 && w.agent != nil {
+		if out.Resources == nil {
+			out.Resources = map[string]int64{}
+		}
+		if pods, limited := out.Resources[scheduler.ResourcePods]; !limited || pods > addresses {
+			out.Resources[scheduler.ResourcePods] = addresses
+		}
+	}
+	return out
+}
+
+// machineAddrs returns the advertised address, and one of the other family if the machine has one.
+func (w *wiring) machineAddrs() []netip.Addr {
+	addrs := []netip.Addr{w.addr.Addr().WithZone("")}
+	var others []netip.Addr
+	if w.Members != nil {
+		others = w.Members.Self().Attributes.Addrs
+	}
+	others = slices.Concat(others, w.network.SiblingAddrs(addrs[0]))
+	if i := slices.IndexFunc(others, func(a netip.Addr) bool { return a.Is4() != addrs[0].Is4() }); i >= 0 {
+		addrs = append(addrs, others[i])
+	}
+	return addrs
+}

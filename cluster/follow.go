@@ -1,0 +1,105 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
+	"github.com/clusterparts/clusterparts/cluster/internal/leader"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// loadCaches opens the caches and starts all that follows them.
+func (w *wiring) loadCaches(ctx context.Context) error {
+	if kv, err := w.Store.Get(ctx, schema.Settings); err == nil {
+		if err := w.cfg.agreedSettings().Check(kv.Value); err != nil {
+			w.stopForFault(err)
+			return err
+		}
+	}
+	v, err := view.Open(ctx, &w.Tables)
+	if err != nil {
+		return err
+	}
+	w.caches.Store(v)
+	close(w.loaded)
+	w.startFollowers(v)
+	if w.parts.WatchOnly && w.waitLocally(ctx, w.Store.Revision()) == nil {
+		w.markReady()
+	}
+	<-ctx.Done()
+	return nil
+}
+
+func (w *wiring) startFollowers(v *view.View) {
+	w.planes.Start(w.ctx, dataplane.Watches{
+		Pods: v.Pods.Watch, Nodes: v.Nodes.Watch, Services: v.Services.Watch, Slices: v.Slices.Watch,
+		Namespaces: v.Namespaces.Watch, Policies: v.Policies.Watch, ClusterPolicies: v.ClusterPolicies.Watch,
+	}, w.keepRunning)
+	w.keepRunning("routes", w.network.Maintain)
+	if w.agent != nil {
+		w.keepRunning("pods", w.agent.Follow)
+		w.keepRunning("volumes", w.volumes.Run)
+	}
+	w.keepRunning("barrier", func(ctx context.Context) error { return w.election.Observe(ctx, w.useHub) })
+	if w.mayLead() {
+		w.loops.Go(func() { w.election.Campaign(w.ctx, v) })
+	}
+}
+
+// useHub keeps the barrier connected to a leader during its term.
+func (w *wiring) useHub(term context.Context, hub leader.Candidate) {
+	w.repeatLoop(term, "barrier", func(ctx context.Context) error {
+		return fmt.Errorf("%w: %w", errQuietRetry, w.barrier.TalkTo(ctx, hub.Name, hub.Addr)) // the hub names the nodes that it misses
+	})
+}
+
+// awaitCaches waits until the caches are loaded.
+func (w *wiring) awaitCaches(ctx context.Context) (*view.View, error) {
+	if w.Store == nil {
+		return nil, ErrNoStore
+	}
+	select {
+	case <-w.loaded:
+		return w.caches.Load(), context.Cause(w.ctx)
+	case <-w.ctx.Done():
+		return nil, context.Cause(w.ctx)
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// waitLocally waits until all that follows the tables on this node has reached a revision.
+func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error {
+	v, err := w.awaitCaches(ctx)
+	if err != nil {
+		return err
+	}
+	waits := []func(context.Context, uint64) error{w.Store.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision}
+	if w.agent != nil {
+		waits = append(waits, w.agent.WaitRevision, w.volumes.WaitRevision)
+	}
+	for _, a := range w.attachedAddons() {
+		waits = append(waits, a.WaitRevision)
+	}
+	for _, wait := range waits {
+		if wait == nil {
+			continue
+		}
+		if err := wait(ctx, rev); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (w *wiring) waitRevision(ctx context.Context, rev raftstore.Revision) error {
+	if w.Store == nil {
+		return ErrNoStore
+	}
+	ctx, cancel := w.untilStopped(ctx)
+	defer cancel()
+	return w.barrier.WaitEverywhere(ctx, rev)
+}

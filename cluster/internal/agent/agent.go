@@ -1,0 +1,194 @@
+// Package agent runs the pods that are placed on a node, as a kubelet does. Each pod's key has a worker while there is something to
+// do. steps.go lists what is done for a pod before it runs.
+//
+// The agent knows the cluster only through its Config: a watch of its pods, and the few writes of [Reports].
+package agent
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Config is what the agent needs of its node.
+type Config struct {
+	Node    string
+	Timings timing.Timings
+	// Run and Probe are those of cluster.Config. Describe sets what they get and the agent does not have.
+	Run, Probe func(context.Context, runner.Running) error
+	Describe   func(*runner.Running)
+
+	Pods    mirror.Source[*workload.Pod] // those placed on this node
+	Reports Reports
+	// LeaseEnd returns until when the node is sure that its pods are its own, or the zero time if it is not sure now.
+	LeaseEnd func() time.Time
+	// WaitSettled waits until the data planes of all nodes have reached a revision.
+	WaitSettled func(ctx context.Context, rev uint64) error
+
+	Network *podnet.Network
+	Dial    clusterparts.Network // where probes connect
+	Dirs    poddir.Root
+	Logs    *podlog.Logs
+	Volumes func(*workload.Pod) map[string]string // as Running.Volumes
+	Logger  *slog.Logger
+}
+
+// Reports are all that the agent writes. Each concerns one placement, and is as the method of workload.Pods with its name.
+type Reports interface {
+	Report(ctx context.Context, p *workload.Pod, change func(*workload.PodStatus)) error
+	Release(ctx context.Context, p *workload.Pod, why string) (rev uint64, err error)
+	// Evict does nothing if the placement has ended.
+	Evict(ctx context.Context, p *workload.Pod, why string) error
+	ReportMetric(ctx context.Context, p workload.Pod, metric string, value float64) error
+}
+
+// Agent is safe for concurrent use.
+type Agent struct {
+	cfg       Config
+	pods      *mirror.Mirror[*workload.Pod]
+	runs      *podrun.Node
+	steps     []step
+	addresses *podnet.Addresses // set by Start
+	ctx       context.Context   // ends, with ErrNodeClosed, when pods are to detach
+	detach    context.CancelCauseFunc
+	closed    chan struct{}
+	wg        sync.WaitGroup // the workers, with what they start
+
+	mu      sync.Mutex
+	started bool
+	workers map[string]*worker
+	records map[string]*workload.Pod // of the pods without a worker that have finished or may be running
+}
+
+// New reads what an earlier node process has started. The agent does nothing before Start.
+func New(cfg Config) (*Agent, error) {
+	records, err := cfg.Dirs.Load(cfg.Logger)
+	if err != nil {
+		return nil, err
+	}
+	a := &Agent{cfg: cfg, pods: mirror.New(cfg.Pods), steps: ownSteps(), closed: make(chan struct{}), workers: map[string]*worker{}, records: records}
+	a.runs = &podrun.Node{Network: cfg.Dial, GoneBy: a.goneBy, ReportMetric: cfg.Reports.ReportMetric, Logger: cfg.Logger}
+	a.ctx, a.detach = context.WithCancelCause(context.Background())
+	return a, nil
+}
+
+// goneBy leaves half of the time before the pod's replacement as a margin.
+func (a *Agent) goneBy() time.Time {
+	end := a.cfg.LeaseEnd()
+	if end.IsZero() {
+		return end
+	}
+	return end.Add(a.cfg.Timings.Lost / 2)
+}
+
+// Follow follows the node's pods until ctx or their watch ends.
+func (a *Agent) Follow(ctx context.Context) error { return a.pods.Follow(ctx, a.reconsiderPod) }
+
+// WaitRevision waits until the agent knows its pods up to a revision.
+func (a *Agent) WaitRevision(ctx context.Context, rev uint64) error {
+	return a.pods.WaitRevision(ctx, rev)
+}
+
+// Start is called when the agent has caught up with the cluster. Only the first call has an effect.
+func (a *Agent) Start(prefixes []netip.Prefix) {
+	a.mu.Lock()
+	if a.started {
+		a.mu.Unlock()
+		return
+	}
+	a.started, a.addresses = true, a.cfg.Network.NewAddresses(prefixes)
+	keys := slices.Collect(maps.Keys(a.records))
+	for key, p := range a.records { // before any new pod can take an address
+		if !p.Finished() {
+			a.addresses.Reserve(key, p.Status)
+		}
+	}
+	for key, row := range a.pods.All() {
+		if keys = append(keys, key); !row.Value.Finished() {
+			a.addresses.Reserve(key, row.Value.Status)
+		}
+	}
+	a.mu.Unlock()
+	slices.Sort(keys)
+	for _, key := range keys {
+		a.reconsiderPod(key)
+	}
+}
+
+// UsesClaim reports whether a pod that is placed here, or may still run here, has a claim. So it does while the agent cannot tell.
+func (a *Agent) UsesClaim(ctx context.Context, c workload.Claim) bool {
+	if a.pods.CatchUp(ctx, 0) != nil {
+		return true
+	}
+	var pods []*workload.Pod
+	for _, row := range a.pods.All() {
+		pods = append(pods, row.Value)
+	}
+	a.mu.Lock()
+	knows := a.started && a.ctx.Err() == nil
+	pods = slices.AppendSeq(pods, maps.Values(a.records))
+	workers := slices.Collect(maps.Values(a.workers))
+	a.mu.Unlock()
+	for _, w := range workers {
+		pods = append(pods, w.currentPod())
+	}
+	return !knows || slices.ContainsFunc(pods, func(p *workload.Pod) bool {
+		return p != nil && p.Namespace == c.Namespace && slices.Contains(p.Claims, c.Name) && !p.Finished()
+	})
+}
+
+// reconsiderPod tells a pod's worker that its row has changed, and starts one if there is none.
+func (a *Agent) reconsiderPod(key string) {
+	a.mu.Lock()
+	w := a.workers[key]
+	if w == nil && a.started && a.ctx.Err() == nil {
+		w = newWorker(a, key, a.records[key])
+		a.workers[key] = w
+		delete(a.records, key)
+		a.wg.Go(w.work)
+	}
+	a.mu.Unlock()
+	if w != nil {
+		w.reconsider()
+	}
+}
+
+// ReconsiderAll is called when the node has lost or regained its lease.
+func (a *Agent) ReconsiderAll() {
+	for _, w := range a.listWorkers() {
+		w.reconsider()
+	}
+}
+
+func (a *Agent) listWorkers() []*worker {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return slices.Collect(maps.Values(a.workers))
+}
+
+// retireWorker ends a worker unless it has work again, and reports whether it did.
+func (a *Agent) retireWorker(w *worker) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.ctx.Err() == nil && w.hasWork() {
+		return false
+	}
+	if delete(a.workers, w.key); w.record != nil && (w.mayRun || w.record.Finished()) {
+		a.records[w.key] = w.record
+	}
+	return true
+}

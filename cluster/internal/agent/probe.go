@@ -1,0 +1,159 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// prober runs the probes of one run.
+type prober struct {
+	worker  *worker
+	r       runner.Running
+	run     *podrun.Run
+	began   time.Time
+	serving bool // the pod has run through a restart of the node process, so it needs no time to start
+}
+
+// probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
+func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r runner.Running, run *podrun.Run, unhealthy chan<- error) {
+	p, readiness := &prober{worker: w, r: r, run: run, began: time.Now()}, cmp.Or(r.Readiness, &workload.Probe{})
+	wg.Go(func() { // a pod that is ready at once saves this write
+		if r.Status.Phase != workload.Running && retry.Sleep(ctx, time.Second) {
+			w.changeStatus(func(s *workload.PodStatus) { s.Phase = workload.Running })
+		}
+	})
+	wg.Go(func() {
+		if r.Resumed && r.Status.Ready { // Run may have found it again, or started it anew
+			err := p.check(ctx, readiness)
+			if err == nil && r.Liveness != nil {
+				err = p.check(ctx, r.Liveness)
+			}
+			if ctx.Err() != nil {
+				return
+			}
+			p.serving = err == nil
+			p.reportReadiness(p.serving, err, 0)
+		}
+		if r.Startup != nil && !p.serving {
+			if err := p.awaitStartup(ctx); err != nil {
+				if ctx.Err() == nil {
+					unhealthy <- fmt.Errorf("its startup probe failed: %w", err)
+				}
+				return
+			}
+		}
+		if r.Liveness != nil {
+			wg.Go(func() {
+				if err := p.awaitDeath(ctx); ctx.Err() == nil {
+					unhealthy <- fmt.Errorf("its liveness probe failed: %w", err)
+				}
+			})
+		}
+		p.followReadiness(ctx, readiness)
+	})
+}
+
+func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
+	return p.run.Probe(ctx, p.r, probe, p.worker.agent.cfg.Probe)
+}
+
+func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*time.Second) }
+
+func probeFailures(p *workload.Probe) int { return cmp.Or(p.Failures, 3) }
+
+func (p *prober) awaitDelay(ctx context.Context, probe *workload.Probe) bool {
+	return ctx.Err() == nil && (p.serving || retry.Sleep(ctx, probe.Delay-time.Since(p.began)))
+}
+
+// pauseWhileStarting waits for an eighth of the time since from, so that a pod is found ready little later than it is.
+func (p *prober) pauseWhileStarting(ctx context.Context, probe *workload.Probe, from time.Time) bool {
+	timer := time.NewTimer(min(max(time.Since(from)/8, time.Millisecond), probePeriod(probe)))
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-p.run.Listens():
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// awaitStartup allows as much time as Failures checks would take, one per Period.
+func (p *prober) awaitStartup(ctx context.Context) error {
+	probe := p.r.Startup
+	if !p.awaitDelay(ctx, probe) {
+		return ctx.Err()
+	}
+	for from := time.Now(); ; {
+		err := p.check(ctx, probe)
+		if err == nil || time.Since(from)/probePeriod(probe) >= time.Duration(probeFailures(probe)) || !p.pauseWhileStarting(ctx, probe, from) {
+			return err
+		}
+	}
+}
+
+func (p *prober) awaitDeath(ctx context.Context) (err error) {
+	probe := p.r.Liveness
+	// Without a Delay the first check comes after one period, for the process has only just been started.
+	if !p.awaitDelay(ctx, probe) || probe.Delay == 0 && !retry.Sleep(ctx, probePeriod(probe)) {
+		return nil
+	}
+	for failures := 0; ; {
+		if err = p.check(ctx, probe); err == nil {
+			failures = 0
+		} else if failures++; failures >= probeFailures(probe) {
+			return err
+		}
+		if !retry.Sleep(ctx, probePeriod(probe)) {
+			return nil
+		}
+	}
+}
+
+func (p *prober) followReadiness(ctx context.Context, probe *workload.Probe) {
+	if !p.awaitDelay(ctx, probe) {
+		return
+	}
+	from, ready, passed := time.Now(), p.serving, p.serving
+	for streak := 0; ; { // of results that contradict ready
+		err := p.check(ctx, probe)
+		if ctx.Err() != nil {
+			return
+		}
+		needed := cmp.Or(probe.Successes, 1)
+		if ready {
+			needed = probeFailures(probe)
+		}
+		if streak++; ready == (err == nil) {
+			streak = 0
+		} else if streak >= needed {
+			ready, streak = !ready, 0
+		}
+		passed = passed || err == nil
+		p.reportReadiness(ready, err, time.Since(from))
+		if passed && !retry.Sleep(ctx, probePeriod(probe)) || !passed && !p.pauseWhileStarting(ctx, probe, from) {
+			return
+		}
+	}
+}
+
+// reportReadiness gives the reason only once, and only when the pod has had a moment to start: each message is a write.
+func (p *prober) reportReadiness(ready bool, err error, waited time.Duration) {
+	p.worker.changeStatus(func(s *workload.PodStatus) {
+		switch {
+		case ready && !s.Ready:
+			s.Phase, s.ReadySince, s.Message = workload.Running, time.Now().UTC(), ""
+		case !ready && err != nil && (s.Ready || s.Message == "" && waited >= time.Second):
+			s.Message = events.Shorten("it is not ready: " + err.Error())
+		}
+		s.Ready = ready
+	})
+}

@@ -1,0 +1,175 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// defaultStopDelay covers the connections that were sent to a pod just before it left its services, and are still on their way.
+const defaultStopDelay = 100 * time.Millisecond
+
+// runSupervisor watches one call of Config.Run.
+type runSupervisor struct {
+	*worker
+	placed   *workload.Pod
+	stop     context.CancelCauseFunc
+	kill     func()
+	stopping bool
+	grace    <-chan time.Time
+	failure  error // the probe that the pod was stopped for
+}
+
+// runPod calls Config.Run once. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped it.
+func (w *worker) runPod(p *workload.Pod, r runner.Running) *workload.Exit {
+	ctx, stop := context.WithCancelCause(context.Background())
+	kill := make(chan struct{})
+	s := &runSupervisor{worker: w, placed: p, stop: stop, kill: sync.OnceFunc(func() { close(kill) })}
+	r.Kill = kill
+	run := w.agent.runs.Begin(ctx, &r, w.agent.cfg.Logs.Writer(p))
+	w.setRun(run)
+
+	var beside sync.WaitGroup
+	watching, stopWatching := context.WithCancel(ctx)
+	ended, unhealthy, withdrawn := make(chan error, 1), make(chan error, 1), make(chan struct{}, 1)
+	withdraw := sync.OnceFunc(func() {
+		beside.Go(func() { w.awaitWithdrawal(watching, p); withdrawn <- struct{}{} })
+	})
+	if w.judgePlacement(p) != keepRunning { // only a leftover is to be stopped, so Run must not start one
+		s.beginStop(context.Canceled)
+		s.obeyVerdict(withdraw)
+	}
+	beside.Go(func() {
+		w.probePod(watching, &beside, r, run, unhealthy) // from here, so that Run has a head start
+		ended <- w.agent.callRun(ctx, r)
+	})
+	err := s.supervise(ended, unhealthy, withdrawn, withdraw)
+
+	closing := errors.Is(context.Cause(ctx), runner.ErrNodeClosed)
+	stopWatching()
+	stop(nil)
+	s.kill()
+	beside.Wait()
+	run.End()
+	w.setRun(nil)
+	if w.mayRun = closing && errors.Is(err, runner.ErrDetached); s.stopping && s.failure == nil {
+		if !w.mayRun {
+			w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
+		}
+		return nil
+	}
+	return describeExit(err, s.failure)
+}
+
+// callRun turns a panic into an error. The stack goes to the pod's log.
+func (a *Agent) callRun(ctx context.Context, r runner.Running) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("panic: %v", p)
+			fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
+		}
+	}()
+	return a.cfg.Run(ctx, r)
+}
+
+func (w *worker) setRun(run *podrun.Run) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.run = run; !chans.IsClosed(w.resumed) {
+		close(w.resumed)
+	}
+}
+
+// supervise returns Run's result. Until then it stops the pod when the row, the lease, a probe or the node's end says so.
+func (s *runSupervisor) supervise(ended, unhealthy <-chan error, withdrawn <-chan struct{}, withdraw func()) error {
+	detach, closed := s.agent.ctx.Done(), s.agent.closed
+	for {
+		select {
+		case err := <-ended:
+			return err
+		case <-s.changed:
+			s.obeyVerdict(withdraw)
+		case <-withdrawn:
+			s.beginStop(context.Canceled)
+		case failure := <-unhealthy:
+			if !s.stopping {
+				s.failure = failure
+				s.changeStatus(func(status *workload.PodStatus) {
+					status.Ready, status.Message = false, events.Shorten(failure.Error())
+				})
+				s.beginStop(failure)
+			}
+		case <-s.grace:
+			s.kill()
+		case <-detach:
+			detach = nil
+			s.stopForNode()
+		case <-closed:
+			closed = nil
+			s.stopForNode()
+			s.kill()
+		}
+	}
+}
+
+func (s *runSupervisor) obeyVerdict(withdraw func()) {
+	switch v := s.judgePlacement(s.placed); {
+	case s.mustDieNow(s.placed):
+		s.beginStop(context.Canceled)
+		s.kill()
+	case v == stopMoved:
+		s.beginStop(context.Canceled)
+	case v == stopInOrder:
+		withdraw()
+	}
+}
+
+func (s *runSupervisor) stopForNode() {
+	if s.placed.AtMostOne || s.judgePlacement(s.placed) != keepRunning {
+		s.beginStop(context.Canceled)
+	} else {
+		s.beginStop(runner.ErrNodeClosed)
+	}
+}
+
+func (s *runSupervisor) beginStop(cause error) {
+	if !s.stopping {
+		s.stopping, s.grace = true, time.After(s.placed.GracePeriod())
+		s.stop(cause)
+	}
+}
+
+// awaitWithdrawal waits until no node sends new connections to a pod whose row says Stop.
+func (w *worker) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
+	row, _ := w.agent.pods.Get(w.key)
+	_ = w.agent.cfg.WaitSettled(ctx, row.Revision) // it fails only when ctx ends
+	delay := p.StopDelay
+	if len(p.Ports) > 0 && w.currentStatus().Ready {
+		delay = cmp.Or(delay, defaultStopDelay)
+	}
+	retry.Sleep(ctx, delay)
+}
+
+// describeExit interprets what Run returned, perhaps after a probe had failed.
+func describeExit(err, probeFailure error) *workload.Exit {
+	exit := &workload.Exit{Time: time.Now().UTC(), Message: "success"}
+	if err = cmp.Or(err, probeFailure); err == nil {
+		return exit
+	}
+	exit.Code, exit.Message = 1, events.Shorten(cmp.Or(probeFailure, err).Error())
+	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) && coded.ExitCode() > 0 {
+		exit.Code = coded.ExitCode()
+	}
+	return exit
+}

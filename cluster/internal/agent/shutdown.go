@@ -1,0 +1,127 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"golang.org/x/sync/errgroup"
+)
+
+// Close ends all runs at once, and waits for them.
+func (a *Agent) Close() {
+	a.mu.Lock()
+	if a.detach(runner.ErrNodeClosed); !chans.IsClosed(a.closed) {
+		close(a.closed)
+	}
+	a.mu.Unlock()
+	a.wg.Wait()
+}
+
+// Shutdown moves the pods that cannot outlive the node process, and lets the others detach.
+func (a *Agent) Shutdown(ctx context.Context) error {
+	a.awaitResumedPods(ctx)
+	err := a.evictPods(ctx, (*worker).endsWithNode)
+	workers := a.listWorkers()
+	a.mu.Lock()
+	a.detach(runner.ErrNodeClosed)
+	a.mu.Unlock()
+	var g errgroup.Group
+	for _, w := range workers {
+		g.Go(func() error {
+			select {
+			case <-w.done:
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+			if w.record == nil || w.mayRun || w.record.Finished() {
+				return nil
+			}
+			return a.release(ctx, w.record, "node "+a.cfg.Node+" has shut down") // it has not detached
+		})
+	}
+	return errors.Join(err, g.Wait())
+}
+
+// awaitResumedPods gives the pods of an earlier node process the time to reach Run. Until then they look as if they did not run.
+func (a *Agent) awaitResumedPods(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timings.Lease)
+	defer cancel()
+	for _, w := range a.listWorkers() {
+		select {
+		case <-w.resumed:
+		case <-w.done:
+		case <-ctx.Done():
+		}
+	}
+}
+
+// EvictAll stops all pods in good order, and waits until they are gone.
+func (a *Agent) EvictAll(ctx context.Context) error {
+	return a.evictPods(ctx, func(*worker) bool { return true })
+}
+
+// evictPods stops the chosen pods in good order, and waits until they are gone.
+func (a *Agent) evictPods(ctx context.Context, chosen func(*worker) bool) error {
+	var g errgroup.Group
+	for _, w := range a.listWorkers() {
+		row, here := a.pods.Get(w.key)
+		if !here || !chosen(w) {
+			continue
+		}
+		g.Go(func() error {
+			writing, stop := context.WithTimeout(ctx, 2*a.cfg.Timings.Lease)
+			defer stop()
+			if err := a.cfg.Reports.Evict(writing, row.Value, "node "+a.cfg.Node+" shuts down"); err != nil {
+				return err
+			}
+			// The majority may be lost meanwhile, as when all nodes are shut down at once.
+			ctx, cancel := context.WithTimeout(ctx, row.Value.GracePeriod()+row.Value.StopDelay+2*a.cfg.Timings.Failover)
+			defer cancel()
+			select {
+			case <-w.done:
+				return nil
+			case <-ctx.Done():
+				return fmt.Errorf("cluster: stopping pod %s: %w", w.key, ctx.Err())
+			}
+		})
+	}
+	return g.Wait()
+}
+
+// release gives up where the cluster has no majority.
+func (a *Agent) release(ctx context.Context, p *workload.Pod, why string) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*a.cfg.Timings.Lease)
+	defer cancel()
+	_, err := a.cfg.Reports.Release(ctx, p, why)
+	return err
+}
+
+// KillDetached ends the pods that a closed agent has left running, as the end of the machine would.
+func (a *Agent) KillDetached() {
+	a.mu.Lock()
+	records := a.records
+	a.records = nil
+	a.mu.Unlock()
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	var wg sync.WaitGroup
+	for key, p := range records {
+		if p.Finished() {
+			continue
+		}
+		wg.Go(func() {
+			r := a.describe(*p)
+			r.Resumed, r.Kill = true, ctx.Done()
+			run := a.runs.Begin(ctx, &r, a.cfg.Logs.Writer(p))
+			_ = a.callRun(ctx, r) // it can only say how the pod ended
+			run.End()
+			_ = a.cfg.Dirs.Remove(key)
+		})
+	}
+	wg.Wait()
+}

@@ -1,0 +1,77 @@
+package agent
+
+import (
+	"errors"
+	"reflect"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// A pod's status is written beside its life, never in its way: without a majority, pods still run, fail and restart.
+
+func (w *worker) currentStatus() workload.PodStatus {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.status
+}
+
+// changeStatus changes what the node knows of the pod, and sees to it that the row follows.
+func (w *worker) changeStatus(change func(*workload.PodStatus)) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if change(&w.status); !w.reporting && w.rowLags() {
+		w.reporting = true
+		w.agent.wg.Go(w.reportStatus) // the worker has a placement, so the group is not at zero
+	}
+}
+
+// copyNodeFields copies the fields that a pod's node is the author of.
+func copyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
+	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
+	if to.Ready, to.ReadySince = from.Ready, from.ReadySince; to.Stop == "" { // otherwise the message says why it stops
+		to.Message = from.Message
+	}
+}
+
+// rowLags reports whether there is something to write. The caller holds mu.
+func (w *worker) rowLags() bool {
+	if w.pod == nil || w.agent.cfg.LeaseEnd().IsZero() { // without a lease the leader's word on readiness stands
+		return false
+	}
+	row, here := w.agent.pods.Get(w.key)
+	if !here || row.Value.Status.Placement != w.pod.Status.Placement || row.Value.Finished() {
+		return false
+	}
+	stored := row.Value.Status
+	if stored.Stop != "" && w.status.Phase != workload.Succeeded && w.status.Phase != workload.Failed {
+		return false // its release follows
+	}
+	wanted := stored
+	copyNodeFields(&wanted, w.status)
+	return !reflect.DeepEqual(wanted, stored)
+}
+
+func (w *worker) reportStatus() {
+	ctx := w.agent.ctx
+	for wait := time.Duration(0); ; {
+		alive := wait == 0 && ctx.Err() == nil || retry.Sleep(ctx, wait)
+		w.mu.Lock()
+		p, status := w.pod, w.status
+		w.reporting = alive && w.rowLags()
+		lags := w.reporting
+		w.mu.Unlock()
+		if !lags {
+			return
+		}
+		err := w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) { copyNodeFields(s, status) })
+		if err == nil || errors.Is(err, workload.ErrMoved) {
+			wait, err = 0, w.agent.pods.CatchUp(ctx, 0)
+		}
+		if err != nil && ctx.Err() == nil {
+			wait = min(max(2*wait, 20*time.Millisecond), w.agent.cfg.Timings.Lease)
+			w.log.Warn("the status of a pod is not stored", "pod", w.key, "error", err)
+		}
+	}
+}

@@ -1,0 +1,202 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// step is one thing that is done for a pod before each run. What is done already is not repeated, so a pod that has run here needs no
+// majority to run again.
+type step struct {
+	prepare func(w *worker, ctx context.Context, r *runner.Running) error
+	// undo may be nil. It must not rely on prepare having been called, and fails only when the agent stops.
+	undo func(w *worker, p *workload.Pod) error
+	when undoTime
+}
+
+type undoTime int
+
+const (
+	whenFinished undoTime = iota // the pod will not run again, or has left the node
+	whenGone                     // it has left the node
+)
+
+// ownSteps are in the order of their preparation. They are undone in reverse.
+func ownSteps() []step {
+	return []step{
+		{prepare: (*worker).announceAddresses, undo: (*worker).freeAddresses},
+		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with the row.
+		{prepare: (*worker).writeRecord, undo: (*worker).removeDirectory, when: whenGone},
+		{prepare: (*worker).makeVolumes},
+		{prepare: (*worker).connect, undo: (*worker).disconnect},
+	}
+}
+
+// AddStep adds a step after the others. It is called before Start.
+func (a *Agent) AddStep(s runner.Step) {
+	added := step{prepare: func(_ *worker, ctx context.Context, r *runner.Running) error {
+		if s.Prepare == nil {
+			return nil
+		}
+		if err := retry.CatchPanic(func() error { return s.Prepare(ctx, r) }); err != nil {
+			return fmt.Errorf("%s: %w", s.Name, err)
+		}
+		return nil
+	}}
+	if s.Undo != nil {
+		added.undo = func(w *worker, p *workload.Pod) error { return w.repeatUndo(s, *p) }
+	}
+	a.steps = append(a.steps, added)
+}
+
+// repeatUndo does not give up, since removing a directory under a mount that is left would destroy data.
+func (w *worker) repeatUndo(s runner.Step, p workload.Pod) error {
+	ctx := w.agent.ctx
+	p.Status = w.currentStatus()
+	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
+		err := retry.CatchPanic(func() error { return s.Undo(ctx, p) })
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if w.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", w.key, "error", err); !retry.Sleep(ctx, wait.Next()) {
+			return err
+		}
+	}
+}
+
+// prepare takes all steps, and returns what the runner is to get.
+func (w *worker) prepare(ctx context.Context, p *workload.Pod) (runner.Running, error) {
+	r := w.describe(p)
+	for _, s := range w.agent.steps {
+		if err := cmp.Or(s.prepare(w, ctx, &r), ctx.Err()); err != nil {
+			return r, err
+		}
+	}
+	return r, nil
+}
+
+func (w *worker) undo(p *workload.Pod, now undoTime) {
+	for _, s := range slices.Backward(w.agent.steps) {
+		if s.undo != nil && s.when <= now && s.undo(w, p) != nil {
+			return
+		}
+	}
+}
+
+// describe returns the part of a Running that follows from the pod alone.
+func (a *Agent) describe(p workload.Pod) runner.Running {
+	r := runner.Running{
+		Pod: p, Fence: p.PlacementFence(), Dir: a.cfg.Dirs.Work(p.Key()), StateDir: a.cfg.Dirs.Of(p.Key()), Volumes: a.cfg.Volumes(&p),
+		Network: a.cfg.Network.Sockets(p.Status.Addrs, nil), Lease: a.cfg.Timings.Lease, Logger: a.cfg.Logger,
+	}
+	a.cfg.Describe(&r)
+	return r
+}
+
+// describe has the labels of the pod's row as it is now, and the status as the node knows it.
+func (w *worker) describe(p *workload.Pod) runner.Running {
+	current := *p
+	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
+		current.Labels, current.Annotations = row.Value.Labels, row.Value.Annotations
+	}
+	current.Status = w.currentStatus()
+	r := w.agent.describe(current)
+	r.Resumed = w.mayRun
+	return r
+}
+
+// announceAddresses stores the pod's addresses, and waits until all nodes know them and its policies.
+func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err error) {
+	if w.record != nil {
+		return nil
+	}
+	assigned := r.Status
+	if len(assigned.Addrs) == 0 {
+		if assigned, err = w.agent.addresses.Assign(ctx, &r.Pod); err != nil {
+			return err
+		}
+	}
+	w.changeStatus(func(s *workload.PodStatus) {
+		s.Addrs, s.Ports, s.Phase, s.Ready, s.Message = assigned.Addrs, assigned.Ports, workload.Starting, false, ""
+	})
+	rev, err := w.awaitRow(ctx, func(row *workload.Pod) bool { return len(row.Status.Addrs) > 0 })
+	if err == nil {
+		err = w.agent.cfg.WaitSettled(ctx, rev)
+	}
+	*r = w.describe(&r.Pod) // only now are its claims sure to be known
+	return err
+}
+
+func (w *worker) freeAddresses(*workload.Pod) error {
+	w.agent.addresses.Free(w.key, w.currentStatus(), w.agent.pods.Latest())
+	return nil
+}
+
+func (w *worker) writeRecord(_ context.Context, r *runner.Running) error {
+	if w.record != nil {
+		return nil
+	}
+	started := r.Pod
+	if err := w.agent.cfg.Dirs.Record(&started); err != nil {
+		return err
+	}
+	w.record = &started
+	return nil
+}
+
+func (w *worker) removeDirectory(*workload.Pod) error {
+	if err := w.agent.cfg.Dirs.Remove(w.key); err != nil {
+		w.log.Warn("the directory of a pod is not removed", "pod", w.key, "error", err)
+	}
+	w.record = nil
+	return nil
+}
+
+func (*worker) makeVolumes(_ context.Context, r *runner.Running) error {
+	for _, dir := range r.Volumes {
+		if err := os.MkdirAll(dir, 0o755); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// connect gives the pod its namespace, if pods have one.
+func (w *worker) connect(_ context.Context, r *runner.Running) (err error) {
+	network := w.agent.cfg.Network
+	if w.link == nil {
+		if w.link, err = network.Connect(w.record.Status.Addrs, w.mayRun); err != nil {
+			return fmt.Errorf("connecting its namespace: %w", err)
+		}
+	}
+	if w.link != nil {
+		r.Network, r.NetNS, r.DNS = network.Sockets(r.Status.Addrs, w.link), w.link.Path(), network.DNS(r.Namespace)
+	}
+	return nil
+}
+
+func (w *worker) disconnect(*workload.Pod) error {
+	w.closeLink()
+	if s := w.currentStatus(); w.agent.addresses.Owns(w.key, s) {
+		if err := w.agent.cfg.Network.Disconnect(s.Addrs); err != nil {
+			w.log.Warn("the link of a pod is not removed", "pod", w.key, "error", err)
+		}
+	}
+	return nil
+}
+
+// closeLink lets go of the pod's namespace. A pod that runs on keeps it.
+func (w *worker) closeLink() {
+	if w.link != nil {
+		w.link.Close()
+		w.link = nil
+	}
+}

@@ -1,0 +1,305 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// worker takes the pods that have one key through their lives on this node, one placement after the other. What it is to do
+// follows from the pod's row and the node's lease each time it looks, so no event can be missed.
+type worker struct {
+	agent   *Agent
+	log     *slog.Logger
+	key     string
+	changed chan struct{} // the row or the lease
+	done    chan struct{}
+	resumed chan struct{} // closed when no pod of an earlier node process is waiting for its call of Run
+
+	// Only the worker's own goroutine uses these, until done is closed.
+	record *workload.Pod // what is in the pod's directory; nil: there is none
+	mayRun bool          // the recorded pod may be running without a call of Run
+	link   *netns.NS     // nil unless the pod has a namespace
+
+	mu        sync.Mutex
+	pod       *workload.Pod      // the placement that is being worked on; nil between two
+	leftover  *workload.Pod      // of an earlier node process, until the first placement begins
+	status    workload.PodStatus // as this node knows it; the row follows
+	reporting bool               // a goroutine is writing the status
+	run       *podrun.Run
+	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
+}
+
+func newWorker(a *Agent, key string, record *workload.Pod) *worker {
+	w := &worker{
+		agent: a, log: a.cfg.Logger, key: key, changed: make(chan struct{}, 1), done: make(chan struct{}), resumed: make(chan struct{}),
+		record: record, leftover: record, mayRun: record != nil && !record.Finished(),
+	}
+	if !w.mayRun {
+		close(w.resumed)
+	}
+	return w
+}
+
+// verdict is what a placement is to do now.
+type verdict int
+
+const (
+	keepRunning verdict = iota
+	suspend             // it has AtMostOne and the node has no lease: it must not run, but stays placed here
+	stopInOrder         // its row says Stop
+	stopMoved           // the placement has ended in the store
+)
+
+func (w *worker) judgePlacement(p *workload.Pod) verdict {
+	switch row, here := w.agent.pods.Get(w.key); {
+	case !here || row.Value.Status.Placement != p.Status.Placement:
+		return stopMoved
+	case row.Value.Status.Stop != "":
+		return stopInOrder
+	case p.AtMostOne && w.agent.cfg.LeaseEnd().IsZero():
+		return suspend
+	}
+	return keepRunning
+}
+
+// mustDieNow reports whether another copy of a pod with AtMostOne may be about to start.
+func (w *worker) mustDieNow(p *workload.Pod) bool {
+	return p.AtMostOne && (w.agent.cfg.LeaseEnd().IsZero() || w.judgePlacement(p) == stopMoved)
+}
+
+func (w *worker) reconsider() {
+	chans.Signal(w.changed)
+	w.mu.Lock()
+	interrupt := w.interrupt
+	w.mu.Unlock()
+	if interrupt != nil {
+		interrupt()
+	}
+	w.changeStatus(func(*workload.PodStatus) {})
+}
+
+// whileVerdict returns a context that ends when the verdict on p is another one, or the agent stops.
+func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(w.agent.ctx)
+	check := func() {
+		if w.judgePlacement(p) != v {
+			cancel()
+		}
+	}
+	w.mu.Lock()
+	w.interrupt = check
+	w.mu.Unlock()
+	check()
+	return ctx, cancel
+}
+
+// currentPod returns the pod that may run under this worker, or nil.
+func (w *worker) currentPod() *workload.Pod {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return cmp.Or(w.pod, w.leftover)
+}
+
+// endsWithNode reports whether the pod is known to be unable to outlive the node process, or does not run at present.
+func (w *worker) endsWithNode() bool {
+	w.mu.Lock()
+	p, run := w.pod, w.run
+	w.mu.Unlock()
+	return p == nil || p.AtMostOne || p.Status.Stop != "" || run == nil || !run.MayDetach()
+}
+
+// hasWork is false if the node has nothing of the pod, or only the directory of one that has finished.
+func (w *worker) hasWork() bool {
+	row, here := w.agent.pods.Get(w.key)
+	if w.record != nil && (!here || w.record.Status.Placement != row.Value.Status.Placement) {
+		return true
+	}
+	if !here {
+		return false
+	}
+	p := row.Value
+	return !p.Finished() || p.Status.Stop == workload.Move || p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
+}
+
+func (w *worker) work() {
+	defer close(w.done)
+	for !w.agent.retireWorker(w) {
+		row, here := w.agent.pods.Get(w.key)
+		switch {
+		case w.record != nil && (!here || w.record.Status.Placement != row.Value.Status.Placement):
+			w.beginPlacement(w.record)
+			w.clearPlacement(w.record)
+		case here:
+			w.beginPlacement(row.Value)
+			w.followPlacement(row.Value)
+		}
+		w.beginPlacement(nil)
+	}
+	w.closeLink()
+}
+
+func (w *worker) beginPlacement(p *workload.Pod) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.pod, w.leftover, w.interrupt = p, nil, nil; p != nil {
+		w.status = p.Status
+	}
+}
+
+// followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the agent stops.
+func (w *worker) followPlacement(p *workload.Pod) {
+	const firstBackoff, maxBackoff, forgetAfter = 100 * time.Millisecond, 5 * time.Minute, 10 * time.Minute
+	for backoff := (retry.Backoff{First: firstBackoff, Max: maxBackoff}); w.agent.ctx.Err() == nil; {
+		switch v := w.judgePlacement(p); {
+		case v == stopMoved:
+			w.clearPlacement(p)
+			return
+		case p.Finished() || w.record != nil && w.record.Finished():
+			w.finishPlacement(p)
+			return
+		case v == stopInOrder:
+			w.stopLeftover(p)
+			w.releasePlacement(p)
+			return
+		case v == suspend:
+			w.stopLeftover(p)
+			ctx, cancel := w.whileVerdict(p, suspend)
+			<-ctx.Done()
+			cancel()
+			continue
+		}
+		ctx, cancel := w.whileVerdict(p, keepRunning)
+		began := time.Now()
+		if w.attemptRun(ctx, p) {
+			if time.Since(began) > forgetAfter {
+				backoff.Reset()
+			}
+			retry.Sleep(ctx, backoff.Next())
+		}
+		cancel()
+	}
+}
+
+// attemptRun prepares the pod and runs it once. It reports whether to back off before the next attempt.
+func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool) {
+	r, err := w.prepare(ctx, p)
+	if err != nil {
+		if ctx.Err() == nil {
+			w.log.Warn("pod cannot start", "pod", w.key, "error", err)
+			w.changeStatus(func(s *workload.PodStatus) {
+				s.Ready, s.Message = false, events.Shorten("it cannot start: "+err.Error())
+			})
+		}
+		return true
+	}
+	exit := w.runPod(p, r)
+	if exit == nil {
+		return false
+	}
+	phase := workload.Running
+	switch {
+	case exit.Code == 0 && (p.Restart == workload.Never || p.Restart == workload.OnFailure):
+		phase = workload.Succeeded
+	case p.Restart == workload.Never:
+		phase = workload.Failed
+	default:
+		w.changeStatus(func(s *workload.PodStatus) {
+			s.Phase, s.Ready, s.Exit, s.Restarts, s.Message = phase, false, exit, s.Restarts+1, "it has ended and is restarted: "+exit.Message
+		})
+		return true
+	}
+	// The record comes first: if the node process dies before the row is written, the work is still not done twice.
+	finished := *w.record
+	finished.Status.Phase, finished.Status.Exit = phase, exit
+	if err := w.agent.cfg.Dirs.Record(&finished); err != nil {
+		w.log.Warn("the end of a pod is not recorded", "pod", w.key, "error", err)
+	}
+	w.record = &finished
+	return false
+}
+
+// awaitRow waits until the pod's row satisfies a condition or is gone, and returns its revision.
+func (w *worker) awaitRow(ctx context.Context, holds func(*workload.Pod) bool) (uint64, error) {
+	for {
+		if row, here := w.agent.pods.Get(w.key); !here || holds(row.Value) {
+			return row.Revision, nil
+		}
+		select {
+		case <-w.changed:
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
+}
+
+// stopLeftover stops a pod that an earlier node process may have left running.
+func (w *worker) stopLeftover(p *workload.Pod) {
+	if !w.mayRun {
+		return
+	}
+	if w.judgePlacement(p) == stopInOrder && !w.mustDieNow(p) {
+		ctx, cancel := w.whileVerdict(p, stopInOrder)
+		w.awaitWithdrawal(ctx, p)
+		cancel()
+	}
+	r := w.describe(p)
+	if err := w.connect(context.Background(), &r); err != nil {
+		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
+	}
+	w.runPod(p, r)
+}
+
+// finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.
+func (w *worker) finishPlacement(p *workload.Pod) {
+	if !p.Finished() {
+		end := w.record.Status
+		w.changeStatus(func(s *workload.PodStatus) { s.Phase, s.Ready, s.Exit, s.Message = end.Phase, false, end.Exit, "" })
+		finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
+		if _, err := w.awaitRow(w.agent.ctx, finished); err != nil {
+			return
+		}
+		w.undo(p, whenFinished)
+	}
+	if w.judgePlacement(p) == stopInOrder {
+		w.releasePlacement(p)
+	}
+}
+
+// releasePlacement tells the store that the pod has stopped, and waits until the agent has heard of it.
+func (w *worker) releasePlacement(p *workload.Pod) {
+	ctx := w.agent.ctx
+	if w.mayRun {
+		return // it has detached
+	}
+	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ; {
+		rev, err := w.agent.cfg.Reports.Release(ctx, p, "")
+		if err == nil {
+			_ = w.agent.pods.CatchUp(ctx, rev) // it fails only when the node stops
+			break
+		}
+		if !retry.Sleep(ctx, wait.Next()) {
+			return
+		}
+		w.log.Warn("the end of a pod is not stored", "pod", w.key, "error", err)
+	}
+	if w.judgePlacement(p) == stopMoved {
+		w.clearPlacement(p)
+	}
+}
+
+// clearPlacement removes all that the node has of a placement that is over.
+func (w *worker) clearPlacement(p *workload.Pod) {
+	if w.stopLeftover(p); !w.mayRun {
+		w.undo(p, whenGone)
+	}
+}

@@ -1,0 +1,107 @@
+// Package dataplane feeds a node's endpoints, names, proxy, policies and routes from watches. It does not know where those come from.
+package dataplane
+
+import (
+	"context"
+	"net/netip"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/service"
+	"github.com/clusterparts/clusterparts/service/proxy"
+)
+
+// Watches are the rows that concern the node's network.
+type Watches struct {
+	Pods            clusterparts.Watch[*workload.Pod]
+	Nodes           clusterparts.Watch[state.NodeInfo]
+	Services        clusterparts.Watch[clusterparts.Service]
+	Slices          clusterparts.Watch[clusterparts.EndpointSlice]
+	Namespaces      clusterparts.Watch[clusterparts.Namespace]
+	Policies        clusterparts.Watch[netpolicy.NetworkPolicy]
+	ClusterPolicies clusterparts.Watch[netpolicy.ClusterPolicy]
+}
+
+// Routes lead to the pods of other nodes.
+type Routes interface {
+	SetNode(name string, prefixes []netip.Prefix, addrs []netip.Addr)
+	Sync()
+}
+
+// Planes are the parts to feed; those that the node lacks are nil. Set the fields before the first call. The methods are safe for
+// concurrent use.
+type Planes struct {
+	Node string
+	Mode state.NetworkMode
+
+	Routes      Routes
+	Endpoints   *service.Tracker
+	Dialer      *proxy.Dialer // with Endpoints
+	Zone        *dns.Zone
+	Proxy       *proxy.Proxy
+	Policy      *netpolicy.Tracker
+	Enforcer    *netpolicy.Enforcer
+	PodPrefixes []netip.Prefix // that the Enforcer has beside the node's own
+
+	// Events gets the changes of pods and nodes, since the feeder has the previous version of each anyway.
+	Events *events.Log
+	// SeeNode gets each status of a node, and a zero one when its row is gone, before WaitRevision counts that revision.
+	SeeNode func(name string, s state.NodeStatus)
+
+	tablesFed watch.Revision // the tracker of endpoints, and the routes
+	policyFed watch.Revision // the tracker of policies
+	namesFed  watch.Revision // the Zone and the Dialer
+}
+
+// Start hands keepRunning the loops that feed the parts until ctx ends. A loop that has failed repairs them when it is run again.
+// That of the Enforcer fails with netpolicy.ErrUnknownNode until the node has a row, and leaves the rules of its predecessor.
+func (p *Planes) Start(ctx context.Context, w Watches, keepRunning func(name string, loop func(context.Context) error)) {
+	follow := func(name string, sync func(uint64) error, inputs ...clusterparts.Input) { // the inputs remember their keys
+		keepRunning(name, func(ctx context.Context) error { return clusterparts.Follow(ctx, sync, inputs...) })
+	}
+	f := &feeder{Planes: p, pods: map[string]*workload.Pod{}, nodes: map[string]state.NodeInfo{}}
+	follow("tables", f.syncTables, f.tableInputs(w)...)
+	if p.Policy != nil {
+		f := &policyFeeder{Planes: p, pods: map[string]*workload.Pod{}, podsIn: map[string]int{}, namespaces: map[string]clusterparts.Namespace{}}
+		follow("policies", f.syncPolicies, f.tableInputs(ctx, w)...)
+	}
+	if p.Endpoints != nil {
+		follow("names", f.syncNames, clusterparts.In(p.Endpoints.Watch, f.setServiceNames, f.deleteServiceNames))
+	}
+	if p.Proxy != nil {
+		keepRunning("proxy", func(ctx context.Context) error { return p.Proxy.Follow(ctx, p.Endpoints.Watch) })
+	}
+	if p.Enforcer != nil {
+		keepRunning("enforcer", func(ctx context.Context) error { return p.Enforcer.Follow(ctx, p.Policy) })
+	}
+}
+
+// WaitRevision waits until all parts have reached a revision that the watches report.
+func (p *Planes) WaitRevision(ctx context.Context, rev uint64) error {
+	err := p.tablesFed.Wait(ctx, rev)
+	if err == nil && p.Policy != nil {
+		err = p.policyFed.Wait(ctx, rev)
+	}
+	if err == nil && p.Endpoints != nil {
+		err = p.namesFed.Wait(ctx, rev)
+	}
+	if err == nil && p.Proxy != nil {
+		err = p.Proxy.WaitRevision(ctx, rev)
+	}
+	if err == nil && p.Enforcer != nil {
+		err = p.Enforcer.WaitRevision(ctx, rev)
+	}
+	return err
+}
+
+// Loaded reports whether the trackers of endpoints and of policies have had their first snapshot.
+func (p *Planes) Loaded() (endpoints, policies bool) {
+	_, endpoints = p.tablesFed.Get()
+	_, policies = p.policyFed.Get()
+	return endpoints, policies
+}

@@ -1,0 +1,142 @@
+package dataplane
+
+import (
+	"errors"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// feeder passes the changes of the tables to whichever parts the node has, except those of policy. Follow calls
+// the functions for the tables one at a time.
+type feeder struct {
+	*Planes
+
+	synced bool
+	pods   map[string]*workload.Pod // as last seen
+	nodes  map[string]state.NodeInfo
+}
+
+func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
+	inputs := []clusterparts.Input{
+		clusterparts.In(w.Pods, f.feedPod, f.withdrawPod),
+		clusterparts.In(w.Nodes, f.feedNode, f.withdrawNode),
+	}
+	if f.Endpoints != nil {
+		setService := func(s clusterparts.Service) error {
+			return f.Endpoints.SetService(serviceForNetwork(s, f.Mode))
+		}
+		inputs = append(inputs,
+			clusterparts.In(w.Services, setService, f.Endpoints.DeleteService),
+			clusterparts.In(w.Slices, f.Endpoints.SetSlice, f.Endpoints.DeleteSlice))
+	}
+	return inputs
+}
+
+func (f *feeder) feedPod(p *workload.Pod) error {
+	key := p.Key()
+	old := f.pods[key]
+	f.pods[key] = p
+	if f.synced {
+		f.Events.RecordPod(key, old, p)
+	}
+	switch {
+	case len(p.Status.Addrs) > 0:
+		return f.setNetworkPod(podForNetwork(p, f.Mode))
+	case old != nil && len(old.Status.Addrs) > 0:
+		return f.deleteNetworkPod(key)
+	}
+	return nil
+}
+
+func (f *feeder) withdrawPod(key string) error {
+	old := f.pods[key]
+	if old == nil {
+		return nil
+	}
+	delete(f.pods, key)
+	if f.synced {
+		f.Events.RecordPod(key, old, nil)
+	}
+	return f.deleteNetworkPod(key)
+}
+
+func (f *feeder) setNetworkPod(p clusterparts.Pod) (err error) {
+	if f.Endpoints != nil {
+		err = f.Endpoints.SetPod(p)
+	}
+	if f.Zone != nil {
+		err = errors.Join(err, f.Zone.SetPod(p))
+	}
+	return err
+}
+
+func (f *feeder) deleteNetworkPod(key string) (err error) {
+	if f.Endpoints != nil {
+		err = f.Endpoints.DeletePod(key)
+	}
+	if f.Zone != nil {
+		err = errors.Join(err, f.Zone.DeletePod(key))
+	}
+	return err
+}
+
+func (f *feeder) feedNode(i state.NodeInfo) (err error) {
+	if f.synced {
+		f.Events.RecordNode(f.nodes[i.Name], i)
+	}
+	f.nodes[i.Name] = i
+	f.SeeNode(i.Name, i.Status)
+	f.Routes.SetNode(i.Name, i.Status.Prefixes, i.Status.Addrs)
+	if f.Endpoints != nil {
+		err = f.Endpoints.SetNode(i.ForNetwork())
+	}
+	return err
+}
+
+func (f *feeder) withdrawNode(name string) (err error) {
+	delete(f.nodes, name)
+	f.Events.Record(state.Event{Object: "node " + name, Reason: "Removed"})
+	f.SeeNode(name, state.NodeStatus{})
+	f.Routes.SetNode(name, nil, nil)
+	if f.Endpoints != nil {
+		err = f.Endpoints.DeleteNode(name)
+	}
+	return err
+}
+
+func (f *feeder) syncTables(rev uint64) (err error) {
+	f.synced = true
+	f.Routes.Sync()
+	if f.Endpoints != nil {
+		err = f.Endpoints.Sync(rev)
+	}
+	f.tablesFed.Set(rev)
+	return err
+}
+
+// The remaining functions follow the tracker of endpoints, on another goroutine.
+
+func (f *feeder) setServiceNames(s clusterparts.Service) error {
+	if f.Zone == nil {
+		return f.Dialer.SetService(s)
+	}
+	return errors.Join(f.Dialer.SetService(s), f.Zone.SetService(s))
+}
+
+func (f *feeder) deleteServiceNames(key string) error {
+	if f.Zone == nil {
+		return f.Dialer.DeleteService(key)
+	}
+	return errors.Join(f.Dialer.DeleteService(key), f.Zone.DeleteService(key))
+}
+
+func (f *feeder) syncNames(rev uint64) error {
+	err := f.Dialer.Sync(rev)
+	if f.Zone != nil {
+		err = errors.Join(err, f.Zone.Sync(rev))
+	}
+	f.namesFed.Set(rev)
+	return err
+}

@@ -1,0 +1,101 @@
+package dataplane
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// policyFeeder passes the changes of the tables to the tracker of policies. It runs beside the feeder, since each of them takes
+// about half of the time that a node needs to load a large cluster.
+type policyFeeder struct {
+	*Planes
+
+	pods       map[string]*workload.Pod // as last seen
+	podsIn     map[string]int           // by namespace
+	namespaces map[string]clusterparts.Namespace
+}
+
+func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterparts.Input {
+	return []clusterparts.Input{
+		clusterparts.In(w.Pods, f.feedPod, f.withdrawPod),
+		clusterparts.In(w.Nodes, func(i state.NodeInfo) error { return f.feedNode(ctx, i) }, f.Policy.DeleteNode),
+		clusterparts.In(w.Namespaces, f.feedNamespace, f.withdrawNamespace),
+		clusterparts.In(w.Policies, f.Policy.SetPolicy, f.Policy.DeletePolicy),
+		clusterparts.In(w.ClusterPolicies, f.Policy.SetClusterPolicy, f.Policy.DeleteClusterPolicy),
+	}
+}
+
+func (f *policyFeeder) feedPod(p *workload.Pod) (err error) {
+	key := p.Key()
+	old := f.pods[key]
+	if f.pods[key] = p; old == nil {
+		err = f.countNamespace(p.Namespace, 1)
+	}
+	switch {
+	case len(p.Status.Addrs) > 0:
+		return errors.Join(err, f.Policy.SetPod(podForNetwork(p, f.Mode)))
+	case old != nil && len(old.Status.Addrs) > 0:
+		return f.Policy.DeletePod(key)
+	}
+	return err
+}
+
+func (f *policyFeeder) withdrawPod(key string) error {
+	old := f.pods[key]
+	if old == nil {
+		return nil
+	}
+	delete(f.pods, key)
+	return errors.Join(f.Policy.DeletePod(key), f.countNamespace(old.Namespace, -1))
+}
+
+func (f *policyFeeder) feedNamespace(ns clusterparts.Namespace) error {
+	f.namespaces[ns.Name] = ns
+	return f.refreshNamespace(ns.Name)
+}
+
+func (f *policyFeeder) withdrawNamespace(name string) error {
+	delete(f.namespaces, name)
+	return f.refreshNamespace(name)
+}
+
+func (f *policyFeeder) countNamespace(name string, pods int) error {
+	f.podsIn[name] += pods
+	switch f.podsIn[name] {
+	case 0:
+		delete(f.podsIn, name)
+	case pods: // its first pod
+	default:
+		return nil
+	}
+	return f.refreshNamespace(name)
+}
+
+// refreshNamespace makes a namespace exist for policies as long as it has a row or a pod. Otherwise no selector of namespaces
+// would match its pods.
+func (f *policyFeeder) refreshNamespace(name string) error {
+	switch row, ok := f.namespaces[name]; {
+	case ok:
+		return f.Policy.SetNamespace(row)
+	case f.podsIn[name] > 0:
+		return f.Policy.SetNamespace(clusterparts.Namespace{Name: name, Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name}})
+	}
+	return f.Policy.DeleteNamespace(name)
+}
+
+func (f *policyFeeder) feedNode(ctx context.Context, i state.NodeInfo) (err error) {
+	if f.Enforcer != nil && i.Name == f.Node { // a pod whose row has gone must not run on unguarded
+		err = f.Enforcer.SetPodPrefixes(ctx, slices.Concat(f.PodPrefixes, i.Status.Prefixes))
+	}
+	return errors.Join(err, f.Policy.SetNode(i.ForNetwork()))
+}
+
+func (f *policyFeeder) syncPolicies(rev uint64) error {
+	defer f.policyFed.Set(rev)
+	return f.Policy.Sync(rev)
+}

@@ -1,0 +1,158 @@
+// Package events keeps the latest things that a node has seen happen.
+package events
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+const maxEvents = 1000
+
+// Log is a ring of events. The zero value is empty. It is safe for concurrent use.
+type Log struct {
+	mu       sync.Mutex
+	ring     []state.Event
+	total    uint64
+	warnings uint64
+}
+
+// Latest returns at most 1,000 events, the oldest first.
+func (l *Log) Latest() []state.Event {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	oldest := l.total % uint64(max(len(l.ring), 1))
+	return slices.Concat(l.ring[oldest:], l.ring[:oldest])
+}
+
+// Counts returns how many events there have been, and how many of them were warnings.
+func (l *Log) Counts() (total, warnings uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.total, l.warnings
+}
+
+// Record adds an event, and sets its time.
+func (l *Log) Record(e state.Event) {
+	e.Time = time.Now()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.ring) < maxEvents {
+		l.ring = append(l.ring, e)
+	} else {
+		l.ring[l.total%maxEvents] = e
+	}
+	if l.total++; e.Warning {
+		l.warnings++
+	}
+}
+
+// RecordPod records the most telling difference between two versions of a pod; either may be nil.
+func (l *Log) RecordPod(key string, old, p *workload.Pod) {
+	var before, s workload.PodStatus
+	if old != nil {
+		before = old.Status
+	}
+	if p != nil {
+		s = p.Status
+	}
+	e := state.Event{Message: s.Message}
+	switch {
+	case p == nil:
+		e.Reason = "Deleted"
+	case p.Finished() && s.Phase != before.Phase && s.Exit != nil:
+		e.Reason, e.Message, e.Warning = string(s.Phase), s.Exit.Message, s.Phase == workload.Failed
+	case s.Stop != "" && s.Stop != before.Stop:
+		e.Reason = "Stopping"
+	case s.Node == "" && before.Node != "":
+		e.Reason = "Evicted"
+	case s.Restarts > before.Restarts && s.Exit != nil:
+		e.Reason, e.Message, e.Warning = "Restarted", s.Exit.Message, true
+	case s.Ready && !before.Ready:
+		e.Reason, e.Message = "Ready", "on "+s.Node
+	case s.Placement != before.Placement:
+		e.Reason, e.Message = "Placed", "on "+s.Node
+	case s.Message == before.Message || s.Message == "":
+		return
+	case s.Node == "":
+		e.Reason, e.Warning = "Unschedulable", true
+	default:
+		e.Reason, e.Warning = "NotReady", true
+	}
+	e.Object = "pod " + key
+	l.Record(e)
+}
+
+// RecordNode records the most telling difference between two versions of a node.
+func (l *Log) RecordNode(old, i state.NodeInfo) {
+	e := state.Event{Object: "node " + i.Name, Message: i.Status.Message}
+	switch s := i.Status; {
+	case s.State != old.Status.State:
+		e.Reason, e.Warning = string(s.State), !s.State.HasLease()
+	case s.Braked && !old.Status.Braked:
+		e.Reason, e.Warning = "Braked", true
+	case i.IsDraining() && !old.IsDraining():
+		e.Reason = "Draining"
+	case i.Cordoned && !old.Cordoned:
+		e.Reason = "Cordoned"
+	case (old.Cordoned || old.IsDraining()) && !i.Cordoned && !i.IsDraining():
+		e.Reason = "Uncordoned"
+	default:
+		return
+	}
+	l.Record(e)
+}
+
+// Logger returns a logger that passes all on to next, and makes an event of each warning, so that the page shows them even if next
+// discards them.
+func (l *Log) Logger(next *slog.Logger) *slog.Logger {
+	return slog.New(&warningRecorder{next.Handler(), l})
+}
+
+type warningRecorder struct {
+	slog.Handler
+	events *Log
+}
+
+func (h *warningRecorder) Enabled(ctx context.Context, level slog.Level) bool {
+	return level >= slog.LevelWarn || h.Handler.Enabled(ctx, level)
+}
+
+func (h *warningRecorder) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level >= slog.LevelWarn {
+		var text strings.Builder
+		text.WriteString(r.Message)
+		for a := range r.Attrs {
+			fmt.Fprint(&text, " ", a)
+		}
+		h.events.Record(state.Event{Reason: "Warning", Message: Shorten(text.String()), Warning: true})
+	}
+	if !h.Handler.Enabled(ctx, r.Level) {
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+func (h *warningRecorder) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return &warningRecorder{h.Handler.WithAttrs(attrs), h.events}
+}
+
+func (h *warningRecorder) WithGroup(name string) slog.Handler {
+	return &warningRecorder{h.Handler.WithGroup(name), h.events}
+}
+
+// Shorten makes a text fit for a status, which every node decodes, and which must read back as it was written.
+func Shorten(text string) string {
+	const limit = 1024
+	if len(text) > limit {
+		text = text[:limit] + "…"
+	}
+	return strings.ToValidUTF8(text, "?")
+}

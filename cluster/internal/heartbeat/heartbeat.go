@@ -1,0 +1,263 @@
+// Package heartbeat keeps a node's row and lease. A session is the life of one lease. While it lasts, nobody evicts the node's pods.
+package heartbeat
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"golang.org/x/sync/errgroup"
+)
+
+// Config is what the heartbeat needs of its node.
+type Config struct {
+	Store    *raftstore.Store
+	Nodes    *table.Table[state.NodeInfo]
+	Node     string
+	Addr     netip.AddrPort
+	RunsPods bool
+	Timings  timing.Timings
+	Settings schema.Agreed
+	Pods     []netip.Prefix // the ranges that the node takes its prefixes from
+	// Attributes returns what the node says of itself. It is asked again when Members, which may be nil, reports a change.
+	Attributes func() state.NodeAttributes
+	Members    *membership.Members
+
+	// WaitLocally waits until the node's data planes and its agent have reached a revision.
+	WaitLocally func(ctx context.Context, rev uint64) error
+	// CaughtUp is called in each session when they have, before the node is called Up, and Ready once they know that it is.
+	CaughtUp func(prefixes []netip.Prefix)
+	Ready    func()
+	// LeaseChanged is called when LeaseEnd has become zero, or has ceased to be.
+	LeaseChanged func()
+	// Fatal gets an error with which the node cannot go on.
+	Fatal func(error)
+	// Repeat runs a loop again and again until ctx ends, and reports its failures.
+	Repeat func(ctx context.Context, name string, loop func(context.Context) error)
+}
+
+// Heartbeat is safe for concurrent use.
+type Heartbeat struct {
+	cfg      Config
+	sessions context.Context              // ends when there is to be no further one
+	rows     *table.Table[state.NodeInfo] // without Admit
+	stop     context.CancelFunc
+	stopped  chan struct{}
+	away     chan raftstore.LeaseInfo // the lease that takes over from the sessions
+	behind   bool                     // the last session has failed to catch up
+
+	mu         sync.Mutex
+	session    uint64
+	endSession context.CancelCauseFunc
+	validUntil time.Time // the lease lives at least that long
+	up         bool      // the node has caught up in this session
+	expiry     *time.Timer
+	lastErr    error
+}
+
+// New returns a heartbeat that does nothing until Run is called.
+func New(cfg Config) *Heartbeat {
+	h := &Heartbeat{cfg: cfg, rows: table.New[state.NodeInfo](cfg.Store, schema.Nodes), stopped: make(chan struct{}), away: make(chan raftstore.LeaseInfo, 1)}
+	h.sessions, h.stop = context.WithCancel(context.Background())
+	return h
+}
+
+// Run keeps the node's lease until ctx ends. It is called once.
+func (h *Heartbeat) Run(ctx context.Context) {
+	sessions, stop := context.WithCancel(ctx)
+	defer stop()
+	defer context.AfterFunc(h.sessions, stop)()
+	h.cfg.Repeat(sessions, "heartbeat", h.runSession)
+	close(h.stopped)
+	select {
+	case lease := <-h.away: // a pod may have a longer grace period than that lease
+		_ = h.renewLease(ctx, lease) // if that fails, it runs out
+	case <-ctx.Done():
+	}
+	<-ctx.Done()
+	h.extendLease(time.Time{})
+}
+
+// LeaseEnd returns until when the node is sure that its pods are its own, or the zero time if it is not sure now.
+func (h *Heartbeat) LeaseEnd() time.Time {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !h.up || !time.Now().Before(h.validUntil) {
+		return time.Time{}
+	}
+	return h.validUntil
+}
+
+// DescribeWait says why the node is not sure of its lease, or returns "".
+func (h *Heartbeat) DescribeWait() string {
+	if !h.LeaseEnd().IsZero() {
+		return ""
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lastErr != nil {
+		return "it has no lease: " + h.lastErr.Error()
+	}
+	return "it is catching up with the cluster"
+}
+
+// extendLease records how long the lease lives. The timer does not depend on any call to the store coming back.
+func (h *Heartbeat) extendLease(until time.Time) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.expiry != nil {
+		h.expiry.Stop()
+	}
+	if h.validUntil = until; !until.IsZero() {
+		h.expiry = time.AfterFunc(time.Until(until), h.cfg.LeaseChanged)
+	}
+}
+
+func (h *Heartbeat) setUp(up bool, err error) {
+	h.mu.Lock()
+	h.up, h.lastErr = up, err
+	h.mu.Unlock()
+	h.cfg.LeaseChanged()
+}
+
+// runSession gets a lease, and renews it until that fails.
+func (h *Heartbeat) runSession(parent context.Context) (err error) {
+	ctx, end := context.WithCancelCause(parent)
+	defer end(nil)
+	defer func() {
+		if parent.Err() == nil { // otherwise the node shuts down, and the lease still covers its pods
+			h.setUp(false, err)
+		}
+	}()
+	if err := h.cfg.Store.WaitReady(ctx); err != nil {
+		return err
+	}
+	if h.behind { // with a lease the node would keep pods that it cannot run
+		if err := h.cfg.WaitLocally(ctx, h.cfg.Store.Revision()); err != nil {
+			return err
+		}
+	}
+	began := time.Now()
+	lease, err := h.cfg.Store.GrantLease(ctx, 0, h.cfg.Timings.Lease)
+	if err != nil {
+		return err
+	}
+	h.extendLease(began.Add(lease.TTL))
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return h.renewLease(ctx, lease) })
+	g.Go(func() error {
+		if err := h.joinCluster(ctx, lease.ID, end); err != nil {
+			return err
+		}
+		return h.followAttributes(ctx)
+	})
+	return cmp.Or(g.Wait(), context.Cause(ctx))
+}
+
+func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) error {
+	for retry.Sleep(ctx, lease.TTL/6) {
+		began := time.Now()
+		h.mu.Lock()
+		deadline := h.validUntil
+		h.mu.Unlock()
+		attempt, cancel := context.WithDeadline(ctx, deadline)
+		renewed, err := h.cfg.Store.KeepAlive(attempt, lease.ID)
+		cancel()
+		if err != nil {
+			return fmt.Errorf("cluster: renewing the node's lease: %w", err)
+		}
+		h.extendLease(began.Add(renewed.Left))
+	}
+	return nil
+}
+
+// joinCluster registers the node, and calls it Up once it knows all that was decided while it was gone.
+func (h *Heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, end context.CancelCauseFunc) error {
+	var status state.NodeStatus
+	rev, err := h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
+		status, err = h.registerTx(tx, lease)
+		return err
+	})
+	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, errRowRemoved) {
+		h.cfg.Fatal(err)
+	}
+	if err != nil {
+		return err
+	}
+	h.mu.Lock()
+	h.session, h.endSession = status.Session, end
+	h.mu.Unlock()
+	catchUp, cancel := context.WithTimeout(ctx, h.cfg.Timings.Restart)
+	defer cancel()
+	err = h.cfg.WaitLocally(catchUp, rev)
+	if h.behind = err != nil && ctx.Err() == nil; err != nil {
+		return fmt.Errorf("cluster: catching up: %w", err)
+	}
+	h.cfg.CaughtUp(status.Prefixes)
+	if rev, err = h.changeStatus(ctx, func(s *state.NodeStatus) { s.State, s.Since = state.Up, time.Now().UTC() }); err != nil {
+		return err
+	}
+	h.setUp(true, nil)
+	if err := h.cfg.WaitLocally(ctx, rev); err != nil {
+		return err
+	}
+	h.cfg.Ready()
+	return nil
+}
+
+func (h *Heartbeat) currentSession() uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.session
+}
+
+// ObserveRow ends the session if the store says that it is over, as after somebody has deleted the lease's key.
+func (h *Heartbeat) ObserveRow(s state.NodeStatus) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.endSession != nil && s.Session == h.session && !s.State.HasLease() {
+		h.endSession(errSessionOver)
+	}
+}
+
+// AnnounceAbsence ends the sessions, and moves the node to a long lease, of which Timings.Restart is left when the node closes.
+func (h *Heartbeat) AnnounceAbsence(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*h.cfg.Timings.Lease) // the last nodes of a cluster to stop have no majority
+	defer cancel()
+	h.stop()
+	<-h.stopped
+	began := time.Now()
+	lease, err := h.cfg.Store.GrantLease(ctx, 0, h.cfg.Timings.Restart*6/5)
+	if err != nil {
+		return err
+	}
+	first := false // of several calls at once
+	_, err = h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if _, err := tx.Get(schema.Leases + h.cfg.Node); err != nil {
+			return errSessionOver
+		}
+		return h.changeStatusTx(tx, func(s *state.NodeStatus) {
+			if first = s.State != state.Away; first {
+				s.State, s.Since = state.Away, time.Now().UTC()
+				tx.Put(schema.Leases+h.cfg.Node, nil, raftstore.OnLease(lease.ID))
+			}
+		})
+	})
+	if err == nil && first {
+		h.extendLease(began.Add(lease.TTL))
+		h.away <- lease
+	}
+	return err
+}

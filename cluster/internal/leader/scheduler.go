@@ -1,0 +1,185 @@
+package leader
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
+)
+
+// schedulerController connects scheduler/loop to the tables.
+type schedulerController struct {
+	election *Election
+	view     *view.View
+}
+
+func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err error) {
+	e, v, cfg := c.election, c.view, *c.election.cfg.Scheduler
+	cfg.Scheduler.Filter = refuseClosedNodes(cfg.Scheduler.Filter)
+	if cfg.State, err = scheduler.New(cfg.Scheduler); err != nil { // each term begins with an empty one
+		return err
+	}
+	e.setSchedulerState(cfg.State)
+	defer e.setSchedulerState(nil)
+	rev := env.Store.Revision()
+	if err := errors.Join(v.Nodes.WaitRevision(ctx, rev), v.Claims.WaitRevision(ctx, rev), v.Pods.WaitRevision(ctx, rev)); err != nil {
+		return err
+	}
+	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its pods are
+	// the node controller's business.
+	cfg.LostAfter, cfg.ConfirmWithin = 24*time.Hour, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
+	nodes, pods := watchNodesBeforePods(v)
+	if cfg.Nodes != nil { // then nobody reads those nodes
+		pods = v.Pods.Watch
+	}
+	fillWatch(&cfg.Nodes, clusterparts.Map(nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
+		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
+	}))
+	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return p.ForScheduler(), !p.Finished() }))
+	fillWatch(&cfg.Claims, clusterparts.Map(v.Claims.Watch, claimForScheduler))
+	fillWatch(&cfg.Volumes, clusterparts.Map(v.Claims.Watch, volumeForScheduler))
+	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
+	fillWatch(&cfg.Budgets, env.Allowances)
+	fillWatch(&cfg.Quotas, e.cfg.Quotas)
+	fillWatch(&cfg.Gangs, e.cfg.Gangs)
+	if cfg.Bind == nil {
+		cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
+			_, err := env.Pods.Bind(ctx, to, env.Fenced())
+			if err != nil {
+				c.explainPending(ctx, env, to.Pod, err.Error())
+			}
+			return err
+		}
+	}
+	if cfg.Evict == nil {
+		cfg.Evict = func(ctx context.Context, pod scheduler.PodRef, why string) error {
+			return c.evictFromLiveNode(ctx, env, pod.String(), why)
+		}
+	}
+	pending := cfg.Pending
+	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
+		if c.explainPending(ctx, env, pod, why.String()); pending != nil {
+			pending(pod, why)
+		}
+	}
+	return loop.Run(ctx, cfg)
+}
+
+// labelClosed is on the scheduler's copy of a node that takes no pods. Its taints do not keep away a pod that tolerates all, which
+// would wait on a node that is not Up, or be placed and evicted without end on one that is drained.
+const labelClosed = "clusterparts.github.io/closed"
+
+func markIfClosed(i state.NodeInfo) scheduler.Node {
+	n := i.ForScheduler()
+	if i.Status.State != state.Up {
+		n.Labels[labelClosed] = "not-up"
+	} else if i.IsDraining() {
+		n.Labels[labelClosed] = "draining"
+	}
+	return n
+}
+
+func refuseClosedNodes(next func(*scheduler.Pod, *scheduler.Node) string) func(*scheduler.Pod, *scheduler.Node) string {
+	return func(p *scheduler.Pod, n *scheduler.Node) string {
+		switch why := n.Labels[labelClosed]; {
+		case why != "" && (why != "draining" || p.DaemonSet == ""):
+			return "node(s) were " + why
+		case next != nil:
+			return next(p, n)
+		}
+		return ""
+	}
+}
+
+// ValidateScheduler finds at Open what the loop would refuse when the node comes to lead, by running it on nothing for no time.
+func ValidateScheduler(cfg loop.Config) error {
+	ended, end := context.WithCancel(context.Background())
+	end()
+	cfg.Nodes, cfg.Pods = clusterparts.Of(scheduler.Node.Key), clusterparts.Of(scheduler.Pod.Key)
+	cfg.Namespaces, cfg.Budgets, cfg.Quotas, cfg.Gangs, cfg.Volumes, cfg.Claims, cfg.StorageClasses = nil, nil, nil, nil, nil, nil, nil
+	cfg.Provide, cfg.Bind = nil, func(context.Context, scheduler.Placement) error { return nil }
+	cfg.Evict = func(context.Context, scheduler.PodRef, string) error { return nil }
+	return loop.Run(ended, cfg)
+}
+
+func fillWatch[T any](field *clusterparts.Watch[T], w clusterparts.Watch[T]) {
+	if *field == nil {
+		*field = w
+	}
+}
+
+func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workload.Env, key, why string) error {
+	row, ok := c.view.Pods.Get(key)
+	if !ok {
+		return nil
+	}
+	if node, _ := c.view.Nodes.Get(row.Value.Status.Node); !node.Value.Status.State.HasLease() {
+		return nil
+	}
+	_, err := env.Pods.Evict(ctx, key, why, env.Fenced(), raftstore.If(row.Value.PlacementFence()))
+	return err
+}
+
+// explainPending puts the reason why a pod has no node into its status. If that fails, the pod only lacks its message.
+func (c schedulerController) explainPending(ctx context.Context, env *workload.Env, pod scheduler.PodRef, why string) {
+	if row, ok := c.view.Pods.Get(pod.String()); ok && row.Value.Status.Node == "" && row.Value.Status.Message != why {
+		_, _ = env.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) { s.Message = why }, env.Fenced())
+	}
+}
+
+// Each claim is bound to a volume of its own, which is on the claim's node once it has one. Pods.Bind has the last word.
+
+func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
+	return scheduler.Claim{Namespace: c.Namespace, Name: c.Name, Volume: c.Namespace + "." + c.Name}, !c.Status.Deleting
+}
+
+func volumeForScheduler(c workload.Claim) (scheduler.Volume, bool) {
+	v := scheduler.Volume{Name: c.Namespace + "." + c.Name, Claim: c.Key()}
+	if c.Status.Node != "" {
+		v.Nodes = []scheduler.NodeTerm{{Labels: []clusterparts.Requirement{
+			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{c.Status.Node}},
+		}}}
+	}
+	return v, true
+}
+
+// watchNodesBeforePods returns two watches, of which the second holds a pod without a node back until the first has delivered that
+// pod's revision. Otherwise a pod that is made after Cordon has returned could still be placed on that node.
+func watchNodesBeforePods(v *view.View) (clusterparts.Watch[state.NodeInfo], clusterparts.Watch[*workload.Pod]) {
+	var delivered watch.Revision
+	nodes := func(ctx context.Context) iter.Seq2[clusterparts.Event[state.NodeInfo], error] {
+		return func(yield func(clusterparts.Event[state.NodeInfo], error) bool) {
+			for ev, err := range v.Nodes.Watch(ctx) {
+				if !yield(ev, err) {
+					return
+				}
+				if ev.Op == clusterparts.Synced || ev.Op == clusterparts.Progress {
+					delivered.Set(ev.Revision)
+				}
+			}
+		}
+	}
+	pods := func(ctx context.Context) iter.Seq2[clusterparts.Event[*workload.Pod], error] {
+		return func(yield func(clusterparts.Event[*workload.Pod], error) bool) {
+			for ev, err := range v.Pods.Watch(ctx) {
+				if err == nil && ev.Op == clusterparts.Put && ev.Value.Status.Node == "" {
+					err = errors.Join(v.Nodes.WaitRevision(ctx, ev.Revision), delivered.Wait(ctx, ev.Revision))
+				}
+				if !yield(ev, err) || err != nil {
+					return
+				}
+			}
+		}
+	}
+	return nodes, pods
+}

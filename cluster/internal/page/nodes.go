@@ -1,0 +1,157 @@
+package page
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+type pageNode struct {
+	Name     string          `json:"name"`
+	State    state.NodeState `json:"state,omitempty"` // empty: it is not among the Nodes, or has never joined
+	Since    time.Time       `json:"since,omitzero"`
+	Message  string          `json:"message,omitempty"`
+	Addr     string          `json:"addr,omitempty"`
+	Zone     string          `json:"zone,omitempty"`
+	Store    string          `json:"store,omitempty"`  // its role
+	Gossip   string          `json:"gossip,omitempty"` // its state, as this node sees it
+	Cordoned bool            `json:"cordoned,omitempty"`
+	Draining bool            `json:"draining,omitempty"`
+	Braked   bool            `json:"braked,omitempty"`
+	RunsPods bool            `json:"runsPods"`
+
+	Taints     []string               `json:"taints,omitempty"`
+	Conditions []string               `json:"conditions,omitempty"`
+	Resources  pageList[pageResource] `json:"resources"`
+	Pods       pageList[pageTile]     `json:"pods"`
+
+	offered map[string]int64
+}
+
+// pageResource has the units of scheduler.Resources. A share of a device counts as a fraction.
+type pageResource struct {
+	Name      string  `json:"name"`
+	Requested float64 `json:"requested"`
+	Offered   int64   `json:"offered"`
+}
+
+type pageTile struct {
+	Key   string `json:"key"`
+	State string `json:"state"`
+}
+
+// describeNodes lists whoever the Nodes, the store or gossip know. v may be nil.
+func (n *sources) describeNodes(v *view.View, peers []pagePeer, pods []listedPod) pageList[pageNode] {
+	byName := map[string]*pageNode{}
+	nodeNamed := func(name string) *pageNode {
+		if byName[name] == nil {
+			byName[name] = &pageNode{Name: name}
+		}
+		return byName[name]
+	}
+	nodeNamed(n.Node).Addr = n.Addr.String()
+	if v != nil {
+		for _, row := range v.Nodes.All() {
+			nodeNamed(row.Key).addRow(&row.Value)
+		}
+	}
+	for _, p := range peers {
+		node := nodeNamed(p.Name)
+		node.Store, node.Addr = p.Role, cmp.Or(node.Addr, p.Addr)
+	}
+	if n.Members != nil {
+		for _, m := range n.Members.All() {
+			if m.State != membership.Left || byName[m.Name] != nil {
+				nodeNamed(m.Name).addMember(&m)
+			}
+		}
+	}
+
+	all := slices.SortedFunc(maps.Values(byName), func(a, b *pageNode) int { return compareNames(a.Name, b.Name) })
+	shown := keepUrgent(all, maxShownNodes, func(node *pageNode) bool { return node.Name == n.Node || node.needsAttention() })
+	podsOn := map[string][]listedPod{}
+	for _, p := range pods {
+		podsOn[p.Status.Node] = append(podsOn[p.Status.Node], p)
+	}
+	var items []pageNode
+	for _, node := range shown {
+		node.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(shown)))
+		items = append(items, *node)
+	}
+	list := newPageList(len(all), items)
+	list.States = map[string]int{}
+	for _, node := range all {
+		if node.State != "" {
+			list.States[string(node.State)]++
+		}
+	}
+	return list
+}
+
+func (node *pageNode) needsAttention() bool {
+	return node.State != state.Up && node.State != "" || node.Gossip != "" && node.Gossip != membership.Alive.String() ||
+		node.Cordoned || node.Draining || len(node.Conditions) > 0
+}
+
+func (node *pageNode) addRow(i *state.NodeInfo) {
+	s := &i.Status
+	node.State, node.Since, node.Message, node.Zone = s.State, s.Since, clipText(s.Message), i.AllLabels()[clusterparts.LabelZone]
+	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.IsDraining(), s.Braked, s.RunsPods
+	node.Taints, node.Conditions = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String), formatConditions(s.Conditions)
+	if node.offered = s.Resources; s.Addr.IsValid() {
+		node.Addr = s.Addr.String()
+	}
+}
+
+// addMember takes a node's attributes from gossip only if it has written no row.
+func (node *pageNode) addMember(m *membership.Member) {
+	if node.Gossip = m.State.String(); node.Addr == "" && m.Addr.IsValid() {
+		node.Addr = m.Addr.String()
+	}
+	if a := &m.Attributes; node.State == "" {
+		node.Zone, node.Conditions = cmp.Or(node.Zone, a.Labels[clusterparts.LabelZone]), formatConditions(a.Conditions)
+		node.Cordoned, node.Draining = node.Cordoned || a.Cordoned, node.Draining || a.Draining
+	}
+}
+
+func formatConditions(conditions map[string]string) []string {
+	return clipDetails(slices.Sorted(maps.Keys(conditions)), func(name string) string {
+		return strings.TrimSuffix(name+": "+conditions[name], ": ")
+	})
+}
+
+// addPods takes the node's pods in the order of listPods.
+func (node *pageNode) addPods(pods []listedPod, maxTiles int) {
+	requested, states := map[string]float64{}, map[string]int{}
+	var tiles []pageTile
+	for _, p := range pods {
+		if states[p.state]++; len(tiles) < maxTiles {
+			tiles = append(tiles, pageTile{p.key, p.state})
+		}
+		if p.Finished() {
+			continue
+		}
+		requested[scheduler.ResourcePods]++
+		requested[p.Share.Resource] += float64(p.Share.Milli) / 1000
+		for name, amount := range p.Requests {
+			requested[name] += float64(amount)
+		}
+	}
+	slices.SortFunc(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) }) // a tile keeps its place as its state changes
+	node.Pods = newPageList(len(pods), tiles)
+	node.Pods.States = states
+
+	var resources []pageResource
+	for _, name := range slices.Sorted(maps.Keys(node.offered)) {
+		resources = append(resources, pageResource{name, requested[name], node.offered[name]})
+	}
+	node.Resources = newPageList(len(resources), keepUrgent(resources, maxShownDetails, func(r pageResource) bool { return r.Requested > 0 }))
+}

@@ -1,0 +1,98 @@
+package page
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+)
+
+type pageService struct {
+	Key          string                   `json:"key"`
+	Type         clusterparts.ServiceType `json:"type"`
+	Headless     bool                     `json:"headless,omitempty"`
+	ExternalName string                   `json:"externalName,omitempty"`
+	Addrs        []string                 `json:"addrs,omitempty"`
+	Ports        []string                 `json:"ports,omitempty"`
+	Endpoints    *pageEndpoints           `json:"endpoints,omitempty"` // nil: this node does not know them, or it is an alias
+}
+
+// pageEndpoints counts those of the family that has more, so that a pod with two addresses counts once.
+type pageEndpoints struct {
+	Total int      `json:"total"`
+	Ready int      `json:"ready"`
+	Addrs []string `json:"addrs,omitempty"` // of the ready ones
+}
+
+func (n *sources) describeServices(v *view.View) pageList[pageService] {
+	tracked := map[string][]*clusterparts.EndpointSlice{}
+	if synced, _ := n.Loaded(); synced && n.Endpoints != nil { // otherwise the watch would wait
+		for ev, err := range n.Endpoints.Watch(n.ctx) {
+			if err != nil || ev.Op == clusterparts.Synced {
+				break
+			}
+			if ev.Op == clusterparts.Put {
+				tracked[ev.Key] = ev.Value.Slices
+			}
+		}
+	}
+	var all []pageService
+	states := map[string]int{}
+	for _, row := range v.Services.All() {
+		s := &row.Value
+		item := pageService{
+			Key: row.Key, Type: s.EffectiveType(), Headless: s.Headless, ExternalName: s.ExternalName, Ports: clipDetails(s.Ports, formatServicePort),
+			Addrs: clipDetails(slices.Concat(s.VIPs, s.LoadBalancerIPs, s.ExternalIPs), netip.Addr.String),
+		}
+		if endpoints, ok := tracked[row.Key]; ok && s.ExternalName == "" {
+			item.Endpoints = countEndpoints(endpoints)
+		}
+		if item.lacksEndpoints() {
+			states["Unserved"]++
+		} else if item.Endpoints != nil {
+			states["Served"]++
+		}
+		all = append(all, item)
+	}
+	list := newPageList(len(all), keepUrgent(all, maxShownServices, pageService.lacksEndpoints))
+	list.States = states
+	return list
+}
+
+func (s pageService) lacksEndpoints() bool { return s.Endpoints != nil && s.Endpoints.Ready == 0 }
+
+func formatServicePort(p clusterparts.ServicePort) string {
+	text := fmt.Sprintf("%d/%s", p.Port, cmp.Or(p.Protocol, clusterparts.TCP))
+	if p.Name != "" {
+		text = p.Name + " " + text
+	}
+	if p.NodePort != 0 {
+		text += fmt.Sprintf(" (node port %d)", p.NodePort)
+	}
+	return text
+}
+
+func countEndpoints(all []*clusterparts.EndpointSlice) *pageEndpoints {
+	var most pageEndpoints
+	for _, ipv6 := range []bool{false, true} {
+		total, ready := 0, []netip.Addr{}
+		for _, slice := range all {
+			if slice.IPv6 != ipv6 {
+				continue
+			}
+			total += len(slice.Endpoints)
+			for i := range slice.Endpoints {
+				if e := &slice.Endpoints[i]; e.Ready {
+					ready = append(ready, e.Addr)
+				}
+			}
+		}
+		if total > most.Total {
+			most = pageEndpoints{Total: total, Ready: len(ready), Addrs: clipDetails(ready, netip.Addr.String)}
+		}
+	}
+	return &most
+}

@@ -1,0 +1,248 @@
+package page
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// The limits of state.json. With them its size does not depend on the cluster's.
+const (
+	maxShownNodes    = 120
+	maxShownTiles    = 2400 // of all nodes
+	maxTilesPerNode  = 96
+	maxShownPods     = 200
+	maxShownSets     = 100
+	maxShownServices = 100
+	maxShownEvents   = 100
+	maxShownPeers    = 24
+	maxShownGroups   = 24
+	maxShownDetails  = 8   // ports, taints, resources and the like of one thing
+	maxShownBytes    = 400 // of a message or a key
+
+	maxFilterBytes  = 1024
+	maxFilterWords  = 8
+	maxFilters      = 32 // per state
+	minStateRefresh = 500 * time.Millisecond
+	pausePerWork    = 9 // so that computing takes a tenth of the time at most
+)
+
+// pageState is state.json. Its types name each field that is shown, so that no new field of a row gets there unnoticed.
+type pageState struct {
+	Time     time.Time         `json:"time"`
+	Refresh  float64           `json:"refresh"` // seconds until the next state
+	Cluster  string            `json:"cluster"`
+	Node     string            `json:"node"`
+	Network  state.NetworkMode `json:"network"`
+	Leader   string            `json:"leader"`
+	Ready    bool              `json:"ready"`             // as /readyz says
+	Waiting  string            `json:"waiting,omitempty"` // why not
+	CaughtUp bool              `json:"caughtUp"`          // otherwise the rest may be out of date
+
+	Nodes    pageList[pageNode]    `json:"nodes"`
+	Sets     pageList[pageSet]     `json:"sets"`
+	Pods     pageList[pagePod]     `json:"pods"`
+	Services pageList[pageService] `json:"services"`
+	Reach    pageReach             `json:"reach"`
+	Events   pageList[state.Event] `json:"events"` // the newest first
+	Store    *pageStore            `json:"store,omitempty"`
+}
+
+// pageList is the part of a list that is shown.
+type pageList[T any] struct {
+	Total       int            `json:"total"`
+	States      map[string]int `json:"states,omitempty"` // of the total
+	Filter      string         `json:"filter,omitempty"`
+	Omitted     int            `json:"omitted"`               // they pass the filter, but are not among the items
+	Unavailable string         `json:"unavailable,omitempty"` // why the list is unknown
+	Items       []T            `json:"items"`
+}
+
+func newPageList[T any](total int, items []T) pageList[T] {
+	return pageList[T]{Total: total, Omitted: total - len(items), Items: append([]T{}, items...)}
+}
+
+func unavailableList[T any](why string) pageList[T] {
+	return pageList[T]{Unavailable: clipText(why), Items: []T{}}
+}
+
+type pageStore struct {
+	Leader   string             `json:"leader"`
+	Term     uint64             `json:"term"`
+	Revision raftstore.Revision `json:"revision"`
+	Keys     int                `json:"keys"`
+	Size     int64              `json:"size"`
+	Quota    int64              `json:"quota,omitempty"`
+	DiskFull bool               `json:"diskFull,omitempty"`
+	Leases   int                `json:"leases"`
+	Voters   int                `json:"voters"`
+	Peers    pageList[pagePeer] `json:"peers"`
+}
+
+type pagePeer struct {
+	Name string `json:"name"`
+	Addr string `json:"addr"`
+	Role string `json:"role"` // leader, voter or learner
+}
+
+var errTooManyFilters = errors.New("too many different filters at once")
+
+// stateCache lets all requests share the work for state.json.
+type stateCache struct {
+	turn    chan struct{} // a mutex that a request can stop waiting for; it is held while a state is computed
+	expires time.Time
+	state   pageState
+	pods    []listedPod
+	encoded map[string][]byte // by filter
+	reach   reachCache
+}
+
+func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string) ([]byte, error) {
+	select {
+	case c.turn <- struct{}{}:
+		defer func() { <-c.turn }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	if !time.Now().Before(c.expires) {
+		v := n.View()
+		reach := c.reach.describeReach(n, v) // it has a pace of its own
+		began := time.Now()
+		c.collectState(n, v)
+		pause := max(minStateRefresh, pausePerWork*time.Since(began))
+		c.state.Reach, c.state.Refresh = reach, pause.Seconds()
+		c.encoded, c.expires = map[string][]byte{"": nil}, time.Now().Add(pause)
+	}
+	body, known := c.encoded[filter]
+	switch {
+	case body != nil:
+		return body, nil
+	case !known && len(c.encoded) > maxFilters:
+		return nil, errTooManyFilters
+	}
+	filtered := c.state
+	if filtered.Pods.Unavailable == "" {
+		filtered.Pods = describePods(c.pods, filter)
+	}
+	body, err := json.Marshal(filtered)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: encoding the state: %w", err)
+	}
+	c.encoded[filter] = append(body, '\n')
+	return c.encoded[filter], nil
+}
+
+// collectState leaves out the filter and who may reach whom. v may be nil.
+func (c *stateCache) collectState(n *sources, v *view.View) {
+	health := n.Health()
+	s := pageState{
+		Time: time.Now().UTC(), Cluster: n.Cluster, Node: n.Node, Network: n.Network.Mode, Leader: n.Leader(),
+		Waiting: clipText(health.Unready), CaughtUp: health.Waiting == "", Events: n.describeEvents(),
+	}
+	s.Ready = s.Waiting == ""
+	var peers []pagePeer
+	if n.Store != nil {
+		s.Store, peers = describeStore(n.Store)
+	}
+	if v == nil {
+		why := n.explainMissingView()
+		s.Sets, s.Pods, s.Services = unavailableList[pageSet](why), unavailableList[pagePod](why), unavailableList[pageService](why)
+	} else {
+		c.pods = listPods(v)
+		s.Sets, s.Services = n.describeSets(), n.describeServices(v)
+	}
+	s.Nodes = n.describeNodes(v, peers, c.pods)
+	c.state = s
+}
+
+func (n *sources) explainMissingView() string {
+	if n.Store == nil {
+		return "This node has no store."
+	}
+	return "This node has not loaded the cluster's state."
+}
+
+func (n *sources) describeEvents() pageList[state.Event] {
+	events := n.Events()
+	shown := events[max(len(events)-maxShownEvents, 0):]
+	slices.Reverse(shown)
+	for i := range shown {
+		shown[i].Message = clipText(shown[i].Message)
+	}
+	return newPageList(len(events), shown)
+}
+
+// describeStore also returns all peers, shown or not.
+func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
+	s := store.Stats()
+	var peers []pagePeer
+	for _, p := range store.Peers() {
+		role := "voter"
+		if p.Name == s.Leader {
+			role = "leader"
+		} else if p.Learner {
+			role = "learner"
+		}
+		peers = append(peers, pagePeer{Name: p.Name, Addr: p.Host, Role: role})
+	}
+	slices.SortFunc(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
+	shown := keepUrgent(peers, maxShownPeers, func(p pagePeer) bool { return p.Role != "learner" })
+	return &pageStore{
+		Leader: s.Leader, Term: s.Term, Revision: s.Revision, Keys: s.Keys, Size: s.Size, Quota: s.Quota, DiskFull: s.DiskFull,
+		Leases: s.Leases, Voters: s.Voters, Peers: newPageList(len(peers), shown),
+	}, peers
+}
+
+// keepUrgent returns at most limit items in their order. One that is not urgent is kept only if all urgent ones are.
+func keepUrgent[T any](all []T, limit int, isUrgent func(T) bool) (kept []T) {
+	spare := limit
+	for _, item := range all {
+		if isUrgent(item) {
+			spare--
+		}
+	}
+	for _, item := range all {
+		if len(kept) == limit {
+			break
+		}
+		if isUrgent(item) {
+			kept = append(kept, item)
+		} else if spare > 0 {
+			kept, spare = append(kept, item), spare-1
+		}
+	}
+	return kept
+}
+
+// compareNames puts n2 before n10.
+func compareNames(a, b string) int {
+	const digits = "0123456789"
+	return cmp.Or(strings.Compare(strings.TrimRight(a, digits), strings.TrimRight(b, digits)), len(a)-len(b), strings.Compare(a, b))
+}
+
+func clipText(text string) string {
+	if len(text) <= maxShownBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxShownBytes], "") + "…"
+}
+
+// clipDetails formats the first items of a list, and counts the rest.
+func clipDetails[T any](all []T, format func(T) string) (texts []string) {
+	for _, item := range all[:min(len(all), maxShownDetails)] {
+		texts = append(texts, clipText(format(item)))
+	}
+	if rest := len(all) - len(texts); rest > 0 {
+		texts = append(texts, fmt.Sprintf("and %d more", rest))
+	}
+	return texts
+}

@@ -1,0 +1,206 @@
+package peer
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// Nodes ask each other for what the store is the wrong place for: how far their data planes are, and the logs of pods. A
+// connection carries lines of JSON. It begins with a request and its reply. A request has the members of an envelope, and one
+// more, whose name is that of its handler.
+
+type envelope struct {
+	Cluster string `json:"cluster"`
+	From    string `json:"from"`
+	To      string `json:"to"`
+}
+
+type reply struct {
+	Error string `json:"error,omitempty"`
+}
+
+const maxLineBytes = 4096
+
+// Conn is a connection between two nodes. It may be used by one reader and one writer at a time.
+type Conn struct {
+	net.Conn
+	reader *bufio.Reader
+	close  func()
+}
+
+func newConn(c net.Conn, closeRaw func()) *Conn {
+	return &Conn{c, bufio.NewReaderSize(c, maxLineBytes), closeRaw}
+}
+
+func (c *Conn) Read(b []byte) (int, error) { return c.reader.Read(b) }
+
+// Close does not wait to say goodbye in TLS, and never fails.
+func (c *Conn) Close() error {
+	c.close()
+	return nil
+}
+
+// SendLine writes a value as a line of JSON.
+func (c *Conn) SendLine(v any) error { return json.NewEncoder(c.Conn).Encode(v) }
+
+// ReceiveLine reads a line of JSON of at most 4 KiB.
+func (c *Conn) ReceiveLine(v any) error {
+	line, err := c.reader.ReadSlice('\n')
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(line, v)
+}
+
+// Handler returns the function that serves a request, or why it is refused. from is the name of the node that asks.
+type Handler func(from string, args json.RawMessage) (serve func(context.Context, *Conn) error, err error)
+
+// Endpoint is a node's end of the requests. Its methods are safe for concurrent use.
+type Endpoint struct {
+	Port          *Port
+	Cluster, Node string
+	TLS           *tls.Config // nil: none
+	DialTimeout   time.Duration
+}
+
+// Serve answers requests with the handlers of their names. When ctx ends it closes their connections, and it returns once the port
+// is closed too and all have ended.
+func (e *Endpoint) Serve(ctx context.Context, handlers map[string]Handler) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for {
+		c, err := e.Port.listeners[Requests].Accept()
+		if err != nil {
+			return
+		}
+		wg.Go(func() { e.serveConnection(ctx, c, handlers) })
+	}
+}
+
+func (e *Endpoint) serveConnection(ctx context.Context, raw net.Conn, handlers map[string]Handler) {
+	closeRaw := func() { raw.Close() }
+	defer closeRaw()
+	defer context.AfterFunc(ctx, closeRaw)()
+	c := newConn(raw, closeRaw)
+	if e.TLS != nil {
+		c = newConn(tls.Server(raw, certs.Mutual(e.TLS)), closeRaw)
+	}
+	var request json.RawMessage
+	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
+	if c.ReceiveLine(&request) != nil {
+		return
+	}
+	serve, err := e.acceptRequest(c, request, handlers)
+	if err != nil {
+		_ = c.SendLine(reply{err.Error()})
+	} else if c.SendLine(reply{}) == nil {
+		_ = c.SetDeadline(time.Time{})
+		_ = retry.CatchPanic(func() error { return serve(ctx, c) }) // the client sees the connection end
+	}
+}
+
+func (e *Endpoint) acceptRequest(c *Conn, request []byte, handlers map[string]Handler) (func(context.Context, *Conn) error, error) {
+	var head envelope
+	var members map[string]json.RawMessage
+	if err := cmp.Or(json.Unmarshal(request, &head), json.Unmarshal(request, &members)); err != nil {
+		return nil, err
+	}
+	if head.Cluster != e.Cluster || head.To != e.Node {
+		return nil, errors.New("this is another node, or another cluster")
+	}
+	if err := e.checkCertificateName(c, head.From); err != nil {
+		return nil, err
+	}
+	for name, args := range members {
+		if handle := handlers[name]; handle != nil {
+			return handle(head.From, args)
+		}
+	}
+	return nil, errors.New("this version does not know the request")
+}
+
+// checkCertificateName verifies that the other end is the node it is taken for, unless all nodes share one certificate.
+func (e *Endpoint) checkCertificateName(c *Conn, name string) error {
+	if secure, ok := c.Conn.(*tls.Conn); ok && e.TLS.ServerName == "" {
+		if chain := secure.ConnectionState().PeerCertificates; len(chain) == 0 || !slices.Contains(certs.Names(chain[0]), name) {
+			return fmt.Errorf("the certificate is not that of %q", name)
+		}
+	}
+	return nil
+}
+
+// Dial sends a request to the handler with that name on a node, which may be this one. The connection is closed when ctx ends.
+func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, name string, args any) (*Conn, error) {
+	raw, err := e.connect(ctx, to, addr)
+	if err != nil {
+		return nil, fmt.Errorf("cluster: connecting to %s: %w", to, err)
+	}
+	stop := context.AfterFunc(ctx, func() { raw.Close() })
+	c := newConn(raw, func() { stop(); raw.Close() })
+	if err := e.greet(c, to, map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args}); err != nil {
+		c.Close()
+		return nil, fmt.Errorf("cluster: asking %s: %w", to, err)
+	}
+	return c, nil
+}
+
+func (e *Endpoint) connect(ctx context.Context, to string, addr netip.AddrPort) (net.Conn, error) {
+	if to == e.Node { // behind NAT a node may not reach its advertised address
+		client, server := net.Pipe()
+		select {
+		case e.Port.listeners[Requests].conns <- server:
+			return client, nil
+		case <-e.Port.ctx.Done():
+			return nil, clusterparts.ErrClosed
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, e.DialTimeout)
+	defer cancel()
+	return e.Port.Network(Requests).DialContext(ctx, "tcp", addr.String())
+}
+
+// greet secures a new connection, sends the request and reads the reply.
+func (e *Endpoint) greet(c *Conn, to string, request any) error {
+	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
+	if e.TLS != nil {
+		cfg, err := certs.Dialling(e.TLS, c.Conn, to)
+		if err != nil {
+			return err
+		}
+		secure := tls.Client(c.Conn, cfg)
+		if err := secure.Handshake(); err != nil {
+			return err
+		}
+		c.Conn = secure
+		c.reader.Reset(secure)
+	}
+	var answer reply
+	err := e.checkCertificateName(c, to)
+	if err == nil {
+		err = c.SendLine(request)
+	}
+	if err == nil {
+		err = c.ReceiveLine(&answer)
+	}
+	if err == nil && answer.Error != "" {
+		err = errors.New(answer.Error)
+	}
+	_ = c.SetDeadline(time.Time{})
+	return err
+}

@@ -1,0 +1,101 @@
+// Package poddir has the directories of a node's pods, and in each the record that says what was started there.
+package poddir
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// record is needed because the pod's row may be gone or have moved when the node process comes back, and the pod would then run
+// for ever. The file is not synced: what loses it, a crash of the machine, ends the pod too.
+type record struct {
+	Version int          `json:"version"`
+	Pod     workload.Pod `json:"pod"` // with its placement and addresses; finished once its last run has ended
+}
+
+const (
+	recordFile    = "pod.json"
+	recordVersion = 1
+)
+
+// Root is the directory that has one for each pod.
+type Root string
+
+// Name turns namespace/name into one path element. Neither part can have an underscore.
+func Name(key string) string { return strings.Replace(key, "/", "_", 1) }
+
+// Of returns the directory of the pod with that key.
+func (r Root) Of(key string) string { return filepath.Join(string(r), Name(key)) }
+
+// Work returns the part of it that is the pod's to write in.
+func (r Root) Work(key string) string { return filepath.Join(r.Of(key), "work") }
+
+// Record makes a pod's directories if they are missing, and writes its record.
+func (r Root) Record(p *workload.Pod) error {
+	data, err := json.Marshal(record{recordVersion, *p})
+	if err == nil {
+		err = os.MkdirAll(r.Work(p.Key()), 0o755)
+	}
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(filepath.Join(r.Of(p.Key()), recordFile), data)
+}
+
+// Remove removes a pod's directory with all that is in it.
+func (r Root) Remove(key string) error { return os.RemoveAll(r.Of(key)) }
+
+// Holds reports whether a pod's directory is that of a placement, and not of an earlier or a later one.
+func (r Root) Holds(key string, placement uint64) bool {
+	var found record
+	data, err := os.ReadFile(filepath.Join(r.Of(key), recordFile))
+	return err == nil && json.Unmarshal(data, &found) == nil && found.Pod.Status.Placement == placement
+}
+
+// Count returns the number of records.
+func (r Root) Count() int {
+	records, _ := filepath.Glob(filepath.Join(string(r), "*", recordFile))
+	return len(records)
+}
+
+// Load returns the recorded pods by key. A directory whose record is missing or damaged is left from a start that was
+// interrupted or from a crash of the machine, and is removed. A record of a later version is raftstore.ErrVersion.
+func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
+	entries, err := os.ReadDir(string(r))
+	if errors.Is(err, fs.ErrNotExist) {
+		err = os.MkdirAll(string(r), 0o755)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: %w", err)
+	}
+	pods := map[string]*workload.Pod{}
+	for _, entry := range entries {
+		dir := filepath.Join(string(r), entry.Name())
+		data, err := os.ReadFile(filepath.Join(dir, recordFile))
+		if err != nil && entry.IsDir() && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("cluster: %w", err)
+		}
+		var found record
+		err = json.Unmarshal(data, &found)
+		switch {
+		case found.Version > recordVersion:
+			return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", dir, found.Version, recordVersion, raftstore.ErrVersion)
+		case err == nil && Name(found.Pod.Key()) == entry.Name():
+			pods[found.Pod.Key()] = &found.Pod
+		case entry.IsDir():
+			log.Info("removing the directory of a pod without a record", "dir", dir)
+			_ = os.RemoveAll(dir) // what stays is in nobody's way
+		}
+	}
+	return pods, nil
+}

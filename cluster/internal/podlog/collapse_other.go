@@ -1,0 +1,13 @@
+//go:build !linux
+
+package podlog
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+)
+
+func blockSize(fs.FileInfo) int64 { return 1 }
+
+func collapseHead(*os.File, int64) error { return errors.ErrUnsupported }

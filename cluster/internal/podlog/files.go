@@ -1,0 +1,330 @@
+// Package podlog keeps the logs of a node's pods, and streams them to other nodes.
+//
+// A pod's log is one stream of bytes. Its end is in the file "log", and what came before is in segments named "log.OFFSET", after
+// their place in the stream. A process writes to "log" itself, so that it does not depend on the node's program. It cannot be made
+// to reopen the file, so rotation copies the file's beginning to a segment and then cuts it out.
+package podlog
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+const logFile = "log"
+
+// Logs has the logs that are in use, so that a log's writers and readers share one podLog. It is safe for concurrent use.
+type Logs struct {
+	Root     poddir.Root
+	FileSize int64 // in bytes, at which a file is rotated
+	Files    int   // that a pod keeps, with the one that it writes
+
+	mu   sync.Mutex
+	open map[logRef]*podLog
+}
+
+type logRef struct {
+	key       string
+	placement uint64
+}
+
+// podLog is the log of one placement of a pod.
+type podLog struct {
+	logs           *Logs
+	ref            logRef
+	dir            string
+	users, writers int // guarded by the registry's mutex
+
+	mu       sync.Mutex // held across I/O, since a rotation moves the bytes between the files
+	file     *os.File   // nil until it is needed; readers keep it when the pod's directory is removed
+	segments []segment  // the oldest first
+	base     int64      // the offset in the stream at which file begins
+}
+
+type segment struct{ start, end int64 }
+
+// Handle is one use of a log. That of a writer is a Running.Log.
+type Handle struct {
+	*podLog
+	writer bool
+	closed bool // guarded by podLog.mu
+}
+
+// Path returns the file that has the end of a pod's log.
+func (r *Logs) Path(key string) string { return filepath.Join(r.Root.Of(key), logFile) }
+
+// Writer opens the log of a placement. It does no I/O, since most pods that are goroutines never write.
+func (r *Logs) Writer(p *workload.Pod) *Handle {
+	return r.openLog(logRef{p.Key(), p.Status.Placement}, true)
+}
+
+func (r *Logs) openLog(ref logRef, writer bool) *Handle {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	l := r.open[ref]
+	if l == nil {
+		if l = (&podLog{logs: r, ref: ref, dir: r.Root.Of(ref.key)}); r.open == nil {
+			r.open = map[logRef]*podLog{}
+		}
+		r.open[ref] = l
+	}
+	if l.users++; writer {
+		l.writers++
+	}
+	return &Handle{podLog: l, writer: writer}
+}
+
+// Close may be called any number of times.
+func (h *Handle) Close() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.closed {
+		return nil
+	}
+	h.closed = true
+	r := h.logs
+	r.mu.Lock()
+	if h.users--; h.writer {
+		h.writers--
+	}
+	last := h.users == 0
+	if last {
+		delete(r.open, h.ref)
+	}
+	r.mu.Unlock()
+	if last && h.file != nil {
+		return h.file.Close()
+	}
+	return nil
+}
+
+func (l *podLog) hasWriters() bool {
+	l.logs.mu.Lock()
+	defer l.logs.mu.Unlock()
+	return l.writers > 0
+}
+
+func (h *Handle) Write(b []byte) (int, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.closed {
+		return 0, fs.ErrClosed
+	}
+	if err := h.loadFiles(os.O_CREATE); err != nil {
+		return 0, err
+	}
+	written, err := h.file.Write(b)
+	return written, cmp.Or(err, h.rotateLocked())
+}
+
+// OpenFile returns a descriptor for a process's output.
+func (l *podLog) OpenFile() (*os.File, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.loadFiles(os.O_CREATE); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(l.file.Name(), os.O_WRONLY|os.O_APPEND, 0)
+}
+
+func (l *podLog) segmentPath(s segment) string {
+	return filepath.Join(l.dir, logFile+"."+strconv.FormatInt(s.start, 10))
+}
+
+func (l *podLog) loadFiles(flag int) error {
+	if l.file != nil {
+		return nil
+	}
+	entries, err := os.ReadDir(l.dir)
+	if err != nil {
+		return err
+	}
+	l.segments = nil
+	for _, entry := range entries {
+		suffix, isSegment := strings.CutPrefix(entry.Name(), logFile+".")
+		if start, err := strconv.ParseUint(suffix, 10, 62); isSegment && err == nil {
+			if info, err := entry.Info(); err == nil {
+				l.segments = append(l.segments, segment{int64(start), int64(start) + info.Size()})
+				l.base = max(l.base, int64(start)+info.Size())
+			}
+		}
+	}
+	slices.SortFunc(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
+	l.file, err = os.OpenFile(filepath.Join(l.dir, logFile), os.O_RDWR|os.O_APPEND|flag, 0o600)
+	return err
+}
+
+// HasFile reports whether anything has ever opened the log to write.
+func (l *podLog) HasFile() bool {
+	_, err := os.Stat(l.logs.Path(l.ref.key))
+	return err == nil
+}
+
+// Rotate is for a log that a process writes.
+func (l *podLog) Rotate() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.loadFiles(os.O_CREATE); err != nil {
+		return err
+	}
+	return l.rotateLocked()
+}
+
+// rotateLocked moves whole segments out of a file that has outgrown its size. If the node's program dies between the copy and the
+// cut, the log has those bytes twice.
+func (l *podLog) rotateLocked() error {
+	limit, keep := l.logs.FileSize, l.logs.Files-1
+	info, err := l.file.Stat()
+	if err != nil || info.Size() <= limit {
+		return err
+	}
+	size := limit
+	if block := blockSize(info); block <= limit { // the kernel cuts only whole blocks, and never the last byte
+		size -= limit % block
+	}
+	count := (info.Size() - 1) / size // many, if the node's program was away
+	var added []segment
+	for i := max(count-int64(keep), 0); i < count && err == nil; i++ {
+		added = append(added, segment{l.base + i*size, l.base + (i+1)*size})
+		err = l.copySegment(added[len(added)-1])
+	}
+	if err == nil && collapseHead(l.file, count*size) != nil {
+		err = l.moveRestToSegment(&added[len(added)-1])
+	}
+	if err != nil {
+		l.removeSegments(added)
+		return err
+	}
+	l.segments, l.base = append(l.segments, added...), added[len(added)-1].end
+	surplus := max(len(l.segments)-keep, 0)
+	l.removeSegments(l.segments[:surplus])
+	l.segments = slices.Delete(l.segments, 0, surplus)
+	return nil
+}
+
+func (l *podLog) removeSegments(segments []segment) {
+	for _, s := range segments {
+		_ = os.Remove(l.segmentPath(s)) // what stays goes with the pod's directory
+	}
+}
+
+func (l *podLog) copySegment(s segment) error {
+	temporary := filepath.Join(l.dir, logFile+".new")
+	f, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = io.CopyN(f, io.NewSectionReader(l.file, s.start-l.base, s.end-s.start), s.end-s.start)
+	if err = errors.Join(err, f.Close()); err != nil {
+		return errors.Join(err, os.Remove(temporary))
+	}
+	return os.Rename(temporary, l.segmentPath(s))
+}
+
+// moveRestToSegment empties the file where its beginning cannot be cut out. What a process writes between the last read and the
+// truncation is lost.
+func (l *podLog) moveRestToSegment(s *segment) error {
+	f, err := os.OpenFile(l.segmentPath(*s), os.O_WRONLY|os.O_APPEND, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	// The bound is for a process that writes faster than this copies.
+	copied, err := io.Copy(f, io.NewSectionReader(l.file, s.end-l.base, 4*l.logs.FileSize))
+	if s.end += copied; err != nil {
+		return err
+	}
+	return os.Truncate(l.file.Name(), 0) // by name, since Windows does not truncate through a handle that appends
+}
+
+// bounds returns the part of the stream that is kept.
+func (l *podLog) bounds() (start, end int64, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.file == nil && !l.logs.Root.Holds(l.ref.key, l.ref.placement) {
+		return 0, 0, nil
+	}
+	if err := l.loadFiles(0); errors.Is(err, fs.ErrNotExist) {
+		return 0, 0, nil
+	} else if err != nil {
+		return 0, 0, err
+	}
+	info, err := l.file.Stat()
+	if err != nil {
+		return 0, 0, err
+	}
+	if start = l.base; len(l.segments) > 0 {
+		start = l.segments[0].start
+	}
+	return start, l.base + info.Size(), nil
+}
+
+// readFrom reads the first bytes that are kept at or after an offset, and returns them with their own offset. There are none at the
+// end of the stream.
+func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.file == nil {
+		return nil, offset, nil
+	}
+	for _, s := range l.segments {
+		if at = max(offset, s.start); at >= s.end {
+			continue
+		}
+		f, err := os.Open(l.segmentPath(s))
+		if errors.Is(err, fs.ErrNotExist) { // the pod has left the node
+			continue
+		} else if err != nil {
+			return nil, at, err
+		}
+		data, err = readSome(f, buffer, at-s.start)
+		if f.Close(); len(data) > 0 || err != nil {
+			return data, at, err
+		}
+	}
+	at = max(offset, l.base)
+	data, err = readSome(l.file, buffer, at-l.base)
+	return data, at, err
+}
+
+func readSome(f *os.File, buffer []byte, at int64) ([]byte, error) {
+	n, err := f.ReadAt(buffer, at)
+	if errors.Is(err, io.EOF) {
+		err = nil
+	}
+	return buffer[:n], err
+}
+
+// findTail returns the offset of the last lines before end, or 0 if there are not that many. An unfinished line counts.
+func (l *podLog) findTail(lines int, start, end int64, buffer []byte) (int64, error) {
+	for end--; end > start; { // a newline in the last byte begins no line
+		from := max(end-int64(len(buffer)), start)
+		chunk := buffer[:0]
+		for from+int64(len(chunk)) < end {
+			next := from + int64(len(chunk))
+			data, at, err := l.readFrom(next, buffer[len(chunk):end-from])
+			if err != nil || at != next || len(data) == 0 { // it has been rotated away meanwhile
+				return 0, err
+			}
+			chunk = chunk[:len(chunk)+len(data)]
+		}
+		for i := bytes.LastIndexByte(chunk, '\n'); i >= 0; i = bytes.LastIndexByte(chunk[:i], '\n') {
+			if lines--; lines == 0 {
+				return from + int64(i) + 1, nil
+			}
+		}
+		end = from
+	}
+	return 0, nil
+}

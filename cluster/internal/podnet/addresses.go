@@ -1,0 +1,193 @@
+package podnet
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// Addresses hands out the node's addresses to its pods or, if they share the node's address, its ports. A slot is the last bits
+// of an address, the same in both families, or a port. Slots are used in turn, and a used one is given again only when all nodes
+// know that it was freed: until then one of them would take the new pod for the old one.
+type Addresses struct {
+	cfg         *Config
+	prefixes    []netip.Prefix
+	first, last int
+
+	mu      sync.Mutex
+	next    int
+	owners  map[int]string
+	freedAt map[int]uint64
+}
+
+// errNoAddress means that every slot has a pod.
+var errNoAddress = errors.New("cluster: the node has no free address or port")
+
+// AddressesPerNode returns how many pods can have an address of their own on one node, or 0 if they share the node's. It leaves
+// out the first address of a prefix, the second, which is the node's, and the last.
+func AddressesPerNode(p state.PodNetwork) int { return max(1<<p.NodeBits-3, 0) }
+
+func newAddresses(cfg *Config, prefixes []netip.Prefix) *Addresses {
+	network := cfg.PodNetwork
+	a := &Addresses{
+		cfg: cfg, prefixes: prefixes, first: 2, last: AddressesPerNode(network) + 1,
+		owners: map[int]string{}, freedAt: map[int]uint64{},
+	}
+	if network.Mode == state.SharedAddress {
+		a.first, a.last = int(network.Ports[0]), int(network.Ports[1])
+	}
+	a.next = a.first + rand.IntN(a.last-a.first+1) // so that a restart does not begin with the slots that were just freed
+	return a
+}
+
+func lastBits(addr netip.Addr) int {
+	b := addr.As16()
+	return int(binary.BigEndian.Uint16(b[14:]))
+}
+
+func addrOfSlot(prefix netip.Prefix, slot int) netip.Addr {
+	b := prefix.Addr().As16()
+	binary.BigEndian.PutUint16(b[14:], uint16(lastBits(prefix.Addr())+slot))
+	return netip.AddrFrom16(b).Unmap()
+}
+
+func (a *Addresses) slotsOf(s workload.PodStatus) (slots []int) {
+	for _, port := range s.Ports {
+		slots = append(slots, int(port))
+	}
+	for _, prefix := range a.prefixes {
+		if i := slices.IndexFunc(s.Addrs, prefix.Contains); i >= 0 {
+			slots = append(slots, lastBits(s.Addrs[i])-lastBits(prefix.Addr()))
+		}
+	}
+	return slots
+}
+
+// Reserve marks what a pod had before the node process was restarted.
+func (a *Addresses) Reserve(key string, s workload.PodStatus) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, slot := range a.slotsOf(s) {
+		a.owners[slot] = key
+	}
+}
+
+// Owns is false for a finished pod whose address has gone to another.
+func (a *Addresses) Owns(key string, s workload.PodStatus) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return !slices.ContainsFunc(a.slotsOf(s), func(slot int) bool { return a.owners[slot] != key })
+}
+
+// Free frees those of a pod, which the store has known to be gone since rev.
+func (a *Addresses) Free(key string, s workload.PodStatus, rev uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, slot := range a.slotsOf(s) {
+		if a.owners[slot] == key {
+			delete(a.owners, slot)
+			a.freedAt[slot] = rev
+		}
+	}
+}
+
+// Assign returns the Addrs and Ports for a new pod.
+func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.PodStatus, err error) {
+	if a.cfg.Mode != state.SharedAddress {
+		slot, err := a.takeSlot(ctx, p.Key())
+		for _, prefix := range a.prefixes {
+			s.Addrs = append(s.Addrs, addrOfSlot(prefix, slot))
+		}
+		return s, err
+	}
+	s.Addrs = a.cfg.MachineAddrs()
+	for _, port := range p.Ports {
+		number := port.Port
+		if !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port.Port }) {
+			if number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol); err != nil {
+				a.Free(p.Key(), s, 0)
+				return s, err
+			}
+		}
+		s.Ports = append(s.Ports, number)
+	}
+	return s, nil
+}
+
+// takePort skips the ports that other programs have.
+func (a *Addresses) takePort(ctx context.Context, key string, addr netip.Addr, protocol clusterparts.Protocol) (uint16, error) {
+	var busy error
+	for range a.last - a.first + 1 {
+		slot, err := a.takeSlot(ctx, key)
+		if err != nil {
+			return 0, err
+		}
+		if busy = tryListening(ctx, a.cfg.Network, netip.AddrPortFrom(addr, uint16(slot)), protocol); busy == nil {
+			return uint16(slot), nil
+		}
+		a.Free(key, workload.PodStatus{Ports: []uint16{uint16(slot)}}, 0)
+	}
+	return 0, fmt.Errorf("%w: %w", errNoAddress, busy)
+}
+
+func tryListening(ctx context.Context, network clusterparts.Network, at netip.AddrPort, protocol clusterparts.Protocol) error {
+	if protocol == clusterparts.UDP {
+		c, err := network.ListenPacket(ctx, "udp", at.String())
+		if err != nil {
+			return err
+		}
+		return c.Close()
+	}
+	l, err := network.Listen(ctx, "tcp", at.String())
+	if err != nil {
+		return err
+	}
+	return l.Close()
+}
+
+// takeSlot waits if all free slots may still be taken for their former pods.
+func (a *Addresses) takeSlot(ctx context.Context, key string) (int, error) {
+	for {
+		slot, usableAt := a.takeUsableSlot(key, a.cfg.Barrier.Everywhere())
+		if slot > 0 {
+			return slot, nil
+		}
+		if usableAt == 0 {
+			return 0, errNoAddress
+		}
+		if err := a.cfg.Barrier.WaitEverywhere(ctx, usableAt); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// takeUsableSlot returns a slot, or else 0 and the revision from which there is one, if any.
+func (a *Addresses) takeUsableSlot(key string, known uint64) (slot int, usableAt uint64) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for range a.last - a.first + 1 {
+		if slot, a.next = a.next, a.next+1; a.next > a.last {
+			a.next = a.first
+		}
+		switch freed := a.freedAt[slot]; {
+		case a.owners[slot] != "":
+		case freed <= known:
+			a.owners[slot] = key
+			delete(a.freedAt, slot)
+			return slot, 0
+		case usableAt == 0 || freed < usableAt:
+			usableAt = freed
+		}
+	}
+	return 0, usableAt
+}

@@ -1,0 +1,218 @@
+package podnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/conntrack"
+	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// A pod has one end of a veth as its eth0. The machine's end is named after the pod's first address, and once it is ready it has
+// all of them as its alias. Nothing but the pod itself and the node process keeps the namespace alive, so the kernel removes
+// namespace, link and routes when both have ended, however they did.
+const (
+	podLinkPrefix = "cpod"
+	podInterface  = "eth0"
+)
+
+type attachedPod struct {
+	ns    *netns.NS // its worker closes it
+	addrs []netip.Addr
+}
+
+func podLinkName(addrs []netip.Addr) string {
+	b := addrs[0].As16()
+	return fmt.Sprintf("%s%x", podLinkPrefix, b[12:])
+}
+
+func isPodLink(name string) bool {
+	return len(name) == len(podLinkPrefix)+8 && strings.HasPrefix(name, podLinkPrefix)
+}
+
+func podLinkAlias(addrs []netip.Addr) string { return strings.Trim(fmt.Sprint(addrs), "[]") }
+
+// addrsOfPodLink returns nothing for any other link.
+func addrsOfPodLink(link *netlink.LinkAttrs) (addrs []netip.Addr) {
+	for word := range strings.FieldsSeq(link.Alias) {
+		if addr, err := netip.ParseAddr(word); err == nil && isPodLink(link.Name) {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
+}
+
+// attachPod returns the pod's namespace, connected. With mayRun, a pod from before a restart may still live in one.
+func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS, err error) {
+	if len(addrs) == 0 {
+		return nil, errNoAddress
+	}
+	name := podLinkName(addrs)
+	if mayRun {
+		if ns, err = p.adoptNamespace(addrs); ns != nil || err != nil {
+			return ns, err
+		}
+	}
+	if err := removeLink(p.machine, name); err != nil { // that of a former pod, whose namespace lingers
+		return nil, err
+	}
+	if ns, err = netns.New(); err != nil {
+		return nil, err
+	}
+	p.kernelMu.Lock()
+	defer p.kernelMu.Unlock()
+	if err := p.connectPod(attachedPod{ns, addrs}); err != nil {
+		return nil, errors.Join(err, ns.Close())
+	}
+	p.attached[name] = attachedPod{ns, addrs}
+	return ns, nil
+}
+
+// adoptNamespace returns the namespace at the other end of the pod's link, or nil if no process is in it or has it open.
+func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
+	var link netlink.Link
+	err := p.machine.WithNetlink(func(h *netlink.Handle) (err error) {
+		link, err = h.LinkByName(podLinkName(addrs))
+		return err
+	})
+	if isLinkMissing(err) || err == nil && (link.Attrs().Alias != podLinkAlias(addrs) || link.Attrs().NetNsID < 0) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	p.kernelMu.Lock()
+	defer p.kernelMu.Unlock()
+	id := link.Attrs().NetNsID
+	for search := range 3 { // what an earlier search has found, then a quick search, then a thorough one
+		if search > 0 {
+			p.survivors = p.machine.FindPeers(search > 1)
+		}
+		path, found := p.survivors[id]
+		if !found || p.machine.PeerID(path) != id {
+			continue
+		}
+		ns, err := netns.Open(path)
+		switch {
+		case err == nil && p.machine.PeerID(ns.Path()) == id:
+			p.attached[link.Attrs().Name] = attachedPod{ns, addrs}
+			return ns, nil
+		case err == nil:
+			ns.Close()
+		case p.machine.PeerID(path) == id: // it is there, so a new one would cut the pod off
+			return nil, err
+		}
+	}
+	return nil, nil
+}
+
+// connectPod returns when the pod's first packet will pass. The caller holds kernelMu.
+func (p *podNamespaces) connectPod(pod attachedPod) error {
+	name, b := podLinkName(pod.addrs), pod.addrs[0].As16()
+	veth := netlink.NewVeth(linkNamed(name))
+	veth.MTU, veth.HardwareAddr = p.mtu, append(net.HardwareAddr{0x02, 0x63}, b[12:]...)
+	veth.PeerName, veth.PeerHardwareAddr = podInterface, veth.HardwareAddr
+	// The caller's descriptor may be closed meanwhile, and its number given to another file; a thread in the namespace cannot err.
+	err := pod.ns.Do(func() error {
+		veth.PeerNamespace = netlink.NsPid(unix.Gettid())
+		return p.machine.WithNetlink(func(h *netlink.Handle) error { return h.LinkAdd(veth) })
+	})
+	if err != nil {
+		return fmt.Errorf("making the link %s: %w", name, err)
+	}
+	err = p.machine.WithNetlink(func(h *netlink.Handle) error { return raiseLink(h, name) })
+	if err == nil {
+		err = pod.ns.WithNetlink(func(h *netlink.Handle) error { return configurePodInterface(h, pod.addrs) })
+	}
+	if err == nil {
+		err = p.machine.WithNetlink(func(h *netlink.Handle) error {
+			err := awaitCarrier(h, name)
+			for _, addr := range pod.addrs {
+				err = errors.Join(err, replaceRoute(h, hostPrefix(addr), routeTarget{link: veth.Index}))
+			}
+			return errors.Join(err, h.LinkSetAlias(veth, podLinkAlias(pod.addrs)))
+		})
+	}
+	if err != nil {
+		return fmt.Errorf("setting up the link %s: %w", name, errors.Join(err, removeLink(p.machine, name)))
+	}
+	return nil
+}
+
+func configurePodInterface(h *netlink.Handle, addrs []netip.Addr) error {
+	link, err := h.LinkByName(podInterface)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(raiseLink(h, podInterface), awaitCarrier(h, podInterface)); err != nil {
+		return err
+	}
+	for _, addr := range addrs {
+		// Nobody is asked for the gateway's hardware address. Without one, each peer would take an entry in the neighbour table.
+		route := &netlink.Route{LinkIndex: link.Attrs().Index, Gw: net.ParseIP("fe80::1")}
+		if addr.Is4() {
+			route.Gw, route.Flags = ResolverAddr(addr).AsSlice(), unix.RTNH_F_ONLINK
+		}
+		if err := errors.Join(h.AddrAdd(link, hostAddr(addr)), h.RouteAdd(route)); err != nil {
+			return err
+		}
+		err := awaitKernel(addr.String(), func() (bool, error) { // IPv6 adds the local route in the background
+			routes, err := h.RouteGet(addr.AsSlice())
+			return len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL, err
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitCarrier waits until a link sends. The kernel notices in the background that the other end has come up.
+func awaitCarrier(h *netlink.Handle, name string) error {
+	return awaitKernel(name, func() (bool, error) {
+		link, err := h.LinkByName(name)
+		return err == nil && link.Attrs().OperState == netlink.OperUp, err
+	})
+}
+
+func awaitKernel(what string, ready func() (bool, error)) error {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	for wait := 50 * time.Microsecond; ; wait = min(2*wait, 20*time.Millisecond) {
+		if ok, err := ready(); ok || err != nil {
+			return err
+		}
+		if !retry.Sleep(ctx, wait) {
+			return fmt.Errorf("%s does not come up: %w", what, ctx.Err())
+		}
+	}
+}
+
+// detachPod removes the link of a pod that has stopped, and its flows: the rules let established ones pass, also to the next pod
+// with that address.
+func (p *podNamespaces) detachPod(addrs []netip.Addr) error {
+	name := podLinkName(addrs)
+	p.kernelMu.Lock()
+	delete(p.attached, name)
+	p.kernelMu.Unlock()
+	errs, ctx := []error{removeLink(p.machine, name)}, context.Background()
+	for _, addr := range addrs {
+		flows, err := p.rules.Conntrack.Flows(ctx, conntrack.Filter{IPv6: addr.Is6()})
+		errs = append(errs, err)
+		for _, f := range flows {
+			if slices.Contains([]netip.Addr{f.Orig.Src.Addr(), f.Reply.Src.Addr()}, addr) {
+				errs = append(errs, p.rules.Conntrack.Delete(ctx, f))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}

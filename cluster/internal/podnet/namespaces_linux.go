@@ -1,0 +1,232 @@
+package podnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"math"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// nodeLink holds the node's own addresses in the pod network, and the routes to the virtual IPs. It is a veth with both ends on the
+// machine: lo would turn IPv6 routes into rejections, and a dummy needs another module.
+const nodeLink = "cpnode"
+
+// podNamespaces is the pod network of a machine in Namespaces mode. All that it has made can be read back from the kernel, so it
+// needs no files, and the next program takes over where this one stopped.
+type podNamespaces struct {
+	network  *state.PodNetwork
+	nodeName string
+	nodeAddr netip.Addr
+	log      *slog.Logger
+	machine  *netns.NS
+	rules    *nft.Owner    // its lock on the table also keeps a second node off the machine
+	plan     *nft.Plan     // in force; guarded by the lock of rules
+	drifted  chan struct{} // the kernel may differ from what is wanted
+
+	kernelMu   sync.Mutex // held across changes of links and routes, so that a repair never meets half a pod
+	closed     bool
+	unused     bool // the machine had no pod network before Open, and this one has not been synced
+	mtu        int
+	attached   map[string]attachedPod // by the name of the link
+	survivors  map[int]string         // paths of the namespaces from before a restart, by netns.PeerID
+	complaints map[unroutedNode]bool  // those that have been logged
+
+	mu      sync.Mutex
+	nodes   map[string]nodeRoutes
+	changed bool // nodes has, since the last syncRoutes
+	synced  bool // nodes is complete
+}
+
+func openPodNamespaces(network *state.PodNetwork, name string, addr netip.Addr, log *slog.Logger) (*podNamespaces, error) {
+	if err := netns.Permitted(); errors.Is(err, unix.EINVAL) {
+		return nil, fmt.Errorf("%w: %w", errors.ErrUnsupported, err)
+	} else if err != nil {
+		return nil, err
+	}
+	p := &podNamespaces{
+		network: network, nodeName: name, nodeAddr: addr, log: log, drifted: make(chan struct{}, 1),
+		attached: map[string]attachedPod{}, nodes: map[string]nodeRoutes{},
+	}
+	var err error
+	if p.machine, err = openMachine(network.NetNS); err != nil {
+		return nil, err
+	}
+	p.rules, err = nft.OpenOwner(nft.OwnerConfig{
+		Component: "cluster", NetNS: p.machine.Path(), Table: podRulesTable, Trial: planPodRules(network, nil), Conntrack: true, Logger: log,
+	})
+	if err != nil {
+		return nil, errors.Join(err, p.machine.Close())
+	}
+	noRules, _ := p.rules.Conn.TableMissing(context.Background())
+	err = p.machine.WithNetlink(func(h *netlink.Handle) error {
+		_, created, err := p.ensureNodeLink(h)
+		p.unused = created && noRules
+		return err
+	})
+	if err == nil {
+		err = p.enableForwarding()
+	}
+	if err != nil {
+		if p.unused {
+			err = errors.Join(err, removeLink(p.machine, nodeLink))
+		}
+		_, closeErr := p.closeSockets()
+		return nil, errors.Join(err, closeErr)
+	}
+	p.rules.StartRepairLoop(p.repairPodRules)
+	return p, nil
+}
+
+func openMachine(path string) (*netns.NS, error) {
+	if path == "" {
+		return netns.Self()
+	}
+	ns, err := netns.Open(path)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EINVAL) {
+		reason := "must be a network namespace: " + err.Error()
+		return nil, &clusterparts.FieldError{Object: "cluster.Config", Path: "PodNetwork.NetNS", Reason: reason}
+	}
+	return ns, err
+}
+
+func (p *podNamespaces) closeSockets() (unused bool, err error) {
+	p.kernelMu.Lock()
+	defer p.kernelMu.Unlock()
+	p.closed = true
+	return p.unused, errors.Join(p.rules.Close(), p.machine.Close())
+}
+
+// ensureNodeLink makes nodeLink if it is missing, and gives it the addresses of the DNS server.
+func (p *podNamespaces) ensureNodeLink(h *netlink.Handle) (link netlink.Link, created bool, err error) {
+	if link, err = h.LinkByName(nodeLink); isLinkMissing(err) {
+		link = netlink.NewVeth(linkNamed(nodeLink))
+		link.(*netlink.Veth).PeerName = nodeLink + "-peer"
+		err = h.LinkAdd(link)
+		created = err == nil
+	}
+	if err == nil && link.Attrs().OperState != netlink.OperUp {
+		err = errors.Join(raiseLink(h, nodeLink+"-peer"), raiseLink(h, nodeLink))
+	}
+	for _, pods := range p.network.Pods {
+		if err == nil {
+			// Its scope keeps an IPv4 address from becoming the source of the machine's packets, and being deprecated an IPv6 one.
+			addr := hostAddr(ResolverAddr(pods.Addr()))
+			if addr.Scope = unix.RT_SCOPE_HOST; pods.Addr().Is6() {
+				addr.ValidLft = math.MaxInt
+			}
+			err = ignoreErrno(h.AddrAdd(link, addr), unix.EEXIST)
+		}
+	}
+	if err != nil {
+		return nil, created, fmt.Errorf("setting up the link %s: %w", nodeLink, err)
+	}
+	return link, created, nil
+}
+
+// enableForwarding writes only what differs, so that a machine that is set up already may have a read-only /proc/sys.
+func (p *podNamespaces) enableForwarding() error {
+	const ipv4, ipv6 = "/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding"
+	replace := func(path, from, to string) error {
+		now, err := os.ReadFile(path)
+		if err != nil || strings.TrimSpace(string(now)) != from {
+			return err
+		}
+		return os.WriteFile(path, []byte(to), 0)
+	}
+	return p.machine.Do(func() (err error) {
+		for _, pods := range p.network.Pods {
+			if pods.Addr().Is4() {
+				err = errors.Join(err, replace(ipv4, "0", "1"))
+			} else if now, _ := os.ReadFile(ipv6); string(now) != "1\n" {
+				// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default route.
+				paths, _ := filepath.Glob("/proc/sys/net/ipv6/conf/*/accept_ra")
+				for _, path := range paths {
+					if name := filepath.Base(filepath.Dir(path)); name != "all" && name != "default" && !isOwnLink(name) {
+						_ = replace(path, "1", "2") // the link may have gone
+					}
+				}
+				err = errors.Join(err, replace(ipv6, "0", "1"))
+			}
+		}
+		return err
+	})
+}
+
+func isOwnLink(name string) bool { return strings.HasPrefix(name, nodeLink) || isPodLink(name) }
+
+// siblingAddrs returns the other addresses of the interface that has addr, if they are lasting and not link-local.
+func (p *podNamespaces) siblingAddrs(addr netip.Addr) (siblings []netip.Addr) {
+	var all []netlink.Addr
+	_ = p.machine.WithNetlink(func(h *netlink.Handle) (err error) { // without them the node is named as lacking a family
+		all, err = listAddrs(h)
+		return err
+	})
+	uplink := findLinkOfAddr(all, addr)
+	for _, a := range all {
+		const unfit = unix.IFA_F_TEMPORARY | unix.IFA_F_DEPRECATED | unix.IFA_F_DADFAILED
+		if other := addrOfIP(a.IP); a.LinkIndex == uplink && other != addr && other.IsGlobalUnicast() && a.Flags&unfit == 0 {
+			siblings = append(siblings, other)
+		}
+	}
+	return siblings
+}
+
+// findLinkOfAddr returns the index of the link that has an address, or 0.
+func findLinkOfAddr(all []netlink.Addr, addr netip.Addr) int {
+	if i := slices.IndexFunc(all, func(a netlink.Addr) bool { return addrOfIP(a.IP) == addr }); i >= 0 {
+		return all[i].LinkIndex
+	}
+	return 0
+}
+
+// removePodNetwork removes the links first, so that no pod is ever connected without its rules.
+func removePodNetwork(path string, tables []Table) error {
+	machine, err := openMachine(path)
+	if err != nil {
+		return err
+	}
+	defer machine.Close()
+	var links []netlink.Link
+	err = machine.WithNetlink(func(h *netlink.Handle) error {
+		routes, err := listOwnRoutes(h)
+		for _, r := range routes {
+			err = errors.Join(err, deleteRoute(h, r))
+		}
+		var linkErr error
+		links, linkErr = listCompletely(h.LinkList)
+		return errors.Join(err, linkErr)
+	})
+	for _, l := range links {
+		if name := l.Attrs().Name; isOwnLink(name) {
+			err = errors.Join(err, removeLink(machine, name))
+		}
+	}
+	for _, t := range append([]Table{{path, podRulesTable}}, tables...) {
+		err = errors.Join(err, removeTable(t.NetNS, t.Name))
+	}
+	return err
+}
+
+func removeTable(path, table string) error {
+	c, err := nft.Open(nft.Config{NetNS: path, Table: table, Exclusive: true})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	return c.DeleteTable(context.Background())
+}

@@ -1,0 +1,32 @@
+//go:build !linux
+
+package podnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/netns"
+)
+
+// podNamespaces never exists here: only Linux has network namespaces.
+type podNamespaces struct{}
+
+var errNeedsLinux = fmt.Errorf("it needs Linux: %w", errors.ErrUnsupported)
+
+func openPodNamespaces(*state.PodNetwork, string, netip.Addr, *slog.Logger) (*podNamespaces, error) {
+	return nil, errNeedsLinux
+}
+
+func removePodNetwork(string, []Table) error                              { return errNeedsLinux }
+func (*podNamespaces) closeSockets() (bool, error)                        { return false, errNeedsLinux }
+func (*podNamespaces) attachPod([]netip.Addr, bool) (*netns.NS, error)    { return nil, errNeedsLinux }
+func (*podNamespaces) detachPod([]netip.Addr) error                       { return errNeedsLinux }
+func (*podNamespaces) setNodeRoutes(string, []netip.Prefix, []netip.Addr) {}
+func (*podNamespaces) syncRoutes()                                        {}
+func (*podNamespaces) maintainRoutes(context.Context) error               { return errNeedsLinux }
+func (*podNamespaces) siblingAddrs(netip.Addr) []netip.Addr               { return nil }

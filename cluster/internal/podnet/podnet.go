@@ -1,0 +1,146 @@
+// Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets (sockets.go),
+// their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other nodes' pods (routes_linux.go).
+package podnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/netns"
+)
+
+// Config is what the pod network needs of its node.
+type Config struct {
+	state.PodNetwork // complete, and with its Network
+
+	Node         string
+	NodeAddr     netip.Addr
+	MachineAddrs func() []netip.Addr // for pods that share them
+	Barrier      Barrier
+
+	DNSListen  []string // of the node's DNS server
+	Origin     string   // of the cluster's names
+	ResolvConf string   // the path of the file to write for pods in namespaces
+	// Tables are those of other parts that outlive the node process, and go with the pod network.
+	Tables []Table
+	Logger *slog.Logger
+}
+
+// Barrier knows how far the data planes of all nodes are.
+type Barrier interface {
+	Everywhere() uint64
+	WaitEverywhere(ctx context.Context, rev uint64) error
+}
+
+// Table is a table of nftables in a network namespace.
+type Table struct{ NetNS, Name string }
+
+// Network is the pod network of one node. Its methods do what the mode needs, which may be nothing. It is safe for concurrent use.
+type Network struct {
+	cfg         Config
+	namespaces  *podNamespaces // nil unless the mode is Namespaces
+	resolvers   []netip.Addr
+	dialService func(ctx context.Context, network, address string) (net.Conn, error)
+	admit       func(ctx context.Context, from, to netip.AddrPort, protocol clusterparts.Protocol) error
+}
+
+// Open prepares the machine for pods.
+func Open(cfg Config) (_ *Network, err error) {
+	n := &Network{cfg: cfg}
+	if cfg.Mode != state.Namespaces {
+		return n, nil
+	}
+	if n.namespaces, err = openPodNamespaces(&n.cfg.PodNetwork, cfg.Node, cfg.NodeAddr, cfg.Logger); err == nil {
+		n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
+		if err = n.writeResolvConf(); err != nil {
+			err = errors.Join(err, n.Close())
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: PodNetwork.Mode Namespaces: %w", err)
+	}
+	return n, nil
+}
+
+// Close leaves the kernel as it is, unless no node has ever got as far as to use it.
+func (n *Network) Close() error {
+	if n.namespaces == nil {
+		return nil
+	}
+	unused, err := n.namespaces.closeSockets()
+	if unused {
+		err = errors.Join(err, n.Remove())
+	}
+	return err
+}
+
+// Remove takes links, routes and rules out of the kernel, after Close. Forwarding stays on, since other programs may have come to
+// rely on it.
+func (n *Network) Remove() error {
+	if n.namespaces == nil {
+		return nil
+	}
+	if err := errors.Join(removePodNetwork(n.cfg.NetNS, n.cfg.Tables), n.removeResolvConf()); err != nil {
+		return fmt.Errorf("cluster: removing the pod network: %w", err)
+	}
+	return nil
+}
+
+// NewAddresses returns the pool of a node that has these prefixes.
+func (n *Network) NewAddresses(prefixes []netip.Prefix) *Addresses {
+	return newAddresses(&n.cfg, prefixes)
+}
+
+// Connect returns the namespace of the pod with these addresses, or nil if pods have none. With mayRun, a pod from before a restart
+// may still live in one. Closing it lets go of the namespace; a pod that runs on keeps it.
+func (n *Network) Connect(addrs []netip.Addr, mayRun bool) (*netns.NS, error) {
+	if n.namespaces == nil {
+		return nil, nil
+	}
+	return n.namespaces.attachPod(addrs, mayRun)
+}
+
+// Disconnect removes the link and the flows of a pod that has stopped.
+func (n *Network) Disconnect(addrs []netip.Addr) error {
+	if n.namespaces == nil || len(addrs) == 0 {
+		return nil
+	}
+	return n.namespaces.detachPod(addrs)
+}
+
+// SetNode notes a node's prefixes and the addresses through which they are reached. The node may be this one.
+func (n *Network) SetNode(name string, prefixes []netip.Prefix, addrs []netip.Addr) {
+	if n.namespaces != nil {
+		n.namespaces.setNodeRoutes(name, prefixes, addrs)
+	}
+}
+
+// Sync says that all nodes have been noted. When it returns, their pods can be reached.
+func (n *Network) Sync() {
+	if n.namespaces != nil {
+		n.namespaces.syncRoutes()
+	}
+}
+
+// Maintain repairs what others change in the kernel, until ctx ends.
+func (n *Network) Maintain(ctx context.Context) error {
+	if n.namespaces != nil {
+		return n.namespaces.maintainRoutes(ctx)
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// SiblingAddrs returns the other addresses of the interface that has addr, if the pod network routes through them.
+func (n *Network) SiblingAddrs(addr netip.Addr) []netip.Addr {
+	if n.namespaces == nil {
+		return nil
+	}
+	return n.namespaces.siblingAddrs(addr)
+}

@@ -1,0 +1,255 @@
+package podnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	rawnetlink "github.com/mdlayher/netlink"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// nodeRoutes are a node's prefixes, and the addresses through which they are reached.
+type nodeRoutes struct {
+	prefixes []netip.Prefix
+	addrs    []netip.Addr
+}
+
+// unroutedNode is a node's prefix to which this machine has no route of its own.
+type unroutedNode struct {
+	name   string
+	prefix netip.Prefix
+	reason string
+}
+
+// setNodeRoutes notes a node, which may be this one; without prefixes it has no routes.
+func (p *podNamespaces) setNodeRoutes(name string, prefixes []netip.Prefix, addrs []netip.Addr) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if old := p.nodes[name]; slices.Equal(old.prefixes, prefixes) && slices.Equal(old.addrs, addrs) {
+		return
+	}
+	if p.nodes[name], p.changed = (nodeRoutes{prefixes, addrs}), true; len(prefixes)+len(addrs) == 0 {
+		delete(p.nodes, name)
+	}
+}
+
+// syncRoutes is called at each revision of the tables. When it returns, the routes noted so far are in the kernel.
+func (p *podNamespaces) syncRoutes() {
+	p.mu.Lock()
+	due := p.changed || !p.synced
+	p.changed, p.synced = false, true
+	p.mu.Unlock()
+	if due && p.reconcileKernel() != nil {
+		chans.Signal(p.drifted) // maintainRoutes tries again, and reports
+	}
+}
+
+// maintainRoutes repairs until ctx ends.
+func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
+	var events *rawnetlink.Conn
+	err := p.machine.Do(func() (err error) {
+		const groups = unix.RTMGRP_LINK | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV6_IFADDR | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE
+		events, err = rawnetlink.Dial(unix.NETLINK_ROUTE, &rawnetlink.Config{Groups: groups})
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("cluster: watching links and routes: %w", err)
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer events.Close()
+	deaf := make(chan error, 1)
+	wg.Go(func() { deaf <- p.noteKernelEvents(events) })
+	const gatherEvents, checkEvery = 100 * time.Millisecond, 30 * time.Second // settings such as forwarding cause none of these events
+	check := time.NewTicker(checkEvery)
+	defer check.Stop()
+	for {
+		if err := p.reconcileKernel(); err != nil {
+			return fmt.Errorf("cluster: %w", err)
+		}
+		select {
+		case <-p.drifted:
+		case <-check.C:
+		case err := <-deaf:
+			return fmt.Errorf("cluster: watching links and routes: %w", err)
+		case <-ctx.Done():
+		}
+		if !retry.Sleep(ctx, gatherEvents) {
+			return nil
+		}
+	}
+}
+
+func (p *podNamespaces) noteKernelEvents(events *rawnetlink.Conn) error {
+	matters := func(m rawnetlink.Message) bool { // the routes of a routing daemon do not, and may change all the time
+		const protocolOffset = 5 // in rtmsg
+		isRoute := (m.Header.Type == unix.RTM_NEWROUTE || m.Header.Type == unix.RTM_DELROUTE) && len(m.Data) > protocolOffset
+		return !isRoute || m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC
+	}
+	for {
+		messages, err := events.Receive()
+		if err != nil && !errors.Is(err, unix.ENOBUFS) {
+			return err
+		}
+		if err != nil || slices.ContainsFunc(messages, matters) {
+			chans.Signal(p.drifted)
+		}
+	}
+}
+
+// reconcileKernel makes links, addresses, routes and rules what they should be. Before all nodes are known it does nothing, so
+// that the routes of the previous program stay.
+func (p *podNamespaces) reconcileKernel() error {
+	p.kernelMu.Lock()
+	defer p.kernelMu.Unlock()
+	p.mu.Lock()
+	nodes, synced := maps.Clone(p.nodes), p.synced
+	p.mu.Unlock()
+	if !synced || p.closed {
+		return nil
+	}
+	p.unused = false
+	errs := []error{p.updatePodRules(nodes), p.enableForwarding()}
+	var links []netlink.Link
+	err := p.machine.WithNetlink(func(h *netlink.Handle) (err error) {
+		if links, err = listCompletely(h.LinkList); err == nil {
+			errs = append(errs, p.reconcileLinksAndRoutes(h, links, nodes))
+		}
+		return err
+	})
+	if err != nil {
+		return errors.Join(append(errs, err)...)
+	}
+	lost := maps.Clone(p.attached)
+	for _, l := range links {
+		delete(lost, l.Attrs().Name)
+	}
+	for _, pod := range lost { // somebody has deleted its link
+		if err := p.connectPod(pod); !errors.Is(err, os.ErrClosed) {
+			errs = append(errs, err)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (p *podNamespaces) reconcileLinksAndRoutes(h *netlink.Handle, links []netlink.Link, nodes map[string]nodeRoutes) error {
+	own, _, err := p.ensureNodeLink(h)
+	if err != nil {
+		return err
+	}
+	addrs, err := listAddrs(h)
+	if err != nil {
+		return err
+	}
+	p.mtu = chooseMTU(links, findLinkOfAddr(addrs, p.nodeAddr))
+	errs := []error{p.reconcileNodeAddrs(h, own, addrs, nodes[p.nodeName].prefixes)}
+
+	want, owners, unrouted := map[netip.Prefix]routeTarget{}, map[netip.Prefix]string{}, map[unroutedNode]bool{}
+	for _, vips := range p.network.Services { // the machine's own packets need a route before the proxy's rules see them
+		want[vips] = routeTarget{link: own.Attrs().Index}
+	}
+	for _, l := range links {
+		podAddrs := addrsOfPodLink(l.Attrs())
+		if len(podAddrs) > 0 && l.Attrs().Flags&net.FlagUp == 0 {
+			errs = append(errs, ignoreErrno(h.LinkSetUp(l), unix.ENODEV))
+		}
+		for _, addr := range podAddrs {
+			want[hostPrefix(addr)] = routeTarget{link: l.Attrs().Index}
+		}
+	}
+	for name, node := range nodes {
+		for _, prefix := range node.prefixes {
+			switch i := slices.IndexFunc(node.addrs, func(a netip.Addr) bool { return a.Is4() == prefix.Addr().Is4() }); {
+			case name == p.nodeName: // unreachable, or packets for unused addresses would go to and fro between here and the router
+				want[prefix] = routeTarget{}
+			case i < 0:
+				unrouted[unroutedNode{name, prefix, "it has no address of that family"}] = true
+			default:
+				want[prefix], owners[prefix] = routeTarget{gateway: node.addrs[i]}, name
+			}
+		}
+	}
+	offLink, err := reconcileRoutes(h, want)
+	for _, prefix := range offLink {
+		reason := fmt.Sprint(want[prefix].gateway, " is not on a link of this machine")
+		unrouted[unroutedNode{owners[prefix], prefix, reason}] = true
+	}
+	for u := range unrouted {
+		if !p.complaints[u] {
+			p.log.Warn("no route to the pods of a node; they are reached only if the network routes their prefix",
+				"node", u.name, "prefix", u.prefix, "reason", u.reason)
+		}
+	}
+	p.complaints = unrouted
+	return errors.Join(append(errs, err)...)
+}
+
+// chooseMTU returns that of the uplink. A node at a loopback or a translated address has none, and gets Ethernet's.
+func chooseMTU(links []netlink.Link, uplink int) int {
+	for _, l := range links {
+		if a := l.Attrs(); a.Index == uplink && a.Flags&net.FlagLoopback == 0 {
+			return a.MTU
+		}
+	}
+	return 1500
+}
+
+// reconcileNodeAddrs gives the node the second address of each of its prefixes. Its probes need one in each family of its pods,
+// which the machine may lack.
+func (p *podNamespaces) reconcileNodeAddrs(h *netlink.Handle, link netlink.Link, all []netlink.Addr, prefixes []netip.Prefix) (err error) {
+	missing := map[netip.Addr]bool{}
+	for _, prefix := range prefixes {
+		missing[addrOfSlot(prefix, 1)] = true
+	}
+	for _, a := range all {
+		switch addr := addrOfIP(a.IP); {
+		case a.LinkIndex != link.Attrs().Index || addr == ResolverAddr(addr):
+		case missing[addr]:
+			delete(missing, addr)
+		default:
+			err = errors.Join(err, ignoreErrno(h.AddrDel(link, &netlink.Addr{IPNet: a.IPNet}), unix.EADDRNOTAVAIL))
+		}
+	}
+	for addr := range missing {
+		err = errors.Join(err, h.AddrAdd(link, hostAddr(addr)))
+	}
+	return err
+}
+
+// reconcileRoutes changes only what differs. It returns the prefixes whose gateways the kernel has refused as not being neighbours.
+func reconcileRoutes(h *netlink.Handle, want map[netip.Prefix]routeTarget) (offLink []netip.Prefix, err error) {
+	have, err := listOwnRoutes(h)
+	if err != nil {
+		return nil, err
+	}
+	missing := maps.Clone(want)
+	for _, r := range have {
+		dst, to := describeRoute(r)
+		if wanted, ok := missing[dst]; ok && wanted == to && r.Priority == ownRouteMetric {
+			delete(missing, dst)
+		} else {
+			err = errors.Join(err, deleteRoute(h, r))
+		}
+	}
+	for dst, to := range missing {
+		switch refusal := replaceRoute(h, dst, to); {
+		case refusal == nil:
+		case to.gateway.IsValid() && ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENETDOWN) == nil:
+			offLink = append(offLink, dst)
+		case ignoreErrno(refusal, unix.ENODEV, unix.ENETDOWN) != nil: // otherwise the link is going, which causes another round
+			err = errors.Join(err, fmt.Errorf("routing %v: %w", dst, refusal))
+		}
+	}
+	return offLink, err
+}

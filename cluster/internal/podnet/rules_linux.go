@@ -1,0 +1,85 @@
+package podnet
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/nft"
+)
+
+const (
+	podRulesTable   = "clusterparts-pods"
+	prioritySources = -300 // raw: before connection tracking
+)
+
+// planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send only from its
+// own. With Masquerade, packets from pods to anything but pods and nodes leave under the machine's address.
+func planPodRules(network *state.PodNetwork, nodes map[string]nodeRoutes) *nft.Plan {
+	plan := &nft.Plan{Table: podRulesTable, Chains: []nft.Chain{{
+		Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: prioritySources,
+		Rules: []nft.Rule{{ID: "forged", Exprs: []nft.Expr{
+			nft.LoadMeta(nft.IIfName, nft.R0), nft.Compare(nft.Eq, nft.R0, podLinkPrefix),
+			nft.ReversePath(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)), nft.Count, nft.Drop,
+		}}},
+	}}}
+	if !network.Masquerade {
+		return plan
+	}
+	leaving := nft.Chain{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT + 1} // after the proxy's
+	for _, pods := range network.Pods {
+		f, keys := nft.FamilyOf(pods.Addr()), map[string]bool{}
+		for _, node := range nodes {
+			for _, addr := range node.addrs {
+				if nft.FamilyOf(addr) == f {
+					keys[string(nft.Bytes(nil).Addr(addr))] = true
+				}
+			}
+		}
+		set := nft.Set{Name: "nodes" + f.Suffix, Key: []nft.Type{f.AddrType}}
+		for _, key := range slices.Sorted(maps.Keys(keys)) {
+			set.Elements = append(set.Elements, nft.Element{Key: key})
+		}
+		plan.Sets = append(plan.Sets, set)
+		leaving.Rules = append(leaving.Rules, nft.Rule{ID: "masquerade" + f.Suffix, Exprs: slices.Concat(
+			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods),
+			[]nft.Expr{f.DstAddr(nft.R0), nft.NotInSet(set.Name, nft.R0), nft.Masquerade},
+		)})
+	}
+	plan.Chains = append(plan.Chains, leaving)
+	return plan
+}
+
+func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.Prefix) []nft.Expr {
+	network := ipNetOf(prefix)
+	zeros := make([]byte, len(network.Mask))
+	return []nft.Expr{
+		loadAddr(nft.R0), nft.MaskBits(nft.R0, nft.R0, string(network.Mask), string(zeros)), nft.Compare(op, nft.R0, string(network.IP)),
+	}
+}
+
+func (p *podNamespaces) updatePodRules(nodes map[string]nodeRoutes) error {
+	want := planPodRules(p.network, nodes)
+	return p.rules.Do(context.Background(), func(ctx context.Context) error {
+		if p.plan != nil && nft.Diff(p.plan, want).Empty() && !p.rules.NeedsSync() {
+			return nil
+		}
+		if _, err := p.rules.Update(ctx, nil, func() *nft.Plan { return want }); err != nil {
+			return fmt.Errorf("writing the rules of the pod network: %w", err)
+		}
+		p.plan = want
+		return nil
+	})
+}
+
+func (p *podNamespaces) repairPodRules(ctx context.Context) error {
+	return p.rules.Do(ctx, func(ctx context.Context) (err error) {
+		if p.plan != nil {
+			_, err = p.rules.Repair(ctx, p.plan)
+		}
+		return err
+	})
+}

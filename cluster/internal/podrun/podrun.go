@@ -1,0 +1,154 @@
+// Package podrun is the node's side of one call of a runner. Package runnertest uses it too, so that a runner is tested against
+// what it will meet.
+package podrun
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+)
+
+// Node is what all runs of a node share.
+type Node struct {
+	Network      clusterparts.Network // where the node dials its pods
+	GoneBy       func() time.Time
+	ReportMetric func(ctx context.Context, p workload.Pod, metric string, value float64) error
+	Logger       *slog.Logger
+
+	warned sync.Map // topics
+}
+
+// Run is a runner.Agent. It is safe for concurrent use.
+type Run struct {
+	runner.Agent // nil; only for its unexported method
+
+	node    *Node
+	ctx     context.Context // that of the runner
+	key     string
+	log     *podlog.Handle
+	listens chan struct{} // a port has been opened through ListenOnPort
+	started chan struct{}
+	closing chan struct{}
+	rotator sync.WaitGroup
+
+	mu           sync.Mutex
+	listening    map[int]bool // by index in Pod.Ports
+	listeners    []*listener
+	endsWithNode bool
+	probesHeld   bool
+	rotating     bool
+	exec         runner.ExecFunc
+}
+
+// Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run takes over the log.
+func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle) *Run {
+	run := &Run{
+		node: n, ctx: ctx, key: r.Key(), log: log, listening: map[int]bool{},
+		listens: make(chan struct{}, 1), started: make(chan struct{}), closing: make(chan struct{}),
+	}
+	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {
+		run.startRotating()
+	}
+	return run
+}
+
+// End is called once, when the runner has returned. Then the pod's ports are free for the next run.
+func (r *Run) End() {
+	r.mu.Lock()
+	listeners := r.listeners
+	close(r.closing)
+	r.mu.Unlock()
+	for _, l := range listeners {
+		l.Close()
+	}
+	r.rotator.Wait()
+	r.log.Close()
+}
+
+// HoldProbes is that of runner.Agent.
+func (r *Run) HoldProbes() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.probesHeld = true
+}
+
+// Started is that of runner.Agent.
+func (r *Run) Started(exec runner.ExecFunc) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.exec = exec; !chans.IsClosed(r.started) {
+		close(r.started)
+	}
+}
+
+// EndsWithNode is that of runner.Agent.
+func (r *Run) EndsWithNode() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.endsWithNode = true
+}
+
+// MayDetach is false once the runner has said that the pod ends with the node.
+func (r *Run) MayDetach() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return !r.endsWithNode
+}
+
+// GoneBy is that of runner.Agent.
+func (r *Run) GoneBy() time.Time { return r.node.GoneBy() }
+
+// WarnOnce is that of runner.Agent.
+func (r *Run) WarnOnce(topic, msg string, args ...any) {
+	if _, said := r.node.warned.LoadOrStore(topic, true); !said {
+		r.node.Logger.Warn(msg, args...) //nolint:sloglint // the runner's message
+	}
+}
+
+// ReportMetric is behind runner.Running.ReportMetric.
+func (r *Run) ReportMetric(ctx context.Context, p workload.Pod, metric string, value float64) error {
+	return r.node.ReportMetric(ctx, p, metric, value)
+}
+
+// OpenLog is that of runner.Agent.
+func (r *Run) OpenLog() (*os.File, error) {
+	f, err := r.log.OpenFile()
+	if err == nil {
+		r.startRotating()
+	}
+	return f, err
+}
+
+func (r *Run) startRotating() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.rotating && !chans.IsClosed(r.closing) {
+		r.rotating = true
+		r.rotator.Go(r.keepRotating)
+	}
+}
+
+func (r *Run) keepRotating() {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for more, failing := true, false; more; {
+		select {
+		case <-ticker.C:
+		case <-r.closing: // once more at the end, for a process that lives less than a second
+			more = false
+		}
+		err := r.log.Rotate()
+		if err != nil && !failing {
+			r.node.Logger.Warn("the log of a pod is not rotated", "pod", r.key, "error", err)
+		}
+		failing = err != nil
+	}
+}

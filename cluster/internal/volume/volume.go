@@ -1,0 +1,118 @@
+// Package volume keeps the directories of the claims that are on a node.
+package volume
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// Config is what the volumes need of their node.
+type Config struct {
+	Node   string
+	Dir    string                        // has a directory for each claim
+	Claims mirror.Source[workload.Claim] // those on this node
+	// InUse reports whether a pod on this node may use a claim. When in doubt it says true.
+	InUse func(context.Context, workload.Claim) bool
+	// Release says that the data of a deleted claim is gone.
+	Release func(ctx context.Context, key string) error
+	Logger  *slog.Logger
+}
+
+// Volumes is safe for concurrent use.
+type Volumes struct {
+	cfg    Config
+	claims *mirror.Mirror[workload.Claim]
+
+	mu       sync.Mutex
+	removing map[string]bool
+}
+
+// New returns volumes that know no claim until Run is called.
+func New(cfg Config) *Volumes {
+	return &Volumes{cfg: cfg, claims: mirror.New(cfg.Claims), removing: map[string]bool{}}
+}
+
+// WaitRevision waits until the claims are known up to a revision.
+func (v *Volumes) WaitRevision(ctx context.Context, rev uint64) error {
+	return v.claims.WaitRevision(ctx, rev)
+}
+
+// Dirs returns the directory of each of a pod's claims that is on this node, by the claim's name.
+func (v *Volumes) Dirs(p *workload.Pod) (dirs map[string]string) {
+	for _, name := range p.Claims {
+		if row, here := v.claims.Get(p.Namespace + "/" + name); here {
+			if dirs == nil {
+				dirs = map[string]string{}
+			}
+			dirs[name] = v.dirOf(row.Value)
+		}
+	}
+	return dirs
+}
+
+func (v *Volumes) dirOf(c workload.Claim) string {
+	return filepath.Join(v.cfg.Dir, poddir.Name(c.Key()))
+}
+
+// Run follows the claims until ctx or their watch ends, and removes the directories of those that were deleted. A claim that is
+// merely missing keeps its data, since that is also how an emptied or restored store looks.
+func (v *Volumes) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	return v.claims.Follow(ctx, func(key string) {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		if row, _ := v.claims.Get(key); row.Value.Status.Deleting && !v.removing[key] {
+			v.removing[key] = true
+			wg.Go(func() { v.removeWhileDeleted(ctx, key) })
+		}
+	})
+}
+
+// removeWhileDeleted goes on if the claim has been put and deleted again meanwhile.
+func (v *Volumes) removeWhileDeleted(ctx context.Context, key string) {
+	for {
+		v.mu.Lock()
+		row, _ := v.claims.Get(key)
+		due := row.Value.Status.Deleting && ctx.Err() == nil
+		if !due {
+			delete(v.removing, key)
+		}
+		v.mu.Unlock()
+		if !due {
+			return
+		}
+		v.remove(ctx, row.Value)
+		_ = v.claims.CatchUp(ctx, 0) // it fails only when the node stops
+	}
+}
+
+func (v *Volumes) remove(ctx context.Context, c workload.Claim) {
+	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}); retry.Sleep(ctx, wait.Next()); {
+		if v.cfg.InUse(ctx, c) {
+			continue
+		}
+		err := os.RemoveAll(v.dirOf(c))
+		if err == nil {
+			err = v.cfg.Release(ctx, c.Key())
+		}
+		if err == nil {
+			return
+		}
+		if ctx.Err() == nil {
+			v.cfg.Logger.Warn("claim not removed", "claim", c.Key(), "error", err)
+			retry.Sleep(ctx, time.Minute)
+		}
+	}
+}

@@ -1,0 +1,143 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/netpolicy"
+)
+
+// keepRunning runs a loop until the node stops. Its failure is logged, and ends nothing.
+func (w *wiring) keepRunning(name string, loop func(context.Context) error) {
+	w.loops.Go(func() { w.repeatLoop(w.ctx, name, loop) })
+}
+
+func (w *wiring) repeatLoop(ctx context.Context, name string, loop func(context.Context) error) {
+	retry.Forever(ctx, w.timings.Lease, loop, func(err error) {
+		quiet := errors.Is(err, errQuietRetry) || errors.Is(err, clusterparts.ErrClosed) || errors.Is(err, netpolicy.ErrUnknownNode)
+		if !quiet && (w.Store == nil || w.Store.Err() == nil) {
+			w.log.Warn("loop failed and is started again", "loop", name, "error", err)
+		}
+	})
+}
+
+// errQuietRetry marks the end of a loop that is no news.
+var errQuietRetry = errors.New("cluster: trying again")
+
+// closeAfter stops the node when the part that it cannot do without has stopped.
+func (w *wiring) closeAfter(stopped <-chan struct{}, why func() error) {
+	w.loops.Go(func() {
+		select {
+		case <-stopped:
+			if !w.stoppingParts.Load() {
+				w.stopForFault(fmt.Errorf("cluster: %w", why()))
+			}
+		case <-w.ctx.Done():
+		}
+	})
+}
+
+// stopForFault is Close for the node's own goroutines, which Close waits for.
+func (w *wiring) stopForFault(fault error) {
+	if w.ctx.Err() == nil {
+		w.cancel(fault)
+		go w.Close() //nolint:errcheck // the application's Close returns the same error
+	}
+}
+
+// untilStopped returns a context that also ends when the node stops, with the reason as its cause.
+func (w *wiring) untilStopped(parent context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
+	stop := context.AfterFunc(w.ctx, func() { cancel(context.Cause(w.ctx)) })
+	return ctx, func() { stop(); cancel(nil) }
+}
+
+func (w *wiring) cause() error { return context.Cause(w.ctx) }
+
+func (w *wiring) waitReady(ctx context.Context) error {
+	select {
+	case <-w.ready:
+		if w.ctx.Err() == nil {
+			return nil
+		}
+	case <-w.ctx.Done():
+	case <-ctx.Done():
+		return fmt.Errorf("cluster: %s is not ready (%s): %w", w.cfg.Name, w.describeWait(), ctx.Err())
+	}
+	return context.Cause(w.ctx)
+}
+
+// describeWait says why the node does not serve now, or returns "".
+func (w *wiring) describeWait() string {
+	switch {
+	case w.ctx.Err() != nil:
+		return context.Cause(w.ctx).Error()
+	case w.Store == nil && !chans.IsClosed(w.ready):
+		return fmt.Sprint("gossip has met no other node: ", w.Members.JoinError())
+	case w.Store == nil:
+		return ""
+	}
+	if waiting := w.Store.Stats().Waiting; waiting != "" {
+		if w.Members != nil && w.Members.JoinError() != nil {
+			waiting += "; gossip: " + w.Members.JoinError().Error()
+		}
+		return "store: " + waiting
+	}
+	if waiting := w.heartbeat.DescribeWait(); waiting != "" && !w.parts.WatchOnly {
+		return waiting
+	}
+	if !chans.IsClosed(w.ready) {
+		return "it is loading the cluster's state"
+	}
+	return ""
+}
+
+func (w *wiring) close() error {
+	if w.closing.Swap(true) { // not a sync.Once: waiting for its mutex would stop the clock of a synctest bubble
+		<-w.done
+		return w.closeErr
+	}
+	w.cancel(fmt.Errorf("cluster: %w", clusterparts.ErrClosed))
+	if w.agent != nil { // first, since the last thing that a pod does may need the parts
+		w.agent.Close()
+	}
+	for _, closePart := range slices.Backward(w.closers) {
+		w.closeErr = errors.Join(w.closeErr, closePart())
+	}
+	w.loops.Wait() // last: without a majority, only a closed store ends a leadership at once
+	if v := w.caches.Load(); v != nil {
+		v.Close()
+	}
+	close(w.done)
+	return w.closeErr
+}
+
+func (w *wiring) shutdown(ctx context.Context) error {
+	if w.ctx.Err() != nil {
+		return w.Close()
+	}
+	w.shuttingDown.Store(true)
+	var errs []error
+	if w.Store != nil && !w.parts.WatchOnly {
+		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
+			return errors.Join(fmt.Errorf("cluster: announcing the shutdown: %w", err), w.Close())
+		}
+		if w.agent != nil {
+			errs = append(errs, w.agent.Shutdown(ctx))
+		}
+		w.election.Resign(ctx)
+	}
+	w.stoppingParts.Store(true)
+	if w.parts.Gossip != nil {
+		errs = append(errs, w.Members.Shutdown(ctx))
+	}
+	if w.parts.Store != nil {
+		errs = append(errs, w.Store.Shutdown(ctx))
+	}
+	return errors.Join(append(errs, w.Close())...)
+}

@@ -1,0 +1,194 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"path/filepath"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/dns"
+	"github.com/clusterparts/clusterparts/internal/nft"
+	"github.com/clusterparts/clusterparts/membership"
+	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/service"
+	"github.com/clusterparts/clusterparts/service/proxy"
+)
+
+// openGossip also settles the node's advertised address, which gossip finds for a wildcard.
+func (w *wiring) openGossip() (err error) {
+	if w.Members = w.parts.OwnGossip; w.parts.Gossip != nil {
+		if w.Members, err = membership.Open(*w.parts.Gossip); err != nil {
+			return err
+		}
+		w.closers = append(w.closers, w.Members.Close)
+	}
+	addr := cmp.Or(w.cfg.Advertise.Addr(), w.port.Addr().Addr())
+	if addr.IsUnspecified() && w.Members == nil {
+		return &clusterparts.FieldError{Object: "cluster.Config", Path: "Advertise", Reason: "is required if Listen is a wildcard and gossip is left out"}
+	}
+	if addr.IsUnspecified() {
+		addr = w.Members.Self().Addr.Addr()
+	}
+	w.addr = netip.AddrPortFrom(addr, cmp.Or(w.cfg.Advertise.Port(), w.port.Addr().Port()))
+	return nil
+}
+
+func (w *wiring) openStore() (err error) {
+	if w.Store = w.parts.OwnStore; w.parts.Store != nil {
+		cfg := *w.parts.Store
+		cfg.Advertise = cmp.Or(cfg.Advertise, w.addr.String())
+		if w.Store, err = raftstore.Open(cfg); err != nil {
+			return err
+		}
+		w.closers = append(w.closers, w.Store.Close)
+	}
+	if w.Store == nil || w.Members == nil {
+		return nil
+	}
+	return w.Members.Set(func(a *membership.Attributes) {
+		if offer := w.Store.Advertised(); offer.IsValid() {
+			a.Offers = withOffer(a.Offers, offer)
+		}
+		if initial := w.cfg.initialAttributes(); w.parts.OwnGossip != nil {
+			a.Labels, a.Resources = firstNonEmpty(a.Labels, initial.Labels), firstNonEmpty(a.Resources, initial.Resources)
+			if len(a.Taints) == 0 {
+				a.Taints = initial.Taints
+			}
+		}
+	})
+}
+
+const storeOffer = "store"
+
+func withOffer(offers map[string]netip.AddrPort, store netip.AddrPort) map[string]netip.AddrPort {
+	all := map[string]netip.AddrPort{}
+	maps.Copy(all, offers)
+	all[storeOffer] = store
+	return all
+}
+
+func firstNonEmpty[M ~map[string]V, V any](a, b M) M {
+	if len(a) > 0 {
+		return a
+	}
+	return b
+}
+
+// memberAsPeer is a member as the store's discovery sees it.
+func memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
+	addr, ok := m.Attributes.Offers[storeOffer]
+	return raftstore.Peer{
+		Name: m.Name, Boot: m.Boot, Addr: addr, Gone: m.State == membership.Left, State: raftstore.PeerState(m.State),
+		Degraded: m.Degraded, ViewAgrees: m.Agreed, Zone: m.Attributes.Labels[clusterparts.LabelZone],
+	}, ok
+}
+
+func (w *wiring) openPodNetwork() (err error) {
+	p := &w.parts
+	cfg := podnet.Config{
+		PodNetwork: w.cfg.PodNetwork, Node: w.name, NodeAddr: w.addr.Addr().WithZone(""), MachineAddrs: w.machineAddrs, Barrier: w.barrier,
+		ResolvConf: filepath.Join(w.cfg.Dir, "resolv.conf"), Logger: w.log,
+	}
+	if p.DNS != nil {
+		cfg.DNSListen, cfg.Origin = p.DNS.Listen, p.Zone.Origin
+	}
+	if c := p.Proxy; c != nil && c.OnClose == proxy.Keep {
+		cfg.Tables = append(cfg.Tables, podnet.Table{NetNS: c.NetNS, Name: cmp.Or(c.Table, nft.ProxyTable)})
+	}
+	if c := p.Enforcer; c != nil {
+		cfg.Tables = append(cfg.Tables, podnet.Table{NetNS: c.NetNS, Name: cmp.Or(c.Table, nft.PolicyTable)})
+	}
+	if w.network, err = podnet.Open(cfg); err != nil {
+		return err
+	}
+	w.closers = append(w.closers, w.network.Close)
+	if cfg.Mode == Namespaces && p.DNS != nil && w.cfg.Run != nil && len(w.network.DNS("").Servers) == 0 {
+		w.log.Warn("pods get no resolv.conf: the DNS server is not on port 53 of an address that they reach", "listen", p.DNS.Listen)
+	}
+	return nil
+}
+
+func (w *wiring) openPolicy() (err error) {
+	if w.parts.Policy == nil {
+		return nil
+	}
+	if w.Policy, err = netpolicy.NewTracker(*w.parts.Policy); err != nil {
+		return err
+	}
+	if w.network.UsePolicy(w.Policy); w.parts.Enforcer == nil {
+		return nil
+	}
+	if w.Enforcer, err = netpolicy.Open(*w.parts.Enforcer); err == nil {
+		w.closers = append(w.closers, w.Enforcer.Close)
+	}
+	return err
+}
+
+func (w *wiring) openServices() (err error) {
+	p := &w.parts
+	if p.Endpoints == nil {
+		return nil
+	}
+	dialer := proxy.DialerConfig{Node: w.cfg.Name, Zone: w.cfg.Labels[clusterparts.LabelZone], Admit: w.network.Admit, Network: w.network.ForDialer()}
+	var errs [3]error
+	if p.Zone != nil {
+		w.Zone, errs[0] = dns.NewZone(*p.Zone)
+		dialer.Domain = p.Zone.Origin
+	}
+	w.Endpoints, errs[1] = service.NewTracker(*p.Endpoints)
+	w.Dialer, errs[2] = proxy.NewDialer(dialer)
+	if err := errors.Join(errs[:]...); err != nil {
+		return err
+	}
+	if w.network.UseServices(w.Dialer); p.Proxy == nil {
+		return nil
+	}
+	cfg := *p.Proxy
+	if cfg.NodeAddrs == nil {
+		cfg.NodeAddrs = w.machineAddrs()
+	}
+	if cfg.Admit == nil && cfg.Mode != proxy.NFTables && w.Policy != nil {
+		cfg.Admit = netpolicy.AdmitFunc[proxy.Flow](w.Policy)
+	}
+	if w.Proxy, err = proxy.Open(cfg); err == nil {
+		w.closers = append(w.closers, w.Proxy.Close)
+	}
+	return err
+}
+
+func (w *wiring) openDNS() (err error) {
+	if w.parts.DNS == nil {
+		return nil
+	}
+	cfg, routes := *w.parts.DNS, map[string]dns.Source{}
+	for _, origin := range w.Zone.Origins() {
+		routes[origin] = w.Zone
+	}
+	if w.parts.Forward != nil {
+		forwarder, err := dns.NewForwarder(*w.parts.Forward)
+		switch fault, _ := errors.AsType[*clusterparts.FieldError](err); {
+		case err == nil:
+			w.closers, routes["."] = append(w.closers, forwarder.Close), forwarder
+		case fault != nil && fault.Path == "ResolvConf" && len(w.parts.Forward.Upstreams) == 0:
+			w.log.Warn("the machine has no resolver, so pods resolve only the cluster's names until the node is opened again", "error", err)
+		default:
+			return err
+		}
+	}
+	maps.Copy(routes, cfg.Routes)
+	if cfg.Routes = routes; cfg.Answered == nil && w.Enforcer != nil {
+		cfg.Answered = func(ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error {
+			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
+		}
+	}
+	if w.DNS, err = dns.Open(cfg); err == nil {
+		w.closers = append(w.closers, w.DNS.Close)
+	}
+	return err
+}

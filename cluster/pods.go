@@ -1,0 +1,85 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"path/filepath"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/agent"
+	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// wirePods connects what runs pods to the node's caches and tables.
+func (w *wiring) wirePods() (err error) {
+	dirs := poddir.Root(filepath.Join(w.cfg.Dir, "pods"))
+	w.podLogs = &podlog.Logs{Root: dirs, FileSize: w.parts.LogFileSize, Files: w.parts.LogFiles}
+	if w.cfg.Run == nil {
+		if left := dirs.Count(); left > 0 {
+			w.log.Warn("Config.Run is not set, so pods that an earlier program has left running are not stopped", "pods", left)
+		}
+		return nil
+	}
+	w.volumes = volume.New(volume.Config{
+		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "claims"), Logger: w.log,
+		Claims: ownShare(w, func(v *view.View) *table.Cache[workload.Claim] { return v.Claims }, func(c workload.Claim) string { return c.Status.Node }),
+		InUse:  func(ctx context.Context, c workload.Claim) bool { return w.agent.UsesClaim(ctx, c) },
+		Release: func(ctx context.Context, key string) error {
+			_, err := w.Claims.Release(ctx, key, w.name)
+			return err
+		},
+	})
+	w.agent, err = agent.New(agent.Config{
+		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store = w.Store },
+		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
+		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
+		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Volumes: w.volumes.Dirs, Logger: w.log,
+	})
+	return err
+}
+
+// ownShare returns the rows of a cache that are on this node. It is used only once the caches are loaded.
+func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf func(T) string) mirror.Source[T] {
+	return mirror.Source[T]{
+		Watch: func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
+			return clusterparts.Map(cache(w.caches.Load()).Watch, func(row T) (T, bool) { return row, nodeOf(row) == w.name })(ctx)
+		},
+		Sync: func(ctx context.Context, atLeast uint64) (uint64, error) {
+			rev := max(atLeast, w.Store.Revision())
+			return rev, cache(w.caches.Load()).WaitRevision(ctx, rev)
+		},
+	}
+}
+
+// podReports writes what the agent reports straight to the table.
+type podReports struct{ *workload.Pods }
+
+func (r podReports) Report(ctx context.Context, p *workload.Pod, change func(*workload.PodStatus)) error {
+	_, err := r.Pods.Report(ctx, p, change)
+	return err
+}
+
+func (r podReports) Release(ctx context.Context, p *workload.Pod, why string) (uint64, error) {
+	return r.Pods.Release(ctx, p, why)
+}
+
+func (r podReports) Evict(ctx context.Context, p *workload.Pod, why string) error {
+	if _, err := r.Pods.Evict(ctx, p.Key(), why, raftstore.If(p.PlacementFence())); !errors.Is(err, raftstore.ErrConflict) {
+		return err
+	}
+	return nil
+}
+
+func (w *wiring) killDetachedPods() {
+	if w.agent != nil {
+		w.agent.KillDetached()
+	}
+}

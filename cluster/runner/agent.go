@@ -1,0 +1,56 @@
+package runner
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Agent is the node as one run sees it. Only package cluster and package runnertest make one, so it may gain methods. They are safe
+// for concurrent use, and are to be called before Run returns.
+type Agent interface {
+	// HoldProbes keeps the pod from being probed until Started. A runner that takes time to start a pod, or can fail to, calls it
+	// first of all: otherwise a pod without ports is ready while its image is pulled or its program is missing.
+	HoldProbes()
+	// Started says that the pod runs, also one that was found again, and how to run the Command of a probe in it. With nil, such
+	// probes fail. A later call replaces the function.
+	Started(exec ExecFunc)
+	// EndsWithNode says that the pod cannot outlive the node process. Shutdown then takes it out of its services and moves it,
+	// before it closes the node. [Running.Listen] says so too.
+	EndsWithNode()
+
+	// GoneBy returns when a pod with AtMostOne has to be dead, or the zero time if it must not run now. While the node has its
+	// lease, that is usually more than Running.Lease ahead. The node closes Running.Kill in time; but its process may be stalled, so
+	// a runner whose pods live outside it hands each new time to a watchdog that does too.
+	GoneBy() time.Time
+
+	// OpenLog returns a descriptor that appends to the pod's log, for the output of a process. Unlike Running.Log it works while the
+	// node process is away. The caller closes it. The node rotates the file about once a second, for the rest of this run and
+	// during a Resumed one.
+	OpenLog() (*os.File, error)
+	// WarnOnce logs a warning as slog.Logger.Warn does, unless this node has logged one on that topic since it was opened. It is for
+	// what would be said of every pod. The node remembers each topic, so do not make one for each pod.
+	WarnOnce(topic, msg string, args ...any)
+
+	madeByNode()
+}
+
+// ExecFunc runs a command beside a running pod, in its environment, and returns nil if it has exited with 0. The error should have
+// the beginning of its output. When ctx ends, it kills the command and returns. Calls are concurrent.
+type ExecFunc = func(ctx context.Context, command []string) error
+
+// nodeAgent is what the functions of this package need of an Agent, and runners do not.
+type nodeAgent interface {
+	// ListenOnPort listens for the port with that index in Pod.Ports, until the run ends.
+	ListenOnPort(network clusterparts.Network, index int, address string) (net.Listener, error)
+	// UnlessListening calls check unless ListenOnPort has that port open.
+	UnlessListening(index int, check func() error) error
+	// DialAsNode connects by TCP as the node, which policy always lets through to its own pods.
+	DialAsNode(ctx context.Context, addr netip.AddrPort) (net.Conn, error)
+	ReportMetric(ctx context.Context, p workload.Pod, metric string, value float64) error
+}

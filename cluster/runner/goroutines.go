@@ -1,0 +1,31 @@
+package runner
+
+import (
+	"context"
+	"fmt"
+)
+
+// Goroutines is a runner for pods that are functions of this program, chosen by the first word of their Command:
+//
+//	Run: runner.Goroutines{"web": serveWeb, "worker": work}.Run
+//
+// Such a pod ends with the node's program, so Shutdown takes it out of its services first. It must return when its context ends,
+// since nothing can kill it.
+type Goroutines map[string]func(context.Context, Running) error
+
+// Run calls the function that the pod names. A pod without a Command names "".
+func (g Goroutines) Run(ctx context.Context, r Running) error {
+	name := ""
+	if len(r.Command) > 0 {
+		name = r.Command[0]
+	}
+	switch {
+	case ctx.Err() != nil: // it ended with the previous program
+		return nil
+	case g[name] == nil:
+		return fmt.Errorf("cluster: this program has no function %q", name)
+	case r.Agent != nil:
+		r.Agent.EndsWithNode()
+	}
+	return g[name](ctx, r)
+}

@@ -1,0 +1,116 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"strconv"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// ProbeTCP is a cluster.Config.Probe: each TCP port of the pod accepts a connection, or was opened with [Running.Listen]. A pod without
+// such ports passes.
+func ProbeTCP(ctx context.Context, r Running) error {
+	for i, port := range r.Ports {
+		if cmp.Or(port.Protocol, clusterparts.TCP) != clusterparts.TCP {
+			continue
+		}
+		if err := r.checkPortOpen(ctx, i); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399. A pod without such a
+// port passes.
+func ProbeHTTP(path string) func(context.Context, Running) error {
+	return func(ctx context.Context, r Running) error {
+		if !r.Addr("").IsValid() {
+			return nil
+		}
+		return r.checkHTTP(ctx, &workload.Probe{HTTP: path})
+	}
+}
+
+// Check makes the TCP or HTTP check of a probe once, as the node does. Only ctx limits its time. It returns nil if the pod passes,
+// and a *clusterparts.FieldError for a probe that has neither check.
+func (r Running) Check(ctx context.Context, p workload.Probe) error {
+	switch {
+	case p.TCP:
+		return r.checkTCP(ctx, r.probeAddr(p.Port))
+	case p.HTTP != "":
+		return r.checkHTTP(ctx, &p)
+	}
+	return &clusterparts.FieldError{Object: "Probe", Reason: "must have TCP or HTTP"}
+}
+
+func (r Running) dialForProbe(ctx context.Context, addr netip.AddrPort) (net.Conn, error) {
+	if agent, fromNode := r.Agent.(nodeAgent); fromNode {
+		return agent.DialAsNode(ctx, addr)
+	}
+	return clusterparts.SystemNetwork{}.DialContext(ctx, "tcp", addr.String())
+}
+
+func (r Running) checkPortOpen(ctx context.Context, i int) error {
+	check := func() error { return r.checkTCP(ctx, r.addrOfPort(i)) }
+	if agent, fromNode := r.Agent.(nodeAgent); fromNode {
+		return agent.UnlessListening(i, check)
+	}
+	return check()
+}
+
+func (r Running) checkTCP(ctx context.Context, addr netip.AddrPort) error {
+	c, err := r.dialForProbe(ctx, addr)
+	if err == nil {
+		c.Close()
+	}
+	return err
+}
+
+// probeAddr also takes the number of a port that the pod has not declared.
+func (r Running) probeAddr(port string) netip.AddrPort {
+	if addr := r.Addr(port); addr.IsValid() || len(r.Status.Addrs) == 0 {
+		return addr
+	}
+	number, _ := strconv.ParseUint(port, 10, 16) // the pod has been validated
+	return netip.AddrPortFrom(r.Status.Addrs[0], uint16(number))
+}
+
+func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
+	addr, scheme := r.probeAddr(p.Port), "http://"
+	if p.HTTPS {
+		scheme = "https://"
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+addr.String()+p.HTTP, nil)
+	if err != nil {
+		return err
+	}
+	request.Header.Set("User-Agent", "clusterparts-probe")
+	for name, value := range p.Headers {
+		request.Header.Set(name, value)
+	}
+	request.Host = cmp.Or(request.Header.Get("Host"), request.Host)
+	transport := &http.Transport{ // not a client, which would follow a redirect away from the pod
+		DialContext:       func(context.Context, string, string) (net.Conn, error) { return r.dialForProbe(ctx, addr) },
+		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, // as in Kubernetes: pods have no certificates for their addresses
+		DisableKeepAlives: true,
+	}
+	response, err := transport.RoundTrip(request)
+	if err != nil {
+		return err
+	}
+	defer response.Body.Close()
+	_, _ = io.CopyN(io.Discard, response.Body, 10<<10) // so that the server sees no reset
+	if response.StatusCode < 200 || response.StatusCode > 399 {
+		return fmt.Errorf("GET %s: %s", p.HTTP, response.Status)
+	}
+	return nil
+}

@@ -1,0 +1,192 @@
+package process
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"golang.org/x/sys/unix"
+)
+
+// cgroup is the directory of a cgroup that was made for one run of a pod, or empty. The shim stays outside it, so that the pod's
+// limits cannot kill it or hold up its watchdog.
+type cgroup string
+
+const (
+	defaultCgroup = "/sys/fs/cgroup/clusterparts"
+	cgroupLink    = "cgroup" // in the pod's directory; it is made before the cgroup, so that no crash can lose one
+)
+
+// createCgroup makes the cgroup for a run, if the pod is to have one, and names the limits that are not enforced.
+func (s *processRun) createCgroup() (cgroup, error) {
+	link := filepath.Join(s.pod.StateDir, cgroupLink)
+	if s.Cgroup == "" && len(s.pod.Limits) == 0 {
+		return "", nil
+	}
+	parent := cmp.Or(s.Cgroup, defaultCgroup)
+	// The name is new each time, so that it is no other node's and no earlier run's.
+	name := s.pod.Namespace + "_" + s.pod.Name
+	group := cgroup(filepath.Join(parent, name[:min(len(name), 200)]+"_"+rand.Text()[:10]))
+	controllers, err := prepareParentCgroup(parent)
+	if err == nil {
+		err = cmp.Or(ignoreNotExist(os.Remove(link)), os.Symlink(string(group), link))
+	}
+	if err == nil {
+		err = os.Mkdir(string(group), 0o755)
+	}
+	if err != nil && s.Cgroup != "" {
+		return "", &clusterparts.FieldError{Object: "cluster.Processes", Path: "Cgroup", Reason: "cannot be used: " + err.Error()}
+	}
+	if err != nil {
+		s.warnUnenforced(nil, err.Error())
+		return "", nil
+	}
+	s.warnUnenforced(controllers, "the cgroup "+parent+" has no controller for it")
+	if err := group.applyLimits(s.pod.Limits, s.pod.Requests, controllers); err != nil {
+		return "", errors.Join(fmt.Errorf("cluster: setting the pod's limits: %w", err), group.remove())
+	}
+	return group, nil
+}
+
+// lastCgroup returns the cgroup that was last made for the pod in that directory. It may be gone.
+func lastCgroup(dir string) cgroup {
+	target, _ := os.Readlink(filepath.Join(dir, cgroupLink))
+	return cgroup(target)
+}
+
+func isCgroup2(dir string) bool {
+	var info unix.Statfs_t
+	return unix.Statfs(dir, &info) == nil && info.Type == unix.CGROUP2_SUPER_MAGIC
+}
+
+// prepareParentCgroup returns the controllers that its children have. It changes nothing above it.
+func prepareParentCgroup(dir string) (controllers []string, err error) {
+	if !isCgroup2(dir) {
+		if !isCgroup2(filepath.Dir(dir)) {
+			return nil, fmt.Errorf("%s is not in a cgroup of version 2", dir)
+		}
+		if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
+			return nil, err
+		}
+	}
+	parent := cgroup(dir)
+	offered, enabled := parent.readWords("cgroup.controllers"), parent.readWords("cgroup.subtree_control")
+	// The kernel would refuse only memory, and for the other two turn the cgroup into one for threads. The root has no type.
+	if len(parent.readWords("cgroup.type")) > 0 && len(parent.readWords("cgroup.procs")) > 0 {
+		return nil, fmt.Errorf("%s has processes of its own", dir)
+	}
+	for _, name := range []string{"cpu", "memory", "pids"} {
+		if slices.Contains(enabled, name) || slices.Contains(offered, name) && parent.writeFile("cgroup.subtree_control", "+"+name) == nil {
+			controllers = append(controllers, name)
+		}
+	}
+	return controllers, nil
+}
+
+// applyLimits takes a limit of 0 for none, as Kubernetes does.
+func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []string) error {
+	const period, maxMillicores, maxPIDs = 100_000, 1 << 30, 1 << 22 // µs; the others are beyond any machine
+	settings := map[string]string{"memory.oom.group": "1"}           // a pod that has lost one of its processes is not whole
+	if millicores := min(limits["cpu"], maxMillicores); millicores > 0 {
+		settings["cpu.max"] = fmt.Sprint(max(millicores*period/1000, 1000), period) // the kernel's least quota is 1 ms
+	}
+	if millicores := cmp.Or(requests["cpu"], limits["cpu"]); millicores > 0 { // one core has the default weight
+		settings["cpu.weight"] = fmt.Sprint(min(max(millicores/10, 1), 10_000))
+	}
+	if bytes := limits["memory"]; bytes > 0 {
+		settings["memory.max"], settings["memory.swap.max"] = fmt.Sprint(bytes), "0"
+	}
+	if count := limits["pids"]; count > 0 {
+		settings["pids.max"] = fmt.Sprint(min(count, maxPIDs))
+	}
+	for _, file := range slices.Sorted(maps.Keys(settings)) {
+		if controller, _, _ := strings.Cut(file, "."); slices.Contains(controllers, controller) {
+			err := c.writeFile(file, settings[file])
+			if optional := file == "memory.swap.max" || file == "memory.oom.group"; err != nil && !(optional && errors.Is(err, fs.ErrNotExist)) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (c cgroup) readWords(file string) []string {
+	if c == "" {
+		return nil
+	}
+	text, _ := os.ReadFile(filepath.Join(string(c), file)) // a missing file lists nothing
+	return strings.Fields(string(text))
+}
+
+func (c cgroup) writeFile(file, text string) error {
+	f, err := os.OpenFile(filepath.Join(string(c), file), os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(text)
+	return errors.Join(err, f.Close())
+}
+
+func (c cgroup) addProcess(pid int) error {
+	if c == "" {
+		return nil
+	}
+	if err := c.writeFile("cgroup.procs", strconv.Itoa(pid)); err != nil {
+		return fmt.Errorf("cluster: moving the process into its cgroup: %w", err)
+	}
+	return nil
+}
+
+// openKillFile returns the null device without a cgroup, and before Linux 5.14.
+func (c cgroup) openKillFile() (*os.File, error) {
+	if c != "" {
+		if f, err := os.OpenFile(filepath.Join(string(c), "cgroup.kill"), os.O_WRONLY, 0); err == nil {
+			return f, nil
+		}
+	}
+	return os.OpenFile(os.DevNull, os.O_WRONLY, 0)
+}
+
+// killMembers sends SIGKILL to the cgroup's processes, and reports whether the cgroup exists.
+func (c cgroup) killMembers() (exists bool) {
+	if c == "" || !isCgroup2(string(c)) {
+		return false
+	}
+	if c.writeFile("cgroup.kill", "1") != nil {
+		for _, word := range c.readWords("cgroup.procs") {
+			if pid, _ := strconv.Atoi(word); pid > 1 {
+				_ = unix.Kill(pid, unix.SIGKILL) // it may have ended
+			}
+		}
+	}
+	return true
+}
+
+func (c cgroup) wasOOMKilled() bool {
+	events := c.readWords("memory.events")
+	i := slices.Index(events, "oom_kill")
+	return i >= 0 && i+1 < len(events) && events[i+1] != "0"
+}
+
+// remove fails while it has processes. The pod may have made cgroups in it.
+func (c cgroup) remove() error {
+	if c == "" {
+		return nil
+	}
+	entries, _ := os.ReadDir(string(c))
+	for _, entry := range entries {
+		if child := cgroup(filepath.Join(string(c), entry.Name())); entry.IsDir() && child.killMembers() {
+			_ = child.remove() // if it stays, so does its parent
+		}
+	}
+	return ignoreNotExist(os.Remove(string(c)))
+}

@@ -1,0 +1,146 @@
+//go:build unix
+
+package process
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// buildCommand returns the command of the pod or of a probe, as the application has configured it.
+func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, error) {
+	env, err := p.buildEnvironment(r)
+	if err != nil {
+		return nil, err
+	}
+	args, err := env.expandCommand(command)
+	if err != nil {
+		return nil, err
+	}
+	cmd := &exec.Cmd{Path: args[0], Args: args, Env: env.entries(), Dir: r.WorkDir, SysProcAttr: &syscall.SysProcAttr{}}
+	if !filepath.IsAbs(cmd.Dir) {
+		cmd.Dir = filepath.Join(r.Dir, r.WorkDir)
+	}
+	if err := p.configureCommand(cmd, r); err != nil {
+		return nil, err
+	}
+	cmd.SysProcAttr.Setsid, cmd.SysProcAttr.Setpgid = true, false
+	if cmd.SysProcAttr.Chroot != "" { // the paths mean something else there
+		return cmd, nil
+	}
+	if info, err := os.Stat(cmd.Dir); err != nil || !info.IsDir() {
+		return nil, &clusterparts.FieldError{Object: "Pod " + r.Key(), Path: "workDir", Reason: fmt.Sprintf("is %q; must be a directory", cmd.Dir)}
+	}
+	path := ""
+	for _, entry := range cmd.Env {
+		if value, ok := strings.CutPrefix(entry, "PATH="); ok {
+			path = value
+		}
+	}
+	cmd.Path, err = findProgram(cmd.Path, path, cmd.Dir)
+	return cmd, err
+}
+
+func (p *Runner) configureCommand(cmd *exec.Cmd, r runner.Running) error {
+	if p.Configure == nil {
+		return nil
+	}
+	program := cmd.Path
+	if err := retry.CatchPanic(func() error { return p.Configure(cmd, r) }); err != nil {
+		return fmt.Errorf("cluster: Runner.Configure: %w", err)
+	}
+	isFile := func(w io.Writer) bool { _, ok := w.(*os.File); return ok || w == nil }
+	if len(cmd.Args) == 0 || len(cmd.ExtraFiles) > 0 || cmd.Stdin != nil || !isFile(cmd.Stdout) || !isFile(cmd.Stderr) {
+		return &clusterparts.FieldError{
+			Object: "cluster.Processes", Path: "Configure", Reason: "must leave Args, must set no ExtraFiles or Stdin, and only files as output",
+		}
+	}
+	if cmd.Path == program { // a wrapper may have been put in front of Args alone
+		cmd.Path = cmd.Args[0]
+	}
+	if cmd.Env == nil { // which would stand for the environment of the node process
+		cmd.Env = []string{}
+	}
+	cmd.Dir, cmd.SysProcAttr = cmp.Or(cmd.Dir, r.Dir), cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{})
+	return nil
+}
+
+// findProgram is exec.LookPath for another PATH and directory than those of the node process.
+func findProgram(name, path, dir string) (string, error) {
+	candidates, where := []string{name}, ""
+	if !strings.Contains(name, "/") {
+		candidates, where = nil, " in "+path
+		for _, entry := range filepath.SplitList(path) {
+			candidates = append(candidates, filepath.Join(entry, name))
+		}
+	}
+	failure := &exitError{127, fmt.Errorf("cluster: there is no program %q%s: %w", name, where, fs.ErrNotExist)}
+	for _, file := range candidates {
+		if !filepath.IsAbs(file) {
+			file = filepath.Join(dir, file)
+		}
+		info, err := os.Stat(file)
+		if err == nil && !info.IsDir() && info.Mode()&0o111 != 0 {
+			return file, nil
+		}
+		if err == nil || where == "" && errors.Is(err, fs.ErrPermission) {
+			failure = &exitError{126, fmt.Errorf("cluster: %s cannot be executed: %w", file, fs.ErrPermission)}
+		}
+	}
+	return "", failure
+}
+
+// exitError is how a process failed.
+type exitError struct {
+	code int
+	error
+}
+
+func (e *exitError) ExitCode() int { return e.code }
+func (e *exitError) Unwrap() error { return e.error }
+
+// runProbe runs a probe's command beside the pod's process. The error has the beginning of its output.
+func (p *Runner) runProbe(ctx context.Context, r runner.Running, group cgroup, command []string) error {
+	cmd, err := p.buildCommand(r, command)
+	if err != nil {
+		return err
+	}
+	output := &outputHead{}
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = output, output, 100*time.Millisecond // its children may hold the pipe
+	if err := startInPod(cmd, r); err != nil {
+		return err
+	}
+	_ = group.addProcess(cmd.Process.Pid) // it may have ended already
+	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	defer kill()
+	defer context.AfterFunc(ctx, kill)()
+	if err = cmd.Wait(); err == nil || errors.Is(err, exec.ErrWaitDelay) {
+		return nil
+	}
+	if text := bytes.TrimSpace(output.head); len(text) > 0 {
+		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text)
+	}
+	return fmt.Errorf("%s: %w", command[0], cmp.Or(ctx.Err(), err))
+}
+
+type outputHead struct{ head []byte }
+
+func (o *outputHead) Write(b []byte) (int, error) {
+	o.head = append(o.head, b[:min(len(b), 512-len(o.head))]...)
+	return len(b), nil
+}

@@ -1,0 +1,133 @@
+//go:build unix
+
+package process
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+const (
+	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	// maxExpandedBytes is what Linux allows an argument or a variable. Values that refer to each other can grow exponentially.
+	maxExpandedBytes = 128 << 10
+)
+
+// environment has the variables of a pod by name.
+type environment map[string]string
+
+func (p *Runner) buildEnvironment(r runner.Running) (environment, error) {
+	env := environment{"PATH": defaultPath, "HOME": r.Dir}
+	for _, entry := range p.Env {
+		name, value, _ := strings.Cut(entry, "=")
+		env[name] = value
+	}
+	env.describePod(r)
+	if name := env.addExpanded(r.Env); name != "" {
+		return nil, &clusterparts.FieldError{Object: "Pod " + r.Key(), Path: "env[" + name + "]", Reason: "expands to more than 128 KiB"}
+	}
+	return env, nil
+}
+
+func (env environment) describePod(r runner.Running) {
+	env["POD_NAME"], env["POD_NAMESPACE"], env["NODE_NAME"] = r.Name, r.Namespace, r.Status.Node
+	var addrs []string
+	for _, addr := range r.Status.Addrs {
+		addrs = append(addrs, addr.String())
+	}
+	if len(addrs) > 0 {
+		env["POD_IP"], env["POD_IPS"] = addrs[0], strings.Join(addrs, ",")
+	}
+	if addr := r.Addr(""); addr.IsValid() {
+		env["PORT"] = strconv.Itoa(int(addr.Port()))
+	}
+	for _, port := range r.Ports {
+		if port.Name != "" {
+			env[variableName("PORT_", port.Name)] = strconv.Itoa(int(r.Addr(port.Name).Port()))
+		}
+	}
+	for _, claim := range slices.Sorted(maps.Keys(r.Volumes)) {
+		name := claim
+		if r.Origin.Kind == workload.StatefulSet {
+			name = strings.TrimSuffix(claim, "-"+r.Name)
+		}
+		env[variableName("VOLUME_", name)] = r.Volumes[claim]
+	}
+}
+
+func variableName(prefix, name string) string {
+	return prefix + strings.NewReplacer("-", "_", ".", "_").Replace(strings.ToUpper(name))
+}
+
+// addExpanded adds values that may refer to variables and to each other. It returns the name of one that grows too long, if any.
+func (env environment) addExpanded(values map[string]string) (tooLong string) {
+	begun := map[string]bool{}
+	var resolve func(name string) (string, bool)
+	resolve = func(name string) (string, bool) {
+		if text, own := values[name]; own && !begun[name] && tooLong == "" {
+			begun[name] = true
+			if env[name] = expandReferences(text, resolve); len(env[name]) > maxExpandedBytes && tooLong == "" {
+				tooLong = name
+			}
+		}
+		value, known := env[name]
+		return value, known
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		resolve(name)
+	}
+	return tooLong
+}
+
+func (env environment) expandCommand(command []string) ([]string, error) {
+	var args []string
+	for i, arg := range command {
+		arg = expandReferences(arg, func(name string) (string, bool) { value, known := env[name]; return value, known })
+		if len(arg) > maxExpandedBytes {
+			return nil, fmt.Errorf("cluster: word %d of the command expands to more than 128 KiB", i)
+		}
+		args = append(args, arg)
+	}
+	return args, nil
+}
+
+func (env environment) entries() (entries []string) {
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		entries = append(entries, name+"="+env[name])
+	}
+	return entries
+}
+
+// expandReferences replaces $(NAME) and $$ in one pass. It gives up once the result is longer than maxExpandedBytes.
+func expandReferences(text string, lookUp func(name string) (string, bool)) string {
+	var out strings.Builder
+	for text != "" && out.Len() <= maxExpandedBytes {
+		before, rest, found := strings.Cut(text, "$")
+		if out.WriteString(before); !found {
+			break
+		}
+		name, after, closed := "", rest, false
+		if strings.HasPrefix(rest, "(") {
+			name, after, closed = strings.Cut(rest[1:], ")")
+		}
+		if !closed {
+			out.WriteByte('$')
+			text = strings.TrimPrefix(rest, "$")
+			continue
+		}
+		value, known := lookUp(name)
+		if !known {
+			value = "$(" + name + ")"
+		}
+		out.WriteString(value)
+		text = after
+	}
+	return out.String()
+}

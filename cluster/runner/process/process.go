@@ -1,0 +1,71 @@
+// Package process runs pods as processes of the node's machine. cluster.Processes is its [Runner].
+package process
+
+import (
+	"context"
+	"os/exec"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+)
+
+// Runner is a runner for pods that are processes of the node's machine. The zero value works:
+//
+//	Run: process.Runner{}.Run
+//
+// A pod's Command runs in a session of its own, in its network namespace if it has one, with its output in the pod's log. Its
+// directory is Running.Dir, or WorkDir, which may be relative to that. Runner does not isolate: a pod can do what its user can.
+//
+// The process does not inherit the environment of the node process. It has these variables, then Env, then the pod's own Env:
+//
+//	PATH, HOME               the system's usual directories; Running.Dir
+//	POD_NAME, POD_NAMESPACE
+//	NODE_NAME
+//	POD_IP, POD_IPS          the address to listen on; all addresses, separated by commas
+//	PORT, PORT_<NAME>        the port to listen on for the first TCP port, and for each named one
+//	VOLUME_<CLAIM>           the directory of a claim; in a StatefulSet, by the name of the claim's template
+//
+// Names are in upper case, with "_" for "-" and ".". As in Kubernetes, $(NAME) in Command, in a probe's Command and in the values of
+// the pod's Env stands for a variable, $$ stands for $, and an unknown name stays as it is. Env has no order, so its values may refer
+// to each other in any order, but not in a circle; in its own value, a name stands for what it would be without that entry.
+//
+// To stop a pod, its process gets SIGTERM, and all that it has started gets SIGKILL when the grace period is over or the process has
+// ended. Only a cgroup catches a child that starts a session of its own.
+//
+// A process outlives the node process, unless it has AtMostOne or EndWithNode is set. The next Open finds it again, or learns how
+// it ended meanwhile: its parent is a /bin/sh that records that. With AtMostOne the shell also kills the process in time if the node's
+// program is stalled, for which it needs a sleep(1) that takes fractions.
+type Runner struct {
+	// Env has more variables for all pods, each as NAME=value, as os.Environ returns them. It cannot replace those that describe the
+	// pod. Default: none.
+	Env []string
+	// EndWithNode kills every pod's processes when the node process ends, however it does. cluster.Node.Shutdown moves such pods first.
+	// Default: only those with AtMostOne.
+	EndWithNode bool
+	// Cgroup is the absolute path of a cgroup of version 2 in which each pod gets one of its own. It is created if it is missing. It
+	// must have no processes and be the node's to manage, as with systemd's Delegate=yes. Default: pods with Limits get one in
+	// /sys/fs/cgroup/clusterparts, where the machine allows that.
+	//
+	// A cgroup enforces the Limits "cpu", "memory" and "pids", and a request for "cpu" sets its weight. A limit that cannot be enforced
+	// is named once in the node's log, and the pod runs without it.
+	Cgroup string
+	// Configure may change the command of a pod or of its probe before it starts: its Path, Args, Env, Dir and SysProcAttr, for
+	// instance to set a Credential, in which case it should give the user r.Dir. A Stdout or Stderr that it sets must be an *os.File.
+	// It cannot add ExtraFiles or a PID namespace. An error is that of the run or the probe. Calls are concurrent. Default: none.
+	Configure func(cmd *exec.Cmd, r runner.Running) error
+
+	afterStep func(step string) // for tests, which kill the node process there
+}
+
+// Run runs one pod. Call it at most once per call of cluster.Config.Run, with the Running that was given to that.
+//
+// The error of a process that fails has a method ExitCode() int: 128 plus the signal if one ended it, 127 if the program is missing,
+// 126 if it cannot be executed. Other errors: *clusterparts.FieldError for an invalid field or a pod without a Command; runner.ErrDetached;
+// errors.ErrUnsupported on systems that are not Unix.
+func (p Runner) Run(ctx context.Context, r runner.Running) error {
+	if r.Agent == nil {
+		return &clusterparts.FieldError{Object: "cluster.Processes", Path: "Running", Reason: "must come from a node"}
+	}
+	r.Agent.HoldProbes()
+	return p.runProcess(ctx, r)
+}

@@ -1,0 +1,279 @@
+package process_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+func TestProcessExitStatus(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	h.touchShared("text")
+	for name, c := range map[string]struct {
+		pod     workload.Pod
+		code    int
+		message string
+	}{
+		"success":    {shellPod("true"), 0, "success"},
+		"failure":    {shellPod("exit 42"), 42, "exit status 42"},
+		"signal":     {shellPod("kill -s SEGV $$"), 139, "exit status 139 (SIGSEGV)"},
+		"interrupt":  {shellPod("kill -s INT $$; exit 1"), 130, "SIGINT"},
+		"own-group":  {shellPod("trap '' TERM; kill 0; exit 7"), 7, "exit status 7"},
+		"no-shim":    {shellPod("kill -s KILL $PPID; exec sleep 600"), 137, "SIGKILL"},
+		"missing":    {workload.Pod{Command: []string{"no-such-program"}}, 127, `there is no program "no-such-program" in /usr/local/sbin:`},
+		"text":       {workload.Pod{Command: []string{"$(SHARED)/text"}}, 126, "text cannot be executed"},
+		"no-command": {workload.Pod{}, 1, "command"},
+		"no-dir":     {workload.Pod{Command: []string{"true"}, WorkDir: "nowhere"}, 1, "workDir"},
+	} {
+		for _, atMostOne := range []bool{false, true} {
+			name := fmt.Sprint(name, "-", atMostOne)
+			c.pod.Restart, c.pod.AtMostOne = workload.Never, atMostOne
+			h.putPod(name, c.pod)
+			if exit := h.awaitExit(name); exit.Code != c.code || !strings.Contains(exit.Message, c.message) {
+				t.Errorf("%s: %d, %q; want %d, %q", name, exit.Code, exit.Message, c.code, c.message)
+			}
+		}
+	}
+}
+
+func TestProcessEnvironment(t *testing.T) {
+	t.Parallel()
+	run := cluster.Processes{Env: []string{"SITE=north", "LEVEL=node", "POD_NAME=other"}}.Run
+	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: run}})
+	h.putPod("env", workload.Pod{
+		Command: []string{"env", "ARG=$(POD_NAME) $$(POD_NAME) $(UNKNOWN) $(A)"}, Restart: workload.Never,
+		Ports: []clusterparts.PodPort{{Name: "dns", Port: 53, Protocol: clusterparts.UDP}, {Name: "admin-http", Port: 8081}},
+		Env: map[string]string{
+			"A": "$(Z)!", "Z": "$(SITE):$(PORT)", "LEVEL": "pod", "PATH": "/opt/bin:$(PATH)", "QUOTES": `'"; $HOME \`,
+			"log.level": "a b", "OPTIND": "x", "IFS": ":", "shim_go": "kept",
+		},
+	})
+	p := h.awaitPod("env", "finishes", workload.Pod.Finished)
+	got := map[string]string{}
+	for line := range strings.Lines(h.readLog("env")) {
+		name, value, _ := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
+		got[name] = value
+	}
+	if !strings.HasSuffix(got["HOME"], "/n1/pods/default_env/work") || got["PWD"] != got["HOME"] {
+		t.Errorf("HOME is %q, and it ran in %q", got["HOME"], got["PWD"])
+	}
+	maps.DeleteFunc(got, func(name, _ string) bool { return slices.Contains([]string{"HOME", "PWD", "SHLVL", "_"}, name) })
+	ip := p.Status.Addrs[0].String()
+	want := map[string]string{
+		"POD_NAME": "env", "POD_NAMESPACE": "default", "NODE_NAME": "n1", "POD_IP": ip, "POD_IPS": ip, "SHARED": h.dir,
+		"PORT": "8081", "PORT_DNS": "53", "PORT_ADMIN_HTTP": "8081", "SITE": "north", "LEVEL": "pod", "A": "north:8081!", "Z": "north:8081",
+		"PATH": "/opt/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "QUOTES": `'"; $HOME \`,
+		"log.level": "a b", "OPTIND": "x", "IFS": ":", "shim_go": "kept", "ARG": "env $(POD_NAME) $(UNKNOWN) north:8081!",
+	}
+	if !maps.Equal(got, want) {
+		t.Errorf("the environment is\n%q, want\n%q", got, want)
+	}
+
+	fds := shellJob(`for fd in 0 1 2 3 4 5 6 7 8 9; do [ -e /proc/$$/fd/$fd ] && echo $fd; done; pwd`)
+	fds.WorkDir, fds.AtMostOne = h.dir, true
+	h.putPod("fds", fds)
+	if h.awaitExit("fds"); h.readLog("fds") != "0\n1\n2\n"+h.dir+"\n" {
+		t.Errorf("its descriptors and directory: %q", h.readLog("fds"))
+	}
+
+	db := shellPod(`echo "$VOLUME_RAW_DATA"; exec sleep 600`)
+	h.rollOut("default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Pod: db, Claims: []workload.Claim{{Name: "raw-data"}}})
+	h.eventually("it names its volume", func() bool { return strings.HasSuffix(h.readLog("db-0"), "/claims/default_raw-data-db-0\n") })
+}
+
+// stragglers starts a child in the pod's process group, and one in a group of its own.
+const stragglers = `sleep 600 & echo $! >>$SHARED/$POD_NAME; timeout 600 sleep 600 & echo $! >>$SHARED/$POD_NAME
+until [ "$(cut -d' ' -f5 /proc/$!/stat)" = $! ]; do sleep 0.01; done; echo $$ >>$SHARED/$POD_NAME
+`
+
+func TestProcessLeavesNothingBehind(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	expectGone := func(name string) {
+		t.Helper()
+		if alive := slices.DeleteFunc(h.awaitPIDs(name, 3), func(pid int) bool { return !isProcessAlive(pid) }); len(alive) > 0 {
+			t.Errorf("%s: %v are alive after the pod's end", name, alive)
+		}
+	}
+	h.putPod("ends", shellJob(stragglers))
+	h.awaitExit("ends")
+	expectGone("ends")
+
+	// Its child must not get the signal: it is the pod's own business how that stops.
+	obeys := shellPod(`trap 'sleep 0.05; cut -d" " -f3 /proc/$(head -n1 $SHARED/obeys)/stat >$SHARED/child; exit' TERM;` + stragglers + "wait")
+	obeys.Grace = time.Hour
+	h.putPod("obeys", obeys)
+	h.awaitPIDs("obeys", 3)
+	h.deletePod("obeys")
+	h.awaitRemoval("obeys")
+	if expectGone("obeys"); !slices.Equal(h.sharedLines("child"), []string{"S"}) {
+		t.Errorf("during the grace period its child was %q", h.sharedLines("child"))
+	}
+
+	ignores := shellPod(`trap '' TERM;` + stragglers + "wait")
+	ignores.Grace = 100 * time.Millisecond
+	h.putPod("ignores", ignores)
+	h.awaitPIDs("ignores", 3)
+	h.deletePod("ignores")
+	h.awaitRemoval("ignores")
+	expectGone("ignores")
+}
+
+func TestProcessIsRestartedWithBackoff(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	p := shellPod(`echo >>runs; n=$(wc -l <runs); echo out $n; echo err $n >&2; [ $n = 4 ]`)
+	p.Restart = workload.OnFailure
+	began := time.Now()
+	h.putPod("flaky", p)
+	s := h.awaitPod("flaky", "finishes", workload.Pod.Finished).Status
+	if took := time.Since(began); s.Phase != workload.Succeeded || s.Restarts != 3 || took < (100+200+400)*time.Millisecond {
+		t.Errorf("%v with %d restarts after %v", s.Phase, s.Restarts, took)
+	}
+	if log := h.readLog("flaky"); log != "out 1\nerr 1\nout 2\nerr 2\nout 3\nerr 3\nout 4\nerr 4\n" {
+		t.Errorf("its log is %q", log)
+	}
+}
+
+func TestExecProbes(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	hangs := shellJob("exec sleep 600")
+	hangs.Liveness = &workload.Probe{Command: shellPod("sleep 600; true").Command, Period: time.Millisecond, Timeout: 100 * time.Millisecond, Failures: 1}
+	h.putPod("hangs", hangs)
+	if exit := h.awaitExit("hangs"); exit.Code != 143 || !strings.Contains(exit.Message, "liveness probe failed") {
+		t.Errorf("it ended with %+v", exit)
+	}
+
+	p := shellPod(`echo $$ >>$SHARED/pids; exec sleep 600`)
+	p.Readiness = &workload.Probe{Command: []string{"cat", "$(SHARED)/ready"}, Period: 50 * time.Millisecond, Timeout: patience, Failures: 1}
+	h.touchShared("ready")
+	h.putPod("probed", p)
+	since := h.awaitReady("probed").Status.ReadySince
+
+	check(t, h.n.Close())
+	h.restartNode("n1")
+	check(t, os.Remove(filepath.Join(h.dir, "ready")))
+	s := h.awaitPod("probed", "is not ready, with the probe's output", func(p workload.Pod) bool {
+		return !p.Status.Ready && strings.Contains(p.Status.Message, "No such file")
+	}).Status
+	if pids := h.awaitPIDs("pids", 1); len(pids) != 1 || !isProcessAlive(pids[0]) || !s.ReadySince.Equal(since) {
+		t.Errorf("after Close and Open it has run as %v, and was ready since %v, then %v", pids, since, s.ReadySince)
+	}
+}
+
+func TestProcessesEndWithNode(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{EndWithNode: true}.Run}})
+	h.putPod("job", shellJob(`echo $$ >>$SHARED/pids; exec sleep 600`))
+	first := h.awaitPIDs("pids", 1)[0]
+	if check(t, h.n.Close()); isProcessAlive(first) {
+		t.Error("it outlives Close")
+	}
+	h.restartNode("n1")
+	h.awaitPIDs("pids", 2) // being stopped by its node is not the job's failure
+}
+
+// A record may name pids that are others' by now.
+func TestForeignProcessIsNotAdopted(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	h.putPod("web", shellPod(`echo $$ >>$SHARED/pids; exec sleep 600`))
+	own := h.awaitPIDs("pids", 1)[0]
+	shim := must(strconv.Atoi(processStat(own)[1]))(t)
+	record := filepath.Join(must(os.Readlink(fmt.Sprintf("/proc/%d/cwd", own)))(t), "..", "process.json")
+	check(t, h.n.Close())
+	check(t, syscall.Kill(-shim, syscall.SIGKILL))
+	h.awaitDeath(own, shim)
+
+	time.Sleep(20 * time.Millisecond) // start times are in hundredths of a second
+	foreign := exec.Command("sleep", "600")
+	foreign.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	check(t, foreign.Start())
+	defer foreign.Wait()
+	defer foreign.Process.Kill()
+	pid := func(pid int) string { return fmt.Sprintf(`"pid":%d,`, pid) }
+	text := strings.NewReplacer(pid(own), pid(foreign.Process.Pid), pid(shim), pid(foreign.Process.Pid)).Replace(string(must(os.ReadFile(record))(t)))
+	if check(t, os.WriteFile(record, []byte(text), 0o600)); strings.Count(text, pid(foreign.Process.Pid)) != 2 {
+		t.Fatalf("the record is %s", text)
+	}
+	h.restartNode("n1")
+	h.awaitPIDs("pids", 2)
+	h.deletePod("web")
+	if h.awaitRemoval("web"); !isProcessAlive(foreign.Process.Pid) {
+		t.Error("another's process was killed")
+	}
+}
+
+func TestConfigureChangesTheCommand(t *testing.T) {
+	t.Parallel()
+	const nobody = 65534
+	configure := func(cmd *exec.Cmd, r cluster.Running) error {
+		switch r.Name {
+		case "wrapped":
+			cmd.Args, cmd.Env = append([]string{"nice", "-n", "19"}, cmd.Args...), append(cmd.Env, "ADDED=yes")
+		case "refused":
+			return errors.New("not here")
+		case "piped":
+			cmd.Stdout = &strings.Builder{}
+		case "user":
+			cmd.Dir, cmd.SysProcAttr.Credential = "/", &syscall.Credential{Uid: nobody, Gid: nobody}
+		}
+		return nil
+	}
+	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run}})
+	cases := map[string]string{"wrapped": "exit status 3: 19 yes", "refused": "Configure: not here", "piped": "only files as output"}
+	if canChangeUser() {
+		cases["user"] = "exit status 3: * 65534"
+	}
+	for name, want := range cases {
+		h.putPod(name, shellJob(`echo $(nice) $ADDED $(id -u); exit 3`))
+		got := h.awaitExit(name).Message + ": " + h.readLog(name)
+		if before, after, _ := strings.Cut(want, "*"); !strings.Contains(got, before) || !strings.Contains(got, after) {
+			t.Errorf("%s: %q; want %q", name, got, want)
+		}
+	}
+}
+
+// canChangeUser is false for an ordinary user, and for root of a user namespace that has no other.
+func canChangeUser() bool {
+	cmd := exec.Command("/bin/sh", "-c", ":")
+	cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	return os.Geteuid() == 0 && cmd.Run() == nil
+}
+
+func TestProcessesRefuseBadFields(t *testing.T) {
+	t.Parallel()
+	if _, typed := errors.AsType[*clusterparts.FieldError](cluster.Processes{}.Run(t.Context(), cluster.Running{})); !typed {
+		t.Error("a Running that no node has made is not refused")
+	}
+	plain := t.TempDir()
+	fields := map[string]cluster.Processes{"env": {Env: []string{"A=1", "B"}}, "relative": {Cgroup: "pods"}, "plain": {Cgroup: plain + "/pods"}}
+	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: func(ctx context.Context, r cluster.Running) error {
+		return fields[r.Name].Run(ctx, r)
+	}}})
+	for name, want := range map[string]string{"env": "Env[1]", "relative": "Cgroup", "plain": "not in a cgroup of version 2"} {
+		h.putPod(name, shellJob("true"))
+		if exit := h.awaitExit(name); !strings.Contains(exit.Message, want) {
+			t.Errorf("%s: %q; want %q", name, exit.Message, want)
+		}
+	}
+	if made := must(os.ReadDir(plain))(t); len(made) > 0 {
+		t.Errorf("it has made %v in a plain directory", made)
+	}
+}

@@ -1,0 +1,128 @@
+//go:build unix
+
+package process
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// processID names one process for ever. Its pid alone may be another's by now.
+type processID struct {
+	PID   int    `json:"pid"`
+	Start string `json:"start"` // when it started, and in which boot of the machine
+}
+
+// processState is what the system says of a pid.
+type processState struct {
+	start string // empty: there is no such process
+	ended bool   // it has let go of everything, and waits to be reaped
+}
+
+func (id processID) isAlive() bool {
+	state := inspectProcess(id.PID)
+	return id.Start != "" && state.start == id.Start && !state.ended
+}
+
+func (id processID) sendSignal(signal syscall.Signal) {
+	if id.isAlive() {
+		_ = syscall.Kill(id.PID, signal) // it may have ended just now
+	}
+}
+
+// processRecord is the file by which the node's next program finds a pod's process. It is written before the gate opens, and stays
+// after a process has ended by itself, because the node process may die before it has recorded the end of the pod. It is not synced:
+// a crash of the machine ends the process too.
+type processRecord struct {
+	Version  int       `json:"version"`
+	Shim     processID `json:"shim"`
+	Main     processID `json:"main"`
+	Restarts int       `json:"restarts"`           // of the pod, at this start
+	Tethered bool      `json:"tethered,omitempty"` // it ends with the program that started it
+}
+
+const (
+	recordVersion     = 1
+	processRecordFile = "process.json"
+	processStatusFile = "process.status"
+)
+
+func writeProcessRecord(dir string, record *processRecord) error {
+	data, _ := json.Marshal(record) // plain fields
+	return atomicfile.Write(filepath.Join(dir, processRecordFile), data)
+}
+
+// readProcessRecord returns nil if there is none. One that is damaged is left from a crash of the machine, and counts as none.
+func readProcessRecord(dir string) (*processRecord, error) {
+	data, err := os.ReadFile(filepath.Join(dir, processRecordFile))
+	if err != nil {
+		return nil, ignoreNotExist(err)
+	}
+	var record processRecord
+	switch err := json.Unmarshal(data, &record); {
+	case record.Version > recordVersion:
+		return nil, fmt.Errorf("cluster: %s in %s has format version %d, and this program reads %d: %w",
+			processRecordFile, dir, record.Version, recordVersion, raftstore.ErrVersion)
+	case err != nil || record.Shim.PID <= 1 || record.Main.PID <= 1:
+		return nil, nil
+	}
+	return &record, nil
+}
+
+func removeProcessRecord(dir string) error {
+	return ignoreNotExist(os.Remove(filepath.Join(dir, processRecordFile)))
+}
+
+func ignoreNotExist(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+// processStatus is what the shim has written to the status file.
+type processStatus struct {
+	started   bool // the gate was opened
+	exited    bool
+	code      int
+	oomKilled bool // the kernel killed in its cgroup for lack of memory; the node adds this before it removes the cgroup
+}
+
+const outOfMemoryMark = "oom"
+
+func readProcessStatus(dir string) (s processStatus) {
+	data, _ := os.ReadFile(filepath.Join(dir, processStatusFile)) // without the file nothing has started
+	for _, word := range strings.Fields(string(data)) {
+		if code, err := strconv.ParseUint(word, 10, 16); err == nil {
+			s.exited, s.code = s.started, int(code)
+		}
+		s.started, s.oomKilled = s.started || word == "started", s.oomKilled || word == outOfMemoryMark
+	}
+	return s
+}
+
+// createStatusFile makes a new file, since the shim of an interrupted start may still write to the old one.
+func createStatusFile(dir string) (*os.File, error) {
+	path := filepath.Join(dir, processStatusFile)
+	if err := ignoreNotExist(os.Remove(path)); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|os.O_EXCL, 0o600)
+}
+
+func markOutOfMemory(dir string) {
+	if f, err := os.OpenFile(filepath.Join(dir, processStatusFile), os.O_WRONLY|os.O_APPEND, 0); err == nil {
+		fmt.Fprintln(f, outOfMemoryMark)
+		f.Close()
+	}
+}

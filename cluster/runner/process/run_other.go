@@ -1,0 +1,15 @@
+//go:build !unix
+
+package process
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+)
+
+func (*Runner) runProcess(context.Context, runner.Running) error {
+	return fmt.Errorf("cluster: Runner needs Unix: %w", errors.ErrUnsupported)
+}

@@ -1,0 +1,161 @@
+//go:build unix
+
+package process
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"golang.org/x/sys/unix"
+)
+
+// errLeaseInDoubt means that a pod with AtMostOne was not started, or was killed by its watchdog. It has not failed.
+var errLeaseInDoubt = errors.New("cluster: the node's lease is in doubt")
+
+// startProcess starts the pod's program. Wherever the node process dies in here, either the process is recorded or its gate never
+// opens. If it returns a process, that is to be cleared away even if there is an error.
+func (s *processRun) startProcess() (_ *process, err error) {
+	if err := cmp.Or(s.validateStart(s.pod), removeProcessRecord(s.pod.StateDir)); err != nil {
+		return nil, err
+	}
+	p := &process{processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()}}
+	if p.cgroup, err = s.createCgroup(); err != nil {
+		return nil, err
+	}
+	s.reachStep("prepared")
+	gate, err := s.startShim(p)
+	if err != nil {
+		return nil, err
+	}
+	defer gate.Close()
+	s.reachStep("forked")
+	if err := p.learnMainPID(); err != nil {
+		return p, err
+	}
+	s.reachStep("identified")
+	if err := writeProcessRecord(s.pod.StateDir, &p.processRecord); err != nil {
+		return p, err
+	}
+	s.reachStep("recorded")
+	if err := p.cgroup.addProcess(p.Main.PID); err != nil {
+		return p, err
+	}
+	if p.Tethered {
+		if _, err := fmt.Fprintln(p.lifeline, p.Main.PID); err != nil {
+			return p, fmt.Errorf("cluster: starting the watchdog: %w", err)
+		}
+	}
+	// The lease is asked again after the watchdog is armed: a stall before that point would have made its time too long.
+	if s.pod.AtMostOne && (s.feedWatchdog(p) != nil || p.armedUntil.IsZero() || s.pod.Agent.GoneBy().IsZero()) {
+		return p, errLeaseInDoubt
+	}
+	s.reachStep("armed")
+	_, err = gate.WriteString("\n")
+	s.reachStep("released")
+	return p, err
+}
+
+// validateStart is not asked before a process is adopted or stopped, which must work whatever the fields are.
+func (p *Runner) validateStart(r runner.Running) error {
+	errs := validation.FieldErrors{Object: "cluster.Processes"}
+	for i, entry := range p.Env {
+		if strings.IndexByte(entry, '=') < 1 || strings.Contains(entry, "\x00") {
+			errs.Add(fmt.Sprintf("Env[%d]", i), "must be NAME=value, without NUL")
+		}
+	}
+	if p.Cgroup != "" && !filepath.IsAbs(p.Cgroup) {
+		errs.Addf("Cgroup", "is %q; must be an absolute path", p.Cgroup)
+	}
+	if errs.Err() == nil && len(r.Command) == 0 {
+		errs = validation.FieldErrors{Object: "Pod " + r.Key()}
+		errs.Add("command", "is required by cluster.Processes")
+	}
+	return errs.Err()
+}
+
+// startShim returns the gate. On error nothing is left, not even p's cgroup.
+func (s *processRun) startShim(p *process) (gate *os.File, err error) {
+	var given []*os.File // the shim has its own copies
+	defer func() {
+		if err != nil {
+			given = append(given, gate, p.fromShim, p.lifeline)
+			_ = p.cgroup.remove() // it is empty
+		}
+		for _, f := range given {
+			f.Close()
+		}
+	}()
+	cmd, err := s.buildCommand(s.pod, s.pod.Command)
+	if err != nil {
+		return nil, err
+	}
+	sleep := ""
+	if s.pod.AtMostOne {
+		if sleep, err = findProgram("sleep", defaultPath, "/"); err != nil {
+			return nil, err
+		}
+	}
+	if err := wrapInShim(cmd, p.Tethered, sleep); err != nil {
+		return nil, err
+	}
+	given = make([]*os.File, 6) // descriptors 3 to 7, and the log
+	var errs [6]error
+	given[0], gate, errs[0] = os.Pipe()
+	p.fromShim, given[1], errs[1] = os.Pipe()
+	given[2], errs[2] = createStatusFile(s.pod.StateDir)
+	given[3], errs[3] = p.cgroup.openKillFile()
+	if p.Tethered {
+		given[4], p.lifeline, errs[4] = os.Pipe()
+	}
+	given[5], errs[5] = s.pod.Agent.OpenLog()
+	if err := errors.Join(errs[:]...); err != nil {
+		return gate, fmt.Errorf("cluster: starting a process: %w", err)
+	}
+	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr = given[:5], cmp.Or[io.Writer](cmd.Stdout, given[5]), cmp.Or[io.Writer](cmd.Stderr, given[5])
+	if err := startInPod(cmd, s.pod); err != nil {
+		return gate, err
+	}
+	p.Shim = processID{cmd.Process.Pid, inspectProcess(cmd.Process.Pid).start}
+	_ = cmd.Process.Release() // Wait would hold a thread, and could not be given up when the pod detaches
+	return gate, nil
+}
+
+func (p *process) learnMainPID() error {
+	line, _ := bufio.NewReader(p.fromShim).ReadString('\n')
+	pid, err := strconv.Atoi(strings.TrimSpace(line))
+	if err != nil {
+		return errors.New("cluster: /bin/sh ended before it started the process")
+	}
+	// In a PID namespace the number would be that of some other process.
+	if session, _ := unix.Getsid(pid); session != p.Shim.PID {
+		return errors.New("cluster: the process has ended before its start, or is in another PID namespace")
+	}
+	if p.Main = (processID{pid, inspectProcess(pid).start}); p.Main.Start == "" || p.Shim.Start == "" {
+		return errors.New("cluster: the system does not tell when the process started, so it could not be found again")
+	}
+	return nil
+}
+
+// feedWatchdog passes on a renewal of the node's lease. Each costs the watchdog two forks, so it waits until it is needed.
+func (s *processRun) feedWatchdog(p *process) error {
+	lease, deadline := s.pod.Lease, s.pod.Agent.GoneBy()
+	if !deadline.After(p.armedUntil) || time.Until(p.armedUntil) > lease {
+		return nil
+	}
+	_ = p.lifeline.SetWriteDeadline(time.Now().Add(lease))
+	_, err := fmt.Fprintf(p.lifeline, "%.3f\n", max(time.Until(deadline), 0).Seconds())
+	if err == nil {
+		p.armedUntil = deadline
+	}
+	return err
+}

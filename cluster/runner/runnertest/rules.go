@@ -1,0 +1,176 @@
+package runnertest
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+func checkSuccess(p *pod) {
+	c := p.start()
+	p.touch(fileSucceed)
+	if err := c.wait(); err != nil {
+		p.Errorf("the pod has succeeded, and Run returns %v; want nil", err)
+	}
+}
+
+func checkFailureAndRestart(p *pod) {
+	for run := 1; run <= 2; run++ {
+		c := p.start()
+		p.touch(fileFail)
+		p.expectFailure(c.wait())
+		p.expectStarts(run)
+		p.remove(fileFail)
+		p.row.Status.Restarts++
+	}
+}
+
+func checkLog(p *pod) {
+	c := p.start()
+	p.awaitLog(standardOutput)
+	p.awaitLog(standardError)
+	p.touch(fileLastWords)
+	p.touch(fileSucceed)
+	_ = c.wait() // checkSuccess judges it
+	if log := p.log(); !strings.Contains(log, lastWords) {
+		p.Errorf("Run has returned, and the log lacks the pod's last line: %q", log)
+	}
+}
+
+func checkEndedContext(p *pod) {
+	for _, resumed := range []bool{false, true} {
+		c := p.prepare(resumed)
+		c.stop(context.Canceled)
+		_ = c.begin().wait() // the node ignores it
+		p.expectGone("Run was called with an ended context")
+		p.expectStarts(0)
+	}
+}
+
+func checkStop(p *pod) {
+	c := p.start()
+	c.stop(context.Canceled)
+	p.awaitFile(fileStopping, "the pod is asked to stop when the context ends")
+	p.awaitAlive("the pod may take its time to stop until Kill is closed")
+	if time.Sleep(quietTime); c.hasReturned() {
+		p.Fatalf("Run has returned %v, and the pod has not been given the time to stop", c.err)
+	}
+	p.touch(fileSucceed)
+	p.expectAttached(c.wait())
+}
+
+func checkKill(p *pod) {
+	c := p.start()
+	c.stop(context.Canceled)
+	c.kill()
+	p.expectAttached(c.wait())
+	p.expectGone("Run has returned after Kill")
+	p.start() // the kill was not the pod's own end, so a node may run it again
+	p.expectStarts(2)
+}
+
+func checkProbes(p *pod) {
+	c := p.start()
+	if err := c.probe(p.limited(), workload.Probe{}); err != nil {
+		p.Errorf("the pod runs, and its probes are held: Started must follow HoldProbes: %v", err)
+	}
+}
+
+func checkExecProbes(p *pod) {
+	c := p.start()
+	healthy := workload.Probe{Command: p.shell("[ -e " + fileHealthy + " ]"), Timeout: p.cfg.Patience}
+	if c.probe(p.limited(), healthy) == nil {
+		p.Error("a probe's command has failed, and the ExecFunc returns nil")
+	}
+	p.touch(fileHealthy)
+	if err := c.probe(p.limited(), healthy); err != nil {
+		p.Fatalf("a probe's command has succeeded, and the result is: %v", err)
+	}
+	ctx, cancel := context.WithCancel(p.limited())
+	defer cancel()
+	result := make(chan error, 1)
+	endless := workload.Probe{Command: p.shell(": >" + fileProbing + "; while [ -e " + fileProbing + " ]; do sleep 0.1; done"), Timeout: time.Hour}
+	go func() { result <- c.probe(ctx, endless) }()
+	p.awaitFile(fileProbing, "a probe's command is run")
+	cancel()
+	p.await("the ExecFunc returns when its context ends", func() bool { return len(result) > 0 })
+	if <-result == nil {
+		p.Error("a probe's command was cut short, and the ExecFunc returns nil")
+	}
+	p.awaitAlive("the pod outlives its probes")
+}
+
+// After a reboot the node says Resumed, and nothing runs.
+func checkResumeWithoutPod(p *pod) {
+	p.prepare(true).begin()
+	p.awaitAlive("a Resumed pod that does not run is started")
+	p.expectStarts(1)
+}
+
+func checkEndsWithNode(p *pod) {
+	c := p.start()
+	p.await("a runner that does not detach says EndsWithNode", func() bool { return !c.agent.MayDetach() })
+	p.expectAttached(c.closeNode())
+	p.expectGone("Run has returned without ErrDetached")
+}
+
+func checkDetachAndResume(p *pod) {
+	p.startAndDetach()
+	p.touch(fileLastWords)
+	p.awaitFile(fileSpoke, "a detached pod can write to its output")
+	c := p.prepare(true).begin()
+	if err := c.probe(p.limited(), workload.Probe{}); err != nil {
+		p.Errorf("Started must also be called for a pod that is found again: %v", err)
+	}
+	if p.cfg.Execs {
+		if err := c.probe(p.limited(), workload.Probe{Command: p.shell(":"), Timeout: p.cfg.Patience}); err != nil {
+			p.Errorf("the exec probe of a pod that was found again: %v", err)
+		}
+	}
+	p.awaitAlive("a pod that is found again runs on")
+	p.awaitLog(lastWords)
+	p.touch(fileFail)
+	p.expectFailure(c.wait())
+	p.expectStarts(1)
+}
+
+func checkEndWhileDetached(p *pod) {
+	p.startAndDetach()
+	p.touch(fileFail)
+	p.awaitGone("the pod ends when it is told to")
+	p.expectFailure(p.prepare(true).begin().wait())
+	p.expectStarts(1)
+}
+
+// The pod was deleted or moved while the node process was away.
+func checkStopLeftover(p *pod) {
+	p.startAndDetach()
+	c := p.prepare(true)
+	c.stop(context.Canceled)
+	c.begin()
+	p.awaitFile(fileStopping, "a Resumed pod whose context has ended is asked to stop")
+	c.kill()
+	p.expectAttached(c.wait())
+	p.expectGone("Run has returned after Kill")
+	p.expectStarts(1)
+}
+
+func checkAtMostOne(p *pod) {
+	p.row.AtMostOne = true
+	c := p.start()
+	p.loseLease()
+	c.stop(context.Canceled)
+	c.kill()
+	p.expectAttached(c.wait())
+	p.expectGone("Run has returned after Kill")
+}
+
+// The node stalls: it neither renews its lease, nor closes Kill, nor answers.
+func checkDeadline(p *pod) {
+	p.row.AtMostOne = true
+	p.start()
+	time.Sleep(time.Until(p.stall()))
+	p.awaitGone("a pod with AtMostOne is killed at GoneBy, although the node is stalled")
+}
