@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/leak"
@@ -51,10 +52,18 @@ func TestInvalidConfigNamesTheFieldAndLeavesNothing(t *testing.T) {
 		"PodNetwork.Services[1]": func(c *cluster.Config) { c.PodNetwork.Services = prefixes("127.1.0.0/16", "127.2.0.0/16") },
 		"[1].Prefix":             func(c *cluster.Config) { c.Controllers = []workload.Controller{rooms, rooms} },
 		"[0]":                    func(c *cluster.Config) { c.Controllers = []workload.Controller{nil} },
-		"WatchOnly":              func(c *cluster.Config) { c.Run, c.Tune = idle, func(p *cluster.Parts) { p.WatchOnly = true } },
-		"Store":                  func(c *cluster.Config) { c.Run, c.Tune = idle, func(p *cluster.Parts) { p.Store = nil } },
-		"MaxUDP":                 func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.DNS.MaxUDP = 1 } }, // of the last part to open
-		"Batch":                  func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.Scheduler.Batch = -1 } },
+		"Addons[0].Name":         func(c *cluster.Config) { c.Addons = []cluster.Addon{attach("a-b", cluster.Attachment{})} },
+		"Addons[1].Name": func(c *cluster.Config) {
+			c.Addons = slices.Repeat([]cluster.Addon{attach("a", cluster.Attachment{})}, 2)
+		},
+		"Addons[0].Open": func(c *cluster.Config) { c.Addons = []cluster.Addon{{Name: "a"}} },
+		"Steps[0].Name": func(c *cluster.Config) {
+			c.Addons = []cluster.Addon{attach("a", cluster.Attachment{Steps: make([]runner.Step, 1)})}
+		},
+		"WatchOnly": func(c *cluster.Config) { c.Run, c.Tune = idle, func(p *cluster.Parts) { p.WatchOnly = true } },
+		"Store":     func(c *cluster.Config) { c.Run, c.Tune = idle, func(p *cluster.Parts) { p.Store = nil } },
+		"MaxUDP":    func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.DNS.MaxUDP = 1 } }, // of the last part to open
+		"Batch":     func(c *cluster.Config) { c.Tune = func(p *cluster.Parts) { p.Scheduler.Batch = -1 } },
 	} {
 		cfg := cluster.Config{Name: "n1", Dir: t.TempDir()}
 		change(&cfg)

@@ -1,0 +1,216 @@
+package cluster_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/leak"
+)
+
+func attach(name string, a cluster.Attachment) cluster.Addon {
+	return cluster.Addon{Name: name, Open: func(*cluster.Node) (cluster.Attachment, error) { return a, nil }}
+}
+
+// callLog notes what has happened, in order.
+type callLog struct {
+	mu    sync.Mutex
+	lines []string
+}
+
+func (j *callLog) note(words ...string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	j.lines = append(j.lines, strings.Join(words, " "))
+}
+
+// expect compares what has been noted since its last call.
+func (j *callLog) expect(t *testing.T, want ...string) {
+	t.Helper()
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	if !slices.Equal(j.lines, want) {
+		t.Errorf("%q has happened; want %q", j.lines, want)
+	}
+	j.lines = nil
+}
+
+func (j *callLog) step(name string) runner.Step {
+	return runner.Step{
+		Name: name,
+		Prepare: func(_ context.Context, r *cluster.Running) error {
+			j.note("prepare", name)
+			r.Image += name
+			_, err := os.Stat(r.Dir)
+			return err
+		},
+		Undo: func(_ context.Context, p workload.Pod) error {
+			j.note("undo", name, fmt.Sprint(len(p.Status.Addrs)))
+			return nil
+		},
+	}
+}
+
+func TestStepsPrepareEachRunAndAreUndoneInReverse(t *testing.T) {
+	var j callLog
+	run := func(_ context.Context, r cluster.Running) error {
+		if j.note("run", r.Image); r.Status.Restarts == 0 {
+			return errors.New("the first run fails")
+		}
+		return nil
+	}
+	addons := []cluster.Addon{
+		attach("first", cluster.Attachment{Steps: []runner.Step{j.step("a"), {Name: "nothing"}}}),
+		attach("second", cluster.Attachment{Steps: []runner.Step{j.step("b")}}),
+	}
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Run: run, Addons: addons}}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Restart: workload.OnFailure}))(t)
+		s.within(time.Second, "it finishes", func() bool { return s.pod(n, "default/p").Finished() })
+		j.expect(t, "prepare a", "prepare b", "run ab", "prepare a", "prepare b", "run ab", "undo b 1", "undo a 1")
+		must(n.Pods.Delete(s.ctx, "default/p"))(t)
+		time.Sleep(time.Second)
+		j.expect(t, "undo b 1", "undo a 1")
+	})
+}
+
+func TestFailingStepKeepsThePodFromStarting(t *testing.T) {
+	var tries atomic.Int32
+	step := runner.Step{Name: "pull", Prepare: func(context.Context, *cluster.Running) error {
+		switch tries.Add(1) {
+		case 1:
+			return errors.New("no such image")
+		case 2:
+			panic("a bug")
+		}
+		return nil
+	}}
+	cfg := cluster.Config{Addons: []cluster.Addon{attach("images", cluster.Attachment{Steps: []runner.Step{step}})}}
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+		for _, why := range []string{"it cannot start: pull: no such image", "it cannot start: pull: panic: a bug"} {
+			s.within(time.Second, why, func() bool { return strings.HasPrefix(s.pod(n, "default/p").Status.Message, why) })
+			if len(s.runs()) > 0 {
+				t.Fatal("it runs")
+			}
+		}
+		s.within(time.Second, "it starts at the third try", func() bool { return s.pod(n, "default/p").Status.Ready })
+	})
+}
+
+// As a mount in the pod's directory that is busy.
+func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
+	var busy atomic.Bool
+	step := runner.Step{Name: "mount", Undo: func(context.Context, workload.Pod) error {
+		if busy.Load() {
+			return errors.New("busy")
+		}
+		return nil
+	}}
+	cfg := cluster.Config{Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})}}
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
+		n := s.Node("n1")
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+		s.within(time.Second, "it runs", func() bool { return len(s.runs()) == 1 })
+		dir := s.runs()[0].Dir
+		isThere := func() bool { _, err := os.Stat(dir); return err == nil }
+		busy.Store(true)
+		must(n.Pods.Delete(s.ctx, "default/p"))(t)
+		time.Sleep(time.Second)
+		check(t, n.Close())
+		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
+		if time.Sleep(time.Second); !isThere() {
+			t.Fatal("the directory is removed although a step is not undone")
+		}
+		busy.Store(false)
+		s.within(5*time.Second, "the directory goes", func() bool { return !isThere() })
+	})
+}
+
+func TestPodsWaitForTheAddonsOfAllNodes(t *testing.T) {
+	var stuck atomic.Bool
+	dataPlane := cluster.Addon{Name: "plane", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+		return cluster.Attachment{WaitRevision: func(ctx context.Context, _ uint64) error {
+			for n.Name() == "n2" && stuck.Load() && ctx.Err() == nil {
+				time.Sleep(10 * time.Millisecond)
+			}
+			return ctx.Err()
+		}}, nil
+	}}
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Addons: []cluster.Addon{dataPlane}}}, func(s *simulation) {
+		stuck.Store(true)
+		must(s.Node("n1").Pods.Put(s.ctx, "default/p", pinnedToN1(workload.Pod{})))(t)
+		if time.Sleep(time.Second); len(s.runs()) > 0 {
+			t.Error("it runs before the addon of n2 knows of it")
+		}
+		stuck.Store(false)
+		s.within(time.Second, "it runs", func() bool { return len(s.runs()) == 1 })
+	})
+}
+
+func TestAddonRunsReportsAndCloses(t *testing.T) {
+	type stats struct{ Requests uint64 }
+	var j callLog
+	var runs atomic.Int32
+	addons := []cluster.Addon{
+		attach("first", cluster.Attachment{Close: func() error { j.note("close first"); return nil }}),
+		attach("second", cluster.Attachment{
+			Run: func(ctx context.Context) error {
+				if runs.Add(1) == 1 {
+					panic("a bug")
+				}
+				<-ctx.Done()
+				time.Sleep(time.Second)
+				j.note("run ends")
+				return nil
+			},
+			Stats: func() any { return stats{7} },
+			Close: func() error { j.note("close second"); return io.ErrShortWrite },
+		}),
+	}
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: addons}}, func(s *simulation) {
+		n, metrics := s.Node("n1"), httptest.NewRecorder()
+		s.within(time.Second, "it is started again", func() bool { return runs.Load() == 2 })
+		n.Handler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+		if got := n.Stats().Addons; len(got) != 1 || got["second"] != (stats{7}) || !strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
+			t.Errorf("the stats are %v, and the metrics:\n%s", got, metrics.Body)
+		}
+		if s.ignoreCloseError = true; !errors.Is(n.Close(), io.ErrShortWrite) {
+			t.Error("the addon's error is not that of Close")
+		}
+		j.expect(t, "run ends", "close second", "close first")
+	})
+}
+
+func TestFailingAddonClosesTheOthers(t *testing.T) {
+	leak.Check(t)
+	var j callLog
+	_, err := cluster.Open(cluster.Config{Name: "n1", Dir: t.TempDir(), Addons: []cluster.Addon{
+		attach("first", cluster.Attachment{
+			Run:   func(context.Context) error { j.note("run"); return nil },
+			Close: func() error { j.note("close"); return nil },
+		}),
+		{Name: "second", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+			j.note(n.Stats().Name)
+			return cluster.Attachment{}, io.ErrShortWrite
+		}},
+	}})
+	if !errors.Is(err, io.ErrShortWrite) || !strings.Contains(err.Error(), "addon second") {
+		t.Errorf("Open returns %v", err)
+	}
+	j.expect(t, "n1", "close")
+}

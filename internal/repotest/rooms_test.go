@@ -1,0 +1,67 @@
+package repotest
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// rooms has, for each package below cluster, the others there that it may import. None may import cluster itself, so none can see a
+// Node, a Config or Parts. cluster/DESIGN.md says what each is for.
+var rooms = map[string]string{
+	"workload":        "",
+	"internal/schema": "workload",
+	"internal/ipam":   "internal/schema",
+	"state":           "workload internal/schema internal/ipam",
+
+	"runner":            "workload internal/schema",
+	"runner/process":    "workload runner", // only what any other runner can use
+	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
+
+	"internal/timing":  "",
+	"internal/mirror":  "",
+	"internal/peer":    "",
+	"internal/barrier": "internal/peer",
+	"internal/events":  "workload state",
+	"internal/poddir":  "workload",
+	"internal/podlog":  "workload internal/events internal/peer internal/poddir",
+	"internal/podrun":  "workload runner internal/podlog",
+	"internal/podnet":  "workload state runner",
+	"internal/volume":  "workload internal/mirror internal/poddir",
+	"internal/agent": "workload runner internal/events internal/mirror internal/timing " +
+		"internal/poddir internal/podlog internal/podnet internal/podrun",
+	"internal/dataplane": "workload state internal/events",
+
+	"internal/view":      "workload state",
+	"internal/heartbeat": "state internal/schema internal/ipam internal/timing",
+	"internal/leader":    "workload state internal/schema internal/timing internal/view",
+	"internal/page":      "workload state internal/view",
+
+	"kerneltest": "",
+}
+
+// withoutStore are the rooms that could work on a node that has no replica.
+var withoutStore = []string{"agent", "barrier", "dataplane", "mirror", "peer", "podlog", "podnet", "podrun", "volume"}
+
+func TestRoomsOfClusterImportDownwards(t *testing.T) {
+	const below = module + "/cluster/"
+	for _, p := range golist(t, below+"...") {
+		room, isBelow := strings.CutPrefix(p.ImportPath, below)
+		allowed, known := rooms[room]
+		if isBelow && !known {
+			t.Errorf("%s is not among the rooms", p.ImportPath)
+		}
+		for _, i := range p.Imports {
+			other, isRoom := strings.CutPrefix(i, below)
+			switch {
+			case !isBelow && isRoom && strings.HasSuffix(i, "test"):
+				t.Errorf("cluster imports %s", i)
+			case !isBelow:
+			case i == module+"/cluster" || isRoom && !slices.Contains(strings.Fields(allowed), other):
+				t.Errorf("%s imports %s; it may import only %q", room, i, allowed)
+			case slices.Contains(withoutStore, strings.TrimPrefix(room, "internal/")) && part(i) == "raftstore":
+				t.Errorf("%s imports %s; it is to take watches and small interfaces", room, i)
+			}
+		}
+	}
+}
