@@ -13,14 +13,15 @@
 //
 // A [Node] has a table for each kind of object ([Tables]): sets, pods, services, policies and more. Put a row on any node, and the
 // cluster makes it so. Package workload describes pods and sets: copies with rolling updates, jobs, cron jobs, one pod a node.
-// [Node.Apply] takes the same as Kubernetes manifests. For rows of the application's own type, pass a workload.Owner in
+// Node.Apply takes the same as Kubernetes manifests. For rows of the application's own type, pass a workload.Owner in
 // Config.Controllers.
 //
 // # Running pods
 //
 // Config.Run is the one function that a node needs. It gets a [Running] and returns when the pod has ended. [Processes] runs
-// commands, and [Goroutines] functions of the program. Around it the node gives the pod an address, waits until all nodes know its
-// policies, probes it, restarts it with backoff, takes it out of its services before it stops, and keeps its log ([Node.Logs]).
+// commands, and [Goroutines] functions of the program; package runner has the rules for any other. Around it the node gives the pod
+// an address, waits until all nodes know its policies, probes it, restarts it with backoff, takes it out of its services before it
+// stops, and keeps its log ([Node.Logs]).
 // [PodNetwork] says what addresses pods have: those of the loopback network, their node's with a port each, or their own in network
 // namespaces.
 //
@@ -33,13 +34,14 @@
 // A node that is cut off cannot know that its pods have been replaced, so two copies may run for a while. A pod with AtMostOne is
 // stopped in time instead. Either way, writes with Running.Fence fail once a copy has been replaced.
 //
-// [Node.Cordon] and [Node.Drain] prepare a node for maintenance. [Node.Shutdown] stops its program for a restart, under the pods
+// [Node.Cordon] and [Node.Drain] prepare a node for maintenance. [Node.Shutdown] stops the node process for a restart, under the pods
 // that can outlive it. [Node.Leave] takes it out for good, and [Node.Forget] does that for one that has died.
 //
 // # Looking inside
 //
 // [Node.Handler] serves a live page, Prometheus metrics and health checks. [Node.Stats] and [Node.Events] have the same as values.
-// Each part is a field of the Node, and Config.Tune configures, replaces or leaves out any of them ([Parts]).
+// Each part is a field of the Node, and Config.Tune configures, replaces or leaves out any of them ([Parts]). Optional features
+// attach through Config.Addons ([Addon]).
 //
 // Keys under "/cluster/" in the store are this package's. The rest of the store is the application's.
 package cluster

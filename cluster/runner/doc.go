@@ -16,6 +16,7 @@
 //  5. The pod's output goes to [Running.Log] or [Agent.OpenLog].
 //  6. After [Agent.HoldProbes], call [Agent.Started] once the pod runs. That is also how probes with a Command reach it.
 //  7. A pod with AtMostOne that lives outside the node process runs only until [Agent.GoneBy], even if that process stalls.
+//     A runner that cannot see to that refuses such pods with an error.
 //
 // [Goroutines] runs functions of the program, and package process runs commands, with nothing but this package. Package runnertest
 // tests any runner against these rules. A [Step] prepares pods for whichever runner the node has.

@@ -9,10 +9,10 @@ import (
 
 func TestContract(t *testing.T) {
 	t.Parallel()
-	runnertest.Run(t, runnertest.Config{Run: process.Runner{}.Run, Detaches: true, Execs: true})
+	runnertest.Run(t, runnertest.Config{Run: process.Runner{}.Run, Detaches: true, Watchdog: true, Execs: true})
 }
 
 func TestContractWithEndWithNode(t *testing.T) {
 	t.Parallel()
-	runnertest.Run(t, runnertest.Config{Run: process.Runner{EndWithNode: true}.Run, Execs: true})
+	runnertest.Run(t, runnertest.Config{Run: process.Runner{EndWithNode: true}.Run, Watchdog: true, Execs: true})
 }

@@ -167,6 +167,24 @@ func checkAtMostOne(p *pod) {
 	p.expectGone("Run has returned after Kill")
 }
 
+func checkAtMostOneRefused(p *pod) {
+	p.row.AtMostOne = true
+	c := p.prepare(false).begin()
+	p.await("Run refuses the pod", func() bool { return c.hasReturned() || p.shared.has(fileStarts) })
+	if p.shared.has(fileStarts) || c.err == nil {
+		p.Error("a runner without a watchdog must refuse a pod with AtMostOne with an error")
+	}
+}
+
+// The lease has run out between the node's decision and the call.
+func checkNoLease(p *pod) {
+	p.row.AtMostOne = true
+	p.loseLease()
+	p.prepare(false).begin()
+	p.expectGone("GoneBy is the zero time")
+	p.expectStarts(0)
+}
+
 // The node stalls: it neither renews its lease, nor closes Kill, nor answers.
 func checkDeadline(p *pod) {
 	p.row.AtMostOne = true

@@ -1,7 +1,7 @@
 // Package runnertest holds a runner to the rules of package runner:
 //
 //	func TestRunner(t *testing.T) {
-//		runnertest.Run(t, runnertest.Config{Run: process.Runner{}.Run, Detaches: true, Execs: true})
+//		runnertest.Run(t, runnertest.Config{Run: process.Runner{}.Run, Detaches: true, Watchdog: true, Execs: true})
 //	}
 //
 // It needs no node and no network. It calls the runner as a node does, in real time. Each of its pods has the Command sh -c SCRIPT,
@@ -34,6 +34,9 @@ type Config struct {
 	InProcess bool
 	// Detaches says that pods without AtMostOne outlive the node process.
 	Detaches bool
+	// Watchdog says that something outside the node process kills a pod with AtMostOne at Agent.GoneBy. A runner with neither
+	// this nor InProcess must refuse such pods. The test can stall only the Agent, so it takes a timer in the runner for a watchdog.
+	Watchdog bool
 	// Execs says that the runner executes the Command of a probe.
 	Execs bool
 
@@ -66,8 +69,10 @@ func Run(t *testing.T, cfg Config) {
 		{"DetachAndResume", cfg.Detaches, checkDetachAndResume},
 		{"EndWhileDetached", cfg.Detaches, checkEndWhileDetached},
 		{"StopLeftover", cfg.Detaches, checkStopLeftover},
-		{"AtMostOne", true, checkAtMostOne},
-		{"Deadline", !cfg.InProcess, checkDeadline},
+		{"AtMostOne", cfg.InProcess || cfg.Watchdog, checkAtMostOne},
+		{"AtMostOneRefused", !cfg.InProcess && !cfg.Watchdog, checkAtMostOneRefused},
+		{"NoLease", cfg.Watchdog, checkNoLease},
+		{"Deadline", cfg.Watchdog, checkDeadline},
 	} {
 		if rule.applies {
 			t.Run(rule.name, func(t *testing.T) {

@@ -72,6 +72,8 @@ var brokenRunners = map[string]struct {
 	"EndWhileDetached": {withRunning(forgetPod), "started 2 times"},
 	"StopLeftover":     {withRunning(forgetPod), "is asked to stop"},
 	"AtMostOne":        {withResult(func(error) error { return runner.ErrDetached }), "must end"},
+	"AtMostOneRefused": {processes, "must refuse"},
+	"NoLease":          {withRunning(func(r *runner.Running) { r.AtMostOne = false }), "the zero time, and the pod runs"},
 	"Deadline":         {withRunning(func(r *runner.Running) { r.AtMostOne = false }), "killed at GoneBy"},
 }
 
@@ -80,7 +82,9 @@ var brokenRunners = map[string]struct {
 func TestEachRuleFindsItsFault(t *testing.T) {
 	if rule := os.Getenv("RUNNERTEST_RULE"); rule != "" {
 		patience, _ := time.ParseDuration(os.Getenv("RUNNERTEST_PATIENCE"))
-		runnertest.Run(t, runnertest.Config{Run: brokenRunners[rule].run, Detaches: rule != "EndsWithNode", Execs: true, Patience: patience})
+		runnertest.Run(t, runnertest.Config{
+			Run: brokenRunners[rule].run, Detaches: rule != "EndsWithNode", Watchdog: rule != "AtMostOneRefused", Execs: true, Patience: patience,
+		})
 		return
 	}
 	var wg sync.WaitGroup
