@@ -25,7 +25,7 @@ type reading struct {
 // Repeat it within Autoscale.MaxAge. Errors: *clusterparts.FieldError for a value that is negative or not finite, or an
 // invalid name; raftstore.ErrNotFound if the row does not exist; those of the store.
 func (t *Table[T]) Report(ctx context.Context, key, metric string, value float64) error {
-	return putReading(ctx, t.store, t.Prefix()+key, metric, "", value)
+	return putReading(ctx, t.owned.store, t.owned.prefix+key, metric, "", value)
 }
 
 // ReportMetric is [Table.Report] for one pod of a set, such as the requests that it serves per second.

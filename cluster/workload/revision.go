@@ -37,8 +37,7 @@ func readRevision(ctx context.Context, store table.Store, owner, hash string) (r
 	return r, err
 }
 
-// History returns the stored revisions of a row, the oldest first. Errors: those of [Table.Status].
-func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err error) {
+func (t *ownedRows) readHistory(ctx context.Context, key string) (all []Revision, err error) {
 	kv, s, err := t.readRowAndStatus(ctx, key)
 	if err != nil {
 		return nil, err
@@ -55,34 +54,32 @@ func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err
 	return all, nil
 }
 
-// Rollback gives a row the template of the revision with that number again, or with 0 that of the one before its current
-// template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
-//
-// Errors: raftstore.ErrNotFound if the row or the revision does not exist, and those of Update.
-func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftstore.Revision, error) {
-	history, err := t.History(ctx, key)
+func (t *ownedRows) rollBack(ctx context.Context, key string, number int) (raftstore.Revision, error) {
+	history, err := t.readHistory(ctx, key)
 	if err != nil {
 		return 0, err
 	}
-	return t.Update(ctx, key, func(row *T) error {
-		var content, written string
-		if set, err := t.owner.convertRow(key, *row); err == nil {
-			content, written = set.templateHash(), set.writtenHash()
+	return t.rollBackRow(ctx, key, history, number)
+}
+
+func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int) error {
+	var content, written string
+	if set, err := o.convertRow(key, *row); err == nil {
+		content, written = set.templateHash(), set.writtenHash()
+	}
+	isCurrent := func(r Revision) bool {
+		if r.Hash == content || written == "" {
+			return r.Hash == content
 		}
-		isCurrent := func(r Revision) bool {
-			if r.Hash == content || written == "" {
-				return r.Hash == content
-			}
-			earlier, err := t.owner.decodeRow(key, r.Row)
-			return err == nil && earlier.writtenHash() == written
+		earlier, err := o.decodeRow(key, r.Row)
+		return err == nil && earlier.writtenHash() == written
+	}
+	for _, r := range slices.Backward(history) {
+		if number == 0 && !isCurrent(r) || number != 0 && r.Number == number {
+			return o.restoreRow(row, r)
 		}
-		for _, r := range slices.Backward(history) {
-			if number == 0 && !isCurrent(r) || number != 0 && r.Number == number {
-				return t.owner.restoreRow(row, r)
-			}
-		}
-		return fmt.Errorf("workload: %s has no such revision to roll back to: %w", key, raftstore.ErrNotFound)
-	})
+	}
+	return fmt.Errorf("workload: %s has no such revision to roll back to: %w", key, raftstore.ErrNotFound)
 }
 
 func (o Owner[T]) restoreRow(row *T, r Revision) (err error) {

@@ -1,0 +1,154 @@
+package workload
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// Table is the table of an [Owner]'s rows, with what its controller knows of them. Put and Update refuse a row that gives no valid
+// [Set], one of another Kind than the stored row, or another template for a Job. All methods work on every node.
+type Table[T any] struct {
+	*table.Table[T]
+	owned *ownedRows
+}
+
+// ownedRows does the work of a Table without a type parameter, since each importer compiles the generic code that it can reach.
+type ownedRows struct {
+	store       table.Store
+	prefix      string
+	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
+}
+
+// Status returns how a row's set stands. Until the controller has seen the row, the State is Progressing and Observed is 0.
+// Errors: raftstore.ErrNotFound if the row does not exist, and those of the store.
+func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
+	_, s, err := t.owned.readRowAndStatus(ctx, key)
+	return s, err
+}
+
+// Wait waits until the row, as it is now or later, is Complete: rolled out and available or, for a Job, done. It waits through
+// a pause.
+//
+// Errors: a *StateError if the set is Stalled, JobFailed or Invalid; raftstore.ErrNotFound if the row does not exist or is
+// deleted meanwhile; ctx's error, with what the set waits for; those of the store. The status is the last one seen.
+func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
+	return t.owned.awaitComplete(ctx, key)
+}
+
+// Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the row's. A
+// CronJob has none: its jobs are rows of Tables.Sets, with its name and the scheduled time.
+func (t *Table[T]) Pods(ctx context.Context, key string) ([]Pod, error) {
+	return t.owned.readPods(ctx, key)
+}
+
+// History returns the stored revisions of a row, the oldest first. Errors: those of [Table.Status].
+func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err error) {
+	return t.owned.readHistory(ctx, key)
+}
+
+// Rollback gives a row the template of the revision with that number again, or with 0 that of the one before its current
+// template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
+//
+// Errors: raftstore.ErrNotFound if the row or the revision does not exist, and those of Update.
+func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftstore.Revision, error) {
+	return t.owned.rollBack(ctx, key, number)
+}
+
+// Statuses returns the table of the statuses of all sets, by the store keys of their rows. Only the controllers may write it.
+func Statuses(store *raftstore.Store) *table.Table[Status] {
+	return table.New[Status](store, statusPrefix)
+}
+
+func (t *ownedRows) readRowAndStatus(ctx context.Context, key string) (raftstore.KV, Status, error) {
+	kv, err := t.store.Get(ctx, t.prefix+key)
+	if err != nil {
+		return kv, Status{}, err
+	}
+	if isAutoscalerKey(kv.Key) { // its target has the status
+		return kv, Status{Created: kv.Create, Observed: kv.Mod, State: Complete}, nil
+	}
+	row, err := table.NewOn[Status](t.store, statusPrefix).Get(ctx, kv.Key, raftstore.Local())
+	if err != nil || row.Value.Created != kv.Create {
+		return kv, Status{State: Progressing}, ignoreNotFound(err)
+	}
+	return kv, row.Value, nil
+}
+
+func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, error) {
+	kv, s, err := t.readRowAndStatus(ctx, key)
+	if err != nil || isAutoscalerKey(kv.Key) {
+		return s, err
+	}
+	statusKey := statusPrefix + kv.Key
+	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: statusKey, To: statusKey + "\x00"}, raftstore.Local()) {
+		switch {
+		case err != nil:
+			return s, fmt.Errorf("workload: waiting for %s (%s%s): %w", kv.Key, s.describeProgress(), t.describeTroubledPod(ctx, key), err)
+		case ev.Op == clusterparts.Put:
+			var next Status
+			if json.Unmarshal(ev.Value.Value, &next) != nil || next.Observed < kv.Mod {
+				continue
+			}
+			switch s = next; s.State {
+			case Complete:
+				return s, nil
+			case Stalled:
+				s.Message += t.describeTroubledPod(ctx, key)
+				return s, &StateError{key, s}
+			case JobFailed, Invalid:
+				return s, &StateError{key, s}
+			}
+		default: // the row may go before it has a status
+			if _, err := t.store.Get(ctx, kv.Key, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
+				return s, err
+			}
+		}
+	}
+	return s, clusterparts.ErrWatchEnded
+}
+
+func (s Status) describeProgress() string {
+	if s.Observed == 0 {
+		return "no controller has seen it"
+	}
+	text := fmt.Sprintf("%s: %d wanted, %d updated, %d available, %d succeeded", s.State, s.Replicas, s.Updated, s.Available, s.Succeeded)
+	if s.Message != "" {
+		text += "; " + s.Message
+	}
+	return text
+}
+
+// describeTroubledPod returns the message of one pod that is not ready, as a further clause. It works after ctx has ended.
+func (t *ownedRows) describeTroubledPod(ctx context.Context, key string) string {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 250*time.Millisecond)
+	defer cancel()
+	pods, _ := t.readPods(ctx, key, raftstore.Local()) // the caller has an error already
+	for _, p := range pods {
+		if s := p.Status; !s.Ready && s.Message != "" {
+			return "; pod " + p.Name + ": " + s.Message
+		} else if s.Phase == Failed && s.Exit != nil {
+			return "; pod " + p.Name + " has failed: " + s.Exit.Message
+		}
+	}
+	return ""
+}
+
+func (t *ownedRows) readPods(ctx context.Context, key string, opts ...raftstore.ReadOption) (pods []Pod, err error) {
+	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + splitSetKey(key) + "-"}, opts...) {
+		if err != nil {
+			return nil, err
+		}
+		var p Pod
+		if json.Unmarshal(kv.Value, &p) == nil && p.Owner == t.prefix+key {
+			pods = append(pods, p)
+		}
+	}
+	return pods, nil
+}
