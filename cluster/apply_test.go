@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"reflect"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -113,6 +115,21 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 			if rows := s.dumpRows(n, prefix); len(rows) > 0 {
 				t.Errorf("left: %v", rows)
 			}
+		}
+	})
+}
+
+func TestTablesWithoutANodeUseTheClustersRanges(t *testing.T) {
+	ranges := netip.MustParsePrefix("127.97.0.0/24")
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{PodNetwork: cluster.PodNetwork{Services: []netip.Prefix{ranges}}}}, func(s *simulation) {
+		tables := state.NewTables(s.Nodes()[0].Store, state.PodNetwork{}, nil)
+		_, applied, err := tables.Apply(s.ctx, []byte(deploymentText("web", 1, "web:1")+"{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}"))
+		check(t, err)
+		if status := must(tables.Manifests.Wait(s.ctx, applied[0].Key))(t); status.Available != 1 {
+			t.Errorf("%+v", status)
+		}
+		if vips := must(tables.Services.Get(s.ctx, "default/web"))(t).Value.VIPs; !ranges.Contains(vips[0]) {
+			t.Errorf("the service has %v", vips)
 		}
 	})
 }

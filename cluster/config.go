@@ -155,5 +155,5 @@ func (c *Config) completePodNetwork() (err error) {
 }
 
 func (c *Config) agreedSettings() schema.Agreed {
-	return schema.Agreed{Version: schema.Version, Mode: string(c.PodNetwork.Mode), NodeBits: c.PodNetwork.NodeBits}
+	return schema.Agreed{Version: schema.Version, Mode: string(c.PodNetwork.Mode), NodeBits: c.PodNetwork.NodeBits, Services: c.PodNetwork.Services}
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -306,6 +307,28 @@ func TestKindsWorkInATransactionOfTheCaller(t *testing.T) {
 		l.expectNoKeys("after a dry run")
 		_, err = l.Kind("Secret")
 		l.expectRefused(err, "kind")
+	})
+}
+
+func TestWaitAndHistoryFollowTheLeadersWrites(t *testing.T) {
+	onStoreAndClient(t, func(l *lab) {
+		text, _ := sampleOf(l.kind("Deployment"), "")
+		key := l.apply(text).Key
+		row := l.expectWritten(l.kind("Deployment"), "as applied", text).Row
+		go func() {
+			time.Sleep(time.Second)
+			status, _ := json.Marshal(workload.Status{
+				Created: row.Create, Observed: row.Mod, State: workload.Complete, Templates: []workload.TemplateStatus{{Hash: "h", Number: 3}},
+			})
+			_, _ = l.store.Put(l.ctx, workload.Prefix+"revisions/"+row.Key+"|h", []byte(`{"hash":"h"}`)) // Wait notices a failure
+			_, _ = l.store.Put(l.ctx, workload.Prefix+"status/"+row.Key, status)
+		}()
+		ctx, cancel := context.WithTimeout(l.ctx, time.Minute)
+		defer cancel()
+		l.check(l.Manifests.Wait(ctx, key))
+		if history, err := l.Manifests.History(ctx, key); err != nil || len(history) != 1 || history[0].Number != 3 {
+			l.Errorf("%+v, %v", history, err)
+		}
 	})
 }
 

@@ -2,7 +2,6 @@ package heartbeat
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -16,10 +15,7 @@ import (
 
 func (h *Heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (state.NodeStatus, error) {
 	name := h.cfg.Node
-	if kv, err := tx.Get(schema.Settings); err != nil {
-		data, _ := json.Marshal(h.cfg.Settings) // plain fields
-		tx.Put(schema.Settings, data)
-	} else if err := h.cfg.Settings.Check(kv.Value); err != nil {
+	if err := h.cfg.Settings.PutTx(tx); err != nil {
 		return state.NodeStatus{}, err
 	}
 	row, err := h.rows.GetTx(tx, name)
