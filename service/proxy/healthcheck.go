@@ -1,9 +1,12 @@
 package proxy
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
-	"log/slog"
+	"errors"
+	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -13,6 +16,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // healthChecks runs an HTTP server on the HealthCheckNodePort of each service. Load balancers ask there whether to send
@@ -32,15 +36,37 @@ type healthCheck struct {
 	service clusterparts.Service // only namespace and name
 	port    uint16
 	local   [2]atomic.Int64 // ready endpoints on this node, by familyIndex
-	server  *http.Server
 	failing *atomic.Bool
 	ctx     context.Context
 	cancel  context.CancelFunc
+
+	mu      sync.Mutex
+	sockets map[*io.Closer]bool // listeners and connections
 }
 
-func (c *healthCheck) stopServer() {
+// stop closes all sockets, so the port is free when it returns.
+func (c *healthCheck) stop() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.cancel()
-	_ = c.server.Close()
+	for s := range c.sockets {
+		(*s).Close()
+	}
+}
+
+// track makes stop close a socket, and returns the function that closes it otherwise.
+func (c *healthCheck) track(s io.Closer) (release func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.sockets[&s] = true; c.ctx.Err() != nil {
+		s.Close()
+	}
+	return func() {
+		s.Close()
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.sockets, &s)
+	}
 }
 
 // set starts or updates the server of a service.
@@ -52,7 +78,7 @@ func (h *healthChecks) set(s *clusterparts.Service) {
 	}
 	c := h.checks[s.Key()]
 	if c != nil && c.port != s.HealthCheckNodePort {
-		c.stopServer()
+		c.stop()
 		c = nil
 	}
 	if c == nil && !h.closed {
@@ -72,7 +98,7 @@ func (h *healthChecks) remove(key string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if c := h.checks[key]; c != nil {
-		c.stopServer()
+		c.stop()
 		delete(h.checks, key)
 	}
 }
@@ -82,7 +108,7 @@ func (h *healthChecks) stopAll() {
 	h.mu.Lock()
 	h.closed = true
 	for key, c := range h.checks {
-		c.stopServer()
+		c.stop()
 		delete(h.checks, key)
 	}
 	h.mu.Unlock()
@@ -91,8 +117,8 @@ func (h *healthChecks) stopAll() {
 
 // startServer listens at each address of the node.
 func (h *healthChecks) startServer(c *healthCheck) {
-	c.server = &http.Server{Handler: c, ReadTimeout: 10 * time.Second, WriteTimeout: 10 * time.Second, ErrorLog: slog.NewLogLogger(h.cfg.Logger.Handler(), slog.LevelDebug)}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.sockets = map[*io.Closer]bool{}
 	for _, a := range h.cfg.NodeAddrs {
 		at := netip.AddrPortFrom(a.Unmap(), c.port).String()
 		l, err := h.listenAt(c.ctx, at)
@@ -112,7 +138,7 @@ func (h *healthChecks) listenAt(ctx context.Context, at string) (net.Listener, e
 func (h *healthChecks) serveOrRetry(c *healthCheck, at string, l net.Listener, err error) {
 	for logged := false; ; logged = true {
 		if err == nil {
-			err = c.server.Serve(l)
+			err = h.acceptCheckers(c, l)
 		}
 		if c.ctx.Err() != nil {
 			return
@@ -120,12 +146,55 @@ func (h *healthChecks) serveOrRetry(c *healthCheck, at string, l net.Listener, e
 		if !logged {
 			h.cfg.Logger.Warn("proxy: cannot serve the health check, retrying", "service", c.service.Key(), "address", at, "error", err)
 		}
-		select {
-		case <-c.ctx.Done():
+		if !retry.Sleep(c.ctx, time.Second) {
 			return
-		case <-time.After(time.Second):
 		}
 		l, err = h.listenAt(c.ctx, at)
+	}
+}
+
+// acceptCheckers serves a listener until it fails, and closes it.
+func (h *healthChecks) acceptCheckers(c *healthCheck, l net.Listener) error {
+	defer c.track(l)()
+	for backoff := (retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}); ; {
+		conn, err := l.Accept()
+		if err == nil {
+			backoff.Reset()
+			h.wg.Go(func() { c.serveConn(conn) })
+		} else if errors.Is(err, net.ErrClosed) || !retry.Sleep(c.ctx, backoff.Next()) { // else most likely out of file descriptors
+			return err
+		}
+	}
+}
+
+// The limits of one request with its response.
+const (
+	healthCheckTimeout  = 10 * time.Second
+	maxHealthCheckBytes = http.DefaultMaxHeaderBytes
+)
+
+// serveConn uses net/http's parser but not its Server, which would add half a megabyte to each program with a proxy.
+func (c *healthCheck) serveConn(conn net.Conn) {
+	defer c.track(conn)()
+	limited := &io.LimitedReader{R: conn}
+	for in := bufio.NewReader(limited); ; {
+		limited.N = maxHealthCheckBytes
+		_ = conn.SetDeadline(time.Now().Add(healthCheckTimeout)) // it fails only if conn is closed
+		if _, err := in.Peek(1); err != nil {
+			return
+		}
+		request, err := http.ReadRequest(in)
+		if err == nil {
+			_, err = io.Copy(io.Discard, request.Body)
+		}
+		response := &http.Response{StatusCode: http.StatusBadRequest, ProtoMajor: 1, ProtoMinor: 1, Close: true}
+		if err == nil {
+			response = c.answer(request, conn.LocalAddr())
+		}
+		out := bufio.NewWriter(conn) // some balancers read only the first packet
+		if response.Write(out) != nil || out.Flush() != nil || response.Close {
+			return
+		}
 	}
 }
 
@@ -148,21 +217,29 @@ func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) 
 	return count
 }
 
-// ServeHTTP answers as kube-proxy does, with the number of local endpoints in the family of the request: 200 if there are
+// answer is kube-proxy's, with the number of local endpoints in the family of the address that was asked: 200 if there are
 // any and the rules are up to date, otherwise 503.
-func (c *healthCheck) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	at, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+func (c *healthCheck) answer(request *http.Request, at net.Addr) *http.Response {
 	n, healthy := c.local[familyIndex(unmappedAddrPort(at).Addr())].Load(), !c.failing.Load()
-	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("X-Load-Balancing-Endpoint-Weight", strconv.FormatInt(n, 10))
-	if n == 0 || !healthy {
-		w.WriteHeader(http.StatusServiceUnavailable)
-	}
-	_ = json.NewEncoder(w).Encode(map[string]any{ // fails only if the client is gone
+	var body bytes.Buffer
+	_ = json.NewEncoder(&body).Encode(map[string]any{ // these types always encode
 		"service":             map[string]string{"namespace": c.service.Namespace, "name": c.service.Name},
 		"localEndpoints":      n,
 		"serviceProxyHealthy": healthy,
 	})
+	response := &http.Response{
+		StatusCode: http.StatusOK, ProtoMajor: 1, ProtoMinor: min(request.ProtoMinor, 1), Request: request,
+		Close: request.Close || !request.ProtoAtLeast(1, 1), ContentLength: int64(body.Len()), Body: io.NopCloser(&body),
+		Header: http.Header{
+			"Content-Type":                     {"application/json"},
+			"Date":                             {time.Now().UTC().Format(http.TimeFormat)},
+			"X-Load-Balancing-Endpoint-Weight": {strconv.FormatInt(n, 10)},
+		},
+	}
+	if n == 0 || !healthy {
+		response.StatusCode = http.StatusServiceUnavailable
+	}
+	return response
 }
 
 // servesHealthCheck reports whether the service has a health check node port that this proxy can serve.
