@@ -11,6 +11,10 @@ import (
 // reverseIndex maps addresses to the IDs of the services that own them, for PTR queries. An address may have several owners.
 // It is an ordered set with 8 bytes per IPv4 address.
 type reverseIndex struct {
+	trees any // *ownerTrees, which each importer of this package would compile again if it could reach the type
+}
+
+type ownerTrees struct {
 	v4 *btree.BTreeG[uint64] // address and owner
 	v6 *btree.BTreeG[ownedAddr6]
 }
@@ -21,13 +25,15 @@ type ownedAddr6 struct {
 }
 
 func newReverseIndex() reverseIndex {
-	return reverseIndex{
+	return reverseIndex{&ownerTrees{
 		v4: btree.NewBTreeGOptions(func(a, b uint64) bool { return a < b }, btree.Options{NoLocks: true}),
 		v6: btree.NewBTreeGOptions(func(a, b ownedAddr6) bool {
 			return cmp.Or(cmp.Compare(a.high, b.high), cmp.Compare(a.low, b.low), cmp.Compare(a.owner, b.owner)) < 0
 		}, btree.Options{NoLocks: true}),
-	}
+	}}
 }
+
+func treesOf(o reverseIndex) *ownerTrees { return o.trees.(*ownerTrees) }
 
 func ownerKey4(a netip.Addr, owner uint32) uint64 {
 	b := a.As4()
@@ -41,17 +47,17 @@ func ownerKey6(a netip.Addr, owner uint32) ownedAddr6 {
 
 func (o reverseIndex) addOwner(a netip.Addr, owner uint32) {
 	if a.Is4() {
-		o.v4.Set(ownerKey4(a, owner))
+		treesOf(o).v4.Set(ownerKey4(a, owner))
 	} else {
-		o.v6.Set(ownerKey6(a, owner))
+		treesOf(o).v6.Set(ownerKey6(a, owner))
 	}
 }
 
 func (o reverseIndex) removeOwner(a netip.Addr, owner uint32) {
 	if a.Is4() {
-		o.v4.Delete(ownerKey4(a, owner))
+		treesOf(o).v4.Delete(ownerKey4(a, owner))
 	} else {
-		o.v6.Delete(ownerKey6(a, owner))
+		treesOf(o).v6.Delete(ownerKey6(a, owner))
 	}
 }
 
@@ -59,7 +65,7 @@ func (o reverseIndex) removeOwner(a netip.Addr, owner uint32) {
 func (o reverseIndex) eachOwner(a netip.Addr, f func(owner uint32)) {
 	if a.Is4() {
 		first := ownerKey4(a, 0)
-		o.v4.Ascend(first, func(k uint64) bool {
+		treesOf(o).v4.Ascend(first, func(k uint64) bool {
 			if k>>32 != first>>32 {
 				return false
 			}
@@ -69,7 +75,7 @@ func (o reverseIndex) eachOwner(a netip.Addr, f func(owner uint32)) {
 		return
 	}
 	first := ownerKey6(a, 0)
-	o.v6.Ascend(first, func(k ownedAddr6) bool {
+	treesOf(o).v6.Ascend(first, func(k ownedAddr6) bool {
 		if k.high != first.high || k.low != first.low {
 			return false
 		}
@@ -81,13 +87,13 @@ func (o reverseIndex) eachOwner(a netip.Addr, f func(owner uint32)) {
 // anyInPrefix reports whether some address in p has an owner.
 func (o reverseIndex) anyInPrefix(p netip.Prefix) (found bool) {
 	if p.Addr().Is4() {
-		o.v4.Ascend(ownerKey4(p.Addr(), 0), func(k uint64) bool {
+		treesOf(o).v4.Ascend(ownerKey4(p.Addr(), 0), func(k uint64) bool {
 			found = p.Contains(netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint64(nil, k))))
 			return false
 		})
 		return found
 	}
-	o.v6.Ascend(ownerKey6(p.Addr(), 0), func(k ownedAddr6) bool {
+	treesOf(o).v6.Ascend(ownerKey6(p.Addr(), 0), func(k ownedAddr6) bool {
 		b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, k.high), k.low)
 		found = p.Contains(netip.AddrFrom16([16]byte(b)))
 		return false
@@ -96,7 +102,7 @@ func (o reverseIndex) anyInPrefix(p netip.Prefix) (found bool) {
 }
 
 // Len returns the number of pairs of address and owner.
-func (o reverseIndex) Len() int { return o.v4.Len() + o.v6.Len() }
+func (o reverseIndex) Len() int { return treesOf(o).v4.Len() + treesOf(o).v6.Len() }
 
 // updateReverseIndex makes id the owner of the addresses of r instead of those of old.
 func (z *Zone) updateReverseIndex(old, r *serviceRecord, id uint32) {

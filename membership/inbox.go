@@ -24,7 +24,7 @@ const (
 type inbox struct {
 	self          string
 	wake          chan struct{} // capacity 1
-	queue         *memberlist.TransmitLimitedQueue
+	queue         broadcastQueue
 	pushPullState func(isNew bool) []byte // our payload for a push/pull
 	quietPeriod   time.Duration           // after this long without a change, view hashes should be equal
 	onPingSent    func(seq uint32)

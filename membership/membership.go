@@ -29,7 +29,7 @@ type Members struct {
 	logs      *asyncLog
 	drops     *dropCounter
 	unlockDir func()
-	feed      watch.Set[*Member] // shares its values with view.members
+	feed      watch.Feed[*Member] // shares its values with view.members
 	count     struct {
 		rejoins, joinFaults, repairs, fetches, fetchFaults atomic.Uint64
 	}
@@ -98,6 +98,7 @@ func Open(c Config) (*Members, error) {
 	wire := wireName(cfg.Name, boot)
 	m := &Members{
 		cfg: cfg, started: now, done: make(chan struct{}), wake: make(chan struct{}, 1), goroutineLabel: wire,
+		feed: new(watch.Set[*Member]),
 		view: newView(wire, cfg.ReapAfter), fetching: map[string]bool{}, reach: reachability{aloneAt: now},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())

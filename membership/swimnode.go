@@ -27,7 +27,7 @@ type swimNode struct {
 	boot       string
 	advertise  netip.AddrPort
 	inbox      *inbox
-	memberlist *memberlist.Memberlist
+	memberlist swimProtocol
 	transport  *transport
 	packets    chan *memberlist.Packet
 	streams    chan net.Conn
@@ -182,3 +182,21 @@ func (n *swimNode) StreamCh() <-chan net.Conn           { return n.streams }
 func (n *swimNode) Shutdown() error                     { return nil } // the sockets are the transport's
 
 var _ memberlist.NodeAwareTransport = (*swimNode)(nil)
+
+// swimProtocol is a *memberlist.Memberlist, and broadcastQueue a *memberlist.TransmitLimitedQueue. As interfaces they keep
+// the generic types in those from being compiled again by each importer of this package.
+type (
+	swimProtocol interface {
+		Join(existing []string) (int, error)
+		UpdateNode(timeout time.Duration) error
+		GetHealthScore() int
+		Leave(timeout time.Duration) error
+		Shutdown() error
+	}
+	broadcastQueue interface {
+		QueueBroadcast(b memberlist.Broadcast)
+		GetBroadcasts(overhead, limit int) [][]byte
+		NumQueued() int
+		Reset()
+	}
+)

@@ -81,7 +81,7 @@ func (b *snapshotBuilder) updateNamespace(ns string, change func(*namespaceInfo)
 func (b *snapshotBuilder) collectUnindexedGroups(sp *namespaceInfo) {
 	sp.unindexedGroups = persistentMap[contentID, *peerGroup]{}
 	for _, g := range b.groups.All() {
-		if !g.v.indexed && g.v.pods.matchesNamespace(sp) {
+		if !g.v.indexed && sp.isSelectedBy(g.v.pods) {
 			sp.unindexedGroups.Set(b.edit, g.v.id, g.v)
 		}
 	}

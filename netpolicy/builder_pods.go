@@ -116,7 +116,7 @@ func (b *snapshotBuilder) matchGroups(sp *namespaceInfo, labels clusterparts.Lab
 		return m.groups
 	}
 	b.groupIndex.forEachCandidate(sp.name, labels, func(g *peerGroup) {
-		if g.pods.matchesNamespace(sp) && (g.exactIndex || g.pods.matchesLabels(labels)) {
+		if sp.isSelectedBy(g.pods) && (g.exactIndex || g.pods.matchesLabels(labels)) {
 			groups = append(groups, g.id)
 		}
 	})
@@ -134,7 +134,7 @@ func (b *snapshotBuilder) matchGroups(sp *namespaceInfo, labels clusterparts.Lab
 func (b *snapshotBuilder) classifyPod(sp *namespaceInfo, p *podInfo) {
 	var by [numDirections][numTiers][]*compiledPolicy
 	consider := func(c *compiledPolicy) {
-		if !c.subject.matchesNamespace(sp) || !c.subject.matchesLabels(p.pod.Labels) {
+		if !sp.isSelectedBy(&c.subject) || !c.subject.matchesLabels(p.pod.Labels) {
 			return
 		}
 		for d := range numDirections {

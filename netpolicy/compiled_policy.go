@@ -57,8 +57,8 @@ func (n portName) refersTo(q namedPort) bool {
 	return n.name == q.name && (n.proto == "" || n.proto == q.proto)
 }
 
-// matchesNamespace reports whether p can select pods of sp.
-func (p *podSelection) matchesNamespace(sp *namespaceInfo) bool {
+// isSelectedBy reports whether p can select pods of sp.
+func (sp *namespaceInfo) isSelectedBy(p *podSelection) bool {
 	switch {
 	case p == nil:
 		return false

@@ -168,7 +168,7 @@ func (l *linter) collectStacks() bool {
 			if len(t.byTier[standardTier]) > 0 {
 				sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace))
 				for _, q := range baseline {
-					if q.applies[d] && q.subject.matchesNamespace(sp) && q.subject.matchesLabels(p.pod.Labels) {
+					if q.applies[d] && sp.isSelectedBy(&q.subject) && q.subject.matchesLabels(p.pod.Labels) {
 						t.byTier[baselineTier] = append(t.byTier[baselineTier], q)
 						t.ports = p.ports
 						key += fmt.Sprint(" ", q.key, p.ports)

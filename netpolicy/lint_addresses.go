@@ -102,7 +102,7 @@ func (l *linter) findNamedHostPod(selections []peerSelection, byNamespace bool) 
 			continue
 		}
 		for _, p := range l.hostPods {
-			if sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace)); q.pods.matchesNamespace(sp) && q.pods.matchesLabels(p.pod.Labels) {
+			if sp, _ := l.s.namespaces.Get(stringKey(p.pod.Namespace)); sp.isSelectedBy(q.pods) && q.pods.matchesLabels(p.pod.Labels) {
 				return p.key
 			}
 		}

@@ -103,7 +103,7 @@ func (s *snapshot) namespacesOf(p *podSelection) []*namespaceInfo {
 	}
 	var list []*namespaceInfo
 	for _, sp := range s.namespaces.All() {
-		if p.matchesNamespace(sp) {
+		if sp.isSelectedBy(p) {
 			list = append(list, sp)
 		}
 	}

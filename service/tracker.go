@@ -58,8 +58,8 @@ type TrackerStats struct {
 type Tracker struct {
 	cfg TrackerConfig
 
-	services watch.Set[clusterparts.Service]
-	slices   watch.Set[clusterparts.EndpointSlice]
+	services watch.Feed[clusterparts.Service]
+	slices   watch.Feed[clusterparts.EndpointSlice]
 
 	mu         sync.Mutex
 	synced     bool
@@ -91,6 +91,7 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 	}
 	log := cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	return &Tracker{cfg: cfg, namespaces: map[string]*namespace{}, nodes: map[string]*node{},
+		services: new(watch.Set[clusterparts.Service]), slices: new(watch.Set[clusterparts.EndpointSlice]),
 		unread:     validation.NewRejections(log, "service: object is used without the fields that could not be read"),
 		rejections: validation.NewRejections(log, "service: invalid object rejected, keeping its last valid version")}, nil
 }

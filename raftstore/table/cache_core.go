@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"maps"
 	"slices"
 	"strings"
@@ -21,7 +20,7 @@ type cacheCore struct {
 	table    *tableCore
 	cancel   context.CancelFunc
 	wg       sync.WaitGroup
-	feed     feed // shares the values of rows
+	feed     watch.Feed[any] // shares the values of rows
 	reached  watch.Revision
 	progress chan struct{} // requests progress for WaitRevision
 	done     chan struct{}
@@ -30,15 +29,6 @@ type cacheCore struct {
 	rows    map[string]*entry                     // all of one revision
 	indexes map[string]map[string]map[string]bool // index's name, value, key
 	err     error
-}
-
-// feed is a watch.Set[any], as an interface so that the importers of this package do not compile its methods.
-type feed interface {
-	Put(key string, v any, rev uint64)
-	Delete(key string, rev uint64)
-	Sync(rev uint64)
-	Close(err error)
-	Watch(ctx context.Context) iter.Seq2[clusterparts.Event[any], error]
 }
 
 // entry is immutable once it is applied.

@@ -14,8 +14,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/tidwall/btree"
-
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
@@ -49,7 +47,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // Frozen is an immutable copy of a state, for serializing or hashing.
 type Frozen struct {
 	keyspace
-	leases   *btree.BTreeG[Lease]
+	leases   leaseTree
 	sessions map[uint64]session
 	head     [7]uint64
 	settings [3]uint64

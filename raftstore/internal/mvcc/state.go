@@ -2,8 +2,6 @@ package mvcc
 
 import (
 	"time"
-
-	"github.com/tidwall/btree"
 )
 
 // Lease is the replicated part of a lease. Its timers are in package lease.
@@ -35,7 +33,7 @@ type State struct {
 	arena    arena
 	keys     index // each key's newest version, including tombstones until they are purged
 	attached index // the keys that have a lease, by lease and key
-	leases   *btree.BTreeG[Lease]
+	leases   leaseTree
 	sessions map[uint64]session
 	opened   uint64  // total sessions opened
 	granted  uint64  // total leases granted
@@ -72,7 +70,7 @@ func New() *State { return newState(defaultMemory()) }
 func newState(m memory) *State {
 	s := &State{
 		arena:    newArena(m),
-		leases:   btree.NewBTreeGOptions(func(a, b Lease) bool { return a.ID < b.ID }, btree.Options{NoLocks: true}),
+		leases:   newLeaseTree(),
 		sessions: map[uint64]session{},
 		rev:      1,
 		format:   FirstVersion,
@@ -216,14 +214,14 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 		s.leases.Set(Lease{ID: o.lease, Serial: s.granted, TTL: time.Duration(o.ttl), Owner: o.owner})
 		s.touched = append(s.touched, o.lease)
 	case Revoke:
-		if l, ok := s.leases.Get(Lease{ID: o.lease}); !ok || o.owner != "" && o.owner != l.Owner {
+		if l, ok := s.leases.Get(o.lease); !ok || o.owner != "" && o.owner != l.Owner {
 			return Outcome{Status: NoLease, Rev: s.rev}
 		}
 		s.revokeLease(o.lease)
 	case Expire:
 		if o.term == term { // otherwise a newer leader has restarted the timers
 			for _, m := range o.leaseRefs {
-				if l, ok := s.leases.Get(Lease{ID: m.ID}); ok && l.Serial == m.Serial {
+				if l, ok := s.leases.Get(m.ID); ok && l.Serial == m.Serial {
 					s.revokeLease(m.ID)
 				}
 			}
@@ -231,7 +229,7 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 	case Checkpoint:
 		if o.term == term { // otherwise it may undercut a renewal by a newer leader
 			for _, m := range o.leaseRefs {
-				if l, ok := s.leases.Get(Lease{ID: m.ID}); ok && l.Serial == m.Serial {
+				if l, ok := s.leases.Get(m.ID); ok && l.Serial == m.Serial {
 					l.Left = min(max(m.Left, 0), l.TTL)
 					s.leases.Set(l)
 				}
@@ -266,13 +264,13 @@ func (s *State) TakeTouchedLeases() []int64 {
 }
 
 func (s *State) leaseExists(id int64) bool {
-	_, ok := s.leases.Get(Lease{ID: id})
+	_, ok := s.leases.Get(id)
 	return ok
 }
 
 // revokeLease ends a lease and deletes its keys, in one revision.
 func (s *State) revokeLease(id int64) {
-	if _, ok := s.leases.Delete(Lease{ID: id}); !ok {
+	if _, ok := s.leases.Delete(id); !ok {
 		return
 	}
 	s.touched = append(s.touched, id)

@@ -3,8 +3,6 @@ package mvcc
 import (
 	"iter"
 	"sort"
-
-	"github.com/tidwall/btree"
 )
 
 // View is an immutable snapshot of a State. It is safe for concurrent use.
@@ -23,7 +21,7 @@ type View struct {
 
 	keyspace
 	attached index
-	leases   *btree.BTreeG[Lease]
+	leases   leaseTree
 	history  []ref
 }
 
@@ -83,7 +81,7 @@ func (v *View) Previous(ver Version) Version {
 }
 
 // Lease looks up a lease.
-func (v *View) Lease(id int64) (Lease, bool) { return v.leases.Get(Lease{ID: id}) }
+func (v *View) Lease(id int64) (Lease, bool) { return v.leases.Get(id) }
 
 // Leases calls f with each lease until f returns false.
 func (v *View) Leases(f func(Lease) bool) { v.leases.Scan(f) }
