@@ -11,8 +11,10 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/vishvananda/netlink"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
 // NS is a network namespace. It is a clusterparts.Network. Its methods are safe for concurrent use.
@@ -21,7 +23,7 @@ type NS struct {
 
 	mu    sync.RWMutex // held while the descriptor or the socket is used
 	fd    int          // -1: closed
-	route *netlink.Handle
+	route *rtnetlink.Conn
 }
 
 // New makes a namespace in which the loopback interface is up, and nothing else is. It needs the right to do so: see
@@ -88,10 +90,11 @@ func openThreadNamespace() (*NS, error) {
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, errors.Join(os.NewSyscallError("fstat", err), unix.Close(fd))
 	}
-	route, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	route, err := rtnetlink.Dial("")
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("netlink socket: %w", err), unix.Close(fd))
+		return nil, errors.Join(err, unix.Close(fd))
 	}
+	_ = route.SetOption(netlink.GetStrictCheck, true) // without it, listing some routes only takes longer
 	return &NS{id: st.Ino, fd: fd, route: route}, nil
 }
 
@@ -200,10 +203,8 @@ func (ns *NS) Sysctl(name, value string) error {
 func Veth(a *NS, aName string, b *NS, bName string) error {
 	peer, err := b.dupDescriptor()
 	if err == nil {
-		attrs := netlink.NewLinkAttrs()
-		attrs.Name = aName
-		err = a.WithNetlink(func(h *netlink.Handle) error {
-			return h.LinkAdd(&netlink.Veth{LinkAttrs: attrs, PeerName: bName, PeerNamespace: netlink.NsFd(peer)})
+		err = a.WithRouteSocket(func(c *rtnetlink.Conn) error {
+			return c.AddVeth(rtnetlink.Veth{Name: aName, PeerName: bName, PeerNamespace: &peer})
 		})
 		_ = unix.Close(peer)
 	}
@@ -215,12 +216,7 @@ func Veth(a *NS, aName string, b *NS, bName string) error {
 
 // Bridge makes a bridge that joins the interfaces named, and brings it up.
 func (ns *NS) Bridge(name string, ports ...string) error {
-	attrs := netlink.NewLinkAttrs()
-	attrs.Name = name
-	off := false
-	err := ns.WithNetlink(func(h *netlink.Handle) error {
-		return h.LinkAdd(&netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: &off})
-	})
+	err := ns.WithRouteSocket(func(c *rtnetlink.Conn) error { return c.AddBridge(name) })
 	if err != nil {
 		return fmt.Errorf("netns: making bridge %s: %w", name, err)
 	}
@@ -234,42 +230,42 @@ func (ns *NS) Bridge(name string, ports ...string) error {
 
 // Enslave joins an interface to a bridge.
 func (ns *NS) Enslave(port, bridge string) error {
-	return ns.withLink(port, "joining to "+bridge, func(h *netlink.Handle, p netlink.Link) error {
-		br, err := h.LinkByName(bridge)
+	return ns.withLink(port, "joining to "+bridge, func(c *rtnetlink.Conn, p rtnetlink.Link) error {
+		br, err := c.Link(bridge)
 		if err != nil {
 			return err
 		}
-		return h.LinkSetMaster(p, br)
+		return c.SetMaster(p.Index, br.Index)
 	})
 }
 
 // Up brings an interface up.
 func (ns *NS) Up(name string) error {
-	return ns.withLink(name, "bringing up", func(h *netlink.Handle, l netlink.Link) error { return h.LinkSetUp(l) })
+	return ns.withLink(name, "bringing up", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.SetLinkFlag(l.Index, unix.IFF_UP, true) })
 }
 
 // Down takes an interface down.
 func (ns *NS) Down(name string) error {
-	return ns.withLink(name, "taking down", func(h *netlink.Handle, l netlink.Link) error { return h.LinkSetDown(l) })
+	return ns.withLink(name, "taking down", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.SetLinkFlag(l.Index, unix.IFF_UP, false) })
 }
 
 // RemoveLink removes an interface; its pair, where it has one, goes too.
 func (ns *NS) RemoveLink(name string) error {
-	return ns.withLink(name, "removing", func(h *netlink.Handle, l netlink.Link) error { return h.LinkDel(l) })
+	return ns.withLink(name, "removing", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.DeleteLink(l.Name) })
 }
 
 // AddAddr adds an address to an interface. It is usable at once, since duplicate address detection is off.
 func (ns *NS) AddAddr(name string, p netip.Prefix) error {
-	return ns.withLink(name, "adding "+p.String()+" to", func(h *netlink.Handle, l netlink.Link) error { return h.AddrAdd(l, netlinkAddr(p)) })
+	return ns.withLink(name, "adding "+p.String()+" to", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.AddAddr(addrOnLink(l, p)) })
 }
 
 // RemoveAddr takes the address from the interface.
 func (ns *NS) RemoveAddr(name string, p netip.Prefix) error {
-	return ns.withLink(name, "removing "+p.String()+" from", func(h *netlink.Handle, l netlink.Link) error { return h.AddrDel(l, netlinkAddr(p)) })
+	return ns.withLink(name, "removing "+p.String()+" from", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.DeleteAddr(addrOnLink(l, p)) })
 }
 
-func netlinkAddr(p netip.Prefix) *netlink.Addr {
-	a := &netlink.Addr{IPNet: ipNet(p)}
+func addrOnLink(l rtnetlink.Link, p netip.Prefix) rtnetlink.Addr {
+	a := rtnetlink.Addr{Link: l.Index, Prefix: p}
 	if p.Addr().Is6() {
 		a.Flags = unix.IFA_F_NODAD
 	}
@@ -278,8 +274,8 @@ func netlinkAddr(p netip.Prefix) *netlink.Addr {
 
 // AddRoute adds a route to dst through a gateway. A route to 0.0.0.0/0 or ::/0 is the default route.
 func (ns *NS) AddRoute(dst netip.Prefix, via netip.Addr) error {
-	err := ns.WithNetlink(func(h *netlink.Handle) error {
-		return h.RouteReplace(&netlink.Route{Dst: ipNet(dst), Gw: via.AsSlice()})
+	err := ns.WithRouteSocket(func(c *rtnetlink.Conn) error {
+		return c.ReplaceRoute(rtnetlink.Route{Dst: dst, Gateway: via})
 	})
 	if err != nil {
 		return fmt.Errorf("netns: routing %s by %s: %w", dst, via, err)
@@ -289,17 +285,13 @@ func (ns *NS) AddRoute(dst netip.Prefix, via netip.Addr) error {
 
 // AddRouteDev adds a route to dst through an interface.
 func (ns *NS) AddRouteDev(dst netip.Prefix, name string) error {
-	return ns.withLink(name, "routing "+dst.String()+" by", func(h *netlink.Handle, l netlink.Link) error {
-		return h.RouteReplace(&netlink.Route{Dst: ipNet(dst), LinkIndex: l.Attrs().Index, Scope: netlink.SCOPE_LINK})
+	return ns.withLink(name, "routing "+dst.String()+" by", func(c *rtnetlink.Conn, l rtnetlink.Link) error {
+		return c.ReplaceRoute(rtnetlink.Route{Dst: dst, Link: l.Index})
 	})
 }
 
-func ipNet(p netip.Prefix) *net.IPNet {
-	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
-}
-
-// WithNetlink calls f with the namespace's route socket. Close waits for f, which must call no other method of ns.
-func (ns *NS) WithNetlink(f func(h *netlink.Handle) error) error {
+// WithRouteSocket calls f with the namespace's route socket. Close waits for f, which must call no other method of ns.
+func (ns *NS) WithRouteSocket(f func(c *rtnetlink.Conn) error) error {
 	ns.mu.RLock()
 	defer ns.mu.RUnlock()
 	if ns.fd < 0 {
@@ -319,13 +311,13 @@ func (ns *NS) dupDescriptor() (int, error) {
 	return fd, os.NewSyscallError("fcntl", err)
 }
 
-func (ns *NS) withLink(name, doing string, f func(*netlink.Handle, netlink.Link) error) error {
-	err := ns.WithNetlink(func(h *netlink.Handle) error {
-		l, err := h.LinkByName(name)
+func (ns *NS) withLink(name, doing string, f func(*rtnetlink.Conn, rtnetlink.Link) error) error {
+	err := ns.WithRouteSocket(func(c *rtnetlink.Conn) error {
+		l, err := c.Link(name)
 		if err != nil {
 			return err
 		}
-		return f(h, l)
+		return f(c, l)
 	})
 	if err != nil {
 		return fmt.Errorf("netns: %s %s: %w", doing, name, err)

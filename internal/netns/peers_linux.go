@@ -5,12 +5,13 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
 // PeerID returns the number by which ns knows the namespace at a path, or -1 if it has none or cannot be read. A link whose other
-// end is in that namespace has the number as its NetNsID.
+// end is in that namespace has the number as its PeerNamespace.
 func (ns *NS) PeerID(path string) int {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -18,7 +19,7 @@ func (ns *NS) PeerID(path string) int {
 	}
 	defer unix.Close(fd)
 	var id int
-	if err := ns.WithNetlink(func(h *netlink.Handle) (err error) { id, err = h.GetNetNsIdByFd(fd); return err }); err != nil {
+	if err := ns.WithRouteSocket(func(c *rtnetlink.Conn) (err error) { id, err = c.NamespaceID(fd); return err }); err != nil {
 		return -1
 	}
 	return id

@@ -47,7 +47,7 @@ var linked = map[string]int{
 const linkedTogether = 28
 
 // linkedAbove is the same for the packages above the parts.
-var linkedAbove = map[string]int{"cluster/workload": 14, "cluster": 31}
+var linkedAbove = map[string]int{"cluster/workload": 14, "cluster": 29}
 
 // parts are the packages that never import one another. Each includes its subpackages.
 var parts = []string{"raftstore", "membership", "scheduler", "service", "dns", "netpolicy"}

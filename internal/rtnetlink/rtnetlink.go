@@ -1,7 +1,8 @@
-// Package rtnetlink reads the links, addresses and routes of a Linux network namespace. It compiles on every system, and [Dial]
-// fails on the others.
+// Package rtnetlink reads and changes the links, addresses and routes of a Linux network namespace. The reading half compiles on
+// every system, and [Dial] fails on the others. An error of the kernel wraps its syscall.Errno.
 //
-// It changes nothing. Who must do that uses vishvananda/netlink, which the parts avoid because it would add two modules to each.
+// It has only what this module needs, where vishvananda/netlink would add two modules and half a megabyte to each program. The
+// tests use that library as their oracle.
 package rtnetlink
 
 import (
@@ -10,6 +11,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 
 	"github.com/mdlayher/netlink"
 )
@@ -22,12 +24,16 @@ const (
 
 	linkHeader, addrHeader, routeHeader = 16, 8, 12 // the lengths of ifinfomsg, ifaddrmsg and rtmsg
 
-	iflaAddress, iflaIfName, iflaMaster, iflaLinkInfo, iflaExtMask, iflaCarrierChanges = 1, 3, 10, 18, 29, 35
+	iflaAddress, iflaIfName, iflaMTU, iflaMaster, iflaOperState, iflaLinkInfo = 1, 3, 4, 10, 16, 18
+	iflaIfAlias, iflaExtMask, iflaCarrierChanges, iflaLinkNetNSID             = 20, 29, 35, 37
 
-	ifaAddress, ifaLocal = 1, 2
-	rtaDst, rtaOIf       = 1, 4
+	ifaAddress, ifaLocal, ifaFlags          = 1, 2, 8
+	rtaDst, rtaOIf, rtaGateway, rtaPriority = 1, 4, 5, 6
 
-	skipStats = 1 << 3 // RTEXT_FILTER_SKIP_STATS
+	operUp        = 6      // IF_OPER_UP
+	tableMain     = 254    // RT_TABLE_MAIN
+	nextHopOnLink = 4      // RTNH_F_ONLINK
+	skipStats     = 1 << 3 // RTEXT_FILTER_SKIP_STATS
 )
 
 // RouteTypeOffset is the place of the route's type in the data of a message, for socket filters.
@@ -42,6 +48,13 @@ const (
 	IPv4      Family = 2
 	IPv6      Family = 10
 )
+
+func familyOf(a netip.Addr) Family {
+	if a.Is6() {
+		return IPv6
+	}
+	return IPv4
+}
 
 // RouteType says what becomes of a packet. The types above Multicast do not deliver it.
 type RouteType uint8
@@ -61,7 +74,11 @@ type Link struct {
 	Name           string
 	Type           uint16 // ARPHRD_…
 	Flags          uint32 // IFF_…
+	MTU            uint32
 	HardwareAddr   []byte
+	Alias          string
+	Sends          bool   // its operational state is up
+	PeerNamespace  int    // the NamespaceID of the other end of a veth; -1: none
 	Master         uint32 // the index of its bridge or bond; 0: none
 	CarrierChanges uint32
 	Info           []byte // the attributes in IFLA_LINKINFO, which depend on the kind of link
@@ -73,6 +90,8 @@ type Addr struct {
 	Local netip.Addr
 	// Prefix has the length of the network, and is not masked. Its address is the peer's on a point-to-point link, else Local.
 	Prefix netip.Prefix
+	Scope  uint8  // RT_SCOPE_…
+	Flags  uint32 // IFA_F_…
 }
 
 // Route is an entry of a routing table, or the result of a lookup.
@@ -81,6 +100,10 @@ type Route struct {
 	Protocol uint8 // RTPROT_…: who added it
 	Dst      netip.Prefix
 	Link     uint32 // 0: none, or several
+	Gateway  netip.Addr
+	OnLink   bool // Gateway counts as a neighbour on Link
+	Metric   uint32
+	Main     bool // it is in the main table
 }
 
 // Conn is a route netlink socket. A Conn that has joined groups is for events only, as they would mix with replies.
@@ -112,8 +135,16 @@ func Dial(netns string, groups ...uint32) (*Conn, error) {
 
 // Links lists the interfaces. complete is false if a change interrupted the listing, which may then lack some.
 func (c *Conn) Links() (links []Link, complete bool, err error) {
-	request := appendAttribute(make([]byte, linkHeader), iflaExtMask, binary.NativeEndian.AppendUint32(nil, skipStats))
-	return dump(c, getLink, request, parseLink)
+	return dump(c, getLink, appendUint32(make([]byte, linkHeader), iflaExtMask, skipStats), parseLink)
+}
+
+// Link returns the interface with that name, or ENODEV.
+func (c *Conn) Link(name string) (Link, error) {
+	reply, err := c.get(getLink, appendString(make([]byte, linkHeader), iflaIfName, name))
+	if err != nil {
+		return Link{}, err
+	}
+	return parseLink(reply)
 }
 
 // Addrs lists the addresses of all interfaces, tentative ones too. See [Conn.Links] for complete.
@@ -121,19 +152,19 @@ func (c *Conn) Addrs(f Family) (addrs []Addr, complete bool, err error) {
 	return dump(c, getAddr, []byte{0: byte(f), addrHeader - 1: 0}, ParseAddr)
 }
 
-// Routes lists the routes of one type in all tables. The kernel ignores the type unless the socket has the option
-// netlink.GetStrictCheck. See [Conn.Links] for complete.
-func (c *Conn) Routes(f Family, t RouteType) (routes []Route, complete bool, err error) {
-	return dump(c, getRoute, []byte{0: byte(f), RouteTypeOffset: byte(t), routeHeader - 1: 0}, ParseRoute)
+// Routes lists the routes of a family, a type and a protocol in all tables. A type or protocol of 0 matches any. The kernel sends
+// all routes, perhaps a million, unless the socket has the option netlink.GetStrictCheck. See [Conn.Links] for complete.
+func (c *Conn) Routes(f Family, t RouteType, protocol uint8) (routes []Route, complete bool, err error) {
+	request := []byte{0: byte(f), 5: protocol, RouteTypeOffset: byte(t), routeHeader - 1: 0}
+	routes, complete, err = dump(c, getRoute, request, ParseRoute)
+	return slices.DeleteFunc(routes, func(r Route) bool { // a kernel without IPv6 answers with the other families
+		return familyOf(r.Dst.Addr()) != f || t != 0 && r.Type != t || protocol != 0 && r.Protocol != protocol
+	}), complete, err
 }
 
 // LookUpRoute returns the route that a packet to a would take, or an error if there is none. It takes about 15 µs.
 func (c *Conn) LookUpRoute(a netip.Addr) (Route, error) {
-	family := IPv4
-	if a.Is6() {
-		family = IPv6
-	}
-	reply, err := c.get(getRoute, appendAttribute([]byte{byte(family), byte(a.BitLen()), routeHeader - 1: 0}, rtaDst, a.AsSlice()))
+	reply, err := c.get(getRoute, appendAttribute([]byte{byte(familyOf(a)), byte(a.BitLen()), routeHeader - 1: 0}, rtaDst, a.AsSlice()))
 	if err != nil {
 		return Route{}, err
 	}
@@ -177,10 +208,18 @@ func dump[T any](c *Conn, kind netlink.HeaderType, request []byte, parse func([]
 	return all, complete, nil
 }
 
-// appendAttribute requires a value whose length is a multiple of four.
 func appendAttribute(b []byte, kind uint16, value []byte) []byte {
 	b = binary.NativeEndian.AppendUint16(b, uint16(4+len(value)))
-	return append(binary.NativeEndian.AppendUint16(b, kind), value...)
+	b = append(binary.NativeEndian.AppendUint16(b, kind), value...)
+	return append(b, make([]byte, -len(value)&3)...)
+}
+
+func appendUint32(b []byte, kind uint16, n uint32) []byte {
+	return appendAttribute(b, kind, binary.NativeEndian.AppendUint32(nil, n))
+}
+
+func appendString(b []byte, kind uint16, s string) []byte {
+	return appendAttribute(b, kind, []byte(s+"\x00"))
 }
 
 var errShortMessage = errors.New("a route netlink message is shorter than its header")
@@ -198,8 +237,17 @@ func parseLink(msg []byte) (Link, error) {
 		return Link{}, err
 	}
 	l := Link{Type: binary.NativeEndian.Uint16(msg[2:]), Index: binary.NativeEndian.Uint32(msg[4:]), Flags: binary.NativeEndian.Uint32(msg[8:])}
+	l.PeerNamespace = -1
 	for attrs.Next() {
 		switch attrs.Type() {
+		case iflaMTU:
+			l.MTU = attrs.Uint32()
+		case iflaIfAlias:
+			l.Alias = attrs.String()
+		case iflaOperState:
+			l.Sends = attrs.Uint8() == operUp
+		case iflaLinkNetNSID:
+			l.PeerNamespace = int(attrs.Int32())
 		case iflaIfName:
 			l.Name = attrs.String()
 		case iflaAddress:
@@ -221,9 +269,11 @@ func ParseAddr(msg []byte) (Addr, error) {
 	if err != nil {
 		return Addr{}, err
 	}
-	a := Addr{Link: binary.NativeEndian.Uint32(msg[4:])}
+	a := Addr{Flags: uint32(msg[2]), Scope: msg[3], Link: binary.NativeEndian.Uint32(msg[4:])}
 	for attrs.Next() {
 		switch attrs.Type() {
+		case ifaFlags:
+			a.Flags = attrs.Uint32()
 		case ifaLocal:
 			a.Local, _ = netip.AddrFromSlice(attrs.Bytes())
 		case ifaAddress:
@@ -243,7 +293,8 @@ func ParseRoute(msg []byte) (Route, error) {
 	if err != nil {
 		return Route{}, err
 	}
-	r := Route{Type: RouteType(msg[RouteTypeOffset]), Protocol: msg[5]}
+	r := Route{Type: RouteType(msg[RouteTypeOffset]), Protocol: msg[5], Main: msg[4] == tableMain}
+	r.OnLink = binary.NativeEndian.Uint32(msg[8:])&nextHopOnLink != 0
 	dst := netip.IPv4Unspecified() // a default route has no attribute for it
 	if Family(msg[0]) == IPv6 {
 		dst = netip.IPv6Unspecified()
@@ -252,6 +303,10 @@ func ParseRoute(msg []byte) (Route, error) {
 		switch attrs.Type() {
 		case rtaDst:
 			dst, _ = netip.AddrFromSlice(attrs.Bytes())
+		case rtaGateway:
+			r.Gateway, _ = netip.AddrFromSlice(attrs.Bytes())
+		case rtaPriority:
+			r.Metric = attrs.Uint32()
 		case rtaOIf:
 			r.Link = attrs.Uint32()
 		}

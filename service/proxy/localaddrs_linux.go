@@ -142,7 +142,7 @@ func (c *localAddrs) listCandidates() {
 	}
 	for t := firstLocalType; t <= lastLocalType && failed == nil; t++ {
 		for _, family := range []rtnetlink.Family{rtnetlink.IPv4, rtnetlink.IPv6} {
-			routes, _, err := c.nl.Routes(family, t)
+			routes, _, err := c.nl.Routes(family, t, 0)
 			failed = errors.Join(failed, err)
 			for _, r := range routes {
 				c.addCandidate(r.Dst)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -13,7 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/conntrack"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"github.com/vishvananda/netlink"
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -42,7 +41,7 @@ func isPodLink(name string) bool {
 func podLinkAlias(addrs []netip.Addr) string { return strings.Trim(fmt.Sprint(addrs), "[]") }
 
 // addrsOfPodLink returns nothing for any other link.
-func addrsOfPodLink(link *netlink.LinkAttrs) (addrs []netip.Addr) {
+func addrsOfPodLink(link rtnetlink.Link) (addrs []netip.Addr) {
 	for word := range strings.FieldsSeq(link.Alias) {
 		if addr, err := netip.ParseAddr(word); err == nil && isPodLink(link.Name) {
 			addrs = append(addrs, addr)
@@ -79,12 +78,12 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 
 // adoptNamespace returns the namespace at the other end of the pod's link, or nil if no process is in it or has it open.
 func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
-	var link netlink.Link
-	err := p.machine.WithNetlink(func(h *netlink.Handle) (err error) {
-		link, err = h.LinkByName(podLinkName(addrs))
+	var link rtnetlink.Link
+	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
+		link, err = c.Link(podLinkName(addrs))
 		return err
 	})
-	if isLinkMissing(err) || err == nil && (link.Attrs().Alias != podLinkAlias(addrs) || link.Attrs().NetNsID < 0) {
+	if isLinkMissing(err) || err == nil && (link.Alias != podLinkAlias(addrs) || link.PeerNamespace < 0) {
 		return nil, nil
 	}
 	if err != nil {
@@ -92,7 +91,7 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 	}
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
-	id := link.Attrs().NetNsID
+	id := link.PeerNamespace
 	for search := range 3 { // what an earlier search has found, then a quick search, then a thorough one
 		if search > 0 {
 			p.survivors = p.machine.FindPeers(search > 1)
@@ -104,7 +103,7 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 		ns, err := netns.Open(path)
 		switch {
 		case err == nil && p.machine.PeerID(ns.Path()) == id:
-			p.attached[link.Attrs().Name] = attachedPod{ns, addrs}
+			p.attached[link.Name] = attachedPod{ns, addrs}
 			return ns, nil
 		case err == nil:
 			ns.Close()
@@ -118,28 +117,30 @@ func (p *podNamespaces) adoptNamespace(addrs []netip.Addr) (*netns.NS, error) {
 // connectPod returns when the pod's first packet will pass. The caller holds kernelMu.
 func (p *podNamespaces) connectPod(pod attachedPod) error {
 	name, b := podLinkName(pod.addrs), pod.addrs[0].As16()
-	veth := netlink.NewVeth(linkNamed(name))
-	veth.MTU, veth.HardwareAddr = p.mtu, append(net.HardwareAddr{0x02, 0x63}, b[12:]...)
-	veth.PeerName, veth.PeerHardwareAddr = podInterface, veth.HardwareAddr
+	veth := rtnetlink.Veth{Name: name, PeerName: podInterface, MTU: p.mtu, HardwareAddr: append([]byte{0x02, 0x63}, b[12:]...)}
 	// The caller's descriptor may be closed meanwhile, and its number given to another file; a thread in the namespace cannot err.
 	err := pod.ns.Do(func() error {
-		veth.PeerNamespace = netlink.NsPid(unix.Gettid())
-		return p.machine.WithNetlink(func(h *netlink.Handle) error { return h.LinkAdd(veth) })
+		veth.PeerThread = unix.Gettid()
+		return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return c.AddVeth(veth) })
 	})
 	if err != nil {
 		return fmt.Errorf("making the link %s: %w", name, err)
 	}
-	err = p.machine.WithNetlink(func(h *netlink.Handle) error { return raiseLink(h, name) })
+	err = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return raiseLink(c, name) })
 	if err == nil {
-		err = pod.ns.WithNetlink(func(h *netlink.Handle) error { return configurePodInterface(h, pod.addrs) })
+		err = pod.ns.WithRouteSocket(func(c *rtnetlink.Conn) error { return configurePodInterface(c, pod.addrs) })
 	}
 	if err == nil {
-		err = p.machine.WithNetlink(func(h *netlink.Handle) error {
-			err := awaitCarrier(h, name)
-			for _, addr := range pod.addrs {
-				err = errors.Join(err, replaceRoute(h, hostPrefix(addr), routeTarget{link: veth.Index}))
+		err = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
+			link, err := c.Link(name)
+			if err != nil {
+				return err
 			}
-			return errors.Join(err, h.LinkSetAlias(veth, podLinkAlias(pod.addrs)))
+			err = awaitCarrier(c, name)
+			for _, addr := range pod.addrs {
+				err = errors.Join(err, replaceRoute(c, hostPrefix(addr), routeTarget{link: link.Index}))
+			}
+			return errors.Join(err, c.SetAlias(link.Index, podLinkAlias(pod.addrs)))
 		})
 	}
 	if err != nil {
@@ -148,26 +149,26 @@ func (p *podNamespaces) connectPod(pod attachedPod) error {
 	return nil
 }
 
-func configurePodInterface(h *netlink.Handle, addrs []netip.Addr) error {
-	link, err := h.LinkByName(podInterface)
+func configurePodInterface(c *rtnetlink.Conn, addrs []netip.Addr) error {
+	link, err := c.Link(podInterface)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(raiseLink(h, podInterface), awaitCarrier(h, podInterface)); err != nil {
+	if err := errors.Join(raiseLink(c, podInterface), awaitCarrier(c, podInterface)); err != nil {
 		return err
 	}
 	for _, addr := range addrs {
 		// Nobody is asked for the gateway's hardware address. Without one, each peer would take an entry in the neighbour table.
-		route := &netlink.Route{LinkIndex: link.Attrs().Index, Gw: net.ParseIP("fe80::1")}
+		route := rtnetlink.Route{Link: link.Index, Dst: netip.PrefixFrom(addr, 0).Masked(), Gateway: netip.MustParseAddr("fe80::1")}
 		if addr.Is4() {
-			route.Gw, route.Flags = ResolverAddr(addr).AsSlice(), unix.RTNH_F_ONLINK
+			route.Gateway, route.OnLink = ResolverAddr(addr), true
 		}
-		if err := errors.Join(h.AddrAdd(link, hostAddr(addr)), h.RouteAdd(route)); err != nil {
+		if err := errors.Join(c.AddAddr(hostAddr(link, addr)), c.ReplaceRoute(route)); err != nil {
 			return err
 		}
 		err := awaitKernel(addr.String(), func() (bool, error) { // IPv6 adds the local route in the background
-			routes, err := h.RouteGet(addr.AsSlice())
-			return len(routes) > 0 && routes[0].Type == unix.RTN_LOCAL, err
+			found, err := c.LookUpRoute(addr)
+			return found.Type == rtnetlink.Local, err
 		})
 		if err != nil {
 			return err
@@ -177,21 +178,21 @@ func configurePodInterface(h *netlink.Handle, addrs []netip.Addr) error {
 }
 
 // awaitCarrier waits until a link sends. The kernel notices in the background that the other end has come up.
-func awaitCarrier(h *netlink.Handle, name string) error {
+func awaitCarrier(c *rtnetlink.Conn, name string) error {
 	return awaitKernel(name, func() (bool, error) {
-		link, err := h.LinkByName(name)
-		return err == nil && link.Attrs().OperState == netlink.OperUp, err
+		link, err := c.Link(name)
+		return err == nil && link.Sends, err
 	})
 }
 
 func awaitKernel(what string, ready func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	for wait := 50 * time.Microsecond; ; wait = min(2*wait, 20*time.Millisecond) {
+	for wait := (retry.Backoff{First: 50 * time.Microsecond, Max: 20 * time.Millisecond}); ; {
 		if ok, err := ready(); ok || err != nil {
 			return err
 		}
-		if !retry.Sleep(ctx, wait) {
+		if !retry.Sleep(ctx, wait.Next()) {
 			return fmt.Errorf("%s does not come up: %w", what, ctx.Err())
 		}
 	}

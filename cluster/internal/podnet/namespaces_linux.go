@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"math"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -18,7 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/nft"
-	"github.com/vishvananda/netlink"
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -41,7 +40,7 @@ type podNamespaces struct {
 	kernelMu   sync.Mutex // held across changes of links and routes, so that a repair never meets half a pod
 	closed     bool
 	unused     bool // the machine had no pod network before Open, and this one has not been synced
-	mtu        int
+	mtu        uint32
 	attached   map[string]attachedPod // by the name of the link
 	survivors  map[int]string         // paths of the namespaces from before a restart, by netns.PeerID
 	complaints map[unroutedNode]bool  // those that have been logged
@@ -73,8 +72,8 @@ func openPodNamespaces(network *state.PodNetwork, name string, addr netip.Addr, 
 		return nil, errors.Join(err, p.machine.Close())
 	}
 	noRules, _ := p.rules.Conn.TableMissing(context.Background())
-	err = p.machine.WithNetlink(func(h *netlink.Handle) error {
-		_, created, err := p.ensureNodeLink(h)
+	err = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
+		_, created, err := p.ensureNodeLink(c)
 		p.unused = created && noRules
 		return err
 	})
@@ -112,28 +111,28 @@ func (p *podNamespaces) closeSockets() (unused bool, err error) {
 }
 
 // ensureNodeLink makes nodeLink if it is missing, and gives it the addresses of the DNS server.
-func (p *podNamespaces) ensureNodeLink(h *netlink.Handle) (link netlink.Link, created bool, err error) {
-	if link, err = h.LinkByName(nodeLink); isLinkMissing(err) {
-		link = netlink.NewVeth(linkNamed(nodeLink))
-		link.(*netlink.Veth).PeerName = nodeLink + "-peer"
-		err = h.LinkAdd(link)
-		created = err == nil
+func (p *podNamespaces) ensureNodeLink(c *rtnetlink.Conn) (link rtnetlink.Link, created bool, err error) {
+	if link, err = c.Link(nodeLink); isLinkMissing(err) {
+		if err = c.AddVeth(rtnetlink.Veth{Name: nodeLink, PeerName: nodeLink + "-peer"}); err == nil {
+			created = true
+			link, err = c.Link(nodeLink)
+		}
 	}
-	if err == nil && link.Attrs().OperState != netlink.OperUp {
-		err = errors.Join(raiseLink(h, nodeLink+"-peer"), raiseLink(h, nodeLink))
+	if err == nil && !link.Sends {
+		err = errors.Join(raiseLink(c, nodeLink+"-peer"), raiseLink(c, nodeLink))
 	}
 	for _, pods := range p.network.Pods {
 		if err == nil {
 			// Its scope keeps an IPv4 address from becoming the source of the machine's packets, and being deprecated an IPv6 one.
-			addr := hostAddr(ResolverAddr(pods.Addr()))
+			addr := hostAddr(link, ResolverAddr(pods.Addr()))
 			if addr.Scope = unix.RT_SCOPE_HOST; pods.Addr().Is6() {
-				addr.ValidLft = math.MaxInt
+				addr.Flags |= unix.IFA_F_DEPRECATED
 			}
-			err = ignoreErrno(h.AddrAdd(link, addr), unix.EEXIST)
+			err = ignoreErrno(c.AddAddr(addr), unix.EEXIST)
 		}
 	}
 	if err != nil {
-		return nil, created, fmt.Errorf("setting up the link %s: %w", nodeLink, err)
+		return link, created, fmt.Errorf("setting up the link %s: %w", nodeLink, err)
 	}
 	return link, created, nil
 }
@@ -171,15 +170,15 @@ func isOwnLink(name string) bool { return strings.HasPrefix(name, nodeLink) || i
 
 // siblingAddrs returns the other addresses of the interface that has addr, if they are lasting and not link-local.
 func (p *podNamespaces) siblingAddrs(addr netip.Addr) (siblings []netip.Addr) {
-	var all []netlink.Addr
-	_ = p.machine.WithNetlink(func(h *netlink.Handle) (err error) { // without them the node is named as lacking a family
-		all, err = listAddrs(h)
+	var all []rtnetlink.Addr
+	_ = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) { // without them the node is named as lacking a family
+		all, err = listAddrs(c)
 		return err
 	})
 	uplink := findLinkOfAddr(all, addr)
 	for _, a := range all {
 		const unfit = unix.IFA_F_TEMPORARY | unix.IFA_F_DEPRECATED | unix.IFA_F_DADFAILED
-		if other := addrOfIP(a.IP); a.LinkIndex == uplink && other != addr && other.IsGlobalUnicast() && a.Flags&unfit == 0 {
+		if other := a.Local; a.Link == uplink && other != addr && other.IsGlobalUnicast() && a.Flags&unfit == 0 {
 			siblings = append(siblings, other)
 		}
 	}
@@ -187,9 +186,9 @@ func (p *podNamespaces) siblingAddrs(addr netip.Addr) (siblings []netip.Addr) {
 }
 
 // findLinkOfAddr returns the index of the link that has an address, or 0.
-func findLinkOfAddr(all []netlink.Addr, addr netip.Addr) int {
-	if i := slices.IndexFunc(all, func(a netlink.Addr) bool { return addrOfIP(a.IP) == addr }); i >= 0 {
-		return all[i].LinkIndex
+func findLinkOfAddr(all []rtnetlink.Addr, addr netip.Addr) uint32 {
+	if i := slices.IndexFunc(all, func(a rtnetlink.Addr) bool { return a.Local == addr }); i >= 0 {
+		return all[i].Link
 	}
 	return 0
 }
@@ -201,18 +200,18 @@ func removePodNetwork(path string, tables []Table) error {
 		return err
 	}
 	defer machine.Close()
-	var links []netlink.Link
-	err = machine.WithNetlink(func(h *netlink.Handle) error {
-		routes, err := listOwnRoutes(h)
+	var links []rtnetlink.Link
+	err = machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
+		routes, err := listOwnRoutes(c)
 		for _, r := range routes {
-			err = errors.Join(err, deleteRoute(h, r))
+			err = errors.Join(err, deleteRoute(c, r))
 		}
 		var linkErr error
-		links, linkErr = listCompletely(h.LinkList)
+		links, linkErr = listCompletely(c.Links)
 		return errors.Join(err, linkErr)
 	})
 	for _, l := range links {
-		if name := l.Attrs().Name; isOwnLink(name) {
+		if name := l.Name; isOwnLink(name) {
 			err = errors.Join(err, removeLink(machine, name))
 		}
 	}

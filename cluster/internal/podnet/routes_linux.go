@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
 	"slices"
@@ -14,8 +13,8 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	rawnetlink "github.com/mdlayher/netlink"
-	"github.com/vishvananda/netlink"
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 )
 
@@ -57,10 +56,10 @@ func (p *podNamespaces) syncRoutes() {
 
 // maintainRoutes repairs until ctx ends.
 func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
-	var events *rawnetlink.Conn
+	var events *rtnetlink.Conn
 	err := p.machine.Do(func() (err error) {
-		const groups = unix.RTMGRP_LINK | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV6_IFADDR | unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE
-		events, err = rawnetlink.Dial(unix.NETLINK_ROUTE, &rawnetlink.Config{Groups: groups})
+		events, err = rtnetlink.Dial("", unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
+			unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE)
 		return err
 	})
 	if err != nil {
@@ -91,8 +90,8 @@ func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
 	}
 }
 
-func (p *podNamespaces) noteKernelEvents(events *rawnetlink.Conn) error {
-	matters := func(m rawnetlink.Message) bool { // the routes of a routing daemon do not, and may change all the time
+func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
+	matters := func(m netlink.Message) bool { // the routes of a routing daemon do not, and may change all the time
 		const protocolOffset = 5 // in rtmsg
 		isRoute := (m.Header.Type == unix.RTM_NEWROUTE || m.Header.Type == unix.RTM_DELROUTE) && len(m.Data) > protocolOffset
 		return !isRoute || m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC
@@ -121,10 +120,10 @@ func (p *podNamespaces) reconcileKernel() error {
 	}
 	p.unused = false
 	errs := []error{p.updatePodRules(nodes), p.enableForwarding()}
-	var links []netlink.Link
-	err := p.machine.WithNetlink(func(h *netlink.Handle) (err error) {
-		if links, err = listCompletely(h.LinkList); err == nil {
-			errs = append(errs, p.reconcileLinksAndRoutes(h, links, nodes))
+	var links []rtnetlink.Link
+	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
+		if links, err = listCompletely(c.Links); err == nil {
+			errs = append(errs, p.reconcileLinksAndRoutes(c, links, nodes))
 		}
 		return err
 	})
@@ -133,7 +132,7 @@ func (p *podNamespaces) reconcileKernel() error {
 	}
 	lost := maps.Clone(p.attached)
 	for _, l := range links {
-		delete(lost, l.Attrs().Name)
+		delete(lost, l.Name)
 	}
 	for _, pod := range lost { // somebody has deleted its link
 		if err := p.connectPod(pod); !errors.Is(err, os.ErrClosed) {
@@ -143,29 +142,29 @@ func (p *podNamespaces) reconcileKernel() error {
 	return errors.Join(errs...)
 }
 
-func (p *podNamespaces) reconcileLinksAndRoutes(h *netlink.Handle, links []netlink.Link, nodes map[string]nodeRoutes) error {
-	own, _, err := p.ensureNodeLink(h)
+func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, nodes map[string]nodeRoutes) error {
+	own, _, err := p.ensureNodeLink(c)
 	if err != nil {
 		return err
 	}
-	addrs, err := listAddrs(h)
+	addrs, err := listAddrs(c)
 	if err != nil {
 		return err
 	}
 	p.mtu = chooseMTU(links, findLinkOfAddr(addrs, p.nodeAddr))
-	errs := []error{p.reconcileNodeAddrs(h, own, addrs, nodes[p.nodeName].prefixes)}
+	errs := []error{p.reconcileNodeAddrs(c, own, addrs, nodes[p.nodeName].prefixes)}
 
 	want, owners, unrouted := map[netip.Prefix]routeTarget{}, map[netip.Prefix]string{}, map[unroutedNode]bool{}
 	for _, vips := range p.network.Services { // the machine's own packets need a route before the proxy's rules see them
-		want[vips] = routeTarget{link: own.Attrs().Index}
+		want[vips] = routeTarget{link: own.Index}
 	}
 	for _, l := range links {
-		podAddrs := addrsOfPodLink(l.Attrs())
-		if len(podAddrs) > 0 && l.Attrs().Flags&net.FlagUp == 0 {
-			errs = append(errs, ignoreErrno(h.LinkSetUp(l), unix.ENODEV))
+		podAddrs := addrsOfPodLink(l)
+		if len(podAddrs) > 0 && l.Flags&unix.IFF_UP == 0 {
+			errs = append(errs, ignoreErrno(c.SetLinkFlag(l.Index, unix.IFF_UP, true), unix.ENODEV))
 		}
 		for _, addr := range podAddrs {
-			want[hostPrefix(addr)] = routeTarget{link: l.Attrs().Index}
+			want[hostPrefix(addr)] = routeTarget{link: l.Index}
 		}
 	}
 	for name, node := range nodes {
@@ -180,7 +179,7 @@ func (p *podNamespaces) reconcileLinksAndRoutes(h *netlink.Handle, links []netli
 			}
 		}
 	}
-	offLink, err := reconcileRoutes(h, want)
+	offLink, err := reconcileRoutes(c, want)
 	for _, prefix := range offLink {
 		reason := fmt.Sprint(want[prefix].gateway, " is not on a link of this machine")
 		unrouted[unroutedNode{owners[prefix], prefix, reason}] = true
@@ -196,10 +195,10 @@ func (p *podNamespaces) reconcileLinksAndRoutes(h *netlink.Handle, links []netli
 }
 
 // chooseMTU returns that of the uplink. A node at a loopback or a translated address has none, and gets Ethernet's.
-func chooseMTU(links []netlink.Link, uplink int) int {
+func chooseMTU(links []rtnetlink.Link, uplink uint32) uint32 {
 	for _, l := range links {
-		if a := l.Attrs(); a.Index == uplink && a.Flags&net.FlagLoopback == 0 {
-			return a.MTU
+		if l.Index == uplink && l.Flags&unix.IFF_LOOPBACK == 0 {
+			return l.MTU
 		}
 	}
 	return 1500
@@ -207,43 +206,42 @@ func chooseMTU(links []netlink.Link, uplink int) int {
 
 // reconcileNodeAddrs gives the node the second address of each of its prefixes. Its probes need one in each family of its pods,
 // which the machine may lack.
-func (p *podNamespaces) reconcileNodeAddrs(h *netlink.Handle, link netlink.Link, all []netlink.Addr, prefixes []netip.Prefix) (err error) {
+func (p *podNamespaces) reconcileNodeAddrs(c *rtnetlink.Conn, link rtnetlink.Link, all []rtnetlink.Addr, prefixes []netip.Prefix) (err error) {
 	missing := map[netip.Addr]bool{}
 	for _, prefix := range prefixes {
 		missing[addrOfSlot(prefix, 1)] = true
 	}
 	for _, a := range all {
-		switch addr := addrOfIP(a.IP); {
-		case a.LinkIndex != link.Attrs().Index || addr == ResolverAddr(addr):
+		switch addr := a.Local; {
+		case a.Link != link.Index || addr == ResolverAddr(addr):
 		case missing[addr]:
 			delete(missing, addr)
 		default:
-			err = errors.Join(err, ignoreErrno(h.AddrDel(link, &netlink.Addr{IPNet: a.IPNet}), unix.EADDRNOTAVAIL))
+			err = errors.Join(err, ignoreErrno(c.DeleteAddr(a), unix.EADDRNOTAVAIL))
 		}
 	}
 	for addr := range missing {
-		err = errors.Join(err, h.AddrAdd(link, hostAddr(addr)))
+		err = errors.Join(err, c.AddAddr(hostAddr(link, addr)))
 	}
 	return err
 }
 
 // reconcileRoutes changes only what differs. It returns the prefixes whose gateways the kernel has refused as not being neighbours.
-func reconcileRoutes(h *netlink.Handle, want map[netip.Prefix]routeTarget) (offLink []netip.Prefix, err error) {
-	have, err := listOwnRoutes(h)
+func reconcileRoutes(c *rtnetlink.Conn, want map[netip.Prefix]routeTarget) (offLink []netip.Prefix, err error) {
+	have, err := listOwnRoutes(c)
 	if err != nil {
 		return nil, err
 	}
 	missing := maps.Clone(want)
 	for _, r := range have {
-		dst, to := describeRoute(r)
-		if wanted, ok := missing[dst]; ok && wanted == to && r.Priority == ownRouteMetric {
-			delete(missing, dst)
+		if wanted, ok := missing[r.Dst]; ok && wanted == targetOf(r) && r.Metric == ownRouteMetric {
+			delete(missing, r.Dst)
 		} else {
-			err = errors.Join(err, deleteRoute(h, r))
+			err = errors.Join(err, deleteRoute(c, r))
 		}
 	}
 	for dst, to := range missing {
-		switch refusal := replaceRoute(h, dst, to); {
+		switch refusal := replaceRoute(c, dst, to); {
 		case refusal == nil:
 		case to.gateway.IsValid() && ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENETDOWN) == nil:
 			offLink = append(offLink, dst)

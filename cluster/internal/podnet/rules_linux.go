@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
 
@@ -54,10 +55,10 @@ func planPodRules(network *state.PodNetwork, nodes map[string]nodeRoutes) *nft.P
 }
 
 func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.Prefix) []nft.Expr {
-	network := ipNetOf(prefix)
-	zeros := make([]byte, len(network.Mask))
+	mask := net.CIDRMask(prefix.Bits(), prefix.Addr().BitLen())
+	zeros := make([]byte, len(mask))
 	return []nft.Expr{
-		loadAddr(nft.R0), nft.MaskBits(nft.R0, nft.R0, string(network.Mask), string(zeros)), nft.Compare(op, nft.R0, string(network.IP)),
+		loadAddr(nft.R0), nft.MaskBits(nft.R0, nft.R0, string(mask), string(zeros)), nft.Compare(op, nft.R0, string(prefix.Addr().AsSlice())),
 	}
 }
 
