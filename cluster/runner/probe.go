@@ -3,9 +3,7 @@ package runner
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/netip"
@@ -95,20 +93,20 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 	}
 	request.Header.Set("User-Agent", "clusterparts-probe")
 	for name, value := range p.Headers {
+		if !isValidHeader(name, value) { // Request.Write would drop or change it
+			return fmt.Errorf("the probe's header %q is not valid in HTTP", name)
+		}
 		request.Header.Set(name, value)
 	}
 	request.Host = cmp.Or(request.Header.Get("Host"), request.Host)
-	transport := &http.Transport{ // not a client, which would follow a redirect away from the pod
-		DialContext:       func(context.Context, string, string) (net.Conn, error) { return r.dialForProbe(ctx, addr) },
-		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, // as in Kubernetes: pods have no certificates for their addresses
-		DisableKeepAlives: true,
-	}
-	response, err := transport.RoundTrip(request)
+	conn, err := r.dialForProbe(ctx, addr)
 	if err != nil {
 		return err
 	}
-	defer response.Body.Close()
-	_, _ = io.CopyN(io.Discard, response.Body, 10<<10) // so that the server sees no reset
+	response, err := sendProbeRequest(ctx, conn, request)
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), err)
+	}
 	if response.StatusCode < 200 || response.StatusCode > 399 {
 		return fmt.Errorf("GET %s: %s", p.HTTP, response.Status)
 	}
