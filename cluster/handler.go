@@ -33,7 +33,11 @@ import (
 // are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may add members to the JSON.
 func (n *Node) Handler() http.Handler { return n.wiring.handler() }
 
-func (w *wiring) handler() http.Handler { return w.page() }
+// handler alone refers to the page, so that the linker drops it from a program that does not call Handler.
+func (w *wiring) handler() http.Handler {
+	w.pageOnce.Do(func() { w.page = w.newPage() })
+	return w.page
+}
 
 func (w *wiring) newPage() http.Handler {
 	p := &w.parts

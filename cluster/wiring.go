@@ -30,15 +30,16 @@ import (
 // the wiring itself.
 type wiring struct {
 	*Node
-	cfg     Config
-	parts   Parts
-	timings timing.Timings
-	log     *slog.Logger
-	events  events.Log
-	port    *peer.Port
-	closers []func() error // in the order of opening
-	page    func() http.Handler
-	addons  atomic.Pointer[[]attachedAddon]
+	cfg      Config
+	parts    Parts
+	timings  timing.Timings
+	log      *slog.Logger
+	events   events.Log
+	port     *peer.Port
+	closers  []func() error // in the order of opening
+	page     http.Handler   // see handler
+	pageOnce sync.Once
+	addons   atomic.Pointer[[]attachedAddon]
 
 	// These are nil on a node without a store.
 	peers     *peer.Endpoint
@@ -70,7 +71,7 @@ type wiring struct {
 func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, timings: timing.For(cfg.Failover), loaded: make(chan struct{}), ready: make(chan struct{})}
 	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
-	w.log, w.page, w.markReady = w.events.Logger(cfg.Logger), sync.OnceValue(w.newPage), sync.OnceFunc(func() { close(w.ready) })
+	w.log, w.markReady = w.events.Logger(cfg.Logger), sync.OnceFunc(func() { close(w.ready) })
 	w.ctx, w.cancel = context.WithCancelCause(context.Background())
 	return w
 }

@@ -19,8 +19,8 @@ func Percent(n int) Amount { return Amount(percentZero + n) }
 
 func (a Amount) asPercent() (n int, ok bool) { return int(a - percentZero), a > percentZero/2 }
 
-// resolveAmount returns the number of pods that a stands for, out of total.
-func (a Amount) resolveAmount(total int, roundUp bool) int {
+// resolve returns the number of pods that a stands for, out of total.
+func (a Amount) resolve(total int, roundUp bool) int {
 	percent, ok := a.asPercent()
 	switch {
 	case !ok:

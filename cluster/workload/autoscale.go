@@ -168,7 +168,7 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 				start -= s.Count
 			}
 		}
-		steps = append(steps, max(rate.Pods.resolveAmount(start, true)-sign*(current-start), 0))
+		steps = append(steps, max(rate.Pods.resolve(start, true)-sign*(current-start), 0))
 	}
 	if rules.Strictest {
 		return slices.Min(steps)

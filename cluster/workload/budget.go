@@ -237,9 +237,9 @@ func (l *budgetLedger) surplusOf(b *budgetTally) int {
 		return 0 // as in Kubernetes, for sets that are scaled to zero
 	}
 	if b.MinAvailable != 0 {
-		return b.healthy - b.MinAvailable.resolveAmount(expected, true)
+		return b.healthy - b.MinAvailable.resolve(expected, true)
 	}
-	return b.healthy - max(expected-b.MaxUnavailable.resolveAmount(expected, true), 0)
+	return b.healthy - max(expected-b.MaxUnavailable.resolve(expected, true), 0)
 }
 
 func (l *budgetLedger) publishAllowance(b *budgetTally) {

@@ -125,8 +125,8 @@ func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstor
 	}, opts...)
 }
 
-// bindClaimTx ties a claim to the node that one of its pods is being placed on.
-func (t *Claims) bindClaimTx(tx *raftstore.Tx, key, node string) error {
+// bindTx ties a claim to the node that one of its pods is being placed on.
+func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 	return t.raw.UpdateTx(tx, key, func(c *Claim) error {
 		switch {
 		case c.Status.Deleting:

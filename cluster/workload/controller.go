@@ -52,14 +52,21 @@ type Env struct {
 	Config
 	Tables
 
+	caches any // *envCaches, whose generic types each importer would compile again if it could reach them
+
+	podsCounted, budgetsRead watch.Revision // what the ledger has reached
+	statusesRead             watch.Revision
+}
+
+func cachesOf(e *Env) *envCaches { return e.caches.(*envCaches) }
+
+// envCaches is what only this package's controllers read.
+type envCaches struct {
 	statuses *table.Cache[Status] // by the owner's store key
 	setCache *table.Cache[Set]
 	budgets  *table.Cache[Budget]
 	claims   *table.Cache[Claim]
-
-	ledger                   *budgetLedger
-	podsCounted, budgetsRead watch.Revision // what the ledger has reached
-	statusesRead             watch.Revision
+	ledger   *budgetLedger
 }
 
 // Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster does. A
@@ -67,7 +74,7 @@ type Env struct {
 func Run(ctx context.Context, cfg Config) error { return runControllers(ctx, cfg, manifestOwner()) }
 
 func runControllers(ctx context.Context, cfg Config, manifests Controller) error {
-	if err := cfg.validateConfig(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return err
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
@@ -76,20 +83,21 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	}
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), ledger: newBudgetLedger()}
+	caches := &envCaches{ledger: newBudgetLedger()}
+	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), caches: caches}
 	var wg sync.WaitGroup
 	closeCaches, err := env.openCaches(running)
 	defer closeCaches()
 	if err == nil {
 		wg.Go(func() { stop(feedLedger(running, env.PodCache, &env.podsCounted, env.observePodPointer)) })
-		wg.Go(func() { stop(feedLedger(running, env.budgets, &env.budgetsRead, env.ledger.observeBudget)) })
-		wg.Go(func() { stop(feedLedger(running, env.statuses, &env.statusesRead, env.ledger.observeStatus)) })
+		wg.Go(func() { stop(feedLedger(running, caches.budgets, &env.budgetsRead, caches.ledger.observeBudget)) })
+		wg.Go(func() { stop(feedLedger(running, caches.statuses, &env.statusesRead, caches.ledger.observeStatus)) })
 		err = errors.Join(env.podsCounted.Wait(running, 0), env.budgetsRead.Wait(running, 0), env.statusesRead.Wait(running, 0))
 	}
 	if err != nil {
 		stop(err)
 	} else {
-		env.ledger.allowances.Sync(0)
+		caches.ledger.allowances.Sync(0)
 		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage)}, cfg.Controllers...) {
 			wg.Go(func() { env.superviseController(running, c) })
 		}
@@ -101,7 +109,7 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	return context.Cause(running)
 }
 
-func (c *Config) validateConfig() error {
+func (c *Config) validate() error {
 	errs := validation.FieldErrors{Object: "workload.Config"}
 	if c.Store == nil || c.Held == nil || c.PodCache == nil {
 		errs.Add("", "Store, Held and PodCache are required")
@@ -136,10 +144,11 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	}
 	ownedSets := table.Index[Set]{Name: ByOwner, Keys: func(s Set) []string { return listUnlessEmpty(s.Owner) }}
 	ownedClaims := table.Index[Claim]{Name: ByOwner, Keys: func(c Claim) []string { return listUnlessEmpty(c.Owner) }}
-	e.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
-	e.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
-	e.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)
-	e.budgets = openCacheUnlessFailed(ctx, e.Budgets, &closers, &err)
+	caches := cachesOf(e)
+	caches.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
+	caches.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
+	caches.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)
+	caches.budgets = openCacheUnlessFailed(ctx, e.Budgets, &closers, &err)
 	if err == nil { // the others were read just now
 		err = e.PodCache.WaitRevision(ctx, e.Held.Since())
 	}
@@ -176,19 +185,19 @@ func (e *Env) observePodPointer(key string, p **Pod) {
 	if p == nil {
 		p = new(*Pod)
 	}
-	e.ledger.observePod(key, *p)
+	cachesOf(e).ledger.observePod(key, *p)
 }
 
 // awaitLedger waits until the ledger knows what the local store knows, so that a budget holds from its Put on.
 func (e *Env) awaitLedger(ctx context.Context) error {
 	rev := e.Store.Revision()
-	if err := e.budgets.WaitRevision(ctx, rev); err != nil {
+	if err := cachesOf(e).budgets.WaitRevision(ctx, rev); err != nil {
 		return err
 	}
-	if err := e.budgetsRead.Wait(ctx, rev); err != nil || e.budgets.Len() == 0 {
+	if err := e.budgetsRead.Wait(ctx, rev); err != nil || cachesOf(e).budgets.Len() == 0 {
 		return err
 	}
-	if err := errors.Join(e.PodCache.WaitRevision(ctx, rev), e.statuses.WaitRevision(ctx, rev)); err != nil {
+	if err := errors.Join(e.PodCache.WaitRevision(ctx, rev), cachesOf(e).statuses.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}
 	return errors.Join(e.podsCounted.Wait(ctx, rev), e.statusesRead.Wait(ctx, rev))
@@ -217,17 +226,17 @@ func (e *Env) Evict(ctx context.Context, key, why string) error {
 	if !ok || row.Value.Status.Node == "" {
 		return nil
 	}
-	if budget := e.ledger.spendOn(row.Value); budget != "" {
+	if budget := cachesOf(e).ledger.spendOn(row.Value); budget != "" {
 		return fmt.Errorf("%w: %s", ErrBudget, budget)
 	}
 	_, err := e.Pods.Evict(ctx, key, why, e.Fenced(), raftstore.If(row.Value.PlacementFence()))
 	if err != nil {
-		e.ledger.refundPod(key)
+		cachesOf(e).ledger.refundPod(key)
 	}
 	return err
 }
 
 // Allowances watches how many disruptions each budget allows now, for scheduler/loop.
 func (e *Env) Allowances(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Budget], error] {
-	return e.ledger.allowances.Watch(ctx)
+	return cachesOf(e).ledger.allowances.Watch(ctx)
 }

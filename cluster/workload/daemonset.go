@@ -104,8 +104,8 @@ func (r *plan) planDaemonSet() {
 	s.Replicas = x.wanted
 	r.promoteTemplate()
 	r.removeDiscardedPods()
-	surge := r.set.MaxSurge.resolveAmount(x.wanted, true)
-	allowed := cmp.Or(surge, r.set.MaxUnavailable.resolveAmount(x.wanted, true), 1)
+	surge := r.set.MaxSurge.resolve(x.wanted, true)
+	allowed := cmp.Or(surge, r.set.MaxUnavailable.resolve(x.wanted, true), 1)
 	settled := true
 	x.unsettled.Scan(func(name string) bool {
 		d, deleted := x.nodes[name], len(r.out.Delete)

@@ -7,6 +7,8 @@ import (
 	"math"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // A Deployment is planned in two steps, as in Kubernetes: first how many pods each template is to have, and then which pods
@@ -58,9 +60,9 @@ func (r *plan) rolloutLimits() (surge, unavailable int) {
 		maxSurge, maxUnavailable = Percent(25), Percent(25)
 	}
 	if !r.set.Pod.AtMostOne {
-		surge = maxSurge.resolveAmount(replicas, true)
+		surge = maxSurge.resolve(replicas, true)
 	}
-	if unavailable = maxUnavailable.resolveAmount(replicas, false); surge == 0 && unavailable == 0 {
+	if unavailable = maxUnavailable.resolve(replicas, false); surge == 0 && unavailable == 0 {
 		unavailable = 1
 	}
 	return surge, min(unavailable, replicas)
@@ -249,7 +251,7 @@ func (r *plan) deleteCrowdedPods(pods *templatePods, n int) {
 		}
 		return true
 	})
-	slices.SortStableFunc(candidates, func(a, b candidate) int { return a.neighbours - b.neighbours })
+	sorting.Stable(candidates, func(a, b candidate) int { return a.neighbours - b.neighbours })
 	for _, c := range slices.Backward(candidates[len(candidates)-n:]) {
 		r.deletePod(c.indexedPod)
 	}

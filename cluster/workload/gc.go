@@ -16,6 +16,7 @@ import (
 // one of the application's controllers leaves that controller's pods alone.
 type garbageCollector struct {
 	*Env
+	*envCaches
 	since    raftstore.Revision // deletions after this revision are watched; earlier ones show in their dependents
 	suspects sync.Map           // the owners whose dependents are to be searched, which a mere change of a status does not need
 }
@@ -42,14 +43,14 @@ func (d dependent) isOrphaned(owner raftstore.KV, err error) bool {
 }
 
 func collectGarbage(ctx context.Context, env *Env) error {
-	gc := &garbageCollector{Env: env, since: env.Store.Revision()}
-	return table.Reconcile(ctx, env.statuses, gc.collectOwner, table.ReconcileConfig{ // the keys of statuses are owners
+	gc := &garbageCollector{Env: env, envCaches: cachesOf(env), since: env.Store.Revision()}
+	return table.Reconcile(ctx, gc.statuses, gc.collectOwner, table.ReconcileConfig{ // the keys of statuses are owners
 		Held: env.Held, Workers: 8, MaxBackoff: 5 * time.Second, Logger: env.Logger,
 		Also: []func(context.Context, func(string)) error{
 			gc.watchDeletions, gc.queueOrphanedObjects,
 			watchOrphans(gc, env.PodCache, (*Pod).asDependent),
-			watchOrphans(gc, env.setCache, Set.asDependent),
-			watchOrphans(gc, env.claims, Claim.asDependent),
+			watchOrphans(gc, gc.setCache, Set.asDependent),
+			watchOrphans(gc, gc.claims, Claim.asDependent),
 		},
 	})
 }
@@ -123,7 +124,7 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 		err := errors.Join(
 			gc.deleteOrphanedObject(ctx, owner),
 			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), Set.asDependent, orphaned, gc.Sets.DeleteTx),
-			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardPodTx),
+			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardTx),
 			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned, gc.Claims.DeleteTx))
 		if err != nil {
 			gc.suspects.Store(owner, true)

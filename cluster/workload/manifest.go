@@ -10,6 +10,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 var workloadVersions = map[string][]string{
@@ -56,7 +57,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 		r.readCronJob(spec, &s)
 	}
 	if s.converted != nil {
-		slices.SortFunc(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
 	}
 	if s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) }); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -96,7 +97,7 @@ func (r *manifestReader) finishReading(validate func() error) ([]string, error) 
 			r.Faults[i].Path = r.findSourcePath(f.Path)
 		}
 	}
-	slices.SortStableFunc(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+	sorting.Stable(r.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 	r.Faults = slices.CompactFunc(r.Faults, func(a, b manifest.Fault) bool { return a.Path == b.Path }) // the first is the cause
 	for _, o := range r.opened {
 		for name, value := range o.fields {

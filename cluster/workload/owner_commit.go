@@ -155,7 +155,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
 			return errOutdated
 		}
-		if err := c.Pods.discardPodTx(tx, p.Key()); err != nil {
+		if err := c.Pods.discardTx(tx, p.Key()); err != nil {
 			return err
 		}
 	}

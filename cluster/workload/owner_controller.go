@@ -20,6 +20,7 @@ import (
 // ownerController runs the plans for the rows under one prefix.
 type ownerController struct {
 	*Env
+	*envCaches
 	prefix      string
 	decode      func(rowKey string, data []byte) (Set, error)
 	autoscalers autoscalerCache // only for manifests
@@ -63,12 +64,12 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 	}
 	defer rows.Close()
 	c := &ownerController{
-		Env: env, prefix: prefix, decode: decode,
+		Env: env, envCaches: cachesOf(env), prefix: prefix, decode: decode,
 		sets: map[string]*managedSet{}, daemonSets: map[string]*managedSet{}, nodes: map[string]*scheduler.Node{},
 	}
 	sources := []func(context.Context, func(string)) error{
 		c.watchPods, c.watchNodes,
-		table.Mapped(env.statuses.Watch, func(_ string, job Status) []string { return c.rowsOf(job.Owner) }),
+		table.Mapped(c.statuses.Watch, func(_ string, job Status) []string { return c.rowsOf(job.Owner) }),
 	}
 	if prefix == manifestPrefix {
 		if c.autoscalers, err = openAutoscalerCache(ctx, env); err != nil {

@@ -146,7 +146,7 @@ type plan struct {
 // planChanges ignores the Pods, Nodes and Budgets of in.
 func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	r := &plan{
-		planner: p, in: in, ref: scheduler.ParseRef(in.Key), disrupt: disrupt, out: Changes{Status: in.Status.cloneStatus()},
+		planner: p, in: in, ref: scheduler.ParseRef(in.Key), disrupt: disrupt, out: Changes{Status: in.Status.clone()},
 		room: cmp.Or(max(in.Limit, 0), math.MaxInt), deleted: map[*indexedPod]bool{},
 	}
 	r.set, r.status = &r.in.Set, &r.out.Status

@@ -108,7 +108,7 @@ func (m *modelCluster) planOnce() bool {
 		allowed := m.countPods((*Pod).isHealthy) - m.minHealthy
 		in.Budgets = []scheduler.Budget{{Namespace: "default", Name: "b", Selector: all, Allowed: int32(allowed)}}
 	}
-	status := in.Status.cloneStatus()
+	status := in.Status.clone()
 	c, err := Plan(in)
 	if err != nil || !reflect.DeepEqual(in.Status, status) || len(in.Set.Pod.Labels)+len(in.Set.Pod.Env)+len(in.Set.Pod.Claims) > 0 {
 		m.failf("Plan failed or changed its input: %v", err)
@@ -286,7 +286,7 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 				s.MaxSurge = m.randomAmount()
 			}
 		})
-		surge, unavailable := m.in.Set.MaxSurge.resolveAmount(replicas, true), m.in.Set.MaxUnavailable.resolveAmount(replicas, false)
+		surge, unavailable := m.in.Set.MaxSurge.resolve(replicas, true), m.in.Set.MaxUnavailable.resolve(replicas, false)
 		if m.in.Set.MaxSurge == 0 && m.in.Set.MaxUnavailable == 0 {
 			if surge, unavailable = (replicas+3)/4, replicas/4; m.in.Set.Pod.AtMostOne {
 				surge = 0

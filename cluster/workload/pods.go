@@ -87,8 +87,8 @@ func (t *Pods) DeleteTx(tx *raftstore.Tx, key string) error {
 	return t.deletePodTx(tx, key, func(p *Pod) bool { return p.Finished() && p.Origin.Kind != Job })
 }
 
-// discardPodTx is DeleteTx for a caller that has counted the pod, or for a pod whose Job is gone.
-func (t *Pods) discardPodTx(tx *raftstore.Tx, key string) error {
+// discardTx is DeleteTx for a caller that has counted the pod, or for a pod whose Job is gone.
+func (t *Pods) discardTx(tx *raftstore.Tx, key string) error {
 	return t.deletePodTx(tx, key, (*Pod).Finished)
 }
 
@@ -135,7 +135,7 @@ func (t *Pods) Bind(ctx context.Context, to scheduler.Placement, opts ...raftsto
 			return ignoreNotFound(err)
 		}
 		for _, name := range bound.Claims {
-			if err := t.claims.bindClaimTx(tx, bound.Namespace+"/"+name, to.Node); err != nil {
+			if err := t.claims.bindTx(tx, bound.Namespace+"/"+name, to.Node); err != nil {
 				return err
 			}
 		}

@@ -174,7 +174,7 @@ func (r *plan) firstUnavailableOrdinal() int {
 
 // updateOrdinals deletes outdated pods, the last first. They come back with the new template.
 func (r *plan) updateOrdinals(first, end int) {
-	allowed := max(r.set.MaxUnavailable.resolveAmount(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
+	allowed := max(r.set.MaxUnavailable.resolve(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
 	for n := r.lastOutdatedBelow(end); allowed > 0 && n >= first+r.set.Partition; n = r.lastOutdatedBelow(n) {
 		p := r.pods.byNumber[n]
 		if !r.replacePod(p) {

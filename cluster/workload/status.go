@@ -91,7 +91,7 @@ type TimedCount struct {
 	Count int       `json:"count"`
 }
 
-func (s Status) cloneStatus() Status {
+func (s Status) clone() Status {
 	s.Templates = slices.Clone(s.Templates)
 	m := &s.Memory
 	m.Indexes, m.Recommendations, m.Scalings = slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)

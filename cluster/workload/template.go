@@ -101,7 +101,7 @@ func diffMembers(before, after map[string]string) map[string]string {
 
 // recoverWrittenHashes fills in TemplateStatus.Written where a leader of a release without it has written the status.
 func (c *ownerController) recoverWrittenHashes(ctx context.Context, m *managedSet) {
-	m.status = m.status.cloneStatus()
+	m.status = m.status.clone()
 	for i, t := range m.status.Templates {
 		if t.Written != "" {
 			continue

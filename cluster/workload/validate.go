@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -236,7 +237,7 @@ func (v *validator) checkSet(s *Set) {
 	if len(v.Faults) == 0 {
 		v.checkSize("", s, maxRowBytes)
 	}
-	slices.SortStableFunc(v.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
+	sorting.Stable(v.Faults, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 }
 
 // checkFieldsFitKind refuses the fields that the set's kind would ignore.
@@ -278,7 +279,7 @@ func (v *validator) checkUpdate(s *Set) {
 	}
 	v.checkAmount("maxSurge", s.MaxSurge, 10_000)
 	v.checkAmount("maxUnavailable", s.MaxUnavailable, 100)
-	surges, lacks := s.MaxSurge.resolveAmount(100, true) > 0, s.MaxUnavailable.resolveAmount(100, true) > 0
+	surges, lacks := s.MaxSurge.resolve(100, true) > 0, s.MaxUnavailable.resolve(100, true) > 0
 	switch {
 	case s.Strategy != "" && s.Strategy != RollingUpdate && (surges || lacks || s.Partition != 0):
 		v.Addf("strategy", "is %s; maxSurge, maxUnavailable and partition need RollingUpdate", s.Strategy)
@@ -330,7 +331,7 @@ func (v *validator) checkAutoscale(a *Autoscale) {
 		checkRange(v, path+"tolerance", max(rules.Tolerance, 0), 0, 1000)
 		for i, rate := range rules.Rates {
 			path := fmt.Sprintf("%srates[%d].", path, i)
-			if v.checkAmount(path+"pods", rate.Pods, maxPods); rate.Pods.resolveAmount(100, true) == 0 {
+			if v.checkAmount(path+"pods", rate.Pods, maxPods); rate.Pods.resolve(100, true) == 0 {
 				v.Add(path+"pods", "must be above 0")
 			}
 			checkRange(v, path+"per", rate.Per, time.Millisecond, maxRatePeriod)

@@ -55,6 +55,7 @@ func (w *worker) rowLags() bool {
 
 func (w *worker) reportStatus() {
 	ctx := w.agent.ctx
+	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}
 	for wait := time.Duration(0); ; {
 		alive := wait == 0 && ctx.Err() == nil || retry.Sleep(ctx, wait)
 		w.mu.Lock()
@@ -67,10 +68,11 @@ func (w *worker) reportStatus() {
 		}
 		err := w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) { copyNodeFields(s, status) })
 		if err == nil || errors.Is(err, workload.ErrMoved) {
+			backoff.Reset()
 			wait, err = 0, w.agent.pods.CatchUp(ctx, 0)
 		}
 		if err != nil && ctx.Err() == nil {
-			wait = min(max(2*wait, 20*time.Millisecond), w.agent.cfg.Timings.Lease)
+			wait = backoff.Next()
 			w.log.Warn("the status of a pod is not stored", "pod", w.key, "error", err)
 		}
 	}

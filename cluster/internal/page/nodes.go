@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -145,7 +146,7 @@ func (node *pageNode) addPods(pods []listedPod, maxTiles int) {
 			requested[name] += float64(amount)
 		}
 	}
-	slices.SortFunc(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) }) // a tile keeps its place as its state changes
+	sorting.Func(tiles, func(a, b pageTile) int { return compareNames(a.Key, b.Key) }) // a tile keeps its place as its state changes
 	node.Pods = newPageList(len(pods), tiles)
 	node.Pods.States = states
 

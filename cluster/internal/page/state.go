@@ -12,6 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -194,7 +195,7 @@ func describeStore(store *raftstore.Store) (*pageStore, []pagePeer) {
 		}
 		peers = append(peers, pagePeer{Name: p.Name, Addr: p.Host, Role: role})
 	}
-	slices.SortFunc(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
+	sorting.Func(peers, func(a, b pagePeer) int { return compareNames(a.Name, b.Name) })
 	shown := keepUrgent(peers, maxShownPeers, func(p pagePeer) bool { return p.Role != "learner" })
 	return &pageStore{
 		Leader: s.Leader, Term: s.Term, Revision: s.Revision, Keys: s.Keys, Size: s.Size, Quota: s.Quota, DiskFull: s.DiskFull,

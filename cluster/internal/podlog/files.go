@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 const logFile = "log"
@@ -160,7 +161,7 @@ func (l *podLog) loadFiles(flag int) error {
 			}
 		}
 	}
-	slices.SortFunc(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
+	sorting.Func(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
 	l.file, err = os.OpenFile(filepath.Join(l.dir, logFile), os.O_RDWR|os.O_APPEND|flag, 0o600)
 	return err
 }

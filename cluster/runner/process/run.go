@@ -217,8 +217,8 @@ func (s *processRun) clearProcess(p *process) {
 func repeatUntilGone(killSome func() (found bool)) (gone bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), killPatience)
 	defer cancel()
-	for wait := 200 * time.Microsecond; killSome(); wait = min(2*wait, 50*time.Millisecond) {
-		if !retry.Sleep(ctx, wait) {
+	for wait := (retry.Backoff{First: 200 * time.Microsecond, Max: 50 * time.Millisecond}); killSome(); {
+		if !retry.Sleep(ctx, wait.Next()) {
 			return false
 		}
 	}
