@@ -19,6 +19,7 @@ func TestClocks(t *testing.T) {
 	for body, want := range map[string]string{
 		`t.Run("a", func(t *testing.T) { os.Open("f") })`: independent,
 		"inBubble(t, func() { start(); w.wait() })":       independent,
+		"inBubble(t, func() { var l net.Listener })":      independent,
 		"time.Sleep(1)":                   realClock,
 		"newWorld().wait()":               realClock,
 		"start()":                         realClock,
