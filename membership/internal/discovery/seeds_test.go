@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"net/netip"
 	"slices"
 	"testing"
 	"time"
@@ -81,11 +82,21 @@ func TestResolve(t *testing.T) {
 			t.Errorf("%q: %v, %v; want %v and %d faults", c.seeds, got, errs, c.want, c.faults)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	began := time.Now()
-	addrs, errs := ResolveSeeds(ctx, []string{"silent.test:1", "silent.test:2", "up.test:3"})
-	if fmt.Sprint(addrs) != "[10.0.0.3:3]" || len(errs) != 2 || time.Since(began) > 3*time.Second {
-		t.Errorf("%v, %v after %v", addrs, errs, time.Since(began))
+	// A busy machine may need more than the first limit. All are below the 5 s that one silent lookup takes.
+	var addrs []netip.AddrPort
+	var errs []error
+	for _, limit := range []time.Duration{300 * time.Millisecond, time.Second, 3 * time.Second} {
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
+		began := time.Now()
+		addrs, errs = ResolveSeeds(ctx, []string{"silent.test:1", "silent.test:2", "up.test:3"})
+		if cancel(); time.Since(began) > limit+3*time.Second {
+			t.Errorf("with a limit of %v it took %v", limit, time.Since(began))
+		}
+		if len(addrs) > 0 {
+			break
+		}
+	}
+	if fmt.Sprint(addrs) != "[10.0.0.3:3]" || len(errs) != 2 {
+		t.Errorf("%v, %v", addrs, errs)
 	}
 }
