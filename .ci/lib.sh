@@ -122,7 +122,7 @@ modules() { git ls-files '*go.mod' | grep -v -e '^bench/peers/' -e 'testdata/' |
 
 each_module() { # COMMAND...: in every module's folder
 	local module status=0
-	for module in $(modules); do (cd "$module" && "$@") || status=1; done
+	for module in $(modules); do (cd "$module" && "$@") || { echo "failed in module $module" && status=1; }; done
 	return $status
 }
 
