@@ -18,7 +18,6 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 const failover = 5 * time.Second // that of Local
@@ -40,10 +39,6 @@ type simulation struct {
 // simulate runs a test in a bubble. Pods call cfg.Node.Run, which defaults to servePodName.
 func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 	t.Helper()
-	// The race detector makes each ten times as slow, and they all run the same goroutines.
-	if !scale.RaceSample(t, 4)(len(t.Name())) {
-		t.Skip("not in this run's sample for the race detector")
-	}
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 48*time.Hour)
 		defer cancel()
