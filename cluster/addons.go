@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -22,15 +23,16 @@ type Addon struct {
 	Open func(*Node) (Attachment, error)
 }
 
-// Attachment is an addon on one node. Each field may be nil.
+// Attachment is an addon on one node. Each field may be nil. A panic in one of its functions counts as an error, and ends nothing.
 type Attachment struct {
 	// Run works until ctx ends, when the node stops. If it returns earlier or panics, that is logged and it is called again, with
 	// backoff. It must not call [Node.Close], which waits for it.
 	Run func(ctx context.Context) error
 	// Steps prepare each pod of this node, after the node's own and those of the addons before.
 	Steps []runner.Step
-	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or with an error when ctx ends.
-	// Pods start and stop only when all nodes have, and the node is ready only when it has. Calls are concurrent.
+	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or when ctx ends. Any other
+	// error is logged, and it is asked again. Pods start and stop only when all nodes have reached their change, and a node that joins
+	// is ready only when it has caught up. Calls are concurrent.
 	WaitRevision func(ctx context.Context, rev uint64) error
 	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
 	// are concurrent, and may come after Close.
@@ -79,6 +81,7 @@ func (w *wiring) openAddons() error {
 		if err != nil {
 			return fmt.Errorf("cluster: opening addon %s: %w", a.name, err)
 		}
+		w.guardAddon(&a)
 		w.closers = append(w.closers, a.close)
 		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
 		for i, step := range a.Steps {
@@ -91,6 +94,30 @@ func (w *wiring) openAddons() error {
 		}
 	}
 	return nil
+}
+
+// guardAddon wraps the functions that are called from many places. An addon that fails to wait has not reached the revision.
+func (w *wiring) guardAddon(a *attachedAddon) {
+	if wait := a.WaitRevision; wait != nil {
+		a.WaitRevision = func(ctx context.Context, rev uint64) error {
+			for pause := (retry.Backoff{First: 100 * time.Millisecond, Max: w.timings.Lease}); ; {
+				err := retry.CatchPanic(func() error { return wait(ctx, rev) })
+				if err == nil || ctx.Err() != nil || w.ctx.Err() != nil {
+					return err
+				}
+				w.log.Warn("an addon has failed to reach a revision", "addon", a.name, "error", err)
+				retry.Sleep(ctx, pause.Next())
+			}
+		}
+	}
+	if stats := a.Stats; stats != nil {
+		a.Stats = func() (s any) {
+			if err := retry.CatchPanic(func() error { s = stats(); return nil }); err != nil {
+				w.log.Warn("an addon has no stats", "addon", a.name, "error", err)
+			}
+			return s
+		}
+	}
 }
 
 func (w *wiring) startAddons() {

@@ -131,6 +131,9 @@ func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
 		busy.Store(true)
 		must(n.Pods.Delete(s.ctx, "default/p"))(t)
 		time.Sleep(time.Second)
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+		s.within(5*time.Second, "its successor says why it waits", func() bool { return strings.HasSuffix(s.pod(n, "default/p").Status.Message, "mount: busy") })
+		must(n.Pods.Delete(s.ctx, "default/p"))(t)
 		check(t, n.Close())
 		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
 		if time.Sleep(time.Second); !isThere() {
@@ -167,7 +170,7 @@ func TestAddonRunsReportsAndCloses(t *testing.T) {
 	var j callLog
 	var runs atomic.Int32
 	addons := []cluster.Addon{
-		attach("first", cluster.Attachment{Close: func() error { j.note("close first"); return nil }}),
+		attach("first", cluster.Attachment{Stats: func() any { panic("a bug") }, Close: func() error { j.note("close first"); return nil }}),
 		attach("second", cluster.Attachment{
 			Run: func(ctx context.Context) error {
 				if runs.Add(1) == 1 {
@@ -186,13 +189,82 @@ func TestAddonRunsReportsAndCloses(t *testing.T) {
 		n, metrics := s.Node("n1"), httptest.NewRecorder()
 		s.within(time.Second, "it is started again", func() bool { return runs.Load() == 2 })
 		n.Handler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
-		if got := n.Stats().Addons; len(got) != 1 || got["second"] != (stats{7}) || !strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
+		if got := n.Stats().Addons; got["first"] != nil || got["second"] != (stats{7}) || !strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
 			t.Errorf("the stats are %v, and the metrics:\n%s", got, metrics.Body)
 		}
 		if s.ignoreCloseError = true; !errors.Is(n.Close(), io.ErrShortWrite) {
 			t.Error("the addon's error is not that of Close")
 		}
 		j.expect(t, "run ends", "close second", "close first")
+	})
+}
+
+func TestAddonThatFailsToWaitHoldsPodsBack(t *testing.T) {
+	var broken atomic.Bool
+	plane := attach("plane", cluster.Attachment{WaitRevision: func(context.Context, uint64) error {
+		if broken.Load() {
+			panic("a bug")
+		}
+		return nil
+	}})
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: []cluster.Addon{plane}}}, func(s *simulation) {
+		n := s.Node("n1")
+		s.rollOut(n, "default/web", webSet(1, "old"))
+		broken.Store(true)
+		must(n.Sets.Delete(s.ctx, "default/web"))(t)
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Image: "new"}))(t)
+		runsOnly := func(image string) bool { runs := s.runs(); return len(runs) == 1 && runs[0].Image == image }
+		if time.Sleep(time.Second); !runsOnly("old") {
+			t.Error("a pod has started or stopped")
+		}
+		if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool { return strings.Contains(e.Message, "addon=plane error=panic: a bug") }) {
+			t.Errorf("no event names the addon: %v", n.Events())
+		}
+		broken.Store(false)
+		s.within(failover, "the pods change", func() bool { return runsOnly("new") })
+	})
+}
+
+func TestSlowStepIsNamedInTheStatus(t *testing.T) {
+	step := runner.Step{Name: "pull", Prepare: func(context.Context, *cluster.Running) error { time.Sleep(3 * time.Second); return nil }}
+	cfg := cluster.Config{Addons: []cluster.Addon{attach("images", cluster.Attachment{Steps: []runner.Step{step}})}}
+	cfg.Probe = func(context.Context, cluster.Running) error { return errors.New("not yet") }
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
+		must(s.Node("n1").Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+		for _, why := range []string{"it waits for: pull", "it is not ready: not yet"} {
+			s.within(5*time.Second, why, func() bool { return s.pod(s.Node("n1"), "default/p").Status.Message == why })
+		}
+	})
+}
+
+// An upgrade brings a broken addon, and is rolled back.
+func TestShutdownKeepsADetachedPodThatCannotBePrepared(t *testing.T) {
+	var broken atomic.Bool
+	var j callLog
+	step := runner.Step{Name: "mount", Prepare: func(context.Context, *cluster.Running) error {
+		if broken.Load() {
+			return errors.New("broken")
+		}
+		return nil
+	}}
+	run := func(ctx context.Context, r cluster.Running) error {
+		j.note("resumed", fmt.Sprint(r.Resumed))
+		if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+			return cluster.ErrDetached
+		}
+		j.note("stopped")
+		return nil
+	}
+	cfg := cluster.Config{Run: run, Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})}}
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
+		s.rollOut(s.Node("n1"), "default/web", workload.Set{Replicas: 1})
+		for _, isBroken := range []bool{true, false} {
+			check(t, s.Node("n1").Shutdown(s.ctx))
+			broken.Store(isBroken)
+			check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
+		}
+		time.Sleep(time.Second)
+		j.expect(t, "resumed false", "resumed true")
 	})
 }
 

@@ -22,7 +22,7 @@ type (
 	NodeStatus = state.NodeStatus
 	// NodeAttributes come from a node's Config, and then from its membership.Attributes.
 	NodeAttributes = state.NodeAttributes
-	// NodeState says whether a node's program runs.
+	// NodeState says whether a node process runs.
 	NodeState = state.NodeState
 	// PodNetwork describes the addresses of pods and services.
 	PodNetwork = state.PodNetwork
@@ -46,7 +46,7 @@ const (
 	Namespaces    = state.Namespaces
 )
 
-// ErrNodeInUse means that a node cannot be removed, because its program may still run.
+// ErrNodeInUse means that a node cannot be removed, because its process may still run.
 var ErrNodeInUse = state.ErrNodeInUse
 
 // The contract of running a pod is that of package runner.

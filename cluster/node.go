@@ -121,7 +121,7 @@ func (n *Node) Close() error { return n.wiring.close() }
 
 // Shutdown stops the node in good order for a restart, and closes it. The node gets no new pods, and hands over what it leads.
 // Pods that can outlive its process stay its own for at least a minute, or for Failover if that is longer. The others are taken out of
-// their services, stopped within their grace period, and placed anew; disruption budgets are not asked, so call [Node.Drain]
+// their services, stopped within their grace period, and rescheduled; disruption budgets are not asked, so call [Node.Drain]
 // first if they matter.
 //
 // If ctx ends or the cluster has no majority, Shutdown closes the node at once and returns the reason.

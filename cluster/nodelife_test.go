@@ -21,7 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// containers is a runtime whose pods outlive the node's program.
+// containers is a runtime whose pods outlive the node process.
 type containers struct {
 	mu      sync.Mutex
 	alive   map[string]netip.Addr // by node/pod

@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// While a node's program is restarted, its pods lose no packet, and its policies stay in force.
+// While a node process is restarted, its pods lose no packet, and its policies stay in force.
 func TestRestartUnderPods(t *testing.T) {
 	s := newSite(t, dualStack)
 	s.startNodes("n1", "n2")

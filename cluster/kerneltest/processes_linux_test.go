@@ -35,7 +35,7 @@ func relayAnswers(service string) (status int) {
 	return 1
 }
 
-// A process in a namespace reaches a service by its short name, and after a restart of the node's program it is the same process
+// A process in a namespace reaches a service by its short name, and after a restart of the node process it is the same process
 // in the same namespace.
 func TestProcess(t *testing.T) {
 	if _, err := os.Stat("/etc/resolv.conf"); err != nil {

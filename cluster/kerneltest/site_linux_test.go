@@ -241,7 +241,7 @@ func (s *site) selectApp(app string) *clusterparts.Selector {
 	return selector
 }
 
-// pod answers each connection with its name and the client's address. Like a process, it outlives its node's program and keeps its
+// pod answers each connection with its name and the client's address. Like a process, it outlives its node process and keeps its
 // namespace alive.
 type pod struct {
 	cluster.Running

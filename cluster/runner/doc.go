@@ -7,12 +7,12 @@
 //
 // # The rules
 //
-//  1. If ctx has ended before the call, start nothing. Stop what an earlier call has left running, if anything.
+//  1. If ctx has ended before the call, start nothing. Stop what an earlier call has left running, except by rule 4.
 //  2. When ctx ends, ask the pod to stop, and wait for it. When [Running.Kill] is closed, end it at once.
 //  3. Leave nothing of the pod running on return, except by rule 4.
 //  4. If the cause of ctx is [ErrNodeClosed], a pod that can live without the node process may run on, whatever Kill says: return
-//     [ErrDetached]. The next node process calls the runner with [Running.Resumed], and it attaches to the pod, or returns how that
-//     has ended meanwhile. Of any other pod, say [Agent.EndsWithNode] at its start.
+//     [ErrDetached]. The next node process calls the runner with [Running.Resumed]. Attach to the pod then, or return how it has ended
+//     by itself, as often as you are asked with the same Status.Restarts. Of any other pod, say [Agent.EndsWithNode] at its start.
 //  5. The pod's output goes to [Running.Log] or [Agent.OpenLog].
 //  6. After [Agent.HoldProbes], call [Agent.Started] once the pod runs. That is also how probes with a Command reach it.
 //  7. A pod with AtMostOne that lives outside the node process runs only until [Agent.GoneBy], even if that process stalls.

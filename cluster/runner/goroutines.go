@@ -9,7 +9,7 @@ import (
 //
 //	Run: runner.Goroutines{"web": serveWeb, "worker": work}.Run
 //
-// Such a pod ends with the node's program, so Shutdown takes it out of its services first. It must return when its context ends,
+// Such a pod ends with the node process, so Shutdown takes it out of its services first. It must return when its context ends,
 // since nothing can kill it.
 type Goroutines map[string]func(context.Context, Running) error
 
@@ -20,7 +20,7 @@ func (g Goroutines) Run(ctx context.Context, r Running) error {
 		name = r.Command[0]
 	}
 	switch {
-	case ctx.Err() != nil: // it ended with the previous program
+	case ctx.Err() != nil: // it ended with the previous node process
 		return nil
 	case g[name] == nil:
 		return fmt.Errorf("cluster: this program has no function %q", name)

@@ -1,6 +1,7 @@
 package runner_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"os"
@@ -31,7 +32,7 @@ func runCommand(ctx context.Context, r runner.Running) error {
 	runtime.LockOSThread() // Pdeathsig follows the thread that has started the process
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(r.Command[0], r.Command[1:]...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = r.Dir, log, log
+	cmd.Dir, cmd.Stdout, cmd.Stderr = cmp.Or(r.WorkDir, r.Dir), log, log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	if err := cmd.Start(); err != nil {
 		return err

@@ -34,7 +34,8 @@ type Running struct {
 	// Pod is the row as it was when the run began. Do not modify what it points to.
 	workload.Pod
 	// Resumed means that the pod may be running already, because the node process was restarted under it: attach to it if so, and
-	// start it otherwise. If the pod was deleted or moved meanwhile, the context has ended already: stop it.
+	// start it otherwise. If the pod was deleted or moved meanwhile, or has AtMostOne and the node has no lease yet, the context has
+	// ended already: stop it.
 	Resumed bool
 	// Kill is closed when the grace period is over, when the node is closed, and when a pod with AtMostOne may be replaced any
 	// moment: a quarter of Failover later it can run elsewhere. A Run that detaches ignores it.

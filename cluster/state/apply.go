@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -148,7 +149,11 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		} `json:"metadata"`
 	}
 	errs, meta := validation.FieldErrors{Object: found.Kind}, &head.Metadata
-	errs.Faults = slices.DeleteFunc(manifest.Decode(found.Data, &head), manifest.Fault.IsUnknown)
+	errs.Faults = slices.DeleteFunc(manifest.Decode(found.Data, &head), func(f manifest.Fault) bool {
+		// Without its misspelled namespace, the object would be taken for one of "default". The kind's reader judges all else.
+		field, inMetadata := strings.CutPrefix(f.Path, "metadata.")
+		return f.IsUnknown() && !(inMetadata && meta.Namespace == "" && manifest.IsNearMiss(field, "namespace"))
+	})
 	if head.Kind != "" && head.Kind != kind.Name {
 		errs.Addf("kind", "is %q; must be %q", head.Kind, kind.Name)
 	}

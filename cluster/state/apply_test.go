@@ -391,3 +391,14 @@ func FuzzApply(f *testing.F) {
 		})
 	})
 }
+
+func TestDeleteRefusesAMisspelledNamespace(t *testing.T) {
+	onStoreAndClient(t, func(l *lab) {
+		l.apply(`{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}`)
+		_, _, err := l.Delete(l.ctx, []byte(`{apiVersion: v1, kind: Service, metadata: {name: web, namspace: prod}}`))
+		if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != "metadata.namspace" {
+			l.Errorf("Delete returns %v", err)
+		}
+		l.check(l.Services.Get(l.ctx, "default/web"))
+	})
+}

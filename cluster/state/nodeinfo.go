@@ -26,7 +26,7 @@ type NodeInfo struct {
 	Status NodeStatus `json:"status,omitzero"`
 }
 
-// NodeState says whether a node's program runs. It follows from the node's lease in the store, not from gossip.
+// NodeState says whether a node process runs. It follows from the node's lease in the store, not from gossip.
 type NodeState string
 
 // The states of a node. Only one that is Up gets new pods.

@@ -141,7 +141,7 @@ func errUnknownNetwork(field string) error {
 	return &clusterparts.FieldError{Object: "PodNetwork", Path: field, Reason: "is required in NewTables, since no node has stored it"}
 }
 
-// ErrNodeInUse means that a node cannot be removed, because its program may still run.
+// ErrNodeInUse means that a node cannot be removed, because its process may still run.
 var ErrNodeInUse = errors.New("cluster: the node may still run")
 
 func admitNode(tx *raftstore.Tx, key string, old, i *NodeInfo) error {

@@ -56,7 +56,7 @@ type Pod struct {
 	Liveness *Probe `json:"liveness,omitempty"`
 	// Startup delays the other two probes until it succeeds, and stops the pod when it fails. Default: none.
 	Startup *Probe `json:"startup,omitempty"`
-	// AtMostOne stops the pod as soon as its node cannot rule out that it is being replaced, and when the node's program ends.
+	// AtMostOne stops the pod as soon as its node cannot rule out that it is being replaced, and when the node process ends.
 	// A set of such pods never runs more than it wants, not even during an update. Default: the pod runs on while its node is
 	// cut off, so it may overlap with its replacement.
 	AtMostOne bool `json:"atMostOne,omitempty"`
@@ -140,7 +140,7 @@ type Stop string
 // What follows once the pod has stopped.
 const (
 	Delete Stop = "Delete" // its row is removed
-	Move   Stop = "Move"   // it is placed anew
+	Move   Stop = "Move"   // it is rescheduled
 )
 
 // Phase is how far a pod has come.
@@ -163,7 +163,7 @@ func (p Phase) String() string { return cmp.Or(string(p), "Pending") }
 type Probe struct {
 	TCP     bool              `json:"tcp,omitempty"`     // Port accepts a connection
 	HTTP    string            `json:"http,omitempty"`    // a GET of this path on Port has a status from 200 to 399
-	Command []string          `json:"command,omitempty"` // it exits with 0; only for cluster.Processes
+	Command []string          `json:"command,omitempty"` // it exits with 0; if the runner executes commands, as cluster.Processes does
 	Port    string            `json:"port,omitempty"`    // a port's name or number; default: the pod's first TCP port
 	HTTPS   bool              `json:"https,omitempty"`   // the certificate is not verified
 	Headers map[string]string `json:"headers,omitempty"`

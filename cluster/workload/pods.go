@@ -15,13 +15,13 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// ErrMoved means that a placement has ended: the pod is gone, waits for a node, or has been placed anew.
+// ErrMoved means that a placement has ended: the pod is gone, waits for a node, or has been rescheduled.
 var ErrMoved = errors.New("workload: the pod is no longer placed there")
 
 // Pods is the table of pods, by namespace/name.
 //
 // Put and Update change the labels, annotations and owner of a pod in place, and the gates of one that has no node. Any other
-// change stops the pod and places it anew, or runs a finished one again; in a set's pod it is refused. A pod that is being deleted
+// change stops the pod and reschedules it, or runs a finished one again; in a set's pod it is refused. A pod that is being deleted
 // refuses them with raftstore.ErrConflict.
 //
 // Bind and Evict are for schedulers, Report and Release for what runs pods. These and Delete allow only the option raftstore.If.
@@ -145,7 +145,7 @@ func (t *Pods) Bind(ctx context.Context, to scheduler.Placement, opts ...raftsto
 	}, opts...)
 }
 
-// Evict stops a pod in good order, to be placed anew. why becomes its message. It asks no disruption budget ([Env.Evict] does),
+// Evict stops a pod in good order, to be rescheduled. why becomes its message. It asks no disruption budget ([Env.Evict] does),
 // and does nothing if the pod does not run or is stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {

@@ -47,7 +47,7 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 	return errors.Join(err, g.Wait())
 }
 
-// awaitResumedPods gives the pods of an earlier node process the time to reach Run. Until then they look as if they did not run.
+// awaitResumedPods gives the pods of an earlier node process the time to reach Run. Only then is it known which of them end with the node.
 func (a *Agent) awaitResumedPods(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timings.Lease)
 	defer cancel()

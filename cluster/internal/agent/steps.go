@@ -6,18 +6,16 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // step is one thing that is done for a pod before each run. What is done already is not repeated, so a pod that has run here needs no
-// majority to run again.
+// majority to run again. Either function may be nil.
 type step struct {
 	prepare func(w *worker, ctx context.Context, r *runner.Running) error
-	// undo may be nil. It must not rely on prepare having been called, and fails only when the agent stops.
+	// undo must not rely on prepare having been called, and fails only when the agent stops.
 	undo func(w *worker, p *workload.Pod) error
 	when undoTime
 }
@@ -40,42 +38,13 @@ func ownSteps() []step {
 	}
 }
 
-// AddStep adds a step after the others. It is called before Start.
-func (a *Agent) AddStep(s runner.Step) {
-	added := step{prepare: func(_ *worker, ctx context.Context, r *runner.Running) error {
-		if s.Prepare == nil {
-			return nil
-		}
-		if err := retry.CatchPanic(func() error { return s.Prepare(ctx, r) }); err != nil {
-			return fmt.Errorf("%s: %w", s.Name, err)
-		}
-		return nil
-	}}
-	if s.Undo != nil {
-		added.undo = func(w *worker, p *workload.Pod) error { return w.repeatUndo(s, *p) }
-	}
-	a.steps = append(a.steps, added)
-}
-
-// repeatUndo does not give up, since removing a directory under a mount that is left would destroy data.
-func (w *worker) repeatUndo(s runner.Step, p workload.Pod) error {
-	ctx := w.agent.ctx
-	p.Status = w.currentStatus()
-	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
-		err := retry.CatchPanic(func() error { return s.Undo(ctx, p) })
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-		if w.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", w.key, "error", err); !retry.Sleep(ctx, wait.Next()) {
-			return err
-		}
-	}
-}
-
 // prepare takes all steps, and returns what the runner is to get.
 func (w *worker) prepare(ctx context.Context, p *workload.Pod) (runner.Running, error) {
 	r := w.describe(p)
 	for _, s := range w.agent.steps {
+		if s.prepare == nil {
+			continue
+		}
 		if err := cmp.Or(s.prepare(w, ctx, &r), ctx.Err()); err != nil {
 			return r, err
 		}

@@ -115,7 +115,13 @@ func (w *worker) endsWithNode() bool {
 	w.mu.Lock()
 	p, run := w.pod, w.run
 	w.mu.Unlock()
-	return p == nil || p.AtMostOne || p.Status.Stop != "" || run == nil || !run.MayDetach()
+	switch {
+	case p == nil || p.AtMostOne || p.Status.Stop != "":
+		return true
+	case run == nil: // one that has not been resumed yet, as when a step fails, may well be running
+		return chans.IsClosed(w.resumed)
+	}
+	return !run.MayDetach()
 }
 
 // hasWork is false if the node has nothing of the pod, or only the directory of one that has finished.

@@ -103,7 +103,7 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.
 		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Since, s.Message = state.Down, time.Now().UTC(), "" },
 			unchanged, raftstore.If(raftstore.Absent(lease)))
 	}
-	if !row.Value.Status.RunsPods { // an earlier program on that node did
+	if !row.Value.Status.RunsPods { // an earlier node process on that node did
 		return 0, r.releasePods(ctx, name, "no longer runs pods", unchanged)
 	}
 	after, message := time.Duration(0), ""

@@ -1,7 +1,7 @@
 // Package podlog keeps the logs of a node's pods, and streams them to other nodes.
 //
 // A pod's log is one stream of bytes. Its end is in the file "log", and what came before is in segments named "log.OFFSET", after
-// their place in the stream. A process writes to "log" itself, so that it does not depend on the node's program. It cannot be made
+// their place in the stream. A process writes to "log" itself, so that it does not depend on the node process. It cannot be made
 // to reopen the file, so rotation copies the file's beginning to a segment and then cuts it out.
 package podlog
 
@@ -182,7 +182,7 @@ func (l *podLog) Rotate() error {
 	return l.rotateLocked()
 }
 
-// rotateLocked moves whole segments out of a file that has outgrown its size. If the node's program dies between the copy and the
+// rotateLocked moves whole segments out of a file that has outgrown its size. If the node process dies between the copy and the
 // cut, the log has those bytes twice.
 func (l *podLog) rotateLocked() error {
 	limit, keep := l.logs.FileSize, l.logs.Files-1
@@ -194,7 +194,7 @@ func (l *podLog) rotateLocked() error {
 	if block := blockSize(info); block <= limit { // the kernel cuts only whole blocks, and never the last byte
 		size -= limit % block
 	}
-	count := (info.Size() - 1) / size // many, if the node's program was away
+	count := (info.Size() - 1) / size // many, if the node process was away
 	var added []segment
 	for i := max(count-int64(keep), 0); i < count && err == nil; i++ {
 		added = append(added, segment{l.base + i*size, l.base + (i+1)*size})

@@ -26,7 +26,7 @@ import (
 const nodeLink = "cpnode"
 
 // podNamespaces is the pod network of a machine in Namespaces mode. All that it has made can be read back from the kernel, so it
-// needs no files, and the next program takes over where this one stopped.
+// needs no files, and the next node process takes over where this one stopped.
 type podNamespaces struct {
 	network  *state.PodNetwork
 	nodeName string

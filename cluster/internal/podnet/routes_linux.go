@@ -108,7 +108,7 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 }
 
 // reconcileKernel makes links, addresses, routes and rules what they should be. Before all nodes are known it does nothing, so
-// that the routes of the previous program stay.
+// that the routes of the previous node process stay.
 func (p *podNamespaces) reconcileKernel() error {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()

@@ -216,7 +216,7 @@ func TestProcessesSurviveKillOfTheirNode(t *testing.T) {
 	}
 }
 
-// Wherever the node's program dies, a job runs once, and its exit status arrives.
+// Wherever the node process dies, a job runs once, and its exit status arrives.
 func TestKillOfTheNodeAtEachStep(t *testing.T) {
 	t.Parallel()
 	h := startCrashTest(t, nodeProgram{Failover: noFailover})

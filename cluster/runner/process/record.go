@@ -40,7 +40,7 @@ func (id processID) sendSignal(signal syscall.Signal) {
 	}
 }
 
-// processRecord is the file by which the node's next program finds a pod's process. It is written before the gate opens, and stays
+// processRecord is the file by which the next node process finds a pod's process. It is written before the gate opens, and stays
 // after a process has ended by itself, because the node process may die before it has recorded the end of the pod. It is not synced:
 // a crash of the machine ends the process too.
 type processRecord struct {

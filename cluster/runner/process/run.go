@@ -159,7 +159,7 @@ func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 			kill = true
 		}
 		if !p.Tethered && !s.isTethered() && errors.Is(context.Cause(ctx), runner.ErrNodeClosed) {
-			return runner.ErrDetached // even if it has just ended: the node would not record that any more, and its next program will
+			return runner.ErrDetached // even if it has just ended: the node would not record that any more, and the next node process will
 		}
 		if !over && !p.signalled && p.Main.isAlive() {
 			p.signalled = true

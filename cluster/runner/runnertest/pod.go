@@ -41,7 +41,7 @@ type pod struct {
 	mu       sync.Mutex
 	promised time.Time     // the latest result of GoneBy
 	lost     bool          // the node has no lease
-	stalled  chan struct{} // GoneBy does not return before it is closed; nil unless the node is stalled
+	stalled  chan struct{} // GoneBy does not return before it is closed; nil unless the node has stalled
 }
 
 func newPod(t *testing.T, cfg Config) *pod {
@@ -76,7 +76,7 @@ func (p *pod) shell(script string) []string {
 
 func (p *pod) goneBy() time.Time {
 	p.mu.Lock()
-	stalled, lost := p.stalled, p.lost || p.stalled != nil
+	stalled, lost := p.stalled, p.lost
 	if !lost {
 		p.promised = time.Now().Add(lease * 5 / 4)
 	}
@@ -91,20 +91,20 @@ func (p *pod) goneBy() time.Time {
 	return promised
 }
 
-func (p *pod) loseLease() {
+func (p *pod) setLease(held bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lost = true
+	p.lost = !held
 }
 
-// stall lasts until the end of the test, and returns the last time that the runner was promised.
-func (p *pod) stall() time.Time {
+// stall returns the last time that the runner was promised. The node wakes without a lease.
+func (p *pod) stall() (promised time.Time, wake func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	stalled := make(chan struct{})
-	p.stalled = stalled
-	p.Cleanup(func() { close(stalled) })
-	return p.promised
+	p.stalled, p.lost, wake = stalled, true, sync.OnceFunc(func() { close(stalled) })
+	p.Cleanup(wake)
+	return p.promised, wake
 }
 
 // call is one call of the runner.
@@ -191,6 +191,10 @@ func (p *pod) startAndDetach() {
 	if p.awaitAlive("a detached pod runs on"); p.shared.has(fileStopping) {
 		p.Error("a detached pod has been asked to stop")
 	}
+	p.reopen()
+}
+
+func (p *pod) reopen() {
 	if p.cfg.Reopen != nil {
 		p.cfg.Run = p.cfg.Reopen(p.T)
 	}

@@ -2,9 +2,11 @@ package runnertest
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -67,8 +69,17 @@ func checkKill(p *pod) {
 	c.kill()
 	p.expectAttached(c.wait())
 	p.expectGone("Run has returned after Kill")
-	p.start() // the kill was not the pod's own end, so a node may run it again
+	p.prepare(true).begin()
+	p.awaitAlive("a kill is not the pod's own end, so the next call starts it")
 	p.expectStarts(2)
+}
+
+func checkChildren(p *pod) {
+	p.touch(fileChild)
+	c := p.start()
+	p.touch(fileSucceed)
+	_ = c.wait() // checkSuccess judges it
+	p.expectGone("the pod has started a child and ended, Run has returned")
 }
 
 func checkProbes(p *pod) {
@@ -144,6 +155,38 @@ func checkEndWhileDetached(p *pod) {
 	p.expectStarts(1)
 }
 
+// The node is closed as soon as it has been opened. A runner that lets select choose between the two channels soon takes Kill.
+func checkDetachAgain(p *pod) {
+	p.startAndDetach()
+	for range 16 {
+		c := p.prepare(true)
+		c.stop(runner.ErrNodeClosed)
+		c.kill()
+		if err := c.begin().wait(); !errors.Is(err, runner.ErrDetached) {
+			p.Fatalf("the node was closed before a Resumed call, and Run returns %v; want ErrDetached", err)
+		}
+	}
+	p.awaitAlive("a detached pod runs on")
+	p.expectStarts(1)
+}
+
+// The node process dies before it has noted the end, and the next one calls once before it has a lease.
+func checkEndIsKept(p *pod) {
+	c := p.start()
+	p.touch(fileFail)
+	_ = c.wait() // checkFailureAndRestart judges it
+	p.reopen()
+	c = p.prepare(true)
+	c.stop(context.Canceled)
+	_ = c.begin().wait() // the node ignores it
+	p.expectFailure(p.prepare(true).begin().wait())
+	p.expectStarts(1)
+	p.remove(fileFail)
+	p.row.Status.Restarts++
+	p.prepare(true).begin()
+	p.awaitAlive("a Resumed pod is started once its last end has been counted in Status.Restarts")
+}
+
 // The pod was deleted or moved while the node process was away.
 func checkStopLeftover(p *pod) {
 	p.startAndDetach()
@@ -160,7 +203,7 @@ func checkStopLeftover(p *pod) {
 func checkAtMostOne(p *pod) {
 	p.row.AtMostOne = true
 	c := p.start()
-	p.loseLease()
+	p.setLease(false)
 	c.stop(context.Canceled)
 	c.kill()
 	p.expectAttached(c.wait())
@@ -179,7 +222,7 @@ func checkAtMostOneRefused(p *pod) {
 // The lease has run out between the node's decision and the call.
 func checkNoLease(p *pod) {
 	p.row.AtMostOne = true
-	p.loseLease()
+	p.setLease(false)
 	p.prepare(false).begin()
 	p.expectGone("GoneBy is the zero time")
 	p.expectStarts(0)
@@ -188,7 +231,15 @@ func checkNoLease(p *pod) {
 // The node stalls: it neither renews its lease, nor closes Kill, nor answers.
 func checkDeadline(p *pod) {
 	p.row.AtMostOne = true
-	p.start()
-	time.Sleep(time.Until(p.stall()))
+	c := p.start()
+	promised, wake := p.stall()
+	time.Sleep(time.Until(promised))
 	p.awaitGone("a pod with AtMostOne is killed at GoneBy, although the node is stalled")
+	wake()
+	c.stop(context.Canceled)
+	c.kill()
+	p.expectAttached(c.wait())
+	p.setLease(true)
+	p.prepare(true).begin()
+	p.awaitAlive("the watchdog's kill is not the pod's own end, so the next call starts it")
 }

@@ -50,6 +50,10 @@ func (noLog) OpenLog() (*os.File, error) { return os.OpenFile(os.DevNull, os.O_W
 
 func forgetPod(r *runner.Running) { os.Remove(filepath.Join(r.StateDir, "process.json")) }
 
+func leaveChildren(_ context.Context, r runner.Running) error {
+	return exec.Command(r.Command[0], r.Command[1:]...).Run()
+}
+
 // brokenRunners has, for each rule, a runner that breaks it, and what the rule is to say.
 var brokenRunners = map[string]struct {
 	run  runFunc
@@ -70,6 +74,14 @@ var brokenRunners = map[string]struct {
 	"EndsWithNode":     {processes, "says EndsWithNode"},
 	"DetachAndResume":  {process.Runner{EndWithNode: true}.Run, "want ErrDetached"},
 	"EndWhileDetached": {withRunning(forgetPod), "started 2 times"},
+	"Children":         {leaveChildren, "and the pod runs"},
+	"DetachAgain": {func(ctx context.Context, r runner.Running) error {
+		if ctx.Err() != nil {
+			return nil
+		}
+		return processes(ctx, r)
+	}, "before a Resumed call"},
+	"EndIsKept":        {withRunning(forgetPod), "started 2 times"},
 	"StopLeftover":     {withRunning(forgetPod), "is asked to stop"},
 	"AtMostOne":        {withResult(func(error) error { return runner.ErrDetached }), "must end"},
 	"AtMostOneRefused": {processes, "must refuse"},

@@ -18,6 +18,7 @@ import (
 const (
 	fileRun       = "run"     // without it the pod ends, so that none is left whatever the runner does
 	filePing      = "ping"    // the pod removes it
+	fileChild     = "child"   // start a child, which removes filePing too
 	fileSucceed   = "succeed" // exit with 0
 	fileFail      = "fail"    // exit with failureCode
 	fileLastWords = "speak"   // write lastWords, once
@@ -42,6 +43,7 @@ const (
 var script = strings.Join([]string{
 	"trap ': >" + fileStopping + "' TERM",
 	"echo >>" + fileStarts,
+	"[ ! -e " + fileChild + " ] || while [ -e " + fileRun + " ]; do rm -f " + filePing + "; sleep 0.02; done &",
 	"echo " + standardOutput,
 	"echo " + standardError + " >&2",
 	"speak() { [ ! -e " + fileLastWords + " ] || [ -e " + fileSpoke + " ] || { echo " + lastWords + " && : >" + fileSpoke + "; }; }",
