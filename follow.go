@@ -213,6 +213,7 @@ type deliveredKey struct {
 	snapshotID uint64 // the last snapshot that contained it
 }
 
+//go:noinline
 func newInputState(del func(key string) error) *inputState {
 	return &inputState{del: del, delivered: map[string]deliveredKey{}, owner: map[string]string{}, stale: map[string]bool{}}
 }

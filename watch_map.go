@@ -7,6 +7,8 @@ import (
 
 // Map returns w with its values converted by f. If f returns false the value is omitted, and deleted if it was present. f
 // must be pure.
+//
+//go:noinline
 func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {
 	return func(ctx context.Context) iter.Seq2[Event[U], error] {
 		return func(yield func(Event[U], error) bool) {

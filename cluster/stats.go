@@ -57,7 +57,7 @@ func (w *wiring) stats() Stats {
 	s.Events, s.Warnings = w.events.Counts()
 	if v := w.caches.Load(); v != nil {
 		s.Pods, s.Lagging = v.Pods.Len(), w.hub.Lagging()
-		s.countNodesAndPods(v)
+		countNodesAndPods(&s, v)
 	}
 	if w.election != nil {
 		s.Scheduler = statsOf(w.election.SchedulerState(), (*scheduler.State).Stats)
@@ -88,7 +88,8 @@ func (w *wiring) isDraining() bool {
 	return w.Members != nil && w.Members.Self().Attributes.Draining
 }
 
-func (s *Stats) countNodesAndPods(v *view.View) {
+// countNodesAndPods is no method, since each importer would compile the view's caches for its signature.
+func countNodesAndPods(s *Stats, v *view.View) {
 	for _, state := range []NodeState{Starting, Up, Away, Down, Lost} {
 		s.Nodes[state] = 0
 	}

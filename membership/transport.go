@@ -39,7 +39,7 @@ type transport struct {
 	serveRequest func(c net.Conn, kind byte, peer identity.PeerNames)
 	drops        *dropCounter
 	stats        *trafficCounters
-	refusals     sync.Map // by address, while captureRefusal runs: false, or the error
+	refusals     capturedRefusals
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -246,7 +246,7 @@ func (t *transport) dialStream(ctx context.Context, name, addr string, kind byte
 func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr string, kind byte, mustSeal bool) (net.Conn, error) {
 	s, err := t.node.Load().inbox.auth.ClientHandshake(ctx, c, name)
 	if errors.As(err, new(tls.RecordHeaderError)) {
-		t.refusals.CompareAndSwap(addr, false, packet.RefusedIdentity)
+		t.refusals.note(addr, packet.RefusedIdentity)
 	}
 	if err != nil {
 		return nil, err
@@ -261,7 +261,7 @@ func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr 
 		return nil, err
 	}
 	refused := func(r packet.Refusal) {
-		t.refusals.CompareAndSwap(addr, false, r)
+		t.refusals.note(addr, r)
 		t.drops.countDrop(r.DropReason(), c.RemoteAddr(), slog.Any("error", r))
 	}
 	if kind == packet.KindGossip {
@@ -276,13 +276,42 @@ func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr 
 
 // captureRefusal returns the error of join, or the refusal by addr that caused it. memberlist reduces errors to text.
 func (t *transport) captureRefusal(addr string, join func() error) error {
-	t.refusals.Store(addr, false)
+	t.refusals.begin(addr)
 	err := join()
-	captured, _ := t.refusals.LoadAndDelete(addr)
-	if refusal, ok := captured.(error); ok && err != nil {
+	if refusal := t.refusals.end(addr); refusal != nil && err != nil {
 		return fmt.Errorf("refused by %s: %w", addr, refusal)
 	}
 	return err
+}
+
+// capturedRefusals has an entry for each address while captureRefusal runs: nil, or the first refusal.
+type capturedRefusals struct {
+	mu     sync.Mutex
+	byAddr map[string]error
+}
+
+func (c *capturedRefusals) begin(addr string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.byAddr == nil {
+		c.byAddr = map[string]error{}
+	}
+	c.byAddr[addr] = nil
+}
+
+func (c *capturedRefusals) note(addr string, refusal error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if first, capturing := c.byAddr[addr]; capturing && first == nil {
+		c.byAddr[addr] = refusal
+	}
+}
+
+func (c *capturedRefusals) end(addr string) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer delete(c.byAddr, addr)
+	return c.byAddr[addr]
 }
 
 // sendPacket returns the time at which the packet left.

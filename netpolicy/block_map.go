@@ -3,6 +3,8 @@ package netpolicy
 import (
 	"net/netip"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // blockMap maps an address to the CIDR blocks that contain it, by splitting the address space at every block boundary. It is
@@ -66,7 +68,7 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 			cut(e, -1)
 		}
 	}
-	slices.SortFunc(edges, func(x, y edge) int { return x.at.Compare(y.at) })
+	sorting.Func(edges, func(x, y edge) int { return x.at.Compare(y.at) })
 	depth := map[contentID]int{}
 	var in []contentID // those with depth 1, sorted
 	var o blockMap

@@ -3,7 +3,6 @@ package netpolicy
 import (
 	"iter"
 	"math/bits"
-	"slices"
 )
 
 // persistentMap is a map whose copies are snapshots: later changes to the original do not affect them. It is a compressed
@@ -99,6 +98,8 @@ func (t *persistentMap[K, V]) Set(e *editToken, k K, v V) {
 }
 
 // editableCopy returns n if e owns it, and otherwise a copy that e owns.
+//
+//go:noinline
 func (n *trieNode[K, V]) editableCopy(e *editToken) *trieNode[K, V] {
 	if n.owner == e {
 		return n
@@ -139,14 +140,24 @@ func (n *trieNode[K, V]) setEntry(e *editToken, shift uint, h uint64, k K, v V) 
 	child := &trieNode[K, V]{owner: e}
 	child, _ = child.setEntry(e, shift+trieFanBits, old.key.Hash(), old.key, old.val)
 	child, _ = child.setEntry(e, shift+trieFanBits, h, k, v)
-	n.entries = slices.Delete(n.entries, i, i+1)
+	n.entries = deleteAt(n.entries, i)
 	n.entryBits &^= bit
 	n.children = insertAt(n.children, slotIndex(n.childBits, bit), child)
 	n.childBits |= bit
 	return n, true
 }
 
-// insertAt is slices.Insert for one element, which takes a fraction of the machine code for each type.
+// deleteAt and insertAt are slices.Delete and slices.Insert for one element, at a fraction of their machine code for each type.
+//
+//go:noinline
+func deleteAt[E any](s []E, i int) []E {
+	last := len(s) - 1
+	copy(s[i:], s[i+1:])
+	clear(s[last:])
+	return s[:last]
+}
+
+//go:noinline
 func insertAt[E any](s []E, i int, e E) []E {
 	s = append(s, e)
 	copy(s[i+1:], s[i:])
@@ -168,7 +179,7 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 	if shift > trieMaxShift {
 		for i := range n.entries {
 			if n.entries[i].key == k {
-				n.entries = slices.Delete(n.entries, i, i+1)
+				n.entries = deleteAt(n.entries, i)
 				break
 			}
 		}
@@ -177,14 +188,14 @@ func (n *trieNode[K, V]) deleteEntry(e *editToken, shift uint, h uint64, k K) *t
 	bit := uint32(1) << (h >> shift & trieFanMask)
 	if n.entryBits&bit != 0 {
 		i := slotIndex(n.entryBits, bit)
-		n.entries = slices.Delete(n.entries, i, i+1)
+		n.entries = deleteAt(n.entries, i)
 		n.entryBits &^= bit
 		return n
 	}
 	i := slotIndex(n.childBits, bit)
 	child := n.children[i].deleteEntry(e, shift+trieFanBits, h, k)
 	if len(child.children) == 0 && len(child.entries) == 1 { // one entry left: it moves up, so that equal maps have equal shapes
-		n.children = slices.Delete(n.children, i, i+1)
+		n.children = deleteAt(n.children, i)
 		n.childBits &^= bit
 		n.entries = insertAt(n.entries, slotIndex(n.entryBits, bit), child.entries[0])
 		n.entryBits |= bit

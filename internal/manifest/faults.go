@@ -33,12 +33,18 @@ func pathSuffix(path string) string {
 
 // Faults collects the faults of one object. The parts use it through validation.FieldErrors. It is defined here because the
 // root package needs it too, and package validation imports the root package.
+//
+// Add and Addf are not inlined: they have hundreds of callers, and run only for invalid input.
 type Faults []Fault
 
 // Add records that the field at path is invalid, and why. An empty path means the whole object.
+//
+//go:noinline
 func (fs *Faults) Add(path, reason string) { *fs = append(*fs, Fault{path, reason}) }
 
 // Addf is Add with a formatted reason.
+//
+//go:noinline
 func (fs *Faults) Addf(path, format string, args ...any) { fs.Add(path, fmt.Sprintf(format, args...)) }
 
 // Check is Add, unless reason is empty.

@@ -8,6 +8,8 @@ import (
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 func decodeChain(b []byte) (table string, c Chain, err error) {
@@ -265,7 +267,7 @@ func mergeIntervalEnds(s *Set, ps []kernelElement) []Element {
 		SortElements(out)
 		return out
 	}
-	slices.SortFunc(ps, func(a, b kernelElement) int {
+	sorting.Func(ps, func(a, b kernelElement) int {
 		if c := strings.Compare(a.Key, b.Key); c != 0 {
 			return c
 		}

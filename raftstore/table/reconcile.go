@@ -192,6 +192,8 @@ func callReconciler(ctx context.Context, f func(context.Context, string) (time.D
 // Mapped turns a watch of other objects into a source for [ReconcileConfig.Also]. keys maps an object to the keys that it
 // affects, and must depend only on its arguments. When an object changes or is deleted, the keys of its previous value are
 // queued too.
+//
+//go:noinline
 func Mapped[U any](watch clusterparts.Watch[U], keys func(key string, value U) []string) func(context.Context, func(string)) error {
 	return func(ctx context.Context, due func(string)) error {
 		had := map[string][]string{}

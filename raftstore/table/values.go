@@ -29,35 +29,36 @@ type settings struct {
 	encodes, decodes, admits bool // Codec.Encode, Codec.Decode and Admit are set
 }
 
-type valuesOf[T any] struct{ t *Table[T] }
+// valuesOf has the methods that a Table must not have, or each importer would compile them.
+type valuesOf[T any] Table[T]
 
-func (o valuesOf[T]) settings() settings {
-	return settings{o.t.Logger, o.t.Codec.Encode != nil, o.t.Codec.Decode != nil, o.t.Admit != nil}
+func (t *valuesOf[T]) settings() settings {
+	return settings{t.Logger, t.Codec.Encode != nil, t.Codec.Decode != nil, t.Admit != nil}
 }
 
-func (o valuesOf[T]) encode(v any) ([]byte, error) {
-	if o.t.Codec.Encode == nil {
+func (t *valuesOf[T]) encode(v any) ([]byte, error) {
+	if t.Codec.Encode == nil {
 		return json.Marshal(*v.(*T)) // through the pointer, the methods of *T would change the stored form
 	}
-	return o.t.Codec.Encode(*v.(*T))
+	return t.Codec.Encode(*v.(*T))
 }
 
-func (o valuesOf[T]) decode(b []byte) (any, error) {
+func (t *valuesOf[T]) decode(b []byte) (any, error) {
 	v := new(T)
-	if o.t.Codec.Decode == nil {
+	if t.Codec.Decode == nil {
 		return v, json.Unmarshal(b, v)
 	}
-	return v, o.t.Codec.Decode(b, v)
+	return v, t.Codec.Decode(b, v)
 }
 
-func (valuesOf[T]) copy(v any) any { return new(*v.(*T)) }
+func (*valuesOf[T]) copy(v any) any { return new(*v.(*T)) }
 
-func (valuesOf[T]) modify(v, f any) error { return f.(func(*T) error)(v.(*T)) }
+func (*valuesOf[T]) modify(v, f any) error { return f.(func(*T) error)(v.(*T)) }
 
-func (o valuesOf[T]) admit(tx *raftstore.Tx, key string, old, v any) error {
+func (t *valuesOf[T]) admit(tx *raftstore.Tx, key string, old, v any) error {
 	before, _ := old.(*T)
 	after, _ := v.(*T)
-	return o.t.Admit(tx, key, before, after)
+	return t.Admit(tx, key, before, after)
 }
 
 // index is an [Index] of any T.
