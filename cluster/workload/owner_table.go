@@ -28,6 +28,8 @@ type ownedRows struct {
 
 // Status returns how a row's set stands. Until the controller has seen the row, the State is Progressing and Observed is 0.
 // Errors: raftstore.ErrNotFound if the row does not exist, and those of the store.
+//
+//go:noinline
 func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
 	_, s, err := t.owned.readRowAndStatus(ctx, key)
 	return s, err
@@ -38,17 +40,23 @@ func (t *Table[T]) Status(ctx context.Context, key string) (Status, error) {
 //
 // Errors: a *StateError if the set is Stalled, JobFailed or Invalid; raftstore.ErrNotFound if the row does not exist or is
 // deleted meanwhile; ctx's error, with what the set waits for; those of the store. The status is the last one seen.
+//
+//go:noinline
 func (t *Table[T]) Wait(ctx context.Context, key string) (Status, error) {
 	return t.owned.awaitComplete(ctx, key)
 }
 
 // Pods returns the pods of a row, sorted by key. It reads all pods of the row's namespace whose names begin like the row's. A
 // CronJob has none: its jobs are rows of Tables.Sets, with its name and the scheduled time.
+//
+//go:noinline
 func (t *Table[T]) Pods(ctx context.Context, key string) ([]Pod, error) {
 	return t.owned.readPods(ctx, key)
 }
 
 // History returns the stored revisions of a row, the oldest first. Errors: those of [Table.Status].
+//
+//go:noinline
 func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err error) {
 	return t.owned.readHistory(ctx, key)
 }
@@ -57,6 +65,8 @@ func (t *Table[T]) History(ctx context.Context, key string) (all []Revision, err
 // template. Pods that still have it stay. For sets and manifests only the template changes; see Owner.Rollback.
 //
 // Errors: raftstore.ErrNotFound if the row or the revision does not exist, and those of Update.
+//
+//go:noinline
 func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftstore.Revision, error) {
 	return t.owned.rollBack(ctx, key, number)
 }

@@ -50,8 +50,10 @@ func (c *Cache[T]) WaitRevision(ctx context.Context, r raftstore.Revision) error
 }
 
 // Watch watches the cache (see clusterparts.Watch). It never sends Reset and puts no load on the store.
+//
+//go:noinline
 func (c *Cache[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-	return typedEvents[T](c.core.feed.Watch(ctx))
+	return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield) }
 }
 
 // Done returns a channel that is closed after Close or when the store has stopped.

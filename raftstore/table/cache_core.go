@@ -61,7 +61,7 @@ func (c *cacheCore) open(ctx context.Context, t *tableCore) error {
 func (c *cacheCore) followTable(ctx context.Context) error {
 	var changes []*entry
 	inSnapshot := true
-	for ev, err := range c.table.watch(ctx, raftstore.ProgressOn(c.progress)) {
+	for ev, err := range c.table.events(ctx, raftstore.ProgressOn(c.progress)) {
 		if err != nil {
 			return err
 		}
@@ -213,6 +213,7 @@ func (c *cacheCore) by(index, value string) []*entry {
 	return sortByKey(entries)
 }
 
+//go:noinline
 func sortByKey(entries []*entry) []*entry {
 	slices.SortFunc(entries, func(a, b *entry) int { return strings.Compare(a.Key, b.Key) })
 	return entries
@@ -229,6 +230,17 @@ func (c *cacheCore) waitRevision(ctx context.Context, r raftstore.Revision) erro
 		chans.Signal(c.progress)
 	}
 	return c.reached.Wait(ctx, r)
+}
+
+// watch ranges over [Cache.Watch]. yield is a func(Event[T], error) bool.
+//
+//go:noinline
+func (c *cacheCore) watch(ctx context.Context, yield any) {
+	for ev, err := range c.feed.Watch(ctx) {
+		if !c.table.values.yieldEvent(yield, ev, err) {
+			return
+		}
+	}
 }
 
 func (c *cacheCore) stopReason() error {

@@ -108,25 +108,37 @@ func (t *Table[T]) Prefix() string { return t.core.prefix }
 func (t *Table[T]) Stats() Stats { return t.core.stats() }
 
 // Get returns a row. Errors: raftstore.ErrNotFound, a *DecodeError.
+//
+//go:noinline
 func (t *Table[T]) Get(ctx context.Context, key string, opts ...raftstore.ReadOption) (Row[T], error) {
-	return typedResult[T](t.core.get(ctx, key, opts))
+	row, err := t.core.get(ctx, key, opts)
+	return typedRow[T](row), err
 }
 
 // GetTx is Get within Store.Update, whose transaction may span several tables. It returns the row as of the start of the
 // transaction, or as the transaction has written it (then without a revision).
+//
+//go:noinline
 func (t *Table[T]) GetTx(tx *raftstore.Tx, key string) (Row[T], error) {
-	return typedResult[T](t.core.getTx(tx, key))
+	row, err := t.core.getTx(tx, key)
+	return typedRow[T](row), err
 }
 
 // PutTx is Put in a transaction: the row is set when that is committed.
+//
+//go:noinline
 func (t *Table[T]) PutTx(tx *raftstore.Tx, key string, v T, opts ...raftstore.WriteOption) error {
 	return t.core.putTx(tx, key, &v, opts)
 }
 
 // DeleteTx is Delete in a transaction.
+//
+//go:noinline
 func (t *Table[T]) DeleteTx(tx *raftstore.Tx, key string) error { return t.core.deleteTx(tx, key) }
 
 // Put creates or replaces a row. With raftstore.IfAbsent it only creates. Errors: ErrUndecodable, and those of the store.
+//
+//go:noinline
 func (t *Table[T]) Put(ctx context.Context, key string, v T, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.core.put(ctx, key, &v, opts)
 }
@@ -144,27 +156,37 @@ func (t *Table[T]) Put(ctx context.Context, key string, v T, opts ...raftstore.W
 //
 // Errors: raftstore.ErrNotFound if the row does not exist (an update must not revive a deleted row), a *DecodeError, and
 // those of Put.
+//
+//go:noinline
 func (t *Table[T]) Update(ctx context.Context, key string, f func(*T) error, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.core.update(ctx, key, f, opts)
 }
 
 // UpdateTx is Update in a transaction.
+//
+//go:noinline
 func (t *Table[T]) UpdateTx(tx *raftstore.Tx, key string, f func(*T) error, opts ...raftstore.WriteOption) error {
 	return t.core.updateTx(tx, key, f, opts)
 }
 
 // Delete removes a row. A missing row is not an error.
+//
+//go:noinline
 func (t *Table[T]) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.core.delete(ctx, key, opts)
 }
 
 // All yields all rows at one revision, sorted by key, and skips values that cannot be decoded. An error ends the sequence.
+//
+//go:noinline
 func (t *Table[T]) All(ctx context.Context, opts ...raftstore.ReadOption) iter.Seq2[Row[T], error] {
-	return typedRows[T](t.core.all(ctx, opts))
+	return func(yield func(Row[T], error) bool) { t.core.all(ctx, opts, yield) }
 }
 
 // Watch watches the table (see clusterparts.Watch). Each watch holds the last decodable value of every key, so for many
 // watches use a [Cache].
+//
+//go:noinline
 func (t *Table[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-	return typedEvents[T](t.core.watch(ctx))
+	return func(yield func(clusterparts.Event[T], error) bool) { t.core.watch(ctx, yield) }
 }

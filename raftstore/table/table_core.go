@@ -270,28 +270,32 @@ func (t *tableCore) deleteTx(tx *raftstore.Tx, key string) error {
 	return err
 }
 
-//go:noinline
-func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption) iter.Seq2[Row[any], error] {
-	return func(yield func(Row[any], error) bool) {
-		if t.err != nil {
-			yield(Row[any]{}, t.err)
+// all ranges over [Table.All]. yield is a func(Row[T], error) bool.
+func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield any) {
+	if t.err != nil {
+		t.values.yieldRow(yield, Row[any]{}, t.err)
+		return
+	}
+	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
+		if err != nil {
+			t.values.yieldRow(yield, Row[any]{}, err)
 			return
 		}
-		for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
-			if err != nil {
-				yield(Row[any]{}, err)
-				return
-			}
-			row, err := t.decodeRow(kv)
-			if err == nil && !yield(row, nil) {
-				return
-			}
+		row, err := t.decodeRow(kv)
+		if err == nil && !t.values.yieldRow(yield, row, nil) {
+			return
 		}
 	}
 }
 
+// watch ranges over [Table.Watch]. yield is a func(Event[T], error) bool.
+//
 //go:noinline
-func (t *tableCore) watch(ctx context.Context, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[any], error] {
+func (t *tableCore) watch(ctx context.Context, yield any) {
+	t.yieldEvents(ctx, nil, func(ev clusterparts.Event[any], err error) bool { return t.values.yieldEvent(yield, ev, err) })
+}
+
+func (t *tableCore) events(ctx context.Context, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[any], error] {
 	return func(yield func(clusterparts.Event[any], error) bool) { t.yieldEvents(ctx, opts, yield) }
 }
 

@@ -2,7 +2,6 @@ package table
 
 import (
 	"encoding/json"
-	"iter"
 	"log/slog"
 
 	"github.com/clusterparts/clusterparts"
@@ -10,8 +9,8 @@ import (
 )
 
 // Go compiles the methods of Table[T] and Cache[T] again in each package that can reach the type, also through private fields.
-// So they only convert between T and any, and this file is all that depends on T. A function that returns a closure is not
-// inlined, because each caller would get a copy of the closure.
+// So they only convert between T and any, and this file is all that depends on T. They are not inlined where that would
+// only copy a call or a closure. They range over no function: see DESIGN.md.
 
 // valueType is what a tableCore needs to know of its T and its Table. Each value is a *T.
 type valueType interface {
@@ -19,8 +18,10 @@ type valueType interface {
 	encode(v any) ([]byte, error)
 	decode(b []byte) (any, error)
 	copy(v any) any
-	modify(v, f any) error                                // f is a func(*T) error
-	admit(tx *raftstore.Tx, key string, old, v any) error // old and v may be nil
+	modify(v, f any) error                                            // f is a func(*T) error
+	admit(tx *raftstore.Tx, key string, old, v any) error             // old and v may be nil
+	yieldRow(yield any, row Row[any], err error) bool                 // yield is a func(Row[T], error) bool
+	yieldEvent(yield any, ev clusterparts.Event[any], err error) bool // yield is a func(Event[T], error) bool
 }
 
 // settings describes a Table's exported fields, which its user sets after New.
@@ -61,6 +62,18 @@ func (t *valuesOf[T]) admit(tx *raftstore.Tx, key string, old, v any) error {
 	return t.Admit(tx, key, before, after)
 }
 
+func (*valuesOf[T]) yieldRow(yield any, row Row[any], err error) bool {
+	return yield.(func(Row[T], error) bool)(typedRow[T](row), err)
+}
+
+func (*valuesOf[T]) yieldEvent(yield any, ev clusterparts.Event[any], err error) bool {
+	out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
+	if v, ok := ev.Value.(*T); ok {
+		out.Value = *v
+	}
+	return yield.(func(clusterparts.Event[T], error) bool)(out, err)
+}
+
 // index is an [Index] of any T.
 type index struct {
 	name string
@@ -80,8 +93,6 @@ func typedRow[T any](r Row[any]) (row Row[T]) {
 	return row
 }
 
-func typedResult[T any](r Row[any], err error) (Row[T], error) { return typedRow[T](r), err }
-
 // typedEntries returns nil for nil.
 func typedEntries[T any](entries []*entry) []Row[T] {
 	if entries == nil {
@@ -93,24 +104,4 @@ func typedEntries[T any](entries []*entry) []Row[T] {
 		row.Key, row.Value, row.Revision = e.Key, *e.Value.(*T), e.Revision
 	}
 	return rows
-}
-
-//go:noinline
-func typedRows[T any](rows iter.Seq2[Row[any], error]) iter.Seq2[Row[T], error] {
-	return func(yield func(Row[T], error) bool) {
-		rows(func(r Row[any], err error) bool { return yield(typedRow[T](r), err) })
-	}
-}
-
-//go:noinline
-func typedEvents[T any](events iter.Seq2[clusterparts.Event[any], error]) iter.Seq2[clusterparts.Event[T], error] {
-	return func(yield func(clusterparts.Event[T], error) bool) {
-		events(func(ev clusterparts.Event[any], err error) bool {
-			out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
-			if v, ok := ev.Value.(*T); ok {
-				out.Value = *v
-			}
-			return yield(out, err)
-		})
-	}
 }
