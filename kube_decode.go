@@ -14,12 +14,16 @@ const discoveryV1 = "discovery.k8s.io/v1"
 // decodeObject decodes a manifest in three stages: JSON structure, conversion of values, and validation. It omits faults
 // that merely follow from a fault of an earlier stage.
 func decodeObject[V Keyed](data []byte, k kubeObject[V], apiVersion, kind string, rules func(*V, *manifest.Faults, sourcePaths)) (V, error) {
-	all := manifest.Faults(manifest.Decode(data, k))
-	all = append(all, k.Check(apiVersion, kind)...)
-	shape := slices.Clip(all)
+	shape := append(manifest.Decode(data, k), k.Check(apiVersion, kind)...)
 	var values, found manifest.Faults
 	v := k.toValue(&values)
 	rules(&v, &found, k.manifestPaths())
+	return v, joinStages(shape, values, found, objectName(kind, v.Key()))
+}
+
+// joinStages returns the error for the faults of decodeObject's three stages.
+func joinStages(shape, values, found manifest.Faults, object string) error {
+	all := slices.Clip(shape)
 	for _, f := range values {
 		if !coversPath(shape, f.Path) {
 			all = append(all, f)
@@ -31,7 +35,7 @@ func decodeObject[V Keyed](data []byte, k kubeObject[V], apiVersion, kind string
 			all = append(all, f)
 		}
 	}
-	return v, joinFieldErrors(all, objectName(kind, v.Key()))
+	return joinFieldErrors(all, object)
 }
 
 type kubeObject[V any] interface {

@@ -12,38 +12,41 @@ import (
 func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {
 	return func(ctx context.Context) iter.Seq2[Event[U], error] {
 		return func(yield func(Event[U], error) bool) {
-			in := map[string]bool{}
+			present := presentKeys{}
 			for ev, err := range w(ctx) {
-				out := Event[U]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
 				if err != nil {
 					yield(Event[U]{}, err)
 					return
 				}
-				switch ev.Op {
-				case Put:
-					u, ok := f(ev.Value)
-					switch {
-					case ok:
-						in[ev.Key] = true
+				out, kept := Event[U]{Key: ev.Key, Revision: ev.Revision}, false
+				if ev.Op == Put {
+					var u U
+					if u, kept = f(ev.Value); kept {
 						out.Value = u
-					case in[ev.Key]:
-						delete(in, ev.Key)
-						out.Op = Delete
-					default:
-						continue
 					}
-				case Delete:
-					if !in[ev.Key] {
-						continue
-					}
-					delete(in, ev.Key)
-				case Reset:
-					clear(in) // keys missing from the new snapshot need no Delete: Synced removes them
 				}
-				if !yield(out, nil) {
+				var send bool
+				if out.Op, send = present.convert(ev.Op, ev.Key, kept); send && !yield(out, nil) {
 					return
 				}
 			}
 		}
 	}
+}
+
+// presentKeys are those that a mapped watch has put.
+type presentKeys map[string]bool
+
+// convert returns what a mapped watch sends for an event, if anything. kept is whether it keeps the value of a Put.
+func (p presentKeys) convert(op Op, key string, kept bool) (_ Op, send bool) {
+	switch {
+	case op == Put && kept:
+		p[key] = true
+	case op == Put || op == Delete:
+		defer delete(p, key)
+		return Delete, p[key]
+	case op == Reset:
+		clear(p) // keys missing from the new snapshot need no Delete: Synced removes them
+	}
+	return op, true
 }

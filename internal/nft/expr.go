@@ -53,6 +53,8 @@ const (
 )
 
 // LoadPayload loads bytes of the packet.
+//
+//go:noinline
 func LoadPayload(base PayloadBase, offset, length uint32, to Reg) Expr {
 	return &Payload{Base: base, Offset: offset, Len: length, DestRegister: to.kernelNumber()}
 }
@@ -76,9 +78,13 @@ const (
 )
 
 // LoadMeta loads metadata of the packet.
+//
+//go:noinline
 func LoadMeta(key MetaKey, to Reg) Expr { return &Meta{Key: key, Register: to.kernelNumber()} }
 
 // SetMeta writes metadata of the packet.
+//
+//go:noinline
 func SetMeta(key MetaKey, from Reg) Expr {
 	return &Meta{Key: key, Register: from.kernelNumber(), SourceRegister: true}
 }
@@ -116,9 +122,13 @@ const (
 
 // LoadCt loads a field of the packet's conntrack entry. Addresses and ports are those of the original direction, before
 // any translation.
+//
+//go:noinline
 func LoadCt(key CtKey, to Reg) Expr { return &Ct{Key: key, Register: to.kernelNumber()} }
 
 // SetCt writes a field of the packet's conntrack entry.
+//
+//go:noinline
 func SetCt(key CtKey, from Reg) Expr {
 	return &Ct{Key: key, Register: from.kernelNumber(), SourceRegister: true}
 }
@@ -134,17 +144,23 @@ const (
 )
 
 // Compare matches if "r op data" holds.
+//
+//go:noinline
 func Compare(op CmpOp, r Reg, data string) Expr {
 	return &Cmp{Op: op, Register: r.kernelNumber(), Data: []byte(data)}
 }
 
 // MaskBits computes to = from & mask ^ xor, over the length of mask.
+//
+//go:noinline
 func MaskBits(from, to Reg, mask, xor string) Expr {
 	return &Bitwise{SourceRegister: from.kernelNumber(), DestRegister: to.kernelNumber(),
 		Len: uint32(len(mask)), Mask: []byte(mask), Xor: []byte(xor)}
 }
 
 // LoadData loads a constant.
+//
+//go:noinline
 func LoadData(to Reg, data string) Expr {
 	return &Immediate{Register: to.kernelNumber(), Data: []byte(data)}
 }
@@ -181,21 +197,29 @@ func Jump(chain string) *Verdict { return &Verdict{Kind: codeJump, Chain: chain}
 func Goto(chain string) *Verdict { return &Verdict{Kind: codeGoto, Chain: chain} }
 
 // InSet matches if the key that starts at register key is in a set. Before Linux 6.5 that cannot be a map.
+//
+//go:noinline
 func InSet(set string, key Reg) Expr {
 	return &Lookup{SetName: set, SourceRegister: key.kernelNumber()}
 }
 
 // NotInSet is the opposite of InSet.
+//
+//go:noinline
 func NotInSet(set string, key Reg) Expr {
 	return &Lookup{SetName: set, SourceRegister: key.kernelNumber(), Invert: true}
 }
 
 // MapGet loads the value for the key that starts at register key. A miss ends the rule.
+//
+//go:noinline
 func MapGet(set string, key, to Reg) Expr {
 	return &Lookup{SetName: set, SourceRegister: key.kernelNumber(), IsDestRegSet: true, DestRegister: to.kernelNumber()}
 }
 
 // VerdictMap applies the verdict that a map has for the key. After a miss the next rule runs.
+//
+//go:noinline
 func VerdictMap(set string, key Reg) Expr {
 	return &Lookup{SetName: set, SourceRegister: key.kernelNumber(), IsDestRegSet: true, DestRegister: regVerdict}
 }
@@ -277,3 +301,8 @@ func DstAddrType(to Reg) Expr {
 func ReversePath(to Reg) Expr {
 	return &Fib{ResultOIF: true, FlagSADDR: true, FlagIIF: true, Register: to.kernelNumber()}
 }
+
+// Concat is slices.Concat. Like the commonest constructors above it is not inlined, since rules are built in hundreds of places.
+//
+//go:noinline
+func Concat[E any](lists ...[]E) []E { return slices.Concat(lists...) }

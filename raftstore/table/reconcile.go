@@ -196,44 +196,60 @@ func callReconciler(ctx context.Context, f func(context.Context, string) (time.D
 //go:noinline
 func Mapped[U any](watch clusterparts.Watch[U], keys func(key string, value U) []string) func(context.Context, func(string)) error {
 	return func(ctx context.Context, due func(string)) error {
-		had := map[string][]string{}
-		var seen map[string]bool // in a new snapshot
-		change := func(key string, now []string) {
-			for _, k := range had[key] {
-				if !slices.Contains(now, k) {
-					due(k)
-				}
-			}
-			for _, k := range now {
-				due(k)
-			}
-			if delete(had, key); len(now) > 0 {
-				had[key] = slices.Clone(now)
-			}
-		}
+		m := keyMapping{due: due, had: map[string][]string{}}
 		for ev, err := range watch(ctx) {
 			if err != nil {
 				return err
 			}
-			switch ev.Op {
-			case clusterparts.Put:
-				change(ev.Key, keys(ev.Key, ev.Value))
-				if seen != nil {
-					seen[ev.Key] = true
-				}
-			case clusterparts.Delete:
-				change(ev.Key, nil)
-			case clusterparts.Reset:
-				seen = map[string]bool{}
-			case clusterparts.Synced:
-				for key := range had {
-					if seen != nil && !seen[key] {
-						change(key, nil)
-					}
-				}
-				seen = nil
+			var now []string
+			if ev.Op == clusterparts.Put {
+				now = keys(ev.Key, ev.Value)
 			}
+			m.apply(ev.Op, ev.Key, now)
 		}
 		return clusterparts.ErrWatchEnded
+	}
+}
+
+// keyMapping is the state of one run of a [Mapped] source.
+type keyMapping struct {
+	due  func(key string)
+	had  map[string][]string // by the key of the watched object
+	seen map[string]bool     // in a new snapshot
+}
+
+// apply takes an event, and for a Put the keys that its value maps to.
+func (m *keyMapping) apply(op clusterparts.Op, key string, now []string) {
+	switch op {
+	case clusterparts.Put:
+		m.change(key, now)
+		if m.seen != nil {
+			m.seen[key] = true
+		}
+	case clusterparts.Delete:
+		m.change(key, nil)
+	case clusterparts.Reset:
+		m.seen = map[string]bool{}
+	case clusterparts.Synced:
+		for key := range m.had {
+			if m.seen != nil && !m.seen[key] {
+				m.change(key, nil)
+			}
+		}
+		m.seen = nil
+	}
+}
+
+func (m *keyMapping) change(key string, now []string) {
+	for _, k := range m.had[key] {
+		if !slices.Contains(now, k) {
+			m.due(k)
+		}
+	}
+	for _, k := range now {
+		m.due(k)
+	}
+	if delete(m.had, key); len(now) > 0 {
+		m.had[key] = slices.Clone(now)
 	}
 }

@@ -38,7 +38,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		regular = append(regular, establishedChain(name, hook, t))
 		all = append(all, nft.Chain{Name: name, Type: nft.Filter, Hook: hook, Priority: nft.PriorityPolicy, Rules: []nft.Rule{
 			// Accepted connections, their replies, and related ICMP errors.
-			{ID: "live", Exprs: append(slices.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked)), nft.Accept)},
+			{ID: "live", Exprs: append(nft.Concat(established, nft.MatchNoCtBits(nft.CtMark, nft.MarkPolicyRevoked)), nft.Accept)},
 			{ID: "established", Exprs: appendExprs(established, nft.Goto(name+"-established"))},
 			{ID: "4", Exprs: appendExprs(nft.IPv4.Match(), nft.Goto(name+"4"))},
 			{ID: "6", Exprs: []nft.Expr{nft.Goto(name + "6")}},
@@ -59,7 +59,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		out, egress := f.directionChains(Egress, t)
 		in, ingress := f.directionChains(Ingress, t)
 		if t.InsidePods() {
-			regular = append(regular, f.withMatch(slices.Concat(f.insidePodChains(out, in, t), egress, ingress))...)
+			regular = append(regular, f.withMatch(nft.Concat(f.insidePodChains(out, in, t), egress, ingress))...)
 			continue
 		}
 		forward, input := nft.Chain{Name: ChainForward + f.Suffix}, nft.Chain{Name: ChainInput + f.Suffix}
@@ -77,7 +77,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 		forward.Rules, input.Rules = append(forward.Rules, attempts...), append(input.Rules, attemptRules(t, out)...)
 		known := []nft.Chain{forward, input,
 			unknownAddrChain(chainSource, f, f.SrcAddr, nft.SrcAddrType, t), unknownAddrChain(chainDest, f, f.DstAddr, nft.DstAddrType, t)}
-		regular = append(regular, f.withMatch(slices.Concat(known, egress, ingress))...)
+		regular = append(regular, f.withMatch(nft.Concat(known, egress, ingress))...)
 	}
 	return append(all, regular...)
 }
@@ -87,7 +87,7 @@ func Chains(t Target, check SourceCheck) []nft.Chain {
 func earlyFastPathRule(check SourceCheck) nft.Rule {
 	r := family{nft.IPv4, check}.fastPathRule()
 	isNew := []nft.Expr{nft.LoadCt(nft.CtState, nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.StateNew))}
-	r.Exprs = slices.Concat(isNew, nft.IPv4.Match(), nft.RecordEpoch(SetEpoch, nft.R1), r.Exprs)
+	r.Exprs = nft.Concat(isNew, nft.IPv4.Match(), nft.RecordEpoch(SetEpoch, nft.R1), r.Exprs)
 	return r
 }
 
@@ -98,7 +98,7 @@ func (f family) withMatch(chains []nft.Chain) []nft.Chain {
 		rules := slices.Clone(chains[i].Rules)
 		for j, r := range rules {
 			if slices.ContainsFunc(r.Exprs, func(e nft.Expr) bool { p, ok := e.(*nft.Payload); return ok && p.Base == nft.NetworkHeader }) {
-				rules[j].Exprs = slices.Concat(f.Match(), r.Exprs)
+				rules[j].Exprs = nft.Concat(f.Match(), r.Exprs)
 			}
 		}
 		chains[i].Rules = rules

@@ -1,8 +1,6 @@
 package rules
 
 import (
-	"slices"
-
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
@@ -19,12 +17,12 @@ func (f family) insidePodChains(out, in nft.Rule, t Target) []nft.Chain {
 	chain := func(name string, stays, redirected []nft.Expr, d Direction, evaluate nft.Rule) nft.Chain {
 		c := nft.Chain{Name: name + f.Suffix}
 		if f.IPFamily == nft.IPv6 {
-			c.Rules = slices.Concat([]nft.Rule{acceptDiscovery}, acceptMLD)
+			c.Rules = nft.Concat([]nft.Rule{acceptDiscovery}, acceptMLD)
 		}
 		c.Rules = append(c.Rules,
-			nft.Rule{ID: "stays", Exprs: append(slices.Concat(stays, untranslated), nft.Accept)},
+			nft.Rule{ID: "stays", Exprs: append(nft.Concat(stays, untranslated), nft.Accept)},
 			// A pod that reaches itself through a service is subject to its policies.
-			nft.Rule{ID: "redirected", Exprs: append(slices.Concat(translated, redirected),
+			nft.Rule{ID: "redirected", Exprs: append(nft.Concat(translated, redirected),
 				f.SrcAddr(rAddr), f.DstAddr(rAddr+f.Words), nft.NotInSet(SetSelf+f.Suffix, rAddr), nft.Accept)})
 		own := f.podAddr(d)
 		c.Rules = append(c.Rules, nft.Rule{ID: stranger, Exprs: []nft.Expr{own(rAddr), own(rAddr + f.Words),

@@ -1,8 +1,6 @@
 package rules
 
 import (
-	"slices"
-
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
@@ -30,7 +28,7 @@ func limitSets() []nft.Set {
 
 // rateLimitRules accept packets within a rate limit, and send the excess to the chain over. loadKey loads identity and class.
 func rateLimitRules(loadKey []nft.Expr, id, over string) []nft.Rule {
-	bucket := slices.Concat(loadKey, nft.MapGetIntoKey(SetLimited, rIdent, rPorts), []nft.Expr{nft.LoadMeta(nft.L4Proto, rProto), nft.DstPort(rPort)},
+	bucket := nft.Concat(loadKey, nft.MapGetIntoKey(SetLimited, rIdent, rPorts), []nft.Expr{nft.LoadMeta(nft.L4Proto, rProto), nft.DstPort(rPort)},
 		nft.MapGetIntoKey(SetBuckets, rPorts, rClass))
 	return []nft.Rule{
 		{ID: ruleAllowed + id + "-within", Exprs: appendExprs(bucket, nft.InSet(SetRates, rClass), nft.Count, nft.Return)},

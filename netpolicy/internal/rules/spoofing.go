@@ -1,8 +1,6 @@
 package rules
 
 import (
-	"slices"
-
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
@@ -34,7 +32,7 @@ func sourceCheckChain() nft.Chain {
 		if ip == nft.IPv6 {
 			c.Rules = append(c.Rules, acceptDiscovery)
 		}
-		c.Rules = append(c.Rules, nft.Rule{ID: "source" + f.Suffix, Exprs: slices.Concat(f.Match(), f.matchLocalSource(), f.denySpoofed())})
+		c.Rules = append(c.Rules, nft.Rule{ID: "source" + f.Suffix, Exprs: nft.Concat(f.Match(), f.matchLocalSource(), f.denySpoofed())})
 	}
 	return c
 }

@@ -1,8 +1,6 @@
 package rules
 
 import (
-	"slices"
-
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
@@ -35,7 +33,7 @@ func mapGetPair(m string, key, to nft.Reg) []nft.Expr {
 
 // matchFirstOfPair runs a mapGetPair into the register to, and matches if the first number is n.
 func matchFirstOfPair(n uint32, to nft.Reg, lookup []nft.Expr) []nft.Expr {
-	return slices.Concat([]nft.Expr{nft.Mark(to - 1)}, lookup, []nft.Expr{nft.Compare(nft.Eq, to-1, nft.U32(n))})
+	return nft.Concat([]nft.Expr{nft.Mark(to - 1)}, lookup, []nft.Expr{nft.Compare(nft.Eq, to-1, nft.U32(n))})
 }
 
 // directionChains returns the chains that evaluate one direction for a local pod, and the rule that enters them. Each tier has a
@@ -71,7 +69,7 @@ func (f family) directionChains(d Direction, t Target) (enter nft.Rule, chains [
 		return enter, append(chains, nft.Chain{Name: chain(""), Rules: tiers})
 	}
 	if f.sourceCheck == WithPolicies {
-		tiers = slices.Concat([]nft.Rule{{ID: "source", Exprs: f.denySpoofed()}}, tiers)
+		tiers = nft.Concat([]nft.Rule{{ID: "source", Exprs: f.denySpoofed()}}, tiers)
 	}
 	chains = append(chains, nft.Chain{Name: chain(""), Rules: tiers}, nft.Chain{Name: chainSpoofed + f.Suffix, Rules: denyRules(ruleSpoofed, LogSpoofed, t)})
 	return enter, chains
@@ -86,7 +84,7 @@ func (f family) loadClass(d Direction, t Tier) []nft.Expr {
 // destination has only NetworkPolicies, which allow that pod on a single port. The epoch must be recorded; other
 // packets continue with the rules after it.
 func (f family) fastPathRule() nft.Rule {
-	return nft.Rule{ID: ruleFastPath, Exprs: slices.Concat(
+	return nft.Rule{ID: ruleFastPath, Exprs: nft.Concat(
 		matchFirstOfPair(0, rClass, f.loadClass(Ingress, Standard)), matchFirstOfPair(0, rIdent, f.peerLookups(Ingress)[0].ident),
 		f.matchGenuineSource(),
 		matchAllowedPort(SetPairs, SetPorts), finishAttempt, []nft.Expr{nft.Count, nft.Accept})}
@@ -136,7 +134,7 @@ func (f family) standardTierRules(d Direction, class []nft.Expr, denied string) 
 	for _, ports := range portLookups {
 		for _, o := range f.peerLookups(d) {
 			rules = append(rules, nft.Rule{ID: ruleAllowed + o.name + ports.id,
-				Exprs: appendExprs(slices.Concat(class, o.ident, matchAllowedPort(SetPairs, ports.name)), nft.Count, nft.Return)})
+				Exprs: appendExprs(nft.Concat(class, o.ident, matchAllowedPort(SetPairs, ports.name)), nft.Count, nft.Return)})
 		}
 	}
 	rules = append(rules, nft.Rule{ID: SetSelf, Exprs: []nft.Expr{f.SrcAddr(rAddr), f.DstAddr(rAddr + f.Words), nft.InSet(SetSelf+f.Suffix, rAddr), nft.Return}})
@@ -156,7 +154,7 @@ func (f family) orderedTierChains(d Direction, tier string, class []nft.Expr, ne
 	noEntry := []nft.Expr{nft.NotInSet(SetTierMatches, rIdent)}
 	passesAllPorts := []nft.Expr{nft.Mark(rPassed), found, nft.Compare(nft.Eq, rPassed, nft.U32(EveryPort))}
 	enter := nft.Chain{Name: chain(""), Rules: []nft.Rule{
-		{ID: "unspoken", Exprs: appendExprs(slices.Concat(class, anyPeer, noEntry, pod, noEntry), next)}}}
+		{ID: "unspoken", Exprs: appendExprs(nft.Concat(class, anyPeer, noEntry, pod, noEntry), next)}}}
 	var chains []nft.Chain
 	for _, o := range peers {
 		if d == Ingress && o.name == peerBlock {
@@ -168,7 +166,7 @@ func (f family) orderedTierChains(d Direction, tier string, class []nft.Expr, ne
 			enter.Rules, rules = append(enter.Rules, rules...), nil
 		}
 		enter.Rules = append(enter.Rules, nft.Rule{ID: "as" + o.name, Exprs: appendExprs(loadKey, found, nft.Goto(chain(o.name)))})
-		passed := slices.Concat(loadKey, []nft.Expr{found}, nft.Move(rPassed, rPorts, nft.Mark))
+		passed := nft.Concat(loadKey, []nft.Expr{found}, nft.Move(rPassed, rPorts, nft.Mark))
 		for _, ports := range portLookups {
 			rules = append(rules,
 				nft.Rule{ID: ruleAllowed + ports.id, Exprs: appendExprs(appendExprs(loadKey, matchAllowedPort(SetTiers, ports.name)...), nft.Count, nft.Return)},

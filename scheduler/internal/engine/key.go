@@ -8,10 +8,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// KeyBuilder encodes a sequence of fields into an unambiguous map key.
+// KeyBuilder encodes a sequence of fields into an unambiguous map key. Its loops are not inlined into the long lists of calls.
 type KeyBuilder []byte
 
 // AddStrings appends length-prefixed strings.
+//
+//go:noinline
 func (b *KeyBuilder) AddStrings(fields ...string) {
 	for _, f := range fields {
 		*b = append(binary.AppendUvarint(*b, uint64(len(f))), f...)
@@ -19,6 +21,8 @@ func (b *KeyBuilder) AddStrings(fields ...string) {
 }
 
 // AddInts appends integers.
+//
+//go:noinline
 func (b *KeyBuilder) AddInts(n ...int64) {
 	for _, n := range n {
 		*b = binary.AppendVarint(*b, n)

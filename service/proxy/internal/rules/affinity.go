@@ -32,17 +32,17 @@ func (f *Family) loadAffinityKey(frontend []nft.Expr) []nft.Expr {
 	hash := func(to nft.Reg, seed uint32) []nft.Expr {
 		return append([]nft.Expr{nft.JenkinsHash(nft.R0, f.AddrLen(), seed, 1<<32-1, nft.R5)}, nft.Move(nft.R5, to, nft.Mark)...)
 	}
-	return slices.Concat([]nft.Expr{nft.Mark(affinityKeyReg + 2), nft.Mark(affinityKeyReg + 3)}, frontend, // decoys for the frontend's ID, which follows the class
+	return nft.Concat([]nft.Expr{nft.Mark(affinityKeyReg + 2), nft.Mark(affinityKeyReg + 3)}, frontend, // decoys for the frontend's ID, which follows the class
 		[]nft.Expr{nft.MapGet("keeps"+f.base().Suffix, nft.R0, affinityKeyReg+1), f.SrcAddr(nft.R0)}, hash(affinityKeyReg+1, 1), hash(affinityKeyReg, 2))
 }
 
 // affinityLookupRules translate to the client's recorded endpoint, or delete the record if that endpoint is gone.
 func (f *Family) affinityLookupRules() []nft.Rule {
 	affinity := "affinity" + f.base().Suffix
-	loadKey := slices.Concat(f.Match(), f.loadAffinityKey(f.loadFrontendKey(nft.R0)), []nft.Expr{nft.LoadData(affinityValueReg, affinityDecoy),
+	loadKey := nft.Concat(f.Match(), f.loadAffinityKey(f.loadFrontendKey(nft.R0)), []nft.Expr{nft.LoadData(affinityValueReg, affinityDecoy),
 		nft.LoadMeta(nft.L4Proto, affinityValueReg+1), nft.Mark(affinityValueReg + 2), nft.Mark(affinityValueReg + 3)})
 	return []nft.Rule{
-		{ID: "again", Exprs: slices.Concat(loadKey, []nft.Expr{
+		{ID: "again", Exprs: nft.Concat(loadKey, []nft.Expr{
 			nft.MapGet(affinity, affinityKeyReg, affinityValueReg), nft.MapGet("seats"+f.Suffix, affinityValueReg+1, nft.R0),
 			f.DNAT(nft.R0, f.Words),
 		})},
@@ -53,7 +53,7 @@ func (f *Family) affinityLookupRules() []nft.Rule {
 
 // recordAffinityRule sends new connections to frontends with session affinity to the chain that records their endpoint.
 func (f *Family) recordAffinityRule() nft.Rule {
-	return nft.Rule{ID: "remember" + f.Suffix, Exprs: slices.Concat(f.Match(), f.loadOriginalKey(),
+	return nft.Rule{ID: "remember" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadOriginalKey(),
 		[]nft.Expr{nft.MapGet("keeps"+f.Suffix, nft.R0, f.valueReg)}, nft.Move(f.valueReg, nft.R15, nft.Mark), []nft.Expr{nft.VerdictMap("keepers", nft.R15)})}
 }
 
@@ -61,7 +61,7 @@ func (f *Family) recordAffinityRule() nft.Rule {
 // which the map is full.
 func (c Class) recordAffinityChain(d time.Duration) nft.Chain {
 	write := func(members string) []nft.Expr {
-		return slices.Concat(c.Match(), []nft.Expr{nft.LoadData(affinityValueReg, affinityDecoy)}, c.loadOriginalKey(), []nft.Expr{
+		return nft.Concat(c.Match(), []nft.Expr{nft.LoadData(affinityValueReg, affinityDecoy)}, c.loadOriginalKey(), []nft.Expr{
 			c.DstAddr(c.Words + 2), nft.DstPort(2*c.Words + 2), nft.MapGet(members, nft.R0, affinityValueReg+1),
 		}, c.loadAffinityKey(c.loadOriginalKey()), []nft.Expr{
 			nft.UpdateMap("affinity"+c.Suffix, affinityKeyReg, affinityValueReg, d), nft.Return,

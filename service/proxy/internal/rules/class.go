@@ -2,7 +2,6 @@ package rules
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
@@ -95,13 +94,13 @@ func (c Class) Chain() nft.Chain {
 		for i := range in {
 			drawn = append(drawn, nft.Compare(nft.Ne, nft.R15, nft.U32(i)))
 		}
-		rules = append(rules, nft.Rule{ID: "slot", Exprs: slices.Concat(c.Match(), drawn, nft.Move(nft.R15, c.Words+2, nft.Mark), c.loadFrontendKey(nft.R0), []nft.Expr{
+		rules = append(rules, nft.Rule{ID: "slot", Exprs: nft.Concat(c.Match(), drawn, nft.Move(nft.R15, c.Words+2, nft.Mark), c.loadFrontendKey(nft.R0), []nft.Expr{
 			nft.MapGet("slots"+c.Suffix, nft.R0, c.valueReg),
 			c.DNAT(c.valueReg, c.valueReg+c.Words),
 		})})
 	}
 	for i := min(n, in) - 1; i > 0; i-- { // after drawing an inline slot, choose among these
-		rules = append(rules, nft.Rule{ID: [...]string{1: "second", 2: "third"}[i], Exprs: slices.Concat(c.Match(), draw(nft.R0, i+1),
+		rules = append(rules, nft.Rule{ID: [...]string{1: "second", 2: "third"}[i], Exprs: nft.Concat(c.Match(), draw(nft.R0, i+1),
 			[]nft.Expr{nft.Compare(nft.Eq, nft.R0, nft.U32(i))}, c.dnatToInlineSlot(nft.Reg(i)))})
 	}
 	return nft.Chain{Name: c.Name(), Rules: append(rules,
@@ -119,7 +118,7 @@ func (f *Family) dnatToInlineSlot(slot nft.Reg) []nft.Expr {
 	if key+f.Words+1 > nft.R15 {
 		decoys, key = append(decoys, f.DstAddr(addr)), nft.R0
 	}
-	return slices.Concat(nft.DecoyProtoMatch(nft.R1), decoys, f.loadFrontendKey(key), []nft.Expr{
+	return nft.Concat(nft.DecoyProtoMatch(nft.R1), decoys, f.loadFrontendKey(key), []nft.Expr{
 		nft.MapGet("services"+f.Suffix, key, f.valueReg), f.DNAT(addr, port),
 	})
 }

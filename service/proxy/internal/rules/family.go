@@ -2,7 +2,6 @@ package rules
 
 import (
 	"net/netip"
-	"slices"
 
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
@@ -56,7 +55,7 @@ func (f *Family) loadFrontendKey(at nft.Reg) []nft.Expr {
 // listing with "ct original proto-dst" in a key, so the port is moved behind a decoy.
 func (f *Family) loadOriginalKey() []nft.Expr {
 	port := []nft.Expr{nft.LoadCt(nft.CtDstPort, nft.R7)}
-	return slices.Concat(port, nft.Move(nft.R7, f.Words+1, nft.DstPort), []nft.Expr{
+	return nft.Concat(port, nft.Move(nft.R7, f.Words+1, nft.DstPort), []nft.Expr{
 		nft.LoadMeta(nft.L4Proto, f.Words), f.OriginalDstAddr(nft.R0),
 	})
 }

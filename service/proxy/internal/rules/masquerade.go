@@ -10,12 +10,12 @@ import (
 // masqueradeDispatchRules send connections to frontends to the masqueradeChains.
 func (f *Family) masqueradeDispatchRules() []nft.Rule {
 	vip := func(set string) nft.Rule {
-		return nft.Rule{ID: set + f.Suffix, Exprs: slices.Concat(f.Match(), []nft.Expr{
+		return nft.Rule{ID: set + f.Suffix, Exprs: nft.Concat(f.Match(), []nft.Expr{
 			f.OriginalDstAddr(nft.R0), nft.InSet(set+f.Suffix, nft.R0), nft.Goto("to-vip" + f.Suffix),
 		})}
 	}
 	return []nft.Rule{
-		{ID: "published" + f.Suffix, Exprs: slices.Concat(f.Match(), f.loadOriginalKey(), []nft.Expr{
+		{ID: "published" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadOriginalKey(), []nft.Expr{
 			nft.InSet("published"+f.Suffix, nft.R0), nft.Goto("to-published" + f.Suffix),
 		})},
 		vip("vips"), vip("virtual"),
@@ -29,12 +29,12 @@ const loopbackIndex = 1
 func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 	common := []nft.Rule{
 		// Hairpin: an endpoint that reaches itself through the frontend would deliver its reply locally.
-		{ID: "hairpin", Exprs: slices.Concat(f.Match(), []nft.Expr{
+		{ID: "hairpin", Exprs: nft.Concat(f.Match(), []nft.Expr{
 			f.SrcAddr(nft.R0), f.DstAddr(f.Words), nft.InSet("hairpin"+f.Suffix, nft.R0), nft.Masquerade,
 		})},
 		// The source of the node's own connections was chosen for the route to the frontend, not to the endpoint. They have
 		// no input interface, which is the cheaper test; before Linux 5.7 no packet has one in this hook.
-		{ID: "own", Exprs: slices.Concat(f.Match(), []nft.Expr{
+		{ID: "own", Exprs: nft.Concat(f.Match(), []nft.Expr{
 			nft.LoadMeta(nft.IIf, nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)),
 			nft.SrcAddrType(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(nft.AddrLocal)),
 			nft.LoadMeta(nft.OIf, nft.R0), nft.Compare(nft.Ne, nft.R0, nft.U32(loopbackIndex)),
@@ -47,10 +47,10 @@ func (f *Family) masqueradeChains(podNetworks []netip.Prefix) []nft.Chain {
 	toVIP := nft.Chain{Name: "to-vip" + f.Suffix, Rules: append([]nft.Rule{f.skipForeignRule(f.loadOriginalKey())}, common...)}
 	if slices.ContainsFunc(podNetworks, func(p netip.Prefix) bool { return FamilyOf(p.Addr()) == f }) {
 		outside := []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet("inside"+f.Suffix, nft.R0)}
-		toVIP.Rules = append(toVIP.Rules, nft.Rule{ID: "from-outside", Exprs: slices.Concat(f.Match(), outside, elsewhere)})
+		toVIP.Rules = append(toVIP.Rules, nft.Rule{ID: "from-outside", Exprs: nft.Concat(f.Match(), outside, elsewhere)})
 	}
 	return []nft.Chain{
 		toVIP,
-		{Name: "to-published" + f.Suffix, Rules: append(slices.Clip(common), nft.Rule{ID: "elsewhere", Exprs: slices.Concat(f.Match(), elsewhere)})},
+		{Name: "to-published" + f.Suffix, Rules: append(slices.Clip(common), nft.Rule{ID: "elsewhere", Exprs: nft.Concat(f.Match(), elsewhere)})},
 	}
 }

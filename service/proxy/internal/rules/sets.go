@@ -37,7 +37,7 @@ func (f *Family) setDefinitions() []nft.Set {
 		{Name: "services" + f.Suffix, Key: frontend, Data: []nft.Type{nft.TypeMark, nft.TypePort, f.AddrType, f.AddrType, f.AddrType}},
 		{Name: "slots" + f.Suffix, Key: append(slices.Clip(frontend), nft.TypeMark), Data: endpoint},
 		{Name: "refused" + f.Suffix, Key: frontend},
-		{Name: "members" + f.Suffix, Key: slices.Concat(frontend, endpoint), Data: endpointIDType},
+		{Name: "members" + f.Suffix, Key: nft.Concat(frontend, endpoint), Data: endpointIDType},
 		{Name: "seats" + f.Suffix, Key: endpointIDType, Data: endpoint},
 	}
 	if f.Base != nil {

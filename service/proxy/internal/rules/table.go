@@ -12,26 +12,26 @@ import (
 // They would reach the client untranslated, and its reset for the unknown connection would break the real one.
 func (f *Family) dropInvalidRules() []nft.Rule {
 	return []nft.Rule{
-		{ID: "endpoint" + f.Suffix, Exprs: slices.Concat(f.Match(), []nft.Expr{
+		{ID: "endpoint" + f.Suffix, Exprs: nft.Concat(f.Match(), []nft.Expr{
 			f.SrcAddr(nft.R0), f.SrcAddr(f.Words), nft.InSet("hairpin"+f.Suffix, nft.R0), nft.Count, nft.Drop,
 		})},
-		{ID: "pod" + f.Suffix, Exprs: slices.Concat(f.Match(), []nft.Expr{f.SrcAddr(nft.R0), nft.InSet("inside"+f.Suffix, nft.R0), nft.Count, nft.Drop})},
+		{ID: "pod" + f.Suffix, Exprs: nft.Concat(f.Match(), []nft.Expr{f.SrcAddr(nft.R0), nft.InSet("inside"+f.Suffix, nft.R0), nft.Count, nft.Drop})},
 	}
 }
 
 // dispatchRules send a new connection to the chain of its frontend's class, or reject or drop it.
 func (f *Family) dispatchRules() []nft.Rule {
-	key := slices.Concat(f.Match(), f.loadFrontendKey(nft.R0))
+	key := nft.Concat(f.Match(), f.loadFrontendKey(nft.R0))
 	known := nft.InSet("ports"+f.Suffix, nft.R0) // also counts the connection
-	toClass := slices.Concat([]nft.Expr{nft.MapGet("services"+f.Suffix, nft.R0, f.valueReg)}, nft.Move(f.valueReg, nft.R15, nft.Mark),
+	toClass := nft.Concat([]nft.Expr{nft.MapGet("services"+f.Suffix, nft.R0, f.valueReg)}, nft.Move(f.valueReg, nft.R15, nft.Mark),
 		[]nft.Expr{nft.VerdictMap("classes", nft.R15)})
 	rules := []nft.Rule{
-		{ID: "choose" + f.Suffix, Exprs: slices.Concat(key, []nft.Expr{known}, toClass)},
-		{ID: "refused" + f.Suffix, Exprs: slices.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
+		{ID: "choose" + f.Suffix, Exprs: nft.Concat(key, []nft.Expr{known}, toClass)},
+		{ID: "refused" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
 			nft.InSet("refused"+f.Suffix, nft.R0), nft.Goto("refuse"),
 		})},
-		{ID: "retry" + f.Suffix, Exprs: slices.Concat(key, toClass)},
-		{ID: "missed" + f.Suffix, Exprs: slices.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
+		{ID: "retry" + f.Suffix, Exprs: nft.Concat(key, toClass)},
+		{ID: "missed" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
 			nft.InSet("ports"+f.Suffix, nft.R0), nft.Count, nft.Drop,
 		})},
 	}
@@ -39,7 +39,7 @@ func (f *Family) dispatchRules() []nft.Rule {
 		return rules
 	}
 	rejectUnknownPort := func(set string) nft.Rule {
-		return nft.Rule{ID: "unknown-" + set + f.Suffix, Exprs: slices.Concat(f.Match(), []nft.Expr{
+		return nft.Rule{ID: "unknown-" + set + f.Suffix, Exprs: nft.Concat(f.Match(), []nft.Expr{
 			f.DstAddr(nft.R0), nft.InSet(set+f.Suffix, nft.R0), nft.Goto("refuse"),
 		})}
 	}
@@ -48,12 +48,12 @@ func (f *Family) dispatchRules() []nft.Rule {
 
 // skipForeignRule exempts another proxy's frontends from the rules for the ranges of VIPs. loadKey loads the frontend at R0.
 func (f *Family) skipForeignRule(loadKey []nft.Expr) nft.Rule {
-	return nft.Rule{ID: "foreign" + f.Suffix, Exprs: slices.Concat(f.Match(), loadKey, []nft.Expr{nft.InSet("foreign"+f.Suffix, nft.R0), nft.Accept})}
+	return nft.Rule{ID: "foreign" + f.Suffix, Exprs: nft.Concat(f.Match(), loadKey, []nft.Expr{nft.InSet("foreign"+f.Suffix, nft.R0), nft.Accept})}
 }
 
 // externalClientRule sends external clients to the external variant, if the frontend has one.
 func (f *Family) externalClientRule() nft.Rule {
-	return nft.Rule{ID: "outside" + f.Suffix, Exprs: slices.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
+	return nft.Rule{ID: "outside" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
 		nft.InSet("known"+f.Suffix, nft.R0),
 		f.SrcAddr(f.Words + 2), nft.NotInSet("inside"+f.Base.Suffix, f.Words+2), nft.Goto("outside" + f.Suffix),
 	})}
@@ -61,7 +61,7 @@ func (f *Family) externalClientRule() nft.Rule {
 
 // sourceRangeRule drops clients outside a frontend's source ranges. It runs before translation.
 func (f *Family) sourceRangeRule() nft.Rule {
-	return nft.Rule{ID: "ranges" + f.Suffix, Exprs: slices.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
+	return nft.Rule{ID: "ranges" + f.Suffix, Exprs: nft.Concat(f.Match(), f.loadFrontendKey(nft.R0), []nft.Expr{
 		nft.InSet("ranged"+f.Suffix, nft.R0),
 		f.SrcAddr(f.Words + 2), nft.NotInSet("ranges"+f.Suffix, nft.R0), nft.Count, nft.Drop,
 	})}
@@ -76,7 +76,7 @@ const InvalidInputChain = "invalid-here"
 func invalidResetChain() nft.Chain {
 	const flagsOffset, onlyRST = 13, "\x04"
 	return nft.Chain{Name: "invalid-reset", Type: nft.Filter, Hook: nft.Output, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
-		{ID: "reset", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{
+		{ID: "reset", Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{
 			nft.LoadPayload(nft.TransportHeader, flagsOffset, 1, nft.R0), nft.Compare(nft.Eq, nft.R0, onlyRST), nft.Count, nft.Drop,
 		})},
 	}}
@@ -106,7 +106,7 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 	for _, f := range Families {
 		sets = append(sets, f.setDefinitions()...)
 	}
-	inside := slices.Concat(V4.dispatchRules(), V6.dispatchRules())
+	inside := nft.Concat(V4.dispatchRules(), V6.dispatchRules())
 	remember, ranged := []nft.Rule{V4.recordAffinityRule(), V6.recordAffinityRule()}, []nft.Rule{V4.sourceRangeRule(), V6.sourceRangeRule()}
 	return &nft.Plan{
 		Table: name,
@@ -117,23 +117,23 @@ func Table(name string, podNetworks []netip.Prefix) *nft.Plan {
 				{ID: "rest", Exprs: []nft.Expr{nft.RejectUnreachable}},
 			}},
 			{Name: "prerouting", Type: nft.Nat, Hook: nft.Prerouting, Priority: nft.PriorityDNAT,
-				Rules: slices.Concat(ranged, []nft.Rule{V4External.externalClientRule(), V6External.externalClientRule()}, inside)},
+				Rules: nft.Concat(ranged, []nft.Rule{V4External.externalClientRule(), V6External.externalClientRule()}, inside)},
 			{Name: "outside" + V4External.Suffix, Rules: V4External.dispatchRules()},
 			{Name: "outside" + V6External.Suffix, Rules: V6External.dispatchRules()},
-			{Name: "output", Type: nft.Nat, Hook: nft.Output, Priority: nft.PriorityDNAT, Rules: slices.Concat(ranged, inside)},
-			{Name: "invalid-from", Rules: slices.Concat(V4.dropInvalidRules(), V6.dropInvalidRules())},
+			{Name: "output", Type: nft.Nat, Hook: nft.Output, Priority: nft.PriorityDNAT, Rules: nft.Concat(ranged, inside)},
+			{Name: "invalid-from", Rules: nft.Concat(V4.dropInvalidRules(), V6.dropInvalidRules())},
 			{Name: "invalid", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityInvalid, Rules: []nft.Rule{ // sees every forwarded packet
-				{ID: "state", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), []nft.Expr{nft.Goto("invalid-from")})},
+				{ID: "state", Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), []nft.Expr{nft.Goto("invalid-from")})},
 			}},
 			{Name: InvalidInputChain, Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityInvalid, Rules: []nft.Rule{
-				{ID: "state", Exprs: slices.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{nft.Goto("invalid-from")})},
+				{ID: "state", Exprs: nft.Concat(nft.MatchCtBits(nft.CtState, nft.StateInvalid), nft.MatchProto(nft.ProtoTCP), []nft.Expr{nft.Goto("invalid-from")})},
 			}},
 			invalidResetChain(),
 			// These translate nothing. They have type nat in order to see only the first packet of a connection.
 			{Name: "remember-here", Type: nft.Nat, Hook: nft.Input, Priority: nft.PriorityAffinity, Rules: remember},
 			{Name: "remember", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PriorityAffinity, Rules: remember},
 			{Name: "postrouting", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT,
-				Rules: slices.Concat(V4.masqueradeDispatchRules(), V6.masqueradeDispatchRules())},
+				Rules: nft.Concat(V4.masqueradeDispatchRules(), V6.masqueradeDispatchRules())},
 		}...),
 	}
 }
