@@ -38,7 +38,7 @@ type Attachment struct {
 	// are concurrent, and may come after Close.
 	Stats func() any
 	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last addon first.
-	// Its error or panic is that of [Node.Close].
+	// Its error or panic is that of [Node.Close]. Only [LocalCluster.Close] calls the Undo of Steps after it.
 	Close func() error
 }
 

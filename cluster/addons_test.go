@@ -131,9 +131,9 @@ func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
 		busy.Store(true)
 		must(n.Pods.Delete(s.ctx, "default/p"))(t)
 		time.Sleep(time.Second)
-		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
-		s.within(5*time.Second, "its successor says why it waits", func() bool { return strings.HasSuffix(s.pod(n, "default/p").Status.Message, "mount: busy") })
-		must(n.Pods.Delete(s.ctx, "default/p"))(t)
+		if message := s.pod(n, "default/p").Status.Message; !strings.HasSuffix(message, "mount: busy") {
+			t.Errorf("its message is %q", message)
+		}
 		check(t, n.Close())
 		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
 		if time.Sleep(time.Second); !isThere() {
@@ -141,6 +141,72 @@ func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
 		}
 		busy.Store(false)
 		s.within(5*time.Second, "the directory goes", func() bool { return !isThere() })
+	})
+}
+
+func TestPodIsFinishedOnlyOnceItsStepsAreUndone(t *testing.T) {
+	var busy atomic.Bool
+	step := runner.Step{Name: "mount", Undo: func(context.Context, workload.Pod) error {
+		if busy.Load() {
+			return errors.New("busy")
+		}
+		return nil
+	}}
+	cfg := cluster.Config{Addons: []cluster.Addon{attach("mounts", cluster.Attachment{Steps: []runner.Step{step}})}}
+	cfg.Run = func(context.Context, cluster.Running) error { return nil }
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cfg}, func(s *simulation) {
+		busy.Store(true)
+		must(s.Node("n1").Pods.Put(s.ctx, "default/p", workload.Pod{Restart: workload.Never}))(t)
+		time.Sleep(time.Second)
+		check(t, s.Node("n1").Close())
+		n := must(s.Start("n1"))(t)
+		check(t, n.WaitReady(s.ctx))
+		if time.Sleep(time.Second); s.pod(n, "default/p").Finished() {
+			t.Error("it is finished")
+		}
+		busy.Store(false)
+		s.within(5*time.Second, "it finishes", func() bool { return s.pod(n, "default/p").Finished() })
+		if starts := s.startsByPod()["default/p"]; starts != 1 {
+			t.Errorf("it ran %d times", starts)
+		}
+	})
+}
+
+// As a volume that only one node may have.
+func TestStepIsUndoneBeforeThePodMoves(t *testing.T) {
+	var j callLog
+	volume := cluster.Addon{Name: "volume", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+		return cluster.Attachment{Steps: []runner.Step{{
+			Name:    "attach",
+			Prepare: func(context.Context, *cluster.Running) error { j.note("attach", n.Name()); return nil },
+			Undo: func(ctx context.Context, _ workload.Pod) error {
+				time.Sleep(time.Second)
+				j.note("detach", n.Name())
+				return ctx.Err()
+			},
+		}}}, nil
+	}}
+	simulate(t, cluster.LocalConfig{Nodes: 4, Node: cluster.Config{Addons: []cluster.Addon{volume}}}, func(s *simulation) {
+		n := s.Node("n4")
+		check(t, n.Cordon(s.ctx, "n4"))
+		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+		awaitMove := func(from string) (to string) {
+			s.within(failover, "it is ready", func() bool {
+				status := s.pod(n, "default/p").Status
+				to = status.Node
+				return status.Ready && to != from
+			})
+			return to
+		}
+		first := awaitMove("")
+		check(t, n.Drain(s.ctx, first))
+		second := awaitMove(first)
+		check(t, s.Node(second).Shutdown(s.ctx)) // the pod has not said that it ends with the node, and does not detach
+		third := awaitMove(second)
+		j.expect(t, "attach "+first, "detach "+first, "attach "+second, "detach "+second, "attach "+third)
+		if check(t, s.Close()); !slices.Contains(j.lines, "detach "+third) {
+			t.Error("the cluster is closed, and the step is not undone")
+		}
 	})
 }
 

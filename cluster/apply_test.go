@@ -122,7 +122,7 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 func TestTablesWithoutANodeUseTheClustersRanges(t *testing.T) {
 	ranges := netip.MustParsePrefix("127.97.0.0/24")
 	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{PodNetwork: cluster.PodNetwork{Services: []netip.Prefix{ranges}}}}, func(s *simulation) {
-		tables := state.NewTables(s.Nodes()[0].Store, state.PodNetwork{}, nil)
+		tables := state.NewTables(state.Config{Store: s.Nodes()[0].Store})
 		_, applied, err := tables.Apply(s.ctx, []byte(deploymentText("web", 1, "web:1")+"{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}"))
 		check(t, err)
 		if status := must(tables.Manifests.Wait(s.ctx, applied[0].Key))(t); status.Available != 1 {

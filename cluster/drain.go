@@ -37,7 +37,7 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 }
 
 // Drain cordons the named node and moves its pods away, within their disruption budgets. It returns when only those of DaemonSets
-// and finished ones are left. A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the brake.
+// and finished ones are left. A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the eviction pause.
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon, and ctx's error with
 // what the drain waits for.
@@ -85,7 +85,7 @@ func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revis
 }
 
 // Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip. Its pods move, even while
-// the brake holds. Its claims stay until they are deleted. A node that it does not know is no error.
+// evictions are paused. Its claims stay until they are deleted. A node that it does not know is no error.
 //
 // Errors: ErrNodeInUse if the node is not Down or Lost; those of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error { return n.wiring.forget(ctx, name) }
@@ -105,7 +105,7 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 	return w.Store.Forget(ctx, name)
 }
 
-// deleteNodeRow drains a node that is Down, which overrides the brake, and deletes its row once it is Lost.
+// deleteNodeRow drains a node that is Down, which overrides the eviction pause, and deletes its row once it is Lost.
 func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 	var before NodeInfo
 	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) { before, i.Draining = *i, i.Draining || i.Status.State == Down })

@@ -190,20 +190,19 @@ func (c *LocalCluster) SetLatency(name string, d time.Duration) {
 	}
 }
 
-// Close closes all nodes, and kills the pods that would outlive them. It may be called any number of times.
+// Close closes all nodes, kills the pods that would outlive them, and then undoes the addons' steps. If one of those fails, no
+// directory is removed over it. Close may be called any number of times.
 func (c *LocalCluster) Close() error {
-	errs := make([]error, len(c.names))
+	errs, uncleared := make([]error, len(c.names)), make([]error, len(c.names))
 	var wg sync.WaitGroup
 	for i, name := range c.names {
 		if n := c.Node(name); n != nil {
-			wg.Go(func() {
-				errs[i] = n.Close()
-				n.wiring.killDetachedPods()
-			})
+			wg.Go(func() { errs[i], uncleared[i] = n.Close(), n.wiring.clearPods() })
 		}
 	}
 	wg.Wait()
-	if errs = append(errs, c.network.Close()); c.temporary {
+	left := errors.Join(uncleared...)
+	if errs = append(errs, left, c.network.Close()); c.temporary && left == nil {
 		errs = append(errs, os.RemoveAll(c.cfg.Dir))
 	}
 	return errors.Join(errs...)

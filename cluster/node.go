@@ -59,7 +59,7 @@ type nodeWiring interface {
 	latestEvents() []Event
 	handler() http.Handler
 	mayLead() bool
-	killDetachedPods()
+	clearPods() error
 }
 
 // Open starts a node, and returns once it listens. It joins in the background, for as long as that takes. Calls on its tables

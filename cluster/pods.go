@@ -78,8 +78,9 @@ func (r podReports) Evict(ctx context.Context, p *workload.Pod, why string) erro
 	return nil
 }
 
-func (w *wiring) killDetachedPods() {
-	if w.agent != nil {
-		w.agent.KillDetached()
+func (w *wiring) clearPods() error {
+	if w.agent == nil {
+		return nil
 	}
+	return w.agent.Clear()
 }

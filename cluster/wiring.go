@@ -119,7 +119,7 @@ func (w *wiring) wireBarrier() error {
 
 // wireTables connects the tables and what reads and writes them.
 func (w *wiring) wireTables() error {
-	w.Tables = state.NewTables(w.Store, w.cfg.PodNetwork, w.log)
+	w.Tables = state.NewTables(state.Config{Store: w.Store, Network: w.cfg.PodNetwork, Logger: w.log})
 	w.planes = &dataplane.Planes{
 		Node: w.name, Mode: w.cfg.PodNetwork.Mode, Routes: w.network, Endpoints: w.Endpoints, Dialer: w.Dialer, Zone: w.Zone,
 		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events,

@@ -42,7 +42,12 @@ type Agent interface {
 
 // ExecFunc runs a command beside a running pod, in its environment, and returns nil if it has exited with 0. The error should have
 // the beginning of its output. When ctx ends, it kills the command and returns. Calls are concurrent.
-type ExecFunc = func(ctx context.Context, command []string) error
+type ExecFunc = func(ctx context.Context, e Exec) error
+
+// Exec is a command to run beside a pod.
+type Exec struct {
+	Command []string // the program and its arguments, as written in the pod
+}
 
 // nodeAgent is what the functions of this package need of an Agent, and runners do not.
 type nodeAgent interface {

@@ -22,12 +22,11 @@ type Step struct {
 	// After an error the pod does not start and its status has the error. All steps are tried again, with the backoff of a restart.
 	// A pod that has outlived the node process runs on meanwhile, but is not ready, and its end goes unnoticed.
 	Prepare func(ctx context.Context, r *Running) error
-	// Undo is called when the pod has finished and when it leaves the node, while its directories are still there, for the last step
-	// first. Prepare may have been called by an earlier node process, have failed, or not have been called at all. It is not called
-	// merely because the node closes, since the pod is still placed there. ctx ends then.
+	// Undo is called, for the last step first, when the pod has stopped for good and before the node says so. So the pod counts as
+	// finished, is deleted or starts elsewhere only afterwards, unless the node was Lost meanwhile. Its directories are still there.
+	// Prepare may have been called by an earlier node process, have failed, or not have been called at all. Undo is not called merely
+	// because the node closes, since the pod is still placed there; ctx ends then.
 	//
-	// After an error Undo is called again, with backoff, and after the next Open. Until it succeeds the pod keeps its directories
-	// and addresses, and no pod with its key starts on this node. Each failure is a warning in the node's log, and Close and Leave do
-	// not wait for a success.
+	// After an error, which the pod's status and the node's log have, Undo is called again with backoff, and after the next Open.
 	Undo func(ctx context.Context, p workload.Pod) error
 }

@@ -157,6 +157,10 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 	if head.Kind != "" && head.Kind != kind.Name {
 		errs.Addf("kind", "is %q; must be %q", head.Kind, kind.Name)
 	}
+	// The groups of custom resources have a dot, and their kinds may have the names of ours.
+	if group := groupOf(found.APIVersion); strings.Contains(group, ".") && group != groupOf(kind.APIVersion) {
+		errs.Addf("apiVersion", "is %q; must be %s", found.APIVersion, kind.APIVersion)
+	}
 	if len(errs.Faults) == 0 && meta.Name == "" {
 		errs.Add("metadata.name", "is required")
 	}
@@ -179,6 +183,10 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		o.data, _ = json.Marshal(fields)
 	}
 	return o, nil
+}
+
+func groupOf(apiVersion string) string {
+	return apiVersion[:max(strings.IndexByte(apiVersion, '/'), 0)]
 }
 
 func skipControlledObjects(objects []*manifestObject) {

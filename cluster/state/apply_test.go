@@ -45,7 +45,7 @@ func onStoreAndClient(t *testing.T, test func(*lab)) {
 					defer c.Close()
 					l.store = c
 				}
-				l.Tables = state.NewTables(l.store, state.PodNetwork{Mode: state.Loopback}, nil)
+				l.Tables = state.NewTables(state.Config{Store: l.store, Network: state.PodNetwork{Mode: state.Loopback}})
 				test(l)
 			})
 		})
@@ -224,7 +224,7 @@ func TestAnObjectIsNeverServedForAnotherRow(t *testing.T) {
 		}
 		l.check(l.store.Put(l.ctx, applied.Key, applied.Value))
 		l.expectWritten(k, "for an equal row that is new", "")
-		l.check(l.store.Put(l.ctx, workload.ObjectKey(applied.Key), []byte("damaged")))
+		l.check(l.store.Put(l.ctx, schema.ObjectKey(applied.Key), []byte("damaged")))
 		l.expectWritten(k, "when damaged", "")
 
 		l.apply(text)
@@ -244,7 +244,7 @@ func TestObjectsOfPodsAndClaimsLastAsLongAsTheirRows(t *testing.T) {
 		running := l.expectWritten(pods, "with a node", pod).Row
 		l.expectWritten(claims, "with a node", claim)
 
-		l.check(l.store.Delete(l.ctx, workload.ObjectKey(running.Key))) // as a release has stored it
+		l.check(l.store.Delete(l.ctx, schema.ObjectKey(running.Key))) // as a release has stored it
 		for _, text := range []string{pod, pod, strings.Replace(pod, "laterField", "otherField", 1)} {
 			if l.apply(text); !reflect.DeepEqual(l.expectWritten(pods, "applied again", text).Row, running) {
 				l.Errorf("the row of the pod was changed by %s", text)
@@ -347,7 +347,7 @@ func TestOneTransactionHolds1300Objects(t *testing.T) {
 
 func TestTablesWithoutANetworkAskTheStore(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
-		l.Tables = state.NewTables(l.store, state.PodNetwork{}, nil)
+		l.Tables = state.NewTables(state.Config{Store: l.store})
 		service, _ := sampleOf(l.kind("Service"), "")
 		policy, _ := sampleOf(l.kind("NetworkPolicy"), "")
 		agree := func(settings schema.Agreed) {
@@ -372,7 +372,7 @@ func TestTablesWithoutANetworkAskTheStore(t *testing.T) {
 }
 
 func FuzzApply(f *testing.F) {
-	unconnected := state.NewTables(&client.Client{}, state.PodNetwork{}, nil)
+	unconnected := state.NewTables(state.Config{Store: &client.Client{}})
 	for _, k := range unconnected.Kinds() {
 		text, _ := sampleOf(k, "laterField")
 		data, _ := yaml.YAMLToJSON([]byte(text))
@@ -380,7 +380,7 @@ func FuzzApply(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		synctest.Test(t, func(t *testing.T) {
-			tables := state.NewTables(raftstoretest.New(t, 1).Leader(), state.PodNetwork{Mode: state.Loopback}, nil)
+			tables := state.NewTables(state.Config{Store: raftstoretest.New(t, 1).Leader(), Network: state.PodNetwork{Mode: state.Loopback}})
 			_, applied, _ := tables.Apply(t.Context(), data) // none with an error
 			for _, o := range applied {
 				k, _ := tables.Kind(o.Kind)
@@ -392,13 +392,18 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-func TestDeleteRefusesAMisspelledNamespace(t *testing.T) {
+func TestDeleteTakesNoObjectForAnother(t *testing.T) {
 	onStoreAndClient(t, func(l *lab) {
 		l.apply(`{apiVersion: v1, kind: Service, metadata: {name: web}, spec: {ports: [{port: 80}]}}`)
-		_, _, err := l.Delete(l.ctx, []byte(`{apiVersion: v1, kind: Service, metadata: {name: web, namspace: prod}}`))
-		if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != "metadata.namspace" {
-			l.Errorf("Delete returns %v", err)
+		for path, text := range map[string]string{
+			"metadata.namspace": `{apiVersion: v1, kind: Service, metadata: {name: web, namspace: prod}}`,
+			"apiVersion":        `{apiVersion: serving.knative.dev/v1, kind: Service, metadata: {name: web}}`,
+		} {
+			_, _, err := l.Delete(l.ctx, []byte(text))
+			if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != path {
+				l.Errorf("%s: Delete returns %v", path, err)
+			}
+			l.check(l.Services.Get(l.ctx, "default/web"))
 		}
-		l.check(l.Services.Get(l.ctx, "default/web"))
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -70,12 +70,12 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 	}
 	at, err = k.store.Update(ctx, func(tx *raftstore.Tx) error {
 		kept := map[string]raftstore.KV{}
-		for kv := range tx.Range(raftstore.Range{Prefix: workload.ObjectKey(prefix)}) {
+		for kv := range tx.Range(raftstore.Range{Prefix: schema.ObjectKey(prefix)}) {
 			kept[kv.Key] = kv
 		}
 		all = nil
 		for row := range tx.Range(raftstore.Range{Prefix: prefix}) {
-			all = append(all, k.newObject(row, unpackObject(row, kept[workload.ObjectKey(row.Key)])))
+			all = append(all, k.newObject(row, unpackObject(row, kept[schema.ObjectKey(row.Key)])))
 		}
 		return nil
 	})
@@ -145,7 +145,7 @@ func (k Kind) newObject(row raftstore.KV, written json.RawMessage) Object {
 	return o
 }
 
-// keptObject is the value under workload.ObjectKey.
+// keptObject is the value under schema.ObjectKey.
 type keptObject struct {
 	Row    string          `json:"row"` // hashRow of the row that was derived from it
 	Object json.RawMessage `json:"object"`
@@ -172,7 +172,7 @@ func keepObject(tx *raftstore.Tx, rowKey string, object json.RawMessage) error {
 	}
 	data, err := json.Marshal(keptObject{hashRow(row.Value), object})
 	if err == nil {
-		tx.Put(workload.ObjectKey(rowKey), data)
+		tx.Put(schema.ObjectKey(rowKey), data)
 	}
 	return err
 }
@@ -191,7 +191,7 @@ func readRowAndObject(tx *raftstore.Tx, rowKey string) (row raftstore.KV, writte
 	if row, err = tx.Get(rowKey); err != nil {
 		return row, nil, err
 	}
-	kept, err := tx.Get(workload.ObjectKey(rowKey))
+	kept, err := tx.Get(schema.ObjectKey(rowKey))
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return row, nil, nil
 	}
@@ -205,7 +205,7 @@ func dropObjects[T any](t *table.Table[T]) *table.Table[T] {
 	t.Admit = func(tx *raftstore.Tx, key string, old, v *T) error {
 		err := admit(tx, key, old, v)
 		if err == nil && v == nil {
-			tx.Delete(workload.ObjectKey(t.Prefix() + key))
+			tx.Delete(schema.ObjectKey(t.Prefix() + key))
 		}
 		return err
 	}

@@ -39,12 +39,21 @@ type Tables struct {
 	kinds *[]Kind // nil without a store; a pointer keeps Tables comparable
 }
 
-// NewTables returns the tables of a store: a *raftstore.Store, or a client. It does no I/O.
-//
-// A service needs the cluster's Services from network, and a policy its Mode. With the zero PodNetwork, each such write reads
-// them from the store, where the nodes have put them. log gets a line for each row that cannot be decoded, and may be nil.
-func NewTables(store table.Store, network PodNetwork, log *slog.Logger) Tables {
-	f := tableFactory{store, network, log}
+// Config configures [NewTables].
+type Config struct {
+	// Store is a *raftstore.Store, or a client. Required: without it every call fails.
+	Store table.Store
+	// Network has the cluster's Services, which a service needs, and its Mode, which a policy needs. Default: each such write reads
+	// them from the store, where the nodes have put them.
+	Network PodNetwork
+	// Logger gets a line for each row that cannot be decoded. Default: no logging.
+	Logger *slog.Logger
+}
+
+// NewTables returns the tables of a store. It does no I/O.
+func NewTables(cfg Config) Tables {
+	store, log := cfg.Store, cfg.Logger
+	f := tableFactory{store, cfg.Network, log}
 	t := Tables{
 		Tables: workload.NewTablesOn(store, log), store: store, Nodes: newTable(f, schema.Nodes, admitNode),
 		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })),
@@ -138,7 +147,7 @@ func (f tableFactory) findNetwork(tx *raftstore.Tx) (PodNetwork, error) {
 }
 
 func errUnknownNetwork(field string) error {
-	return &clusterparts.FieldError{Object: "PodNetwork", Path: field, Reason: "is required in NewTables, since no node has stored it"}
+	return &clusterparts.FieldError{Object: "PodNetwork", Path: field, Reason: "is required in state.Config.Network, since no node has stored it"}
 }
 
 // ErrNodeInUse means that a node cannot be removed, because its process may still run.

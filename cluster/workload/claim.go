@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -109,7 +110,7 @@ func (t *Claims) DeleteTx(tx *raftstore.Tx, key string) error {
 }
 
 func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {
-	tx.Delete(ObjectKey(claimPrefix + key))
+	tx.Delete(schema.ObjectKey(claimPrefix + key))
 	return t.raw.DeleteTx(tx, key)
 }
 

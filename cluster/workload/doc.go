@@ -1,4 +1,4 @@
-// Package workload says what is to run, and keeps it so. Package cluster runs it.
+// Package workload defines workloads and their controllers. Package cluster runs them.
 //
 // A [Pod] is one thing that runs. A [Set] is pods made from one template, of one of Kubernetes' kinds:
 //

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -90,11 +91,11 @@ func (gc *garbageCollector) watchDeletions(ctx context.Context, due func(string)
 
 // queueOrphanedObjects queues the keys that were deleted before the collector began, and have left their objects behind.
 func (gc *garbageCollector) queueOrphanedObjects(ctx context.Context, due func(string)) error {
-	for kv, err := range gc.Store.Range(ctx, raftstore.Range{Prefix: objectPrefix, KeysOnly: true}, raftstore.Local()) {
+	for kv, err := range gc.Store.Range(ctx, raftstore.Range{Prefix: schema.Objects, KeysOnly: true}, raftstore.Local()) {
 		if err != nil {
 			return err
 		}
-		owner := kv.Key[len(objectPrefix):]
+		owner := kv.Key[len(schema.Objects):]
 		if _, err := gc.Store.Get(ctx, owner, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
 			gc.suspects.Store(owner, true)
 			due(owner)
@@ -107,10 +108,10 @@ func (gc *garbageCollector) queueOrphanedObjects(ctx context.Context, due func(s
 // deleteOrphanedObject deletes the object of a key, unless the key exists. The tables do that themselves; a lease that ends, an
 // earlier version of the program and a write to the bare store do not.
 func (gc *garbageCollector) deleteOrphanedObject(ctx context.Context, owner string) (err error) {
-	if _, missing := gc.Store.Get(ctx, ObjectKey(owner), raftstore.Local()); missing == nil {
+	if _, missing := gc.Store.Get(ctx, schema.ObjectKey(owner), raftstore.Local()); missing == nil {
 		_, err = gc.Store.Txn(ctx, raftstore.Txn{
 			If:   []raftstore.Cond{gc.Held.Fence(), raftstore.Absent(owner)},
-			Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: ObjectKey(owner)}},
+			Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: schema.ObjectKey(owner)}},
 		})
 	}
 	return err

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -99,7 +100,7 @@ func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool)
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		if p.Status.Node == "" || isDone(p) {
 			if p.Origin.Kind == "" {
-				tx.Delete(ObjectKey(podPrefix + key))
+				tx.Delete(schema.ObjectKey(podPrefix + key))
 			}
 			return errRemove
 		}

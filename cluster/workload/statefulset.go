@@ -75,7 +75,7 @@ func (r *plan) replaceUnavailableOutdated(from, end int) {
 }
 
 // replaceIfNeverReady deletes an outdated pod that has never been ready. Otherwise a bad template would block the update
-// that mends it, and somebody would have to delete the pod.
+// that fixes it, and somebody would have to delete the pod.
 func (r *plan) replaceIfNeverReady(p *indexedPod) {
 	if p != nil && p.isActive() && p.Origin.Template != r.hash && !p.hasBeenReady() && r.set.Strategy != OnDelete {
 		r.deletePod(p)

@@ -23,15 +23,10 @@ const (
 	budgetPrefix    = Prefix + "budgets/"
 	claimPrefix     = Prefix + "claims/"
 	// These are keyed by the owner's store key.
-	objectPrefix   = Prefix + "objects/"
 	statusPrefix   = Prefix + "status/"
 	revisionPrefix = Prefix + "revisions/" // owner|hash
 	readingPrefix  = Prefix + "readings/"  // owner|metric|pod
 )
-
-// ObjectKey returns the store key for the object, as its author wrote it, that the row with a store key was derived from. The
-// garbage collector deletes it when that row does not exist.
-func ObjectKey(rowKey string) string { return objectPrefix + rowKey }
 
 // Tables are the tables of this package in one store. Their Put and Update refuse invalid values with joined
 // *clusterparts.FieldErrors, and keep the fields that the cluster writes.

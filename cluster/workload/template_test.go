@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -364,17 +365,17 @@ func TestNearMissesAreRefusedUnlessTheyAreStored(t *testing.T) {
 
 func TestObjectsOfDeletedKeysAreCollected(t *testing.T) {
 	inUpgradeLab(t, "bare store", manifestPrefix, func(l *upgradeLab) {
-		for _, key := range []string{"/a/kept", "/a/deleted", ObjectKey("/a/kept"), ObjectKey("/a/deleted"), ObjectKey("/a/deleted before")} {
+		for _, key := range []string{"/a/kept", "/a/deleted", schema.ObjectKey("/a/kept"), schema.ObjectKey("/a/deleted"), schema.ObjectKey("/a/deleted before")} {
 			l.check(l.store.Put(l.Context(), key, []byte("{}")))
 		}
 		l.leadWith(FromManifest)
 		l.check(l.store.Delete(l.Context(), "/a/deleted"))
 		l.settle()
 		var left []string
-		for kv, err := range l.store.Range(l.Context(), raftstore.Range{Prefix: objectPrefix}) {
+		for kv, err := range l.store.Range(l.Context(), raftstore.Range{Prefix: schema.Objects}) {
 			l.check(nil, err)
 			left = append(left, kv.Key)
 		}
-		expectSameJSON(l.T, "the objects", left, []string{ObjectKey("/a/kept")})
+		expectSameJSON(l.T, "the objects", left, []string{schema.ObjectKey("/a/kept")})
 	})
 }

@@ -9,8 +9,8 @@ import (
 // rooms has, for each package below cluster, the others there that it may import. None may import cluster itself, so none can see a
 // Node, a Config or Parts. cluster/DESIGN.md says what each is for.
 var rooms = map[string]string{
-	"workload":        "",
-	"internal/schema": "workload",
+	"workload":        "internal/schema",
+	"internal/schema": "",
 	"internal/ipam":   "internal/schema",
 	"state":           "workload internal/schema internal/ipam",
 

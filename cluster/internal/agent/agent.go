@@ -62,10 +62,12 @@ type Agent struct {
 	pods      *mirror.Mirror[*workload.Pod]
 	runs      *podrun.Node
 	steps     []step
+	added     []runner.Step     // the last of those
 	addresses *podnet.Addresses // set by Start
 	ctx       context.Context   // ends, with ErrNodeClosed, when pods are to detach
 	detach    context.CancelCauseFunc
-	closed    chan struct{}
+	open      context.Context // ends at Close
+	close     context.CancelFunc
 	wg        sync.WaitGroup // the workers, with what they start
 
 	mu      sync.Mutex
@@ -80,9 +82,10 @@ func New(cfg Config) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Agent{cfg: cfg, pods: mirror.New(cfg.Pods), steps: ownSteps(), closed: make(chan struct{}), workers: map[string]*worker{}, records: records}
+	a := &Agent{cfg: cfg, pods: mirror.New(cfg.Pods), steps: ownSteps(), workers: map[string]*worker{}, records: records}
 	a.runs = &podrun.Node{Network: cfg.Dial, GoneBy: a.goneBy, ReportMetric: cfg.Reports.ReportMetric, Logger: cfg.Logger}
 	a.ctx, a.detach = context.WithCancelCause(context.Background())
+	a.open, a.close = context.WithCancel(context.Background())
 	return a, nil
 }
 

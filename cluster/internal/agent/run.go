@@ -93,7 +93,7 @@ func (w *worker) setRun(run *podrun.Run) {
 
 // supervise returns Run's result. Until then it stops the pod when the row, the lease, a probe or the node's end says so.
 func (s *runSupervisor) supervise(ended, unhealthy <-chan error, withdrawn <-chan struct{}, withdraw func()) error {
-	detach, closed := s.agent.ctx.Done(), s.agent.closed
+	detach, closed := s.agent.ctx.Done(), s.agent.open.Done()
 	for {
 		select {
 		case err := <-ended:

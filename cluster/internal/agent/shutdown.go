@@ -4,20 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
-	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"golang.org/x/sync/errgroup"
 )
 
 // Close ends all runs at once, and waits for them.
 func (a *Agent) Close() {
 	a.mu.Lock()
-	if a.detach(runner.ErrNodeClosed); !chans.IsClosed(a.closed) {
-		close(a.closed)
-	}
+	a.detach(runner.ErrNodeClosed)
+	a.close()
 	a.mu.Unlock()
 	a.wg.Wait()
 }
@@ -41,7 +41,10 @@ func (a *Agent) Shutdown(ctx context.Context) error {
 			if w.record == nil || w.mayRun || w.record.Finished() {
 				return nil
 			}
-			return a.release(ctx, w.record, "node "+a.cfg.Node+" has shut down") // it has not detached
+			if !w.undo(w.record, whenStopped) { // it has not detached
+				return fmt.Errorf("cluster: pod %s stays on the node, since a step is not undone", w.key)
+			}
+			return a.release(ctx, w.record, "node "+a.cfg.Node+" has shut down")
 		})
 	}
 	return errors.Join(err, g.Wait())
@@ -101,8 +104,31 @@ func (a *Agent) release(ctx context.Context, p *workload.Pod, why string) error 
 	return err
 }
 
-// KillDetached ends the pods that a closed agent has left running, as the end of the machine would.
-func (a *Agent) KillDetached() {
+// Clear ends the pods that a closed agent has left running and undoes the added steps of all, as the end of the machine would. After
+// an error a pod's directory may have a mount in it.
+func (a *Agent) Clear() error {
+	killed := a.killDetached()
+	if len(killed)+len(a.added) == 0 {
+		return nil
+	}
+	records, err := a.cfg.Dirs.Load(a.cfg.Logger)
+	for key, p := range records {
+		var undoErr error
+		for _, s := range slices.Backward(a.added) {
+			if s.Undo != nil && undoErr == nil {
+				undoErr = retry.CatchPanic(func() error { return s.Undo(context.Background(), *p) })
+			}
+		}
+		if undoErr != nil {
+			err = errors.Join(err, fmt.Errorf("cluster: undoing a step of pod %s: %w", key, undoErr))
+		} else if killed[key] != nil && !p.Finished() {
+			_ = a.cfg.Dirs.Remove(key) // if it stays, the next node finds the pod gone
+		}
+	}
+	return err
+}
+
+func (a *Agent) killDetached() map[string]*workload.Pod {
 	a.mu.Lock()
 	records := a.records
 	a.records = nil
@@ -110,7 +136,7 @@ func (a *Agent) KillDetached() {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	var wg sync.WaitGroup
-	for key, p := range records {
+	for _, p := range records {
 		if p.Finished() {
 			continue
 		}
@@ -120,8 +146,8 @@ func (a *Agent) KillDetached() {
 			run := a.runs.Begin(ctx, &r, a.cfg.Logs.Writer(p))
 			_ = a.callRun(ctx, r) // it can only say how the pod ended
 			run.End()
-			_ = a.cfg.Dirs.Remove(key)
 		})
 	}
 	wg.Wait()
+	return records
 }

@@ -23,24 +23,26 @@ type step struct {
 type undoTime int
 
 const (
-	whenFinished undoTime = iota // the pod will not run again, or has left the node
+	whenStopped  undoTime = iota // the pod will not run here again, and the node is about to say so
+	whenFinished                 // the cluster knows that it has finished
 	whenGone                     // it has left the node
 )
 
 // ownSteps are in the order of their preparation. They are undone in reverse.
 func ownSteps() []step {
 	return []step{
-		{prepare: (*worker).announceAddresses, undo: (*worker).freeAddresses},
+		{prepare: (*worker).announceAddresses, undo: (*worker).freeAddresses, when: whenFinished},
 		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with the row.
 		{prepare: (*worker).writeRecord, undo: (*worker).removeDirectory, when: whenGone},
 		{prepare: (*worker).makeVolumes},
-		{prepare: (*worker).connect, undo: (*worker).disconnect},
+		{prepare: (*worker).connect, undo: (*worker).disconnect, when: whenFinished},
 	}
 }
 
 // prepare takes all steps, and returns what the runner is to get.
 func (w *worker) prepare(ctx context.Context, p *workload.Pod) (runner.Running, error) {
 	r := w.describe(p)
+	w.undoneBefore = whenStopped
 	for _, s := range w.agent.steps {
 		if s.prepare == nil {
 			continue
@@ -52,12 +54,15 @@ func (w *worker) prepare(ctx context.Context, p *workload.Pod) (runner.Running, 
 	return r, nil
 }
 
-func (w *worker) undo(p *workload.Pod, now undoTime) {
+// undo reports whether all steps that are due are undone.
+func (w *worker) undo(p *workload.Pod, now undoTime) bool {
 	for _, s := range slices.Backward(w.agent.steps) {
-		if s.undo != nil && s.when <= now && s.undo(w, p) != nil {
-			return
+		if s.undo != nil && w.undoneBefore <= s.when && s.when <= now && s.undo(w, p) != nil {
+			return false
 		}
 	}
+	w.undoneBefore = max(w.undoneBefore, now+1)
+	return true
 }
 
 // describe returns the part of a Running that follows from the pod alone.

@@ -13,14 +13,14 @@ import (
 
 // AddStep adds a step after the others. It is called before Start.
 func (a *Agent) AddStep(s runner.Step) {
-	var added step
+	added := step{when: whenStopped}
 	if s.Prepare != nil {
 		added.prepare = func(w *worker, ctx context.Context, r *runner.Running) error { return w.prepareAdded(ctx, s, r) }
 	}
 	if s.Undo != nil {
 		added.undo = func(w *worker, p *workload.Pod) error { return w.undoAdded(s, *p) }
 	}
-	a.steps = append(a.steps, added)
+	a.steps, a.added = append(a.steps, added), append(a.added, s)
 }
 
 // prepareAdded names the step in the pod's status only once it is slow, since each message is a write.
@@ -41,29 +41,32 @@ func (w *worker) prepareAdded(ctx context.Context, s runner.Step, r *runner.Runn
 	return nil
 }
 
-// undoAdded does not give up, since removing a directory under a mount that is left would destroy data.
+// undoAdded gives up only when the agent stops, since removing a directory under a mount that is left would destroy data.
 func (w *worker) undoAdded(s runner.Step, p workload.Pod) error {
-	ctx := w.agent.ctx
+	w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 	p.Status = w.currentStatus()
 	for wait := (retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}); ; {
-		err := retry.CatchPanic(func() error { return s.Undo(ctx, p) })
-		if err == nil || ctx.Err() != nil {
+		err := retry.CatchPanic(func() error { return s.Undo(w.agent.open, p) })
+		if err == nil || w.agent.open.Err() != nil {
 			return err
 		}
 		w.log.Warn("a step is not undone for a pod", "step", s.Name, "pod", w.key, "error", err)
-		w.explainToSuccessor(&p, fmt.Sprintf("it waits until its predecessor is cleared away: %s: %v", s.Name, err))
-		if !retry.Sleep(ctx, wait.Next()) {
+		w.explainWait(fmt.Sprintf("it waits for a step to be undone: %s: %v", s.Name, err))
+		if !retry.Sleep(w.agent.ctx, wait.Next()) {
 			return err
 		}
 	}
 }
 
-// explainToSuccessor gives a message to the pod that has the key of p now, if there is one. If that fails, it only lacks the message.
-func (w *worker) explainToSuccessor(p *workload.Pod, why string) {
+// explainWait writes a message even where the status is not the worker's to write: to a pod that is stopping, or to the next one with
+// its key. If that fails, the pod only lacks the message.
+func (w *worker) explainWait(why string) {
 	ctx, cancel := context.WithTimeout(w.agent.ctx, w.agent.cfg.Timings.Lease)
 	defer cancel()
 	why = events.Shorten(why)
-	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement != p.Status.Placement && row.Value.Status.Message != why {
-		_ = w.agent.cfg.Reports.Report(ctx, row.Value, func(s *workload.PodStatus) { s.Message = why })
+	explain := func(s *workload.PodStatus) { s.Message = why }
+	w.changeStatus(explain)
+	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Message != why {
+		_ = w.agent.cfg.Reports.Report(ctx, row.Value, explain)
 	}
 }

@@ -26,9 +26,10 @@ type worker struct {
 	resumed chan struct{} // closed when no pod of an earlier node process is waiting for its call of Run
 
 	// Only the worker's own goroutine uses these, until done is closed.
-	record *workload.Pod // what is in the pod's directory; nil: there is none
-	mayRun bool          // the recorded pod may be running without a call of Run
-	link   *netns.NS     // nil unless the pod has a namespace
+	record       *workload.Pod // what is in the pod's directory; nil: there is none
+	mayRun       bool          // the recorded pod may be running without a call of Run
+	link         *netns.NS     // nil unless the pod has a namespace
+	undoneBefore undoTime      // the steps of this placement with an earlier time have been undone
 
 	mu        sync.Mutex
 	pod       *workload.Pod      // the placement that is being worked on; nil between two
@@ -158,7 +159,7 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.pod, w.leftover, w.interrupt = p, nil, nil; p != nil {
-		w.status = p.Status
+		w.status, w.undoneBefore = p.Status, whenStopped
 	}
 }
 
@@ -268,6 +269,9 @@ func (w *worker) stopLeftover(p *workload.Pod) {
 // finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.
 func (w *worker) finishPlacement(p *workload.Pod) {
 	if !p.Finished() {
+		if !w.undo(p, whenStopped) {
+			return
+		}
 		end := w.record.Status
 		w.changeStatus(func(s *workload.PodStatus) { s.Phase, s.Ready, s.Exit, s.Message = end.Phase, false, end.Exit, "" })
 		finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
@@ -284,8 +288,8 @@ func (w *worker) finishPlacement(p *workload.Pod) {
 // releasePlacement tells the store that the pod has stopped, and waits until the agent has heard of it.
 func (w *worker) releasePlacement(p *workload.Pod) {
 	ctx := w.agent.ctx
-	if w.mayRun {
-		return // it has detached
+	if w.mayRun || !w.undo(p, whenStopped) {
+		return // it has detached, or the agent stops
 	}
 	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ; {
 		rev, err := w.agent.cfg.Reports.Release(ctx, p, "")

@@ -72,10 +72,7 @@ func (r Root) Count() int {
 // interrupted or from a crash of the machine, and is removed. A record of a later version is raftstore.ErrVersion.
 func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 	entries, err := os.ReadDir(string(r))
-	if errors.Is(err, fs.ErrNotExist) {
-		err = os.MkdirAll(string(r), 0o755)
-	}
-	if err != nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("cluster: %w", err)
 	}
 	pods := map[string]*workload.Pod{}

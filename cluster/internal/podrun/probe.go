@@ -36,7 +36,7 @@ func (r *Run) Probe(ctx context.Context, pod runner.Running, p *workload.Probe, 
 	if exec == nil {
 		return errors.New("a probe's Command needs a runner that executes commands, such as cluster.Processes, and a pod that has started")
 	}
-	return retry.CatchPanic(func() error { return exec(ctx, p.Command) })
+	return retry.CatchPanic(func() error { return exec(ctx, runner.Exec{Command: p.Command}) })
 }
 
 func (r *Run) awaitStart(ctx context.Context) bool {

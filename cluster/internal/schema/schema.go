@@ -9,21 +9,27 @@ import (
 	"net/netip"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Version is that of the format of everything under workload.Prefix.
 const Version = 1
 
+const prefix = "/cluster/" // workload.Prefix
+
 // The keys and prefixes.
 const (
-	Settings  = workload.Prefix + "settings"
-	Leader    = workload.Prefix + "leader" // the name of the election
-	Nodes     = workload.Prefix + "nodes/"
-	Leases    = workload.Prefix + "leases/"    // by node: an empty key on its lease
-	Addresses = workload.Prefix + "addresses/" // by address, prefix or port: its owner
+	Settings  = prefix + "settings"
+	Leader    = prefix + "leader" // the name of the election
+	Nodes     = prefix + "nodes/"
+	Leases    = prefix + "leases/"    // by node: an empty key on its lease
+	Addresses = prefix + "addresses/" // by address, prefix or port: its owner
+	Objects   = prefix + "objects/"   // by the store key of a row
 )
+
+// ObjectKey returns the store key for the object, as its author wrote it, that the row with a store key was derived from. The
+// garbage collector deletes it when that row does not exist.
+func ObjectKey(rowKey string) string { return Objects + rowKey }
 
 // ErrNoStore is cluster.ErrNoStore.
 var ErrNoStore = errors.New("cluster: the node has no store")

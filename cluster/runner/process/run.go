@@ -131,7 +131,7 @@ func (s *processRun) startAndSupervise(ctx context.Context) error {
 
 // superviseProcess returns nil when nothing is left of the process, or ErrDetached.
 func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
-	s.pod.Agent.Started(func(ctx context.Context, command []string) error { return s.runProbe(ctx, s.pod, p.cgroup, command) })
+	s.pod.Agent.Started(func(ctx context.Context, e runner.Exec) error { return s.runProbe(ctx, s.pod, p.cgroup, e.Command) })
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	helping, stopHelpers := context.WithCancel(context.Background())

@@ -41,7 +41,7 @@ func (neverStarted) Started(runner.ExecFunc) {}
 type alwaysHealthy struct{ runner.Agent }
 
 func (a alwaysHealthy) Started(runner.ExecFunc) {
-	a.Agent.Started(func(context.Context, []string) error { return nil })
+	a.Agent.Started(func(context.Context, runner.Exec) error { return nil })
 }
 
 type noLog struct{ runner.Agent }
