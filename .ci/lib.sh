@@ -79,7 +79,10 @@ finish() {
 	local results
 	echo
 	results=$(find "$scratch/results" -type f)
-	[ -z "$results" ] || gate summary $results || echo skips >>"$scratch/failed"
+	if [ -n "$results" ] && ! gate summary $results; then
+		echo skips >>"$scratch/failed"
+		go clean -testcache # it would repeat the skip when the tool is there
+	fi
 	if has_failed; then
 		echo "$0 FAILED after ${SECONDS}s: $(xargs <"$scratch/failed")"
 		exit 1

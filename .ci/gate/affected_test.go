@@ -23,6 +23,7 @@ func TestAffected(t *testing.T) {
 		"tested/tested.go":      "",
 		"user/user.go":          "tested",
 		"alone/alone.go":        "",
+		"bench/bench.go":        "",
 		"examples/kv/main.go":   "",
 		"testdata/released/d18717c/programs/tools/main.go": "",
 	} {
@@ -37,7 +38,7 @@ func TestAffected(t *testing.T) {
 		t.Fatal(err)
 	}
 	const tools = "testdata/released/d18717c/programs/tools"
-	const all = ". alone examples/kv low mid " + tools + " tested top user"
+	const all = ". alone bench examples/kv low mid " + tools + " tested top user"
 	for changed, want := range map[string]string{
 		"":                                 "",
 		"alone/alone.go":                   "alone",
@@ -48,7 +49,9 @@ func TestAffected(t *testing.T) {
 		"mid/testdata/README.md":           "mid top",
 		"mid/testdata/faults/a.patch":      "",
 		"mid/go.mod":                       "mid top",
-		"mid/DESIGN.md README.md":          "",
+		"mid/DESIGN.md DESIGN.md":          "",
+		"README.md":                        "bench",
+		"docs/benchmarks/dns.md":           "bench",
 		"docs/parts.svg":                   "",
 		"top/top.go top/DESIGN.md":         "top",
 		"examples/kv/README.md":            "examples/kv " + tools,

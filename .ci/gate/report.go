@@ -22,8 +22,8 @@ var (
 	framing = regexp.MustCompile(`^(=== (RUN|PAUSE|CONT|NAME) |\s*--- (PASS|SKIP): |PASS\n)`)
 	// logPrefix begins each message of a test.
 	logPrefix = regexp.MustCompile(`(?m)^\s+[\w.-]+\.go:\d+: `)
-	// lacksTool matches exec.ErrNotFound, and the same in a test's own words.
-	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w`)
+	// lacksTool matches exec.ErrNotFound, the same in a test's own words, and a machine on which no kernel test can run.
+	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w|no network namespace can be made`)
 )
 
 // report prints each package's closing line and the output of the tests that failed or never ended.
@@ -108,7 +108,7 @@ func summarize(out io.Writer, resultsFiles []string, inCI bool) error {
 	for _, skip := range slices.Sorted(maps.Keys(skips)) {
 		fmt.Fprintln(out, "skipped", skip)
 		if skips[skip] && inCI {
-			errs = append(errs, errors.New("CI lacks a tool, which belongs in install_tools: "+skip))
+			errs = append(errs, errors.New("CI lacks a right, or a tool that belongs in install_tools: "+skip))
 		}
 	}
 	fmt.Fprintf(out, "%d passed, %d failed, %d skipped\n", counts["pass"], counts["fail"], counts["skip"])
