@@ -26,9 +26,12 @@ func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 }
 
 // Get returns a row.
-func (c *Cache[T]) Get(key string) (Row[T], bool) {
-	row, ok := c.core.get(key)
-	return typedRow[T](row), ok
+func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
+	e := c.core.get(key)
+	if e != nil { // not through typedRow, which would copy the value once more
+		row.Key, row.Value, row.Revision = e.Key, *e.Value.(*T), e.Revision
+	}
+	return row, e != nil
 }
 
 // Len returns the number of rows.

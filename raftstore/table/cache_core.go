@@ -177,13 +177,10 @@ func (c *cacheCore) stopFollowing(err error) {
 	c.reached.Close(err)
 }
 
-func (c *cacheCore) get(key string) (Row[any], bool) {
+func (c *cacheCore) get(key string) *entry {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
-	if e := c.rows[key]; e != nil {
-		return e.Row, true
-	}
-	return Row[any]{}, false
+	return c.rows[key]
 }
 
 func (c *cacheCore) len() int {

@@ -138,8 +138,7 @@ func (c *cacheCore) reconcile(ctx context.Context, f func(context.Context, strin
 					if err != nil && run.Err() == nil {
 						cfg.Logger.Warn("reconciling failed", "key", key, "error", err)
 					}
-					_, exists := c.get(key)
-					q.finishKey(key, after, err, exists, time.Now())
+					q.finishKey(key, after, err, c.get(key) != nil, time.Now())
 				case <-run.Done():
 					return
 				}
