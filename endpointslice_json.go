@@ -13,7 +13,7 @@ import (
 )
 
 // UnmarshalJSON strictly decodes and validates a discovery.k8s.io/v1 EndpointSlice. The error joins a [*FieldError] for each
-// fault. The addressType FQDN is rejected, because no data plane can use it.
+// invalid field. The addressType FQDN is rejected, because no data plane can use it.
 func (s *EndpointSlice) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeSlice{}, discoveryV1, "EndpointSlice", (*EndpointSlice).validateFields)
 	if err == nil {

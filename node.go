@@ -33,7 +33,7 @@ const (
 func (n Node) Zone() string { return n.Labels[LabelZone] }
 
 // UnmarshalJSON decodes a v1 Node. Unknown or invalid fields are left out and listed in Unread, because the machine exists
-// anyway. If the kind or name is wrong, or there is a namespace, the error joins a [*FieldError] for each fault.
+// anyway. If the kind or name is wrong, or there is a namespace, the error joins a [*FieldError] for each invalid field.
 func (n *Node) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeNode{}, "v1", "Node", (*Node).validateFields)
 	if v.Unread = listUnreadFields(err); v.Unread != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// UnmarshalJSON strictly decodes and validates a v1 Pod. The error joins a [*FieldError] for each fault. If two containers
+// UnmarshalJSON strictly decodes and validates a v1 Pod. The error joins a [*FieldError] for each invalid field. If two containers
 // use the same port name the first one wins, as in Kubernetes.
 //
 // A pod that has a node or an address runs whether or not its manifest is valid. It is rejected only if its kind, namespace

@@ -38,7 +38,7 @@ type Selector struct {
 }
 
 // NewSelector returns a selector that requires all labels in match and all expressions. The error joins a [*FieldError] for
-// each fault, with paths such as "matchExpressions[0].values".
+// each invalid field, with paths such as "matchExpressions[0].values".
 func NewSelector(match Labels, exprs ...Requirement) (*Selector, error) {
 	var f manifest.Faults
 	s := buildSelector(&f, match, exprs)
@@ -201,7 +201,7 @@ func (s *Selector) MarshalJSON() ([]byte, error) {
 	return json.Marshal(k)
 }
 
-// UnmarshalJSON strictly decodes and validates a Kubernetes LabelSelector. The error joins a [*FieldError] for each fault.
+// UnmarshalJSON strictly decodes and validates a Kubernetes LabelSelector. The error joins a [*FieldError] for each invalid field.
 func (s *Selector) UnmarshalJSON(data []byte) error {
 	var k labelSelector
 	f := manifest.Faults(manifest.Decode(data, &k))

@@ -15,7 +15,7 @@ import (
 const affinityDefault = 10800 * time.Second
 
 // UnmarshalJSON strictly decodes and validates a v1 Service, and applies the API server's defaults. The error joins a
-// [*FieldError] for each fault. Load-balancer addresses come from the status, except those with ipMode Proxy. The
+// [*FieldError] for each invalid field. Load-balancer addresses come from the status, except those with ipMode Proxy. The
 // trafficDistribution PreferClose is decoded as its newer name, PreferSameZone.
 func (s *Service) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeService{}, "v1", "Service", (*Service).validateFields)

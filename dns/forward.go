@@ -52,7 +52,7 @@ type ForwardConfig struct {
 	// Network is how upstreams are reached. Default the operating system's.
 	Network clusterparts.Network
 
-	// Logger gets a line for a forwarding loop, a failed TLS handshake, and changes and faults of ResolvConf. Default none.
+	// Logger gets a line for a forwarding loop, a failed TLS handshake, and changes and errors of ResolvConf. Default none.
 	Logger *slog.Logger
 }
 

@@ -51,7 +51,7 @@ func (a Attributes) Clone() Attributes {
 	return a
 }
 
-// Validate returns nil, or a *clusterparts.FieldError for each fault, joined. Other members' attributes are reported
+// Validate returns nil, or a *clusterparts.FieldError for each invalid field, joined. Other members' attributes are reported
 // as they publish them, valid or not.
 func (a Attributes) Validate() error {
 	errs := validation.FieldErrors{Object: "membership.Attributes"}

@@ -86,7 +86,7 @@ type Members struct {
 // Open starts a member. It returns as soon as its sockets are open. Joining continues in the background for as long as it
 // takes; WaitReady waits for it.
 //
-// An invalid Config is rejected with one *clusterparts.FieldError per fault, joined. Other errors are ErrAddrInUse,
+// An invalid Config is rejected with one *clusterparts.FieldError per invalid field, joined. Other errors are ErrAddrInUse,
 // ErrDirInUse, ErrDirVersion, and those of the operating system.
 func Open(c Config) (*Members, error) {
 	cfg, err := c.resolveSettings()

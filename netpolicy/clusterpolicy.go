@@ -74,7 +74,7 @@ type ClusterPeer struct {
 // Key returns the name.
 func (p ClusterPolicy) Key() string { return p.Name }
 
-// Validate returns all faults of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or nil. It
+// Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or nil. It
 // applies the rules of the API's experimental channel, and allows domain names only with Accept.
 func (p ClusterPolicy) Validate() error {
 	f := newValidator(kindClusterPolicy + " " + p.Name)

@@ -21,8 +21,8 @@ type Objects struct {
 // strict as kubectl: unknown, wrongly cased and duplicate fields are errors, and every object needs its apiVersion and kind,
 // except in a NetworkPolicyList. It fills in the API server's defaults for the namespace, policyTypes and protocols.
 //
-// The error joins a *clusterparts.FieldError, with Kubernetes' field path, for every fault of every object. An unreadable
-// field does not hide faults of other fields. The valid objects are returned even if there is an error.
+// The error joins a *clusterparts.FieldError, with Kubernetes' field path, for every invalid field of every object. An unreadable
+// field does not hide errors in other fields. The valid objects are returned even if there is an error.
 func Decode(r io.Reader) (Objects, error) { return decodeDocuments(r, false) }
 
 // DecodeOld is Decode for manifests that API servers accepted before Kubernetes 1.36, and that later ones may still store.

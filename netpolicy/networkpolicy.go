@@ -84,7 +84,7 @@ func (p *NetworkPolicy) rulesFor(d Direction) []Rule {
 	return p.Egress
 }
 
-// Validate returns all faults of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or nil. It
+// Validate returns all invalid fields of p as joined *clusterparts.FieldError values with Kubernetes' field paths, or nil. It
 // applies the rules of Kubernetes 1.37 with strict CIDRs: no host bits and no IPv4-mapped addresses.
 func (p NetworkPolicy) Validate() error {
 	f := newValidator(kindNetworkPolicy + " " + p.Key())

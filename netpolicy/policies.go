@@ -29,7 +29,7 @@ type Policies struct {
 }
 
 // New compiles policies for a fixed world; use a Tracker for one that changes. If any object is invalid, New fails with a
-// joined *clusterparts.FieldError for every fault of every object.
+// joined *clusterparts.FieldError for every invalid field of every object.
 func New(w World, o Objects) (*Policies, error) {
 	b := newSnapshotBuilder(snapshot{})
 	var errs []error

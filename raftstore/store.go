@@ -152,7 +152,7 @@ func (s *Store) Shutdown(ctx context.Context) error {
 	return s.Close()
 }
 
-// Done is closed when the node has stopped, after Close or because of a fault.
+// Done is closed when the node has stopped, after Close or because of a failure.
 func (s *Store) Done() <-chan struct{} { return s.done }
 
 // Err is nil until Done is closed. Then it returns why the node stopped: an error that matches clusterparts.ErrClosed,

@@ -70,7 +70,7 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 	// A node stops when its disk fails. Reopen it until the disk recovers, unless it never opened at all.
 	for ran := false; ; {
 		opened, err := serveStore(ctx, cfg, *address, out, stdout)
-		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not mend that
+		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not fix that
 			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
 		}
 		if ran = ran || opened; !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {

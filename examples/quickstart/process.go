@@ -16,7 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
-// process is a pod's function that, like the processes of cluster.Processes, runs on while its node's program is restarted.
+// process is a pod's function that, like the processes of cluster.Processes, runs on while its node process is restarted.
 type process struct {
 	key    string
 	addr   netip.Addr

@@ -31,7 +31,7 @@ type pairClass struct {
 }
 
 // New returns a firewall. Rules are evaluated in order; the order of zones matters only for Zone.Pods. The error joins a
-// *clusterparts.FieldError for each fault. If two zones claim the same member, the fault names both.
+// *clusterparts.FieldError for each invalid field. If two zones claim the same member, the error names both.
 func New(zones []Zone, rules []Rule) (*Firewall, error) {
 	m := definition{zones, rules}
 	if err := m.validate().Err(); err != nil {
@@ -78,7 +78,7 @@ func (fw *Firewall) Rules() []Rule { return fw.def.canonicalCopy().Rules }
 func (fw *Firewall) MarshalJSON() ([]byte, error) { return json.Marshal(fw.def) }
 
 // UnmarshalJSON reads what MarshalJSON writes. It is strict: unknown, misspelt and duplicate fields are errors. Like New, it
-// reports all faults at once.
+// reports all errors at once.
 func (fw *Firewall) UnmarshalJSON(data []byte) error {
 	var m definition
 	f := &validation.FieldErrors{Object: firewallObject, Faults: manifest.Decode(data, &m)}

@@ -101,7 +101,7 @@ func (r *Rule) tableColumns() []string {
 //	external   perimeter  forward     tcp/9000-9099 to:10.2.0.5:9000
 //
 // Columns are separated by white space, and '#' starts a comment. pods: must be the last member of a zone, because its
-// selector may contain spaces. The error joins a *clusterparts.FieldError for each fault, with the line as its Object.
+// selector may contain spaces. The error joins a *clusterparts.FieldError for each invalid field, with the line as its Object.
 func Parse(text string) (*Firewall, error) {
 	p := parser{lineOf: map[string]int{}, malformed: map[int]bool{}}
 	n := 0

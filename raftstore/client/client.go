@@ -35,7 +35,7 @@ type Config struct {
 	// limits a dial. Keep it below half of the shortest TTL of a lease or lock. 50 ms to 1 min, default 2 s.
 	Timeout time.Duration
 
-	// Logger is told when the client loses its server or changes it. Default: no logging.
+	// Logger gets a line when the client loses its server or changes it. Default: no logging.
 	Logger *slog.Logger
 }
 

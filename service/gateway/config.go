@@ -29,7 +29,7 @@ type Config struct {
 	Counter Counter
 
 	// CookieKey is the secret for each [StickyCookie], at least 16 bytes. Gateways that serve the same clients need the same one.
-	// Default: random, so that sessions start anew when the program does.
+	// Default: random, so that sessions start over when the program does.
 	CookieKey []byte
 
 	Limits Limits
@@ -38,7 +38,7 @@ type Config struct {
 	// called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap. Default: none.
 	AccessLog *slog.Logger
 
-	// Logger is told of listeners, endpoints that fail or recover, refused services, and a sample of the requests that match no
+	// Logger gets lines on listeners, endpoints that fail or recover, refused services, and a sample of the requests that match no
 	// route. Default: none.
 	Logger *slog.Logger
 

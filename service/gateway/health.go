@@ -33,7 +33,7 @@ type Ejection struct {
 	Failures int           // in a row; default 5; -1: never eject
 	Duration time.Duration // the first time, and once more for each ejection without a success in between, up to ten times; default 10 s
 
-	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a fault of the
+	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a failure of the
 	// requests, or of something that all endpoints need, from putting all load on a few. Default 0.5.
 	MaxShare float64
 }

@@ -62,7 +62,7 @@ type policy struct {
 	proxyProtocol                   int
 }
 
-// NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each fault. Afterwards spec
+// NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each invalid field. Afterwards spec
 // may be changed, except for the keys and chains inside certificates.
 func NewRoutes(spec Spec) (*Routes, error) {
 	count := len(spec.Routes) + len(spec.Streams)

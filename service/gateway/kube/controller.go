@@ -26,7 +26,7 @@ type Config struct {
 
 	Options Options
 
-	// Logger is told once of each refused object and each warning. Default: none.
+	// Logger gets one line for each refused object and each warning. Default: none.
 	Logger *slog.Logger
 }
 
@@ -58,7 +58,7 @@ type Controller struct {
 var errClosed = fmt.Errorf("kube: %w", clusterparts.ErrClosed)
 
 // NewController returns a Controller without objects. It leaves the gateway's routes alone until the first Sync. The error joins a
-// [*clusterparts.FieldError] for each fault in cfg.
+// [*clusterparts.FieldError] for each invalid field in cfg.
 func NewController(cfg Config) (*Controller, error) {
 	options, err := checkOptions(cfg.Options)
 	if cfg.Gateway == nil {

@@ -171,8 +171,8 @@ func Kinds() []string { return slices.Sorted(maps.Keys(schemas)) }
 // Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. It reads every API
 // version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's status is not read.
 //
-// The error joins a [*clusterparts.FieldError] for each fault. If the kind is known, Decode returns an Object even then. Pass it to
-// [Controller.SetObject] like any other, so that the fault shows in the status while the last valid value is served.
+// The error joins a [*clusterparts.FieldError] for each invalid field. If the kind is known, Decode still returns an Object. Pass it to
+// [Controller.SetObject] like any other, so that the error shows in the status while the last valid value is served.
 func Decode(data []byte) (Object, error) { return DecodeAs("", "", data) }
 
 // DecodeAs is [Decode] for an item of a typed list, such as a SecretList. It assumes apiVersion and kind if the item has neither.

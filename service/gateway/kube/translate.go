@@ -39,7 +39,7 @@ type Translation struct {
 	// Ingresses of this controller.
 	Statuses map[string]Status
 
-	// Warnings name the faults of invalid objects, the fields that are not honoured, and problems for which no status has room.
+	// Warnings name the errors of invalid objects, the fields that are not honoured, and problems for which no status has room.
 	Warnings []clusterparts.FieldError
 }
 
