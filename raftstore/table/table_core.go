@@ -55,12 +55,6 @@ func (t *tableCore) stats() Stats {
 	return Stats{Undecodable: len(t.undecodable), Refused: t.refused}
 }
 
-func (t *tableCore) warn(msg string, args ...any) {
-	if log := t.values.settings().logger; log != nil {
-		log.Warn(msg, args...)
-	}
-}
-
 func (t *tableCore) checkRowKey(key string) error {
 	if t.err == nil && key == "" {
 		return &clusterparts.FieldError{Object: "table " + t.prefix, Path: "key", Reason: "is empty"}
@@ -104,8 +98,8 @@ func (t *tableCore) decodeRow(kv raftstore.KV) (Row[any], error) {
 // indexValuesOf returns the strings under which ix indexes a row.
 func (t *tableCore) indexValuesOf(ix index, row Row[any]) (keys []string) {
 	err := retry.CatchPanic(func() error { keys = slices.Clone(ix.keys.of(row.Value)); return nil })
-	if err != nil {
-		t.warn("index function panicked; the row is not indexed", "index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
+	if log := t.values.settings().logger; err != nil && log != nil {
+		log.Warn("index function panicked; the row is not indexed", "index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
 	}
 	return keys
 }
@@ -123,8 +117,8 @@ func (t *tableCore) recordDecodeResult(key string, rev raftstore.Revision, err e
 		delete(t.undecodable, key)
 	}
 	t.mu.Unlock()
-	if fresh {
-		t.warn("value does not decode and was left out", "key", key, "revision", rev, "error", err)
+	if log := t.values.settings().logger; fresh && log != nil {
+		log.Warn("value does not decode and was left out", "key", key, "revision", rev, "error", err)
 	}
 }
 
