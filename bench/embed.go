@@ -7,13 +7,13 @@ var embedRows = []row{
 	{area: "embed", work: "lines to a 3-node store", unit: "lines", peer: "etcd embed 3.7.3", target: figureAtMost(12),
 		ours: measureSetupLines("embedded/store/main.go"), theirs: measureSetupLines("peers/etcd/main.go")},
 	{area: "embed", work: "goroutines left as Close returns", unit: "goroutines", peer: "etcd embed 3.7.3", target: figureAtMost(0),
-		ours: measureOurEmbedding(leakedGoroutines), theirs: measurePeerEmbedding("etcd", leakedGoroutines)},
+		ours: measureOurEmbedding(leakedGoroutines), theirs: measureEtcdEmbedding(leakedGoroutines)},
 	{area: "embed", work: "bytes logged, default config", unit: "B", peer: "etcd embed 3.7.3", target: figureAtMost(0),
-		ours: measureOurEmbedding(loggedBytes), theirs: measurePeerEmbedding("etcd", loggedBytes)},
+		ours: measureOurEmbedding(loggedBytes), theirs: measureEtcdEmbedding(loggedBytes)},
 	{area: "embed", work: "Close of all", unit: "ms", peer: "etcd embed 3.7.3", target: ratioAtMost(0.03),
-		ours: measureOurEmbedding(closeMillis), theirs: measurePeerEmbedding("etcd", closeMillis)},
+		ours: measureOurEmbedding(closeMillis), theirs: measureEtcdEmbedding(closeMillis)},
 	{area: "embed", work: "ready: from the first Open until a write is done", unit: "ms", peer: "etcd embed 3.7.3", target: ratioAtMost(1),
-		ours: measureOurEmbedding(readyMillis), theirs: measurePeerEmbedding("etcd", readyMillis)},
+		ours: measureOurEmbedding(readyMillis), theirs: measureEtcdEmbedding(readyMillis)},
 	{area: "embed", work: "stripped binary of the README's program", unit: "MB", peer: "etcd embed 3.7.3 (store only)", target: figureAtMost(19),
 		ours: measureReadmeSize, theirs: peerSize("etcd")},
 	{area: "embed", work: "CPU of go build after an edit, one call of cluster.Open", unit: "s", peer: "ours, one call of scheduler/loop.Run", target: ratioAtMost(5),
@@ -40,9 +40,9 @@ func measureOurEmbedding(figure func(embedResult) float64) measureFunc {
 	}
 }
 
-func measurePeerEmbedding(name string, figure func(embedResult) float64) measureFunc {
+func measureEtcdEmbedding(figure func(embedResult) float64) measureFunc {
 	return func(ctx context.Context) (float64, error) {
-		o, err := runEmbed(ctx, peerPath(name))
+		o, err := runEmbed(ctx, peerPath("etcd"))
 		return figure(o), err
 	}
 }

@@ -258,9 +258,13 @@ func (p *pod) awaitGone(rule string) {
 
 // expectGone asks twice, since the last rm of a killed script may still be on its way.
 func (p *pod) expectGone(after string) {
-	if p.Helper(); !p.isQuiet() && !p.isQuiet() {
-		p.Errorf("%s, and the pod runs", after)
+	p.Helper()
+	for range 2 {
+		if p.isQuiet() {
+			return
+		}
 	}
+	p.Errorf("%s, and the pod runs", after)
 }
 
 func (p *pod) expectStarts(want int) {
