@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -186,6 +187,9 @@ func (c *healthCheck) serveConn(conn net.Conn) {
 		request, err := http.ReadRequest(in)
 		if err == nil {
 			_, err = io.Copy(io.Discard, request.Body)
+		}
+		if errors.Is(err, os.ErrDeadlineExceeded) { // the time for an answer is over too
+			return
 		}
 		response := &http.Response{StatusCode: http.StatusBadRequest, ProtoMajor: 1, ProtoMinor: 1, Close: true}
 		if err == nil {
