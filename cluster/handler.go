@@ -45,7 +45,8 @@ func (w *wiring) newPage() http.Handler {
 		Cluster: w.cfg.Cluster, Node: w.name, Addr: w.addr, Network: w.cfg.PodNetwork,
 		Store: w.Store, Members: w.Members, Endpoints: w.Endpoints, Policy: w.Policy, Enforcer: w.Enforcer,
 		DryRun: p.Enforcer != nil && p.Enforcer.DryRun, ProxyChecks: p.Proxy != nil && p.Proxy.Admit == nil && p.Proxy.Mode == proxy.Userspace,
-		View: w.caches.Load, Loaded: w.planes.Loaded, Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics,
+		View: w.caches.Load, Loaded: w.planes.Loaded, WaitEndpoints: w.planes.WaitEndpoints,
+		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics,
 	})
 }
 

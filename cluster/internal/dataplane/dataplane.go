@@ -99,6 +99,11 @@ func (p *Planes) WaitRevision(ctx context.Context, rev uint64) error {
 	return err
 }
 
+// WaitEndpoints waits until the tracker of endpoints has reached a revision that the watches report.
+func (p *Planes) WaitEndpoints(ctx context.Context, rev uint64) error {
+	return p.tablesFed.Wait(ctx, rev)
+}
+
 // Loaded reports whether the trackers of endpoints and of policies have had their first snapshot.
 func (p *Planes) Loaded() (endpoints, policies bool) {
 	_, endpoints = p.tablesFed.Get()

@@ -44,8 +44,11 @@ type Sources struct {
 	// DryRun is that of the Enforcer. ProxyChecks means that a proxy in user space asks Policy about each connection.
 	DryRun, ProxyChecks bool
 
-	View    func() *view.View // nil until it is loaded
-	Loaded  func() (endpoints, policies bool)
+	View   func() *view.View // nil until it is loaded
+	Loaded func() (endpoints, policies bool)
+	// WaitEndpoints waits until Endpoints has reached a revision of the View.
+	WaitEndpoints func(ctx context.Context, rev uint64) error
+
 	Leader  func() string
 	Health  func() Health
 	Events  func() []state.Event

@@ -34,6 +34,7 @@ const (
 	maxFilterWords  = 8
 	maxFilters      = 32 // per state
 	minStateRefresh = 500 * time.Millisecond
+	maxCatchUp      = 2 * time.Second
 	pausePerWork    = 9 // so that computing takes a tenth of the time at most
 )
 
@@ -116,6 +117,7 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string)
 	}
 	if !time.Now().Before(c.expires) {
 		v := n.View()
+		n.catchUp(v)
 		reach := c.reach.describeReach(n, v) // it has a pace of its own
 		began := time.Now()
 		c.collectState(n, v)
@@ -140,6 +142,19 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string)
 	}
 	c.encoded[filter] = append(body, '\n')
 	return c.encoded[filter], nil
+}
+
+// catchUp keeps a set from being shown as complete beside a service without endpoints: sets are read from the store, which the rest
+// follows. A node that is too slow for that shows what it has.
+func (n *sources) catchUp(v *view.View) {
+	if v == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(n.ctx, maxCatchUp)
+	defer cancel()
+	if rev := n.Store.Revision(); v.WaitRevision(ctx, rev) == nil {
+		_ = n.WaitEndpoints(ctx, rev)
+	}
 }
 
 // collectState leaves out the filter and who may reach whom. v may be nil.

@@ -1,0 +1,42 @@
+package page
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+)
+
+func TestStateWaitsForTheEndpointsButNotForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := raftstoretest.New(t, 1).Leader()
+		tables := state.NewTables(state.Config{Store: store})
+		v, err := view.Open(t.Context(), &tables)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer v.Close()
+		for lag, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: maxCatchUp} {
+			written, _ := store.Put(t.Context(), "/key", nil)
+			n := &sources{ctx: t.Context(), Sources: Sources{
+				Store: store, View: func() *view.View { return v }, Loaded: func() (bool, bool) { return true, true },
+				Leader: func() string { return "" }, Health: func() Health { return Health{} }, Events: func() []state.Event { return nil },
+				WaitEndpoints: func(ctx context.Context, rev uint64) error {
+					if rev >= written {
+						retry.Sleep(ctx, lag)
+					}
+					return ctx.Err()
+				},
+			}}
+			began, states := time.Now(), stateCache{turn: make(chan struct{}, 1)}
+			if _, err := states.encodeState(t.Context(), n, ""); err != nil || time.Since(began).Round(100*time.Millisecond) != want {
+				t.Errorf("endpoints that lag by %v: %v after %v", lag, err, time.Since(began))
+			}
+		}
+	})
+}
