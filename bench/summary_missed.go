@@ -7,6 +7,7 @@ var knownLimits = []struct {
 	selector
 	reason string
 }{
+	{selector{"embed", "stripped binary", ""}, "The rest is spread evenly. About 0.3 MB each are runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder."},
 	{selector{"embed", "CPU of go build", ""}, "Two thirds of it is the linker."},
 	{selector{"service-tracker", "one pod of 5,000 changes, p50", ""}, "Both copy one slice; the larger service also copies its list of 50."},
 	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
