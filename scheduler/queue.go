@@ -12,8 +12,8 @@ import (
 
 // QueueConfig configures the backoff after failed scheduling attempts.
 type QueueConfig struct {
-	// Backoff is the minimum wait after a pod's first failed attempt, even if a change could help it. It doubles with each
-	// failure. Default 100 ms; 1 ms to 1 h.
+	// Backoff is the wait after a pod's first failed attempt, even if a change could help it. It doubles with each failure,
+	// and ends early only so that no pod of lower priority takes the room that a change has made. Default 100 ms; 1 ms to 1 h.
 	Backoff time.Duration
 
 	// MaxBackoff is the upper limit of the backoff. Default 10 s; Backoff to 24 h.
@@ -23,7 +23,7 @@ type QueueConfig struct {
 // Queue orders pending pods by priority, then by arrival. It has no clock: the caller passes the time. It is not safe for
 // concurrent use.
 //
-// An unschedulable pod waits for a [Change] that can help it, and at least for its backoff; there is no periodic retry.
+// An unschedulable pod waits for a [Change] that can help it, and for its backoff; there is no periodic retry.
 // Among equivalent pods, a change wakes only as many as fit on the changed nodes, in queue order. If a woken pod is deleted
 // before its attempt, the next waiting pod is woken instead.
 type Queue struct {
@@ -40,6 +40,7 @@ type Queue struct {
 	woken          uint64
 	wakeups        map[groupKey]int     // pods with hasWakeup, by group
 	timeouts       []*nominationTimeout // of pods that wait for victims, earliest first
+	wokenPriority  int32                // no pod that is woken and in its backoff has a higher one
 	epoch          uint64               // the anti-affinity epoch at which the groups were formed
 }
 
@@ -82,6 +83,7 @@ type queuedPod struct {
 	backoffExpiry   time.Time
 	diagnosis       Diagnosis // of the last failed attempt
 	hasWakeup       bool      // a change woke it, and it has not been tried since
+	woken           bool      // in its backoff: it came there by a change, and not by a failed attempt
 	poppedAtEvent   uint64    // in flight: eventSeq when Next returned it
 	updatedInFlight bool      // in flight: it was updated, or its nominated node became free
 }
@@ -208,10 +210,24 @@ func (q *Queue) Next(now time.Time) (ref PodRef, ok bool) {
 	if len(q.active.items) == 0 {
 		return PodRef{}, false
 	}
+	q.activateWokenAbove(q.active.items[0].priority)
 	e := q.active.items[0]
 	q.moveToSubQueue(e, inFlight)
 	e.poppedAtEvent, e.updatedInFlight = q.eventSeq, false
 	return e.ref, true
+}
+
+// activateWokenAbove ends the backoff of the woken pods that a pod with this priority must not pass.
+func (q *Queue) activateWokenAbove(priority int32) {
+	if q.wokenPriority <= priority {
+		return
+	}
+	q.wokenPriority = priority
+	for _, e := range slices.Clone(q.backoff.items) {
+		if e.woken && e.priority > priority {
+			q.moveToSubQueue(e, inActive)
+		}
+	}
 }
 
 // Failed reports that a pod returned by Next is unschedulable. Changes that arrived during the attempt are taken into
@@ -279,9 +295,7 @@ func (q *Queue) Event(c Change) {
 	}
 	for _, ref := range c.readyNominated {
 		if e := q.pods[ref]; e != nil && e.subQueue == inUnschedulable {
-			q.woken++
-			q.setWakeup(e, true)
-			q.moveToSubQueue(e, inBackoff)
+			q.wakePod(e)
 		} else if e != nil && e.subQueue == inFlight {
 			e.updatedInFlight = true
 		}
@@ -343,11 +357,15 @@ func (q *Queue) recordInFlightEvents(c Change) {
 
 func (q *Queue) wakeGroup(g *unschedulableGroup, n int) {
 	for range min(n, len(g.pods.items)) {
-		e := g.pods.items[0]
-		q.woken++
-		q.setWakeup(e, true)
-		q.moveToSubQueue(e, inBackoff)
+		q.wakePod(g.pods.items[0])
 	}
+}
+
+func (q *Queue) wakePod(e *queuedPod) {
+	q.woken++
+	q.setWakeup(e, true)
+	q.moveToSubQueue(e, inBackoff)
+	e.woken, q.wokenPriority = true, max(q.wokenPriority, e.priority)
 }
 
 // NextWake returns when to call Next again if nothing else happens; ok is false if only a change can make a pod ready. A pod
@@ -417,5 +435,5 @@ func (q *Queue) leaveSubQueue(e *queuedPod) {
 			delete(q.unschedulable, e.diagnosis.groupKey())
 		}
 	}
-	e.subQueue = notQueued
+	e.subQueue, e.woken = notQueued, false
 }

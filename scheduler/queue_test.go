@@ -337,3 +337,28 @@ func TestQueueConfig(t *testing.T) {
 		t.Error("taken")
 	}
 }
+
+func TestFreedRoomGoesToTheUrgentPodInItsBackoff(t *testing.T) {
+	s, q := newTestState(t), newTestQueue(t)
+	slot := Resources{"cpu": 1}
+	must(t, s.SetNode(Node{Name: "n", Allocatable: slot}))
+	must(t, s.SetPod(Pod{Namespace: "d", Name: "first", Node: "n", Requests: slot}))
+	now := start
+	must(t, s.SetPod(Pod{Namespace: "d", Name: "urgent", Priority: 10, NoPreemption: true, Requests: slot}))
+	s.Changed()
+	q.Add(PodRef{Namespace: "d", Name: "urgent"}, 10, false)
+	urgent, _ := q.Next(now)
+	q.Failed(urgent, s.Plan([]PodRef{urgent}, PlanOptions{}).Unplaced[urgent], now)
+	must(t, s.DeletePod("d/first"))
+	q.Event(s.Changed())
+	if ref, ok := q.Next(now); ok {
+		t.Fatalf("%v is tried in its backoff, though nobody competes", ref)
+	}
+	low := PodRef{Namespace: "d", Name: "low"}
+	q.Add(low, 0, false)
+	for _, want := range []PodRef{urgent, low} {
+		if ref, _ := q.Next(now); ref != want {
+			t.Fatalf("next is %q, want %s", ref, want)
+		}
+	}
+}
