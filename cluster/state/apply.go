@@ -12,9 +12,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/manifest/yamljson"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"sigs.k8s.io/yaml"
 )
 
 // Applied says what became of one object in the manifests given to [Tables.Apply] or [Tables.Delete].
@@ -115,7 +115,7 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err err
 		return ""
 	}
 	var errs []error
-	for found, err := range manifest.Parse("manifests", text, yaml.YAMLToJSONStrict, checkKind) {
+	for found, err := range manifest.Parse("manifests", text, yamljson.NewConverter(), checkKind) {
 		if fault, ok := errors.AsType[*manifest.SourceError](err); ok {
 			errs = append(errs, &clusterparts.FieldError{Object: fault.Source, Path: fault.Path, Reason: fault.Reason})
 			continue

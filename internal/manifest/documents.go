@@ -7,10 +7,11 @@ import (
 	"fmt"
 	"io"
 	"iter"
+	"strconv"
 	"strings"
 )
 
-// YAMLConverter is YAMLToJSONStrict of sigs.k8s.io/yaml. Callers pass it in, so that those who read only JSON do not link it.
+// YAMLConverter is a result of yamljson.NewConverter. Callers pass it in, so that those who read only JSON do not link it.
 type YAMLConverter func(yaml []byte) (json []byte, err error)
 
 // Located is an object of a file.
@@ -129,7 +130,7 @@ func (d document) jsonValues(toJSON YAMLConverter) iter.Seq2[document, error] {
 // yieldJSON yields the values of a document that is entirely JSON. Otherwise it yields nothing and returns false.
 func (d document) yieldJSON(yield func(document, error) bool) bool {
 	if json.Valid(d.text) { // a Decoder would buffer the whole value
-		yield(splitJSONList(document{text: bytes.TrimSpace(d.text), line: d.firstContentLine()}), nil)
+		yield(splitJSONList(document{text: shortenWholeNumbers(bytes.TrimSpace(d.text)), line: d.firstContentLine()}), nil)
 		return true
 	}
 	var all []document
@@ -146,7 +147,7 @@ func (d document) yieldJSON(yield func(document, error) bool) bool {
 		}
 		start := int(dec.InputOffset()) - len(v)
 		line, counted = line+bytes.Count(d.text[counted:start], []byte("\n")), start
-		all = append(all, document{text: d.text[start:dec.InputOffset()], line: line})
+		all = append(all, document{text: shortenWholeNumbers(d.text[start:dec.InputOffset()]), line: line})
 	}
 	for _, v := range all {
 		if !yield(splitJSONList(v), nil) {
@@ -167,15 +168,15 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 		yield(document{envelope, first, items}, nil)
 		return
 	}
-	b, err := toJSON(d.text)
+	text, before := d.text, 0
+	if d.line > 1 { // the parser gives no number to its first line
+		text, before = append([]byte("\n"), text...), d.line-2
+	}
+	b, err := toJSON(text)
 	if err != nil {
-		// Parse again with leading blank lines, so that the error has the file's line numbers.
-		if _, e := toJSON(append(bytes.Repeat([]byte("\n"), d.line-1), d.text...)); e != nil {
-			err = e
-		}
 		// Multiple errors come as indented lines below a heading.
 		for _, fault := range strings.Split(strings.TrimPrefix(err.Error(), "yaml: unmarshal errors:\n  "), "\n  ") {
-			if !yield(document{line: first}, errors.New("yaml: "+strings.TrimPrefix(fault, "yaml: "))) {
+			if !yield(document{line: first}, errors.New("yaml: "+shiftLine(strings.TrimPrefix(fault, "yaml: "), before))) {
 				return
 			}
 		}
@@ -184,4 +185,14 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 	if string(b) != "null" {
 		yield(document{text: b, line: first}, nil)
 	}
+}
+
+// shiftLine adds to the number of a fault that begins with "line 3: ".
+func shiftLine(fault string, by int) string {
+	place, reason, _ := strings.Cut(fault, ": ")
+	line, err := strconv.Atoi(strings.TrimPrefix(place, "line "))
+	if err != nil {
+		return fault
+	}
+	return fmt.Sprintf("line %d: %s", line+by, reason)
 }

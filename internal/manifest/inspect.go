@@ -124,7 +124,7 @@ func describeJSONValue(v any) string {
 	case int64:
 		return "the number " + strconv.FormatInt(v, 10)
 	case float64:
-		return "the number " + strconv.FormatFloat(v, 'g', -1, 64)
+		return "the number " + FormatFloat(v)
 	case []any:
 		return "a list"
 	default:

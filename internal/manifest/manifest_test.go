@@ -58,7 +58,7 @@ spec.ports[0].port: is the string "80", must be a whole number
 spec.ports[1].port: is the number 80.5, must be a whole number
 spec.ports[1].targetPort: is the number 1.5: must be a whole number of 32 bits or a string
 spec.ports[2].port: 3000000000 is out of range: must fit 32 bits
-spec.ports[3].port: is the number 80, must be a whole number
+spec.ports[3].port: is the number 80.0, must be a whole number
 spec.ratio: is the string "x", must be a number
 spec.selector: is a list, must be an object
 spec.weight: -1 is out of range: must be from 0 and fit 8 bits`},

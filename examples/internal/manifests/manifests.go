@@ -16,7 +16,7 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
-	"sigs.k8s.io/yaml"
+	"github.com/clusterparts/clusterparts/internal/manifest/yamljson"
 )
 
 // Object is one object, as JSON.
@@ -149,7 +149,7 @@ func listManifestFiles(p string) ([]string, error) {
 // Parse yields the objects in text. name is used in Source and in errors.
 func Parse(name string, text []byte) iter.Seq2[Object, error] {
 	return func(yield func(Object, error) bool) {
-		for o, err := range manifest.Parse(name, text, yaml.YAMLToJSONStrict, checkKind) {
+		for o, err := range manifest.Parse(name, text, yamljson.NewConverter(), checkKind) {
 			if !yield(Object{Kind: o.Kind, APIVersion: o.APIVersion, Source: o.Source, Data: o.Data}, err) {
 				return
 			}
