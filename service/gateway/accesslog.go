@@ -55,12 +55,12 @@ func (x *exchange) logRequest(o outcome) {
 	if query != "" {
 		target += "?" + query
 	}
-	var room [20]slog.Attr
+	var room [21]slog.Attr
 	attrs := logAttrs(room[:0]).addText("client", x.client.String()).addText("method", r.Method).addText("host", r.Host).
 		addText("target", target).addText("protocol", r.Proto)
 	attrs = append(attrs, slog.Int("status", o.status)).addText("grpc_status", x.response.grpcStatus).
 		addOutcome(o, x.state, x.backend, x.endpoint, x.tries, x.reason).addText("consumer", x.consumerName()).
-		addText("trace_id", traceID(firstValue(r.Header, "Traceparent"))).
+		addText("trace_id", traceID(firstValue(r.Header, "Traceparent"))).addText("request_id", firstValue(r.Header, "X-Request-Id")).
 		addText("referer", firstValue(r.Header, "Referer")).addText("user_agent", firstValue(r.Header, "User-Agent"))
 	x.gateway.writeAccessLog(x.start, "request", attrs)
 }
@@ -91,7 +91,8 @@ func (g *Gateway) recordUnmatched(target string, client netip.Addr, reason strin
 //
 // Any other handler gets the messages "request" and "stream", with the time of their start and these attributes, unless they are
 // empty: client, method, host, target, protocol, listener, status, grpc_status, bytes_in, bytes_out, duration, route, backend, tries,
-// endpoint, error, consumer, trace_id, referer and user_agent. Status 499 means that the client left before the answer.
+// endpoint, error, consumer, trace_id, request_id, referer and user_agent. Status 499 means that the client left before the
+// answer.
 func NewCombinedHandler(w io.Writer) slog.Handler { return &combinedHandler{w: w} }
 
 type combinedHandler struct {

@@ -28,14 +28,14 @@ func TestAccessLogTellsWhoAskedWhatAndWhoAnswered(t *testing.T) {
 			{Name: "broken", Matches: under("/broken"), Backends: []gateway.Backend{{Invalid: "no grant"}}},
 		}})
 		start := time.Now()
-		l.send("POST", "/api/%7e?q", "order", "Key: ann", someTraceparent, "Referer: r", "User-Agent: u")
+		l.send("POST", "/api/%7e?q", "order", "Key: ann", someTraceparent, "Referer: r", "User-Agent: u", "X-Request-Id: 7")
 		expect(l, "text for the client", l.get("/broken").text, "Internal Server Error\n")
 		l.get("/api")
 		l.get("/other")
 		records := log.recordsOf("request")
 		expect(l, "record", fmt.Sprint(records[0]), fmt.Sprint(map[string]any{
 			"time": start.Format(time.RFC3339), "level": "INFO", "msg": "request", "client": l.net.Host("client").Addr(), "method": "POST",
-			"host": "shop.test", "target": "/api/%7e?q", "protocol": "HTTP/1.1", "status": 201, "bytes_in": 5, "bytes_out": 4, "duration": 1e9,
+			"host": "shop.test", "target": "/api/%7e?q", "protocol": "HTTP/1.1", "status": 201, "bytes_in": 5, "bytes_out": 4, "duration": 1e9, "request_id": "7",
 			"route": "api", "backend": addr, "endpoint": addr, "consumer": "ann", "trace_id": "0af7651916cd43dd8448eb211c80319c",
 			"referer": "r", "user_agent": "u",
 		}))

@@ -54,6 +54,9 @@ type Decision struct {
 	// without values: one that is not named stays as the client has sent it.
 	Header http.Header
 
+	// ResponseHeader is added to the response, whether the request is allowed or not: Set-Cookie, for one, to renew a session.
+	ResponseHeader http.Header
+
 	Consumer string // whom an allowed request is limited and metered as; default: Identity.Consumer
 }
 
@@ -132,7 +135,7 @@ func (a *auth) checkAccess(x *exchange) ([]limit, *refusal) {
 		}
 	}
 	x.identity = who
-	if refused := a.checkRequirements(who); refused != nil {
+	if refused := a.checkRequirements(x, who); refused != nil {
 		return nil, refused
 	}
 	if a.jwt != nil {
@@ -237,12 +240,15 @@ func (a *auth) removesHeader(name string) bool {
 	return a != nil && name != "" && (name == a.APIKeyHeader || a.Basic && name == "Authorization")
 }
 
-func (a *auth) checkRequirements(who *Identity) *refusal {
+func (a *auth) checkRequirements(x *exchange, who *Identity) *refusal {
 	if len(a.Consumers) > 0 && !slices.Contains(a.Consumers, who.Consumer) {
 		return &refusal{http.StatusForbidden, "the consumer is not among those of the route"}
 	}
 	for _, scope := range a.Scopes {
 		if !slices.Contains(who.Scopes, scope) {
+			if who.Claims != nil { // RFC 6750 section 3.1; with JWT, the first challenge is that for a token
+				x.response.addHeader("Www-Authenticate", a.challenges[0]+`, error="insufficient_scope", scope=`+strconv.Quote(strings.Join(a.Scopes, " ")))
+			}
 			return &refusal{http.StatusForbidden, "the scope " + scope + " is missing"}
 		}
 	}
@@ -264,26 +270,34 @@ func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
 		return errAuthorizer.withCause(err)
 	}
 	a.removeCredentials(x.request) // before the decision's headers, which may be the backend's credentials
-	for name, values := range decision.Header {
-		name = http.CanonicalHeaderKey(name)
-		if !isToken(name) || isFramingHeader(name) || name == "Host" {
-			continue
-		}
-		if decision.Allow {
-			dropHeaders(r.Header, func(other string) bool { return isDisguised(other, func(s string) bool { return s == name }) })
-			r.Header[name] = slices.Clone(values)
-			continue
-		}
-		for _, value := range values {
-			x.response.addHeader(name, value)
-		}
-	}
+	x.addDecidedHeaders(decision.ResponseHeader)
 	if decision.Allow {
+		for name, values := range decision.Header {
+			if name = http.CanonicalHeaderKey(name); isDecidableHeader(name) {
+				dropHeaders(r.Header, func(other string) bool { return isDisguised(other, func(s string) bool { return s == name }) })
+				r.Header[name] = slices.Clone(values)
+			}
+		}
 		who.Consumer = cmp.Or(decision.Consumer, who.Consumer)
 		return nil
 	}
+	x.addDecidedHeaders(decision.Header)
 	if decision.Status < 300 || decision.Status > 599 {
 		decision.Status = http.StatusForbidden
 	}
 	return &refusal{decision.Status, "denied by Authorize"}
+}
+
+func isDecidableHeader(name string) bool {
+	return isToken(name) && !isFramingHeader(name) && name != "Host"
+}
+
+func (x *exchange) addDecidedHeaders(h http.Header) {
+	for name, values := range h {
+		if name = http.CanonicalHeaderKey(name); isDecidableHeader(name) {
+			for _, value := range values {
+				x.response.addHeader(name, value)
+			}
+		}
+	}
 }

@@ -177,3 +177,16 @@ func TestAuthorizeHasTheLastWord(t *testing.T) {
 		expectHeaders(l, web.last(l).Header, "X-Role: user", "X_role: ", "Key: the backend's", "X-Consumer: team")
 	})
 }
+
+func TestDecisionRenewsASession(t *testing.T) {
+	inLab(t, func(l *lab) {
+		renew := func(r *http.Request, _ gateway.Identity) (gateway.Decision, error) {
+			return gateway.Decision{Allow: r.URL.Path == "/", ResponseHeader: http.Header{"set-cookie": {"a=1", "b=2"}, "Content-Length": {"9"}}}, nil
+		}
+		l.serve(gateway.Route{Name: "all", Auth: &gateway.Auth{Authorize: renew}, Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Set-Cookie", "own="+r.Header.Get("Set-Cookie"))
+		}))})
+		expectHeaders(l, l.get("/").Header, "Set-Cookie: own=|a=1|b=2", "Content-Length: 0")
+		expectHeaders(l, l.get("/denied").Header, "Set-Cookie: a=1|b=2")
+	})
+}

@@ -18,8 +18,13 @@ type Config struct {
 	// Node and Zone are where the gateway runs, for services and backends that prefer nearby endpoints. Default: unknown.
 	Node, Zone string
 
-	// TrustedProxies are the peers whose X-Forwarded-* headers and PROXY protocol headers are believed. Default: none.
+	// TrustedProxies are the peers whose X-Forwarded-* headers and PROXY protocol headers are believed, and whose Forwarded header
+	// (RFC 7239) is believed in a request without X-Forwarded-For. Default: none.
 	TrustedProxies []netip.Prefix
+
+	// ForwardedOnly is for trusted proxies that write only Forwarded. Their X-Forwarded-* and X-Real-IP are then dropped, since
+	// these are the client's own.
+	ForwardedOnly bool
 
 	// GetCertificate is asked for server names that no certificate of the listener covers, and for the TLS-ALPN challenges of ACME.
 	// The method of that name of certmagic or autocert fits; conformance/acme has an example. It is called concurrently. Default: none.
@@ -33,6 +38,9 @@ type Config struct {
 	CookieKey []byte
 
 	Limits Limits
+
+	// TempDir holds the files for Route.BufferRequestBody. They have no names there, except on Windows. Default: [os.TempDir].
+	TempDir string
 
 	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes. It is
 	// called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap. Default: none.
@@ -82,8 +90,8 @@ type Limits struct {
 	// of an upload that is faster, nor on gRPC streams. Default 256, which is slower than any mobile network.
 	UploadRate int
 
-	// TunnelIdle is how long an upgraded, TLS or TCP connection may be silent. Default 1 h: many have no pings, and TCP keep-alive
-	// finds dead peers.
+	// TunnelIdle is how long an upgraded, TLS or TCP connection or a gRPC call may be silent. Default 1 h: many have no pings,
+	// and TCP keep-alive finds dead peers.
 	TunnelIdle time.Duration
 
 	// Drain is how long such a connection lives on after its route or endpoint has gone. Default 5 min, so that most end by
@@ -108,6 +116,9 @@ type Limits struct {
 	// ReplayBytes is how much of a request's body is kept for retries, hedging and mirrors. A longer body is sent once. Default
 	// 64 KiB, which holds most calls of an API and no file.
 	ReplayBytes int
+
+	// BufferedBytes is the size of all files for Route.BufferRequestBody together. A request that needs more gets 503. Default 1 GiB.
+	BufferedBytes int64
 
 	// Mirrors is the number of copies in flight; more are dropped. Default 1,024, which a mirror that hangs cannot exceed.
 	Mirrors int
@@ -144,15 +155,18 @@ func checkConfig(cfg *Config) (Limits, error) {
 	defaultLimit(faults, "Connect", &l.Connect, 3*time.Second)
 	defaultLimit(faults, "BackendKeepAlive", &l.BackendKeepAlive, 4*time.Second)
 	defaultLimit(faults, "ReplayBytes", &l.ReplayBytes, 64<<10)
+	defaultLimit(faults, "BufferedBytes", &l.BufferedBytes, 1<<30)
 	defaultLimit(faults, "Mirrors", &l.Mirrors, 1024)
 	defaultLimit(faults, "LimitKeys", &l.LimitKeys, 100_000)
 	return l, faults.Err()
 }
 
-func defaultLimit[T int | time.Duration](faults *validation.FieldErrors, name string, limit *T, byDefault T) {
+func defaultLimit[T int | int64 | time.Duration](faults *validation.FieldErrors, name string, limit *T, byDefault T) {
 	if *limit < 0 {
 		faults.Add("Limits."+name, "must not be negative")
 	} else if *limit == 0 {
 		*limit = byDefault
+	} else if d, ok := any(limit).(*time.Duration); ok {
+		*d = min(*d, longestTimeout)
 	}
 }

@@ -36,6 +36,7 @@ type exchange struct {
 	charges  []quotaCharge
 
 	body     *requestBody        // nil: none
+	bodyFile *bodyFile           // nil: none
 	out      http.ResponseWriter // response, with encoders before it
 	encoders []func()            // each ends one; the last is nearest to the backend
 	response responseWriter
@@ -65,6 +66,7 @@ func (g *Gateway) serveRequest(w http.ResponseWriter, r *http.Request, conn *cli
 	x.answerRequest()
 	x.endEncoders()
 	x.body.close()
+	x.bodyFile.discard()
 	x.finishResponse()
 	if x.tunnel != nil {
 		x.handOverToTunnel()
@@ -190,7 +192,7 @@ func (x *exchange) findListener() (*listener, *refusal) {
 // serveRoute takes the steps that the comment of Route lists.
 func (x *exchange) serveRoute() *refusal {
 	r, route := x.request, x.route
-	x.watchdog.setTimeouts(route.timeouts, &x.gateway.limits)
+	x.applyTimeouts()
 	if x.gateway.counters.inFlight.Load() > int64(x.gateway.limits.Requests) {
 		return errOverloaded
 	}
@@ -221,6 +223,9 @@ func (x *exchange) serveRoute() *refusal {
 	}
 	route.changes.request.applyTo(r.Header)
 	x.body = newRequestBody(x)
+	if refused := x.maybeBufferBody(); refused != nil {
+		return refused
+	}
 	if len(route.mirrors) > 0 && x.upgrade == "" {
 		if x.body == nil {
 			x.sendMirrors(r.Header)
@@ -269,7 +274,9 @@ func (x *exchange) serveHandler() *refusal {
 		r.Header["Connection"], r.Header["Upgrade"] = []string{"Upgrade"}, []string{x.upgrade}
 	}
 	if x.body != nil {
-		r.Body = x.body.newReader()
+		if r.Body = x.body.newReader(); x.body.length >= 0 {
+			r.ContentLength, r.TransferEncoding = x.body.length, nil
+		}
 	}
 	x.route.handler.ServeHTTP(handlerWriter{x.out}, r)
 	if x.response.refused != nil {

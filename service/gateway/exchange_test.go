@@ -338,10 +338,10 @@ func TestHopByHopHeadersAreDropped(t *testing.T) {
 			seen <- must(w.hearRequest()).Header
 			w.say("HTTP/1.1 204 No Content\r\nDate: today\r\n" + hopByHop + "\r\n")
 		}))})
-		got := l.dialWire("80").say("GET / HTTP/1.1\r\nHost: a\r\n" + hopByHop + "\r\n").hearReply()
+		got := l.dialWire("80").say("GET / HTTP/1.1\r\nHost: a\r\nX-Request-Id: 7\r\n" + hopByHop + "\r\n").hearReply()
 		expect(l, "response", fmt.Sprint(got.Header), "map[Date:[today] Kept:[1 2]]")
 		expect(l, "request", fmt.Sprint(<-seen), "map[Kept:[1 2] X-Forwarded-For:["+l.net.Host("client").Addr().String()+
-			"] X-Forwarded-Host:[a] X-Forwarded-Port:[80] X-Forwarded-Proto:[http]]")
+			"] X-Forwarded-Host:[a] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+l.net.Host("client").Addr().String()+"] X-Request-Id:[7]]")
 	})
 }
 
@@ -360,12 +360,13 @@ func TestOnlyTrustedProxiesSpeakForClients(t *testing.T) {
 		claims := []string{
 			"X-Forwarded-For: " + chain, "X-Forwarded-Proto: https", "X-Forwarded-Host: b", "X-Forwarded-Port: 443", "Forwarded: for=x",
 			"X-Real-Ip: x", "X_Forwarded_For: x", "X-Consumer: root", "X_consumer: root", "Client-Cert: :AA==:", "X-Forwarded-Prefix: /x",
+			"X-Request-Id: 7",
 		}
 		expect(l, "from a client", l.get("/", claims...).text,
-			"map[X-Forwarded-For:["+client+"] X-Forwarded-Host:[shop.test] X-Forwarded-Port:[80] X-Forwarded-Proto:[http]]")
+			"map[X-Forwarded-For:["+client+"] X-Forwarded-Host:[shop.test] X-Forwarded-Port:[80] X-Forwarded-Proto:[http] X-Real-Ip:["+client+"] X-Request-Id:[7]]")
 		l.client = l.newClient("proxy")
-		expect(l, "from a proxy", l.get("/", claims...).text, "map[Forwarded:[for=x] X-Forwarded-For:["+chain+", "+
-			proxy.String()+"] X-Forwarded-Host:[b] X-Forwarded-Port:[443] X-Forwarded-Prefix:[/x] X-Forwarded-Proto:[https] X-Real-Ip:[x]]")
+		expect(l, "from a proxy", l.get("/", claims...).text, "map[Forwarded:[for=x, for="+proxy.String()+`;proto=http;host="shop.test"] X-Forwarded-For:[`+chain+", "+
+			proxy.String()+"] X-Forwarded-Host:[b] X-Forwarded-Port:[443] X-Forwarded-Prefix:[/x] X-Forwarded-Proto:[https] X-Real-Ip:[203.0.113.7] X-Request-Id:[7]]")
 		l.settledStats()
 		expectSubstring(l, "log", log.String(), "client="+client)
 		expectSubstring(l, "log", log.String(), "client=203.0.113.7")

@@ -72,7 +72,7 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 	return m.routeName, true
 }
 
-// explainRequest takes the steps of a request that is served. It needs only the trusted proxies of g.
+// explainRequest takes the steps of a request that is served. It needs only what g knows of proxies.
 func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r *http.Request) Explanation {
 	if r = r.Clone(r.Context()); r.Header == nil {
 		r.Header = http.Header{}

@@ -2,9 +2,11 @@ package gateway
 
 import (
 	"encoding/base64"
+	"encoding/binary"
+	"encoding/hex"
+	"math/rand/v2"
 	"net/http"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 )
@@ -41,10 +43,6 @@ func isGatewayHeader(name string) bool {
 	return isIdentityHeader(name) || isProxyHeader(name) || isFramingHeader(name)
 }
 
-func (g *Gateway) isTrustedProxy(addr netip.Addr) bool {
-	return slices.ContainsFunc(g.trustedProxies, func(p netip.Prefix) bool { return p.Contains(addr) })
-}
-
 // parseAddr takes an address with or without a port. It returns the zero value for anything else.
 func parseAddr(s string) netip.Addr {
 	if addrPort, err := netip.ParseAddrPort(s); err == nil {
@@ -72,25 +70,13 @@ func (x *exchange) cleanHeaders() {
 	if wantsTrailers { // gRPC servers insist on it
 		r.Header["Te"] = []string{"trailers"}
 	}
+	delete(r.Header, "Proxy") // CGI makes HTTP_PROXY of it, where HTTP clients look for their proxy (httpoxy)
+	if id := r.Header["X-Request-Id"]; id != nil && (len(id) > 1 || id[0] == "" || len(id[0]) > maxRequestIDBytes) {
+		delete(r.Header, "X-Request-Id")
+	}
 	if parent := r.Header["Traceparent"]; parent != nil && (len(parent) > 1 || traceID(parent[0]) == "") {
 		delete(r.Header, "Traceparent")
 		delete(r.Header, "Tracestate")
-	}
-}
-
-// believeProxy reads X-Forwarded-For from the right, up to the first address that is not a trusted proxy's. What stands further
-// left is that client's own claim.
-func (x *exchange) believeProxy() {
-	h := x.request.Header
-	for _, hop := range slices.Backward(slices.Collect(headerElements(h["X-Forwarded-For"]))) {
-		addr := parseAddr(hop)
-		if !addr.IsValid() || !x.gateway.isTrustedProxy(x.client) {
-			break
-		}
-		x.client = addr
-	}
-	if scheme := firstValue(h, "X-Forwarded-Proto"); scheme == "http" || scheme == "https" {
-		x.scheme = scheme
 	}
 }
 
@@ -116,15 +102,24 @@ func (x *exchange) publicPort() uint16 {
 // addForwardedHeaders tells the backend about the client. What a trusted proxy has said stays.
 func (x *exchange) addForwardedHeaders() {
 	r := x.request
-	hops := ""
-	if peer := parseAddr(r.RemoteAddr); peer.IsValid() {
+	peer, hops, client, id := parseAddr(r.RemoteAddr), "", "", ""
+	if peer.IsValid() {
 		hops = peer.String()
+	}
+	if client = hops; x.client != peer {
+		client = x.client.String()
 	}
 	if earlier := r.Header["X-Forwarded-For"]; len(earlier) > 0 {
 		hops = strings.Join(earlier, ", ") + ", " + hops
 	}
-	values := []string{hops, x.scheme, r.Host, strconv.Itoa(int(x.publicPort()))}
-	for i, name := range [...]string{"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port"} {
+	if r.Header["Forwarded"] != nil {
+		extendForwarded(r, peer)
+	}
+	if r.Header["X-Request-Id"] == nil {
+		id = newRequestID()
+	}
+	values := []string{hops, x.scheme, r.Host, strconv.Itoa(int(x.publicPort())), client, id}
+	for i, name := range [...]string{"X-Forwarded-For", "X-Forwarded-Proto", "X-Forwarded-Host", "X-Forwarded-Port", "X-Real-Ip", "X-Request-Id"} {
 		if values[i] != "" && (i == 0 || r.Header[name] == nil) {
 			r.Header[name] = values[i : i+1 : i+1]
 		}
@@ -132,6 +127,19 @@ func (x *exchange) addForwardedHeaders() {
 	if cert := x.clientCertificate(); cert != nil {
 		r.Header[HeaderClientCert] = []string{":" + base64.StdEncoding.EncodeToString(cert.Raw) + ":"}
 	}
+}
+
+// maxRequestIDBytes bounds what a client can put into each line of the logs.
+const maxRequestIDBytes = 200
+
+// newRequestID returns 32 hex digits, as nginx does. It is no secret.
+func newRequestID() string {
+	var random [16]byte
+	var digits [32]byte
+	binary.LittleEndian.PutUint64(random[:], rand.Uint64())
+	binary.LittleEndian.PutUint64(random[8:], rand.Uint64())
+	hex.Encode(digits[:], random[:])
+	return string(digits[:])
 }
 
 // traceID returns the trace of a W3C traceparent header, or "" if that is invalid.

@@ -24,6 +24,8 @@ type Gateway struct {
 	limits         Limits
 	node, zone     string
 	trustedProxies []netip.Prefix
+	forwardedOnly  bool
+	tempDir        string
 	getCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 	counter        Counter // nil: quotas are counted in limitTables
 	cookieKey      []byte
@@ -43,6 +45,8 @@ type Gateway struct {
 	mirrors     atomic.Int64 // in flight
 	compressors atomic.Int64 // in use
 	unmatched   logSampler
+
+	bufferedBytes atomic.Int64 // in bodyFiles
 
 	ctx      context.Context // ends when the gateway closes
 	stop     context.CancelFunc
@@ -80,6 +84,7 @@ func Open(cfg Config) (*Gateway, error) {
 	}
 	g := &Gateway{
 		limits: limits, node: cfg.Node, zone: cfg.Zone, trustedProxies: slices.Clone(cfg.TrustedProxies),
+		forwardedOnly: cfg.ForwardedOnly, tempDir: cfg.TempDir,
 		getCertificate: cfg.GetCertificate, counter: cfg.Counter, cookieKey: slices.Clone(cfg.CookieKey),
 		log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), network: cfg.Network,
 		done: make(chan struct{}), sockets: map[portKey]*socket{}, services: map[string]*clusterparts.Service{},
@@ -132,7 +137,7 @@ func (g *Gateway) SetRoutes(routes *Routes) error {
 	}
 	next := &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.routes.length)}
 	unused := g.adoptUpstreams(next)
-	g.snapshot.Store(next)
+	g.logNewWarnings(g.snapshot.Swap(next).Routes, routes)
 	g.switchSockets(next, opened)
 	for _, u := range unused {
 		u.retire()
@@ -152,7 +157,7 @@ func (g *Gateway) checkRoutesFit(routes *Routes) error {
 	}
 	for _, p := range routes.ports {
 		for _, l := range p.listeners {
-			if l.tls != nil && len(l.tls.certificates) == 0 && g.getCertificate == nil {
+			if l.tls != nil && l.tls.certificates.isEmpty && g.getCertificate == nil {
 				faults.Add("Listeners["+l.name+"].TLS.Certificates", "are required without Config.GetCertificate")
 			}
 			if p.proxyProtocol && len(g.trustedProxies) == 0 {

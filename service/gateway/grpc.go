@@ -87,6 +87,7 @@ func maybeTranslateGRPCWeb(x *exchange) {
 	}
 	r.Header["Content-Type"], r.Header["Te"] = []string{grpcType + suffix}, []string{"trailers"}
 	x.request, x.out, x.isGRPC = &r, w, true
+	x.applyTimeouts()
 	x.encoders = append(x.encoders, func() {
 		if !w.messages.isBetweenFrames() { // the trailers would be taken for the rest of the message
 			x.reason, x.isBroken = cmp.Or(x.reason, "the response ends within a message"), true

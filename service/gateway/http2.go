@@ -156,7 +156,7 @@ func (p *http2Pool) newRequest(ctx context.Context, req *outbound) *http.Request
 	if r.Header["User-Agent"] == nil {
 		r.Header["User-Agent"] = nil
 	}
-	if req.body != nil {
+	if req.body != nil && req.body.length != 0 {
 		r.Body, r.ContentLength = newHTTP2Body(req.body, r, &p.endpoint.upstream.gateway.work), req.body.length
 		r.GetBody = func() (io.ReadCloser, error) { return nil, errNotRepeated }
 	}

@@ -25,6 +25,10 @@ type JWT struct {
 	Issuer    string   // required
 	Audiences []string // the token must name one; required, since an issuer also signs tokens for others
 
+	// NoAudience also accepts tokens without the claim "aud", for an issuer that sets none. Audiences may then be empty. A token that
+	// has the claim must still name one of them (RFC 7519 section 4.1.3).
+	NoAudience bool
+
 	// KeysURL is where the issuer publishes its JSON Web Key Set. The set is fetched on first use, after 5 minutes, and at most every
 	// 10 s for a token with an unknown key. The last good one stays while that fails; without any, requests get 503.
 	KeysURL string
@@ -39,6 +43,7 @@ type JWT struct {
 
 type jwtVerifier struct {
 	expected      jwt.Expected
+	noAudience    bool
 	leeway        time.Duration
 	consumerClaim string
 	claimOfHeader map[string]string
@@ -65,14 +70,14 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	defer c.prefixFaults(len(c.Faults), "JWT", noIndex)
 	v := &jwtVerifier{
 		expected: jwt.Expected{Issuer: spec.Issuer, AnyAudience: slices.Clone(spec.Audiences)}, leeway: cmp.Or(spec.Leeway, time.Minute),
-		consumerClaim: cmp.Or(spec.ConsumerClaim, "sub"), claimOfHeader: map[string]string{},
+		consumerClaim: cmp.Or(spec.ConsumerClaim, "sub"), claimOfHeader: map[string]string{}, noAudience: spec.NoAudience,
 		source: keySetSource{spec.KeysURL, string(spec.RootCAs)}, rootCAs: c.parseAuthorities("RootCAs", spec.RootCAs),
 	}
 	if spec.Issuer == "" {
 		c.Add("Issuer", "is required")
 	}
-	if len(spec.Audiences) == 0 || slices.Contains(spec.Audiences, "") {
-		c.Add("Audiences", "is required, and none may be empty")
+	if len(spec.Audiences) == 0 && !spec.NoAudience || slices.Contains(spec.Audiences, "") {
+		c.Add("Audiences", "is required without NoAudience, and none may be empty")
 	}
 	checkQuantity(c, "Leeway", spec.Leeway)
 	for _, claim := range slices.Sorted(maps.Keys(spec.ClaimHeaders)) {
@@ -144,17 +149,18 @@ func (v *jwtVerifier) verifyClaims(signed *jose.JSONWebSignature, keys []jose.JS
 	if registered.Expiry == nil {
 		return nil, errors.New("it has no expiry")
 	}
-	return claims, registered.ValidateWithLeeway(v.expected.WithTime(time.Now()), v.leeway)
+	expected := v.expected.WithTime(time.Now())
+	if v.noAudience && len(registered.Audience) == 0 {
+		expected.AnyAudience = nil
+	} else if len(expected.AnyAudience) == 0 { // the library would accept any
+		return nil, jwt.ErrInvalidAudience
+	}
+	return claims, registered.ValidateWithLeeway(expected, v.leeway)
 }
 
-// claimValues returns a claim, or the elements of one that is a list, as text. Names that are URLs have dots of their own, so the
-// whole name is tried before its parts.
+// claimValues returns a claim, or the elements of one that is a list, as text.
 func claimValues(claims map[string]any, name string) (values []string) {
-	claim, found := claims[name]
-	if outer, inner, isPath := strings.Cut(name, "."); !found && isPath {
-		nested, _ := claims[outer].(map[string]any)
-		return claimValues(nested, inner)
-	}
+	claim, _ := findClaim(claims, name)
 	list, isList := claim.([]any)
 	if !isList {
 		list = []any{claim}
@@ -166,6 +172,18 @@ func claimValues(claims map[string]any, name string) (values []string) {
 		}
 	}
 	return values
+}
+
+// findClaim follows a path of names that are joined by dots. Names have dots of their own, as "kubernetes.io" and URLs do, so
+// the longest is tried first.
+func findClaim(claims map[string]any, path string) (claim any, found bool) {
+	claim, found = claims[path]
+	for dot := strings.LastIndexByte(path, '.'); !found && dot >= 0; dot = strings.LastIndexByte(path[:dot], '.') {
+		if nested, ok := claims[path[:dot]].(map[string]any); ok {
+			claim, found = findClaim(nested, path[dot+1:])
+		}
+	}
+	return claim, found
 }
 
 func (v *jwtVerifier) setClaimHeaders(h http.Header, claims map[string]any) {

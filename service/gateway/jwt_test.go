@@ -173,3 +173,37 @@ func TestBackendGetsOnlyVerifiedClaims(t *testing.T) {
 		expect(l, "a key, and a token in disguise", l.get("/", "Key: secret", "Authorization: Bearer\tunverified").verdict(), "401")
 	})
 }
+
+func TestClaimsMayHaveDotsInTheirNames(t *testing.T) {
+	inLab(t, func(l *lab) {
+		key := newTokenKey("k")
+		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT(), Claims: map[string][]string{
+			"kubernetes.io.namespace": {"ci"}, "https://shop.test/claims.role": {"admin"},
+		}}, "in"))
+		claims := tokenClaims{"kubernetes.io": tokenClaims{"namespace": "ci"}, "https://shop.test/claims": tokenClaims{"role": "admin"}}
+		expect(l, "with both", l.get("/", key.bearer(claims)).verdict(), "in")
+		claims["kubernetes.io"] = tokenClaims{"namespace": "other"}
+		expect(l, "from another namespace", l.get("/", key.bearer(claims)).verdict(), "403")
+	})
+}
+
+func TestTokenWithoutAudienceNeedsThatChoice(t *testing.T) {
+	inLab(t, func(l *lab) {
+		key := newTokenKey("k")
+		either, none := key.staticJWT(), key.staticJWT()
+		either.NoAudience, none.NoAudience, none.Audiences = true, true, nil
+		l.serve(guardedBy(&gateway.Auth{JWT: either}, "either"), guardedBy(&gateway.Auth{JWT: none}, "none", under("/none")...))
+		for audience, want := range map[any]string{nil: "either none", "shop": "either 401", "other": "401 401"} {
+			header := key.bearer(tokenClaims{"aud": audience})
+			expect(l, "verdicts", l.get("/", header).verdict()+" "+l.get("/none", header).verdict(), want)
+		}
+	})
+}
+
+func TestMissingScopeIsNamedToTheClient(t *testing.T) {
+	inLab(t, func(l *lab) {
+		key := newTokenKey("k")
+		l.serve(guardedBy(&gateway.Auth{JWT: key.staticJWT(), Scopes: []string{"read", "write"}}, "in"))
+		expectHeaders(l, l.get("/", key.bearer(nil)).Header, `Www-Authenticate: Bearer realm="restricted", error="insufficient_scope", scope="read write"`)
+	})
+}

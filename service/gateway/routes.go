@@ -24,6 +24,7 @@ type Routes struct {
 
 	keyParameters []string              // hold API keys in some route
 	keySets       map[keySetSource]bool // the JWKS that are fetched
+	warnings      []Warning             // sorted
 }
 
 func (rs *Routes) routeOf(m *matcher) *route { return rs.routes.at(int(m.route)) }
@@ -59,6 +60,7 @@ type policy struct {
 	retry                           *Retry
 	sticky                          *StickyCookie
 	maxRequestBody, maxResponseBody int64
+	bufferRequestBody               int64
 	proxyProtocol                   int
 }
 
@@ -95,6 +97,8 @@ func NewRoutes(spec Spec) (*Routes, error) {
 		return nil, err
 	}
 	c.buildRouteTables()
+	slices.SortFunc(c.routes.warnings, compareWarnings)
+	c.routes.warnings = slices.Compact(c.routes.warnings)
 	return c.routes, nil
 }
 
@@ -203,6 +207,7 @@ func (c *compiler) compileRoute(i int, spec *Route) {
 		r.policy = c.compilePolicy(spec)
 		c.lastRoute, c.lastPolicy = spec, r.policy
 	}
+	c.warnOfUnknownConsumers(r)
 }
 
 // canSharePolicy reports whether two routes certainly compile to the same policy.
@@ -211,7 +216,7 @@ func (r *Route) canSharePolicy(o *Route) bool {
 		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb && r.Auth == o.Auth &&
 		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky && r.MaxRequestBody == o.MaxRequestBody &&
 		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) && slices.Equal(r.Quotas, o.Quotas) &&
-		r.Failover == o.Failover && !r.needsOwnPolicy() && !o.needsOwnPolicy()
+		r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody && !r.needsOwnPolicy() && !o.needsOwnPolicy()
 }
 
 // needsOwnPolicy reports whether the policy depends on the route's name, matches or backends, or cannot be compared.
@@ -225,16 +230,15 @@ func (r *Route) hasPolicy() bool {
 	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
 		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil || r.Deprecation != nil ||
 		r.GRPCWeb || r.Failover || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
-		r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0
+		r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 || r.BufferRequestBody != 0
 }
 
 func (c *compiler) compilePolicy(spec *Route) *policy {
 	c.checkOneAnswer(spec)
-	checkQuantity(c, "Timeouts.Request", spec.Timeouts.Request)
-	checkQuantity(c, "Timeouts.Backend", spec.Timeouts.Backend)
-	checkQuantity(c, "Timeouts.Idle", spec.Timeouts.Idle)
+	timeouts := c.compileTimeouts(spec.Timeouts)
 	checkQuantity(c, "MaxRequestBody", spec.MaxRequestBody)
 	checkQuantity(c, "MaxResponseBody", spec.MaxResponseBody)
+	checkQuantity(c, "BufferRequestBody", spec.BufferRequestBody)
 	p := &policy{
 		redirect:    c.compileRedirect(spec.Redirect, spec.Matches),
 		aggregate:   c.compileAggregate(spec.Aggregate, spec.Matches),
@@ -248,11 +252,11 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 		grpcWeb:     spec.GRPCWeb,
 		auth:        c.compileAuth(spec.Auth),
 		failover:    spec.Failover,
-		timeouts:    spec.Timeouts,
+		timeouts:    timeouts,
 		retry:       c.compileRetry(spec.Retry),
 		sticky:      c.compileSticky(spec.Sticky),
 
-		maxRequestBody: spec.MaxRequestBody, maxResponseBody: spec.MaxResponseBody,
+		maxRequestBody: spec.MaxRequestBody, maxResponseBody: spec.MaxResponseBody, bufferRequestBody: spec.BufferRequestBody,
 	}
 	for i, quota := range spec.Quotas {
 		if p.auth.removesHeader(http.CanonicalHeaderKey(quota.By.Header)) {
@@ -289,7 +293,7 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 	defer c.prefixFaults(len(c.Faults), "Streams", i)
 	r := c.newRoute(spec.Name)
 	r.isStream = true
-	r.policy = &policy{timeouts: Timeouts{Idle: spec.Idle}, proxyProtocol: spec.ProxyProtocol}
+	r.policy = &policy{timeouts: Timeouts{Idle: min(spec.Idle, longestTimeout)}, proxyProtocol: spec.ProxyProtocol}
 	checkQuantity(c, "Idle", spec.Idle)
 	if spec.ProxyProtocol < 0 || spec.ProxyProtocol > 2 {
 		c.Add("ProxyProtocol", "must be 1 or 2")

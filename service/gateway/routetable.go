@@ -143,7 +143,11 @@ func (c *compiler) buildRouteTables() {
 func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	t, byHost := &routeTable{matchers: c.matchers}, c.pathTables
 	usedHosts := c.sizePathTables(t, routes)
-	rivals := map[*uint32][]matcher{} // by slot: the others with its host and path
+	type place struct {
+		slot *uint32
+		host int32
+	}
+	rivals := map[place][]matcher{} // the others with the slot's host and path
 	for _, route := range routes {
 		c.stepAndMaybePause()
 		for i := c.spans[route].matchers; i < c.spans[route+1].matchers; i++ {
@@ -155,14 +159,15 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 				if slot, tag := t.findSlot(byHost[host], path); *slot == 0 {
 					*slot = tag | uint32(i)
 				} else {
-					rivals[slot] = append(rivals[slot], *m)
+					rivals[place{slot, host}] = append(rivals[place{slot, host}], *m)
 				}
 			}
 		}
 	}
-	for slot, others := range rivals {
-		c.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*slot))))
-		*slot = *slot&^t.indexMask | uint32(c.matchers.length-1)
+	for p, others := range rivals {
+		first := c.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*p.slot))))
+		*p.slot = *p.slot&^t.indexMask | uint32(c.matchers.length-1)
+		c.warnOfHiddenGuards(c.hosts.patterns[p.host], first)
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
 	for _, host := range usedHosts {

@@ -51,8 +51,14 @@ type Listener struct {
 // ServerTLS is how a listener terminates TLS. It accepts version 1.2 and later.
 type ServerTLS struct {
 	// Certificates are chosen by the server name that the client sends. If none covers the name, Config.GetCertificate is asked,
-	// and then the first is used. They may be empty if Config.GetCertificate is set.
+	// and then the first is used. Among several that cover it, one that is valid now wins, then one with the exact name, then the
+	// earlier. They may be empty if HostCertificates or Config.GetCertificate is set.
 	Certificates []tls.Certificate
+
+	// HostCertificates are bound to a host, "shop.example.com" or "*.example.com" for one label, and are served for no other,
+	// whatever names they have. A server name gets one of its own host's, chosen as above; the Certificates and
+	// Config.GetCertificate come first only if none of these covers the name. Default: none.
+	HostCertificates map[string][]tls.Certificate
 
 	// ClientCAs holds, as PEM, the authorities that a client's certificate must come from. Default: none is asked for.
 	ClientCAs []byte
@@ -64,7 +70,7 @@ type ServerTLS struct {
 // Route says which HTTP requests it takes, what is checked and changed on the way, and who answers them.
 //
 // A request passes the steps in this order: CORS preflight, MaxRequestBody, limits that need no consumer, Auth, the other limits,
-// Fault, RequestHeaders and Rewrite, Mirrors, the answer.
+// Fault, RequestHeaders and Rewrite, BufferRequestBody, Mirrors, the answer.
 type Route struct {
 	Name      string   // required and unique; statistics, limits and upgraded connections follow it from one Routes to the next
 	Listeners []string // by name; default: all HTTP and HTTPS listeners
@@ -105,14 +111,11 @@ type Route struct {
 	// MaxRequestBody and MaxResponseBody are in bytes; default: no limit, as bodies are streamed. A longer request gets 413. A
 	// longer response is replaced by 502 if it announces its length, and else cut off.
 	MaxRequestBody, MaxResponseBody int64
-}
 
-// Timeouts bound the time of a request. One that passes gives 504, or breaks the response off if it has begun. Request and Backend
-// end when a connection is upgraded.
-type Timeouts struct {
-	Request time.Duration // from the request's headers to the end of the response, with all retries; default: none
-	Backend time.Duration // the same for each try; default: none
-	Idle    time.Duration // without progress in either direction; default: Limits.Idle, and Limits.TunnelIdle after an upgrade
+	// BufferRequestBody is for backends that take a body without Content-Length for empty, as CGI, WSGI and PHP-FPM do. Such a body
+	// is gathered up to this many bytes, and sent with its length and without trailers; a longer one gets 411. What exceeds
+	// Limits.ReplayBytes waits in Config.TempDir. Bodies that have a length, and gRPC, are streamed. Default: all are streamed.
+	BufferRequestBody int64
 }
 
 // StreamRoute takes the connections of TLS and TCP listeners, or the datagrams of UDP listeners, to backends.

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
 	"net/url"
@@ -12,7 +11,7 @@ import (
 	"strings"
 )
 
-// BackendTLS is how the gateway connects to a backend by TLS. It always verifies the backend's certificate.
+// BackendTLS is how the gateway connects to a backend by TLS.
 type BackendTLS struct {
 	// ServerName is sent as SNI, and the certificate must cover it. Default: the host of the endpoint's address.
 	ServerName string
@@ -23,13 +22,16 @@ type BackendTLS struct {
 	SubjectAltNames []string
 
 	Certificate *tls.Certificate // the gateway's own, for mutual TLS; default: none
+
+	// InsecureSkipVerify accepts any certificate, so whoever can answer at an endpoint's address can read and change the traffic.
+	// It cannot be combined with RootCAs or SubjectAltNames. Default: the certificate is verified.
+	InsecureSkipVerify bool
 }
 
 // serverTLS is a compiled ServerTLS.
 type serverTLS struct {
 	config       *tls.Config // without certificates and protocols
-	certificates []tls.Certificate
-	byName       hostIndex[[]*tls.Certificate]
+	certificates certificateSet
 	clientPolicy string // equal for listeners that admit the same clients
 }
 
@@ -38,20 +40,9 @@ func (c *compiler) compileServerTLS(spec *ServerTLS, protocol Protocol) *serverT
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "TLS", noIndex)
-	s := &serverTLS{config: &tls.Config{MinVersion: tls.VersionTLS12}, certificates: slices.Clone(spec.Certificates)}
+	s := &serverTLS{config: &tls.Config{MinVersion: tls.VersionTLS12}, certificates: c.compileCertificates(spec)}
 	if protocol == HTTPS {
 		s.config.NextProtos = []string{"h2", "http/1.1"}
-	}
-	for i := range s.certificates {
-		cert := &s.certificates[i]
-		if !c.checkCertificate(element("Certificates", i), cert) {
-			continue
-		}
-		for _, name := range cert.Leaf.DNSNames {
-			name = strings.ToLower(name)
-			others, _ := s.byName.get(name)
-			s.byName.put(name, append(others, cert))
-		}
 	}
 	if len(spec.ClientCAs) == 0 {
 		if spec.ClientOptional {
@@ -98,8 +89,6 @@ func (c *compiler) parseAuthorities(path string, pem []byte) *x509.CertPool {
 // acmeProtocol is asked for by an authority that validates a name by TLS-ALPN-01 (RFC 8737).
 const acmeProtocol = "acme-tls/1"
 
-var errNoCertificate = errors.New("the listener has no certificate")
-
 // configFor returns the configuration for one handshake. ask is Config.GetCertificate.
 func (s *serverTLS) configFor(hello *tls.ClientHelloInfo, ask func(*tls.ClientHelloInfo) (*tls.Certificate, error)) *tls.Config {
 	if ask != nil && slices.Equal(hello.SupportedProtos, []string{acmeProtocol}) {
@@ -108,22 +97,7 @@ func (s *serverTLS) configFor(hello *tls.ClientHelloInfo, ask func(*tls.ClientHe
 	}
 	config := s.config.Clone()
 	config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		for certs, severalLabels := range s.byName.lookUp(normalizeHost(hello.ServerName)) {
-			if !severalLabels {
-				return certs[max(0, slices.IndexFunc(certs, func(c *tls.Certificate) bool { return hello.SupportsCertificate(c) == nil }))], nil
-			}
-		}
-		err := errNoCertificate
-		if ask != nil {
-			var cert *tls.Certificate
-			if cert, err = ask(hello); cert != nil && err == nil {
-				return cert, nil
-			}
-		}
-		if len(s.certificates) == 0 {
-			return nil, err
-		}
-		return &s.certificates[0], nil
+		return s.certificates.chooseFor(hello, ask)
 	}
 	return config
 }
@@ -167,8 +141,11 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 	if spec.ServerName != "" && !isHostName(strings.ToLower(spec.ServerName)) {
 		c.Add("ServerName", "must be a host name")
 	}
+	if config.InsecureSkipVerify = spec.InsecureSkipVerify; spec.InsecureSkipVerify && len(spec.RootCAs)+len(spec.SubjectAltNames) > 0 {
+		c.Add("InsecureSkipVerify", "cannot be combined with RootCAs or SubjectAltNames")
+	}
 	id := sha256.New()
-	fmt.Fprintf(id, "%q %q %x", spec.ServerName, spec.SubjectAltNames, sha256.Sum256(spec.RootCAs))
+	fmt.Fprintf(id, "%q %q %x %t", spec.ServerName, spec.SubjectAltNames, sha256.Sum256(spec.RootCAs), spec.InsecureSkipVerify)
 	if spec.Certificate != nil {
 		cert := *spec.Certificate
 		c.checkCertificate("Certificate", &cert)

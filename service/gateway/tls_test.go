@@ -203,7 +203,7 @@ func TestMisdirectedOnlyIfAnotherListenerFitsBetter(t *testing.T) {
 	})
 }
 
-func TestTLSToBackendsIsAlwaysVerified(t *testing.T) {
+func TestTLSToBackendsIsVerifiedUnlessThatIsWaived(t *testing.T) {
 	for _, protocol := range []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2} {
 		inLab(t, func(l *lab) {
 			ours, theirs := newTestAuthority("ours"), newTestAuthority("theirs")
@@ -231,6 +231,8 @@ func TestTLSToBackendsIsAlwaysVerified(t *testing.T) {
 				{gateway.BackendTLS{ServerName: "db.test", RootCAs: ours.pem, Certificate: &own}, version + " db.test gateway"},
 				{gateway.BackendTLS{RootCAs: ours.pem, Certificate: &own}, version + "  gateway"},
 				{gateway.BackendTLS{ServerName: "x.test", SubjectAltNames: []string{"y.test", "db.test"}, RootCAs: ours.pem, Certificate: &own}, version + " x.test gateway"},
+				{gateway.BackendTLS{ServerName: "x.test", InsecureSkipVerify: true, Certificate: &own}, version + " x.test gateway"},
+				{gateway.BackendTLS{ServerName: "x.test", Certificate: &own}, refused},
 				{gateway.BackendTLS{ServerName: "db.test", RootCAs: ours.pem}, refused},
 				{gateway.BackendTLS{ServerName: "x.test", RootCAs: ours.pem, Certificate: &own}, refused},
 				{gateway.BackendTLS{ServerName: "db.test", RootCAs: theirs.pem, Certificate: &own}, refused},

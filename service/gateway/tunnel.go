@@ -1,7 +1,6 @@
 package gateway
 
 import (
-	"cmp"
 	"context"
 	"io"
 	"net"
@@ -144,9 +143,4 @@ func (t *tunnel) close(reason string) {
 	for _, stop := range t.stops {
 		stop()
 	}
-}
-
-// tunnelIdle is the idle timeout of a route's tunnels.
-func (g *Gateway) tunnelIdle(r *route) time.Duration {
-	return cmp.Or(r.timeouts.Idle, g.limits.TunnelIdle)
 }

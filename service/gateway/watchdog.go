@@ -43,6 +43,9 @@ func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
 	defer w.mu.Unlock()
 	w.idle, w.uploadRate = cmp.Or(t.Idle, limits.Idle), limits.UploadRate
 	w.idleAt, w.endAt = w.idle, t.Request
+	if w.timer != nil {
+		w.timer.Stop()
+	}
 	w.timer = time.AfterFunc(w.nextDeadline(), w.checkDeadlines)
 }
 

@@ -1,0 +1,90 @@
+package gateway
+
+import (
+	"io"
+	"net/http"
+	"os"
+)
+
+var (
+	errLengthRequired = &refusal{http.StatusLengthRequired, "the body has no length, and exceeds BufferRequestBody or Limits.BufferedBytes"}
+	errBuffersFull    = &refusal{http.StatusServiceUnavailable, "Limits.BufferedBytes is reached"}
+	errBufferFile     = &refusal{http.StatusServiceUnavailable, "buffering the request's body"}
+)
+
+// bodyFile holds a buffered body that does not fit Limits.ReplayBytes. Its methods accept nil.
+type bodyFile struct {
+	gateway *Gateway
+	file    *os.File
+	size    int64 // counted in Gateway.bufferedBytes
+	hasName bool
+}
+
+func (g *Gateway) newBodyFile() (*bodyFile, *refusal) {
+	file, err := os.CreateTemp(g.tempDir, "gateway-body-")
+	if err != nil {
+		return nil, errBufferFile.withCause(err)
+	}
+	// Without a name it is gone even after a crash. Windows does not remove a file that is open.
+	return &bodyFile{gateway: g, file: file, hasName: os.Remove(file.Name()) != nil}, nil
+}
+
+func (f *bodyFile) appendBytes(p []byte) *refusal {
+	f.size += int64(len(p))
+	if f.gateway.bufferedBytes.Add(int64(len(p))) > f.gateway.limits.BufferedBytes {
+		return errBuffersFull
+	}
+	if _, err := f.file.Write(p); err != nil {
+		return errBufferFile.withCause(err)
+	}
+	return nil
+}
+
+func (f *bodyFile) discard() {
+	if f == nil {
+		return
+	}
+	if f.file.Close(); f.hasName {
+		os.Remove(f.file.Name()) //nolint:errcheck // the request has ended, so there is nobody to tell
+	}
+	f.gateway.bufferedBytes.Add(-f.size)
+}
+
+// maybeBufferBody reads all of a body that has no length, and gives it one.
+func (x *exchange) maybeBufferBody() (refused *refusal) {
+	g, body := x.gateway, x.body
+	if x.route.bufferRequestBody == 0 || body == nil || body.length >= 0 || x.isGRPC || x.route.redirect != nil {
+		return nil
+	}
+	delete(x.request.Header, "Expect") // the first read answers it
+	buffer := copyBuffers.Get().(*copyBuffer)
+	defer copyBuffers.Put(buffer)
+	length := int64(0)
+	for from := body.newReader(); !body.isComplete(); {
+		earlier := body.kept // nobody else has the body yet
+		n, err := from.Read(buffer[:])
+		if err != nil && err != io.EOF { //nolint:errorlint // io.Reader returns it as it is
+			return refusalOfContext(x.ctx)
+		}
+		if length += int64(n); length > min(x.route.bufferRequestBody, g.limits.BufferedBytes) {
+			return errLengthRequired
+		}
+		if body.canReplay() {
+			continue
+		}
+		if x.bodyFile == nil {
+			if x.bodyFile, refused = g.newBodyFile(); refused != nil {
+				return refused
+			}
+		}
+		for _, piece := range [...][]byte{earlier, buffer[:n]} {
+			if refused = x.bodyFile.appendBytes(piece); refused != nil {
+				return refused
+			}
+		}
+	}
+	if body.length, body.trailerNames = length, nil; x.bodyFile != nil {
+		x.body = &requestBody{source: io.NewSectionReader(x.bodyFile.file, 0, length), length: length, watchdog: &x.watchdog}
+	}
+	return nil
+}

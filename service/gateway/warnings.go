@@ -1,0 +1,105 @@
+package gateway
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Warning is something in a valid [Spec] that its author has hardly meant. It is no error, since routes of different authors may
+// tie, and removing a consumer must not make a reload fail.
+type Warning struct {
+	Route  string
+	Winner string // the route that takes requests which Route would have checked; empty for other warnings
+	Text   string // what is wrong, without the name of Route
+}
+
+// String returns the warning in one line.
+func (w Warning) String() string { return "route " + w.Route + ": " + w.Text }
+
+// Warnings returns, sorted by route, each match of a guarded route that never gets a request because another route has the same
+// host, path and conditions, and each name in Auth.Consumers that no request can have. [Gateway.SetRoutes] logs those that are new.
+func (rs *Routes) Warnings() []Warning { return slices.Clone(rs.warnings) }
+
+func compareWarnings(a, b Warning) int {
+	return cmp.Or(cmp.Compare(a.Route, b.Route), cmp.Compare(a.Text, b.Text))
+}
+
+func (g *Gateway) logNewWarnings(old, next *Routes) {
+	for _, w := range next.warnings {
+		if _, isKnown := slices.BinarySearchFunc(old.warnings, w, compareWarnings); !isKnown {
+			g.log.Warn("doubtful route", "route", w.Route, "reason", w.Text)
+		}
+	}
+}
+
+// isGuarded reports whether the route decides who may use it.
+func (p *policy) isGuarded() bool { return p.auth != nil }
+
+// warnOfUnknownConsumers leaves out routes with JWT, whose subjects need no Consumer.
+func (c *compiler) warnOfUnknownConsumers(r *route) {
+	if r.auth == nil || r.auth.jwt != nil {
+		return
+	}
+	for _, name := range r.auth.Consumers {
+		if c.routes.consumers.byName[name] == nil {
+			c.routes.warnings = append(c.routes.warnings, Warning{Route: r.name, Text: fmt.Sprintf("Auth.Consumers names %q, and there is no such consumer", name)})
+		}
+	}
+}
+
+// warnOfHiddenGuards looks at the matchers with one host and path, from the first.
+func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
+	rs, hasGuard := c.routes, false
+	for m := first.next; m != nil && !hasGuard; m = m.next {
+		hasGuard = rs.routeOf(m).isGuarded()
+	}
+	if !hasGuard {
+		return
+	}
+	type demand struct {
+		kind       pathKind
+		conditions string
+	}
+	winners := map[demand]*matcher{}
+	for m := first; m != nil; m = m.next {
+		own := demand{m.kind, m.conditions.describe()}
+		winner := cmp.Or(winners[own], winners[demand{kind: m.kind}]) // "/a/" goes before "/a", whatever else that asks
+		if winner == nil {
+			winners[own] = m
+		} else if r := rs.routeOf(m); r.isGuarded() && winner.route != m.route {
+			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests", host, cmp.Or(m.path, "/"), own.conditions, winner.routeName)
+			rs.warnings = append(rs.warnings, Warning{Route: r.name, Winner: winner.routeName, Text: text})
+		}
+	}
+}
+
+// describe is equal for conditions that differ only in their order, and empty for nil.
+func (c *conditions) describe() string {
+	if c == nil {
+		return ""
+	}
+	var all []string
+	if c.path != nil {
+		all = append(all, "path "+c.path.String())
+	}
+	if c.method != "" {
+		all = append(all, "method "+c.method)
+	}
+	for _, v := range c.values {
+		text := string(v.source) + " " + v.name
+		switch {
+		case v.pattern != nil:
+			text += " " + v.pattern.String()
+		case v.value != "":
+			text += " " + strconv.Quote(v.value)
+		case len(v.parameters) > 0:
+			text += fmt.Sprint(" ", v.parameters)
+		}
+		all = append(all, text)
+	}
+	slices.Sort(all)
+	return " with " + strings.Join(all, ", ")
+}
