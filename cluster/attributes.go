@@ -3,8 +3,10 @@ package cluster
 import (
 	"maps"
 	"net/netip"
+	"runtime"
 	"slices"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -24,9 +26,10 @@ func (w *wiring) currentAttributes() NodeAttributes {
 		a = w.Members.Self().Attributes
 	}
 	out := NodeAttributes{
-		Addrs: w.machineAddrs(), Labels: a.Labels, Resources: maps.Clone(a.Resources),
+		Addrs: w.machineAddrs(), Labels: withPlatformLabels(a.Labels), Resources: maps.Clone(a.Resources),
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining,
 	}
+	w.troubles.addTo(&out)
 	for _, text := range a.Taints {
 		if t, err := scheduler.ParseTaint(text); err == nil { // membership has validated it
 			out.Taints = append(out.Taints, t)
@@ -41,6 +44,16 @@ func (w *wiring) currentAttributes() NodeAttributes {
 		}
 	}
 	return out
+}
+
+// withPlatformLabels adds those by which manifests select a system and an architecture, unless the application has set them.
+func withPlatformLabels(own clusterparts.Labels) clusterparts.Labels {
+	labels := clusterparts.Labels{
+		"kubernetes.io/os": runtime.GOOS, "beta.kubernetes.io/os": runtime.GOOS,
+		"kubernetes.io/arch": runtime.GOARCH, "beta.kubernetes.io/arch": runtime.GOARCH,
+	}
+	maps.Copy(labels, own)
+	return labels
 }
 
 // machineAddrs returns the advertised address, and one of the other family if the machine has one.

@@ -60,7 +60,8 @@ type Config struct {
 	Probe func(ctx context.Context, r Running) error
 	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine.
 	Resources scheduler.Resources
-	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.Members.Set.
+	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.Members.Set. The node
+	// also has the labels kubernetes.io/hostname, kubernetes.io/os and kubernetes.io/arch, the last two also with "beta." before them.
 	Labels clusterparts.Labels
 	Taints []scheduler.Taint
 	// PodNetwork says how pods get their addresses. Default: [Loopback] if Listen is a loopback address on Linux or Windows,
@@ -100,13 +101,17 @@ func (c *Config) defaultAndValidate() error {
 	errs := validation.FieldErrors{Object: "cluster.Config"}
 	if c.Name == "" {
 		errs.Add("Name", "is required")
-	} else if errs.Check("Name", manifest.DNSSubdomain(c.Name)); len(c.Name) > 63 {
+	} else if len(c.Name) > 63 {
 		errs.Addf("Name", "has %d characters; must have at most 63", len(c.Name))
+	} else if why := manifest.DNSSubdomain(c.Name); why != "" {
+		errs.Addf("Name", "is %q; %s", c.Name, why)
 	}
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
 	}
-	errs.Check("Cluster", manifest.DNSLabel(c.Cluster))
+	if why := manifest.DNSLabel(c.Cluster); why != "" {
+		errs.Addf("Cluster", "is %q; %s", c.Cluster, why)
+	}
 	errs.Check("Listen", checkHostPort(c.Listen))
 	for i, addr := range c.Join {
 		errs.Check("Join["+strconv.Itoa(i)+"]", checkHostPort(addr))

@@ -87,7 +87,7 @@ func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revis
 // Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip. Its pods move, even while
 // evictions are paused. Its claims stay until they are deleted. A node that it does not know is no error.
 //
-// Errors: ErrNodeInUse if the node is not Down or Lost; those of raftstore.Store.Forget.
+// Errors: ErrNodeInUse if the node is not Down or Lost, or a new one is taking its name; those of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error { return n.wiring.forget(ctx, name) }
 
 func (w *wiring) forget(ctx context.Context, name string) error {
@@ -108,9 +108,14 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 // deleteNodeRow drains a node that is Down, which overrides the eviction pause, and deletes its row once it is Lost.
 func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 	var before NodeInfo
-	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) { before, i.Draining = *i, i.Draining || i.Status.State == Down })
+	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) {
+		before, i.Draining = *i, i.Draining || i.Status.State == Down && !i.Status.Replaced
+	})
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
+	}
+	if err == nil && before.Status.Replaced { // the store would forget the new one
+		return fmt.Errorf("%w: a new node is taking the name %s", ErrNodeInUse, name)
 	}
 	if err == nil && before.Status.State == Down {
 		err = w.awaitNode(ctx, name, rev, func(_ *view.View, i NodeInfo) (string, error) {

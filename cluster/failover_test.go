@@ -210,7 +210,7 @@ func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
 		}
 		s.within(time.Second, "four endpoints", func() bool { return countEndpoints() == 4 })
 		s.Partition("n4")
-		s.within(20*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 })
+		s.within(21*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 }) // a lease and a heartbeat
 		s.Heal()
 		s.within(14*time.Second, "four endpoints again", func() bool { return countEndpoints() == 4 })
 		if time.Sleep(time.Minute); slices.Max(slices.Collect(maps.Values(s.startsByPod()))) != 1 {

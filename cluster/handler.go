@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"net/http"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/page"
@@ -16,7 +17,7 @@ import (
 //	             those of the addons
 //	/healthz     200 until the node has stopped, then 503
 //	/readyz      200 while the node has caught up and has its lease; otherwise 503 with the reason, also while it is
-//	             drained and once Shutdown has begun
+//	             drained, while its certificate is not valid, when a part has stopped, and once Shutdown has begun
 //
 // Mount it at the root or under any prefix:
 //
@@ -62,8 +63,25 @@ func (w *wiring) health() page.Health {
 		h.Unready = h.Waiting
 	case w.isDraining():
 		h.Unready = "it is draining"
+	default:
+		h.Unready = cmp.Or(w.troubles.whyUnready(), w.describeBrokenPart())
 	}
 	return h
+}
+
+// describeBrokenPart names a part that does not do its work although the node goes on, or returns "".
+func (w *wiring) describeBrokenPart() string {
+	switch {
+	case w.Store != nil && w.Store.Stats().DiskFull:
+		return "its store takes no writes, since the disk is full"
+	case w.Proxy != nil && w.Proxy.Err() != nil:
+		return "its proxy has stopped: " + w.Proxy.Err().Error()
+	case w.DNS != nil && w.DNS.Err() != nil:
+		return "its DNS server has stopped: " + w.DNS.Err().Error()
+	case w.Enforcer != nil && w.Enforcer.Err() != nil:
+		return "its policies are not enforced: " + w.Enforcer.Err().Error()
+	}
+	return ""
 }
 
 func (w *wiring) metrics() []byte {

@@ -30,7 +30,20 @@ type containers struct {
 
 func (c *containers) Run(ctx context.Context, r cluster.Running) error {
 	id := r.Status.Node + "/" + r.Name
+	c.start(ctx, id, r)
+	if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+		return cluster.ErrDetached
+	}
 	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.alive, id)
+	return nil
+}
+
+// start panics if the node breaks the contract, which the node counts as a restart.
+func (c *containers) start(ctx context.Context, id string, r cluster.Running) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	if addr, found := c.alive[id]; found && (!r.Resumed || addr != r.Status.Addrs[0]) {
 		panic("a pod that runs is started again, or has another address")
 	} else if !found && ctx.Err() == nil {
@@ -43,14 +56,6 @@ func (c *containers) Run(ctx context.Context, r cluster.Running) error {
 		c.alive[id] = r.Status.Addrs[0]
 		c.created++
 	}
-	c.mu.Unlock()
-	if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
-		return cluster.ErrDetached
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.alive, id)
-	return nil
 }
 
 func (c *containers) counts() (alive, created int) {

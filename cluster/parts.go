@@ -6,11 +6,13 @@ import (
 	"log/slog"
 	"net/netip"
 	"path/filepath"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/dns"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/membership"
@@ -135,6 +137,9 @@ func (p *Parts) settle(c *Config) error {
 	}
 	if p.OwnGossip != nil {
 		p.Gossip = nil
+	}
+	if s := p.Store; s != nil && s.DeadAfter >= time.Minute && s.HeartbeatTimeout == timing.For(c.Failover).Heartbeat {
+		s.HeartbeatTimeout = min(s.HeartbeatTimeout, s.DeadAfter/100) // the most that the store allows with it
 	}
 	hasStore := p.hasStore()
 	if !hasStore {

@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"time"
+
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/dns"
@@ -33,6 +35,13 @@ type Stats struct {
 	Events    uint64
 	Warnings  uint64 // events that are warnings
 
+	// Sets has all sets but Jobs and CronJobs, by their keys in Sets and Manifests, and the application's by their store keys.
+	Sets map[string]SetStats `prom:"label=set"`
+	// Troubles says, for each trouble that a node can find in itself, whether this one has it. Its row has the reasons.
+	Troubles map[string]bool `prom:"label=trouble"`
+	// CertificateExpiry is when the node's certificate or that of its authority expires, whichever is first. Nil without TLS.
+	CertificateExpiry *time.Time
+
 	Store     *raftstore.Stats `prom:"omit=Waiting"`
 	Members   *membership.Stats
 	Scheduler *scheduler.Stats // only while the node leads
@@ -47,7 +56,7 @@ type Stats struct {
 	Addons map[string]any `prom:"-"` // what each Attachment.Stats returns, by the addon's name
 }
 
-// Stats returns the node's state. It takes time in proportion to the nodes and to this node's pods.
+// Stats returns the node's state. It takes time in proportion to the nodes, to the sets and to this node's pods.
 func (n *Node) Stats() Stats { return n.wiring.stats() }
 
 func (w *wiring) stats() Stats {
@@ -55,7 +64,15 @@ func (w *wiring) stats() Stats {
 	s.Leading, s.Ready = s.Leader == s.Name, s.Waiting == ""
 	s.Draining, s.ShuttingDown = w.isDraining(), w.shuttingDown.Load()
 	s.Events, s.Warnings = w.events.Counts()
+	s.Troubles = map[string]bool{}
+	for _, t := range allTroubles {
+		s.Troubles[t.name] = w.troubles.reason(t) != ""
+	}
+	if expiry := w.certificateExpiry.Load(); expiry != nil {
+		s.CertificateExpiry = new(*expiry)
+	}
 	if v := w.caches.Load(); v != nil {
+		s.Sets = countSets(w.ctx, w.Store, v, w.name)
 		s.Pods, s.Lagging = v.Pods.Len(), w.hub.Lagging()
 		countNodesAndPods(&s, v)
 	}

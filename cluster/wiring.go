@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
@@ -40,6 +41,9 @@ type wiring struct {
 	page     http.Handler   // see handler
 	pageOnce sync.Once
 	addons   atomic.Pointer[[]attachedAddon]
+	troubles troubles
+
+	certificateExpiry atomic.Pointer[time.Time] // nil without TLS
 
 	// These are nil on a node without a store.
 	peers     *peer.Endpoint
@@ -71,6 +75,7 @@ type wiring struct {
 func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, timings: timing.For(cfg.Failover), loaded: make(chan struct{}), ready: make(chan struct{})}
 	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
+	w.troubles = troubles{changed: make(chan struct{}, 1), reasons: map[trouble]string{}}
 	w.log, w.markReady = w.events.Logger(cfg.Logger), sync.OnceFunc(func() { close(w.ready) })
 	w.ctx, w.cancel = context.WithCancelCause(context.Background())
 	return w
@@ -139,7 +144,7 @@ func (w *wiring) wireTables() error {
 	w.heartbeat = heartbeat.New(heartbeat.Config{
 		Store: w.Store, Nodes: w.Nodes, Node: w.name, Addr: w.addr, RunsPods: w.cfg.Run != nil, Timings: w.timings,
 		Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, Attributes: w.currentAttributes, Members: w.Members,
-		WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
+		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
 				w.agent.Start(prefixes)
@@ -156,7 +161,10 @@ func (w *wiring) wireTables() error {
 }
 
 func (w *wiring) startLoops() {
-	w.startAddons()
+	if w.startAddons(); w.cfg.TLS != nil {
+		w.checkCertificate()
+		w.loops.Go(func() { w.watchCertificate(w.ctx) })
+	}
 	if w.Store == nil {
 		w.loops.Go(func() {
 			if w.Members.WaitReady(w.ctx, 1) == nil {

@@ -47,8 +47,12 @@ type NodeStatus struct {
 	Since   time.Time `json:"since,omitzero"`
 	Message string    `json:"message,omitempty"` // what holds up its drain or the eviction of its pods
 	Braked  bool      `json:"braked,omitempty"`  // it is Down, but keeps its pods because most nodes are
+	// Replaced means that it is Down, and that a node with another directory waits for its name. Its pods are evicted even if most
+	// nodes are down.
+	Replaced bool `json:"replaced,omitempty"`
 
 	ID       string         `json:"id,omitempty"`      // of its store's directory
+	Cluster  string         `json:"cluster,omitempty"` // the ID of that store's cluster, which a restore or a recovery changes
 	Session  uint64         `json:"session,omitempty"` // counts its leases
 	Failover time.Duration  `json:"failover,omitempty"`
 	Addr     netip.AddrPort `json:"addr,omitzero"`      // Node.Addr
@@ -58,16 +62,27 @@ type NodeStatus struct {
 	NodeAttributes
 }
 
-// NodeAttributes come from a node's Config, and then from its membership.Attributes.
+// The troubles that a node finds in itself.
+const (
+	DiskPressure        = "DiskPressure"        // among its Conditions: the disk of its directory is nearly full
+	MemoryPressure      = "MemoryPressure"      // among its Conditions: its memory is nearly used up
+	CertificateExpiring = "CertificateExpiring" // among its Warnings: less than a tenth of the life is left, and less than 30 days
+	CertificateInvalid  = "CertificateInvalid"  // among its Warnings: it has expired, or is not valid yet
+)
+
+// NodeAttributes come from a node's Config, then from its membership.Attributes, and from the troubles that it finds in itself.
 type NodeAttributes struct {
 	Addrs     []netip.Addr        `json:"addrs,omitempty"` // of its machine, at most one per family
 	Labels    clusterparts.Labels `json:"labels,omitempty"`
 	Taints    []scheduler.Taint   `json:"taints,omitempty"`
 	Resources map[string]int64    `json:"resources,omitempty"`
-	// Conditions keep new pods away: "DiskPressure" acts as the taint node.kubernetes.io/disk-pressure:NoSchedule.
+	// Conditions are troubles, by name and with the reason, that keep new pods away: "DiskPressure" acts as the taint
+	// node.kubernetes.io/disk-pressure:NoSchedule.
 	Conditions map[string]string `json:"conditions,omitempty"`
-	Cordoned   bool              `json:"cordoned,omitempty"`
-	Draining   bool              `json:"draining,omitempty"`
+	// Warnings are troubles, in the same form, that keep no pods away.
+	Warnings map[string]string `json:"warnings,omitempty"`
+	Cordoned bool              `json:"cordoned,omitempty"`
+	Draining bool              `json:"draining,omitempty"`
 }
 
 // Key is the node's name.

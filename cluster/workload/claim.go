@@ -35,6 +35,8 @@ type Claim struct {
 type ClaimStatus struct {
 	Node     string `json:"node,omitempty"`     // that has the directory
 	Deleting bool   `json:"deleting,omitempty"` // that node removes the directory once no pod uses it, and then the row
+	// Provisioned means that the node has made the directory. If that is missing later, its data is lost, and pods wait for it.
+	Provisioned bool `json:"provisioned,omitempty"`
 }
 
 // Key is namespace/name.
@@ -119,7 +121,7 @@ func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {
 func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := t.raw.GetTx(tx, key)
-		if err != nil || row.Value.Status != (ClaimStatus{Node: node, Deleting: true}) {
+		if err != nil || row.Value.Status.Node != node || !row.Value.Status.Deleting {
 			return ignoreNotFound(err)
 		}
 		return t.removeRowTx(tx, key)

@@ -115,6 +115,10 @@ type PodStatus struct {
 	Restarts   int       `json:"restarts,omitempty"`
 	Exit       *Exit     `json:"exit,omitempty"`    // how its last run ended
 	Message    string    `json:"message,omitempty"` // why it waits, is not ready, or moves
+
+	// These two stay when the pod moves, until it has run for ten minutes.
+	Evictions int      `json:"evictions,omitempty"` // how often a node has evicted it for lack of room; each doubles the delay of its start
+	Unfit     []string `json:"unfit,omitempty"`     // the last nodes that could not start it; others are preferred
 }
 
 // Exit is how a run of a pod ended.

@@ -201,6 +201,7 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 			}
 			tx.Delete(placementPrefix + p.Key())
 			stored.Status = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: s.Message}
+			stored.Status.Evictions, stored.Status.Unfit = s.Evictions, s.Unfit
 			return nil
 		})
 	}, opts...)

@@ -2,9 +2,11 @@
 package events
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -98,6 +100,9 @@ func (l *Log) RecordNode(old, i state.NodeInfo) {
 		e.Reason, e.Warning = string(s.State), !s.State.HasLease()
 	case s.Braked && !old.Status.Braked:
 		e.Reason, e.Warning = "Braked", true
+	case newTrouble(old.Status, s) != "":
+		e.Reason, e.Warning = newTrouble(old.Status, s), true
+		e.Message = Shorten(cmp.Or(s.Conditions[e.Reason], s.Warnings[e.Reason]))
 	case i.IsDraining() && !old.IsDraining():
 		e.Reason = "Draining"
 	case i.Cordoned && !old.Cordoned:
@@ -108,6 +113,18 @@ func (l *Log) RecordNode(old, i state.NodeInfo) {
 		return
 	}
 	l.Record(e)
+}
+
+// newTrouble returns the name of a condition or a warning that a node did not have before, or "".
+func newTrouble(old, s state.NodeStatus) string {
+	for _, pair := range [][2]map[string]string{{old.Conditions, s.Conditions}, {old.Warnings, s.Warnings}} {
+		for _, name := range slices.Sorted(maps.Keys(pair[1])) {
+			if _, had := pair[0][name]; !had {
+				return name
+			}
+		}
+	}
+	return ""
 }
 
 // Logger returns a logger that passes all on to next, and makes an event of each warning, so that the page shows them even if next

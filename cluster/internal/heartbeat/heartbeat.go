@@ -31,9 +31,11 @@ type Config struct {
 	Timings  timing.Timings
 	Settings schema.Agreed
 	Pods     []netip.Prefix // the ranges that the node takes its prefixes from
-	// Attributes returns what the node says of itself. It is asked again when Members, which may be nil, reports a change.
-	Attributes func() state.NodeAttributes
-	Members    *membership.Members
+	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may be nil,
+	// reports a change.
+	Attributes        func() state.NodeAttributes
+	AttributesChanged <-chan struct{}
+	Members           *membership.Members
 
 	// WaitLocally waits until the node's data planes and its agent have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
@@ -161,6 +163,7 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		if err := h.joinCluster(ctx, lease.ID, end); err != nil {
 			return err
 		}
+		g.Go(func() error { return h.followGossip(ctx) })
 		return h.followAttributes(ctx)
 	})
 	return cmp.Or(g.Wait(), context.Cause(ctx))
@@ -192,6 +195,9 @@ func (h *Heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, en
 	})
 	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, errRowRemoved) {
 		h.cfg.Fatal(err)
+	}
+	if errors.Is(err, errNameTaken) {
+		return errors.Join(err, h.markReplaced(ctx))
 	}
 	if err != nil {
 		return err

@@ -24,16 +24,18 @@ func (h *Heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (state
 			return state.NodeStatus{}, err
 		}
 	}
-	old, id := row.Value.Status, h.cfg.Store.Stats().ID
+	store := h.cfg.Store.Stats()
+	old, id := row.Value.Status, store.ID
 	if h.currentSession() != 0 && old.ID != id {
 		return old, errRowRemoved
 	}
-	if old.State != "" && old.State != state.Lost && old.ID != id { // both would run the same pods
-		return old, fmt.Errorf("cluster: the name %s belongs to the node at %v, which is %s", name, old.Addr, old.State)
+	restored := old.Cluster != "" && old.Cluster != store.Cluster                // whoever wrote the row cannot be in this cluster
+	if old.State != "" && old.State != state.Lost && old.ID != id && !restored { // both would run the same pods
+		return old, fmt.Errorf("%w: %s is %s at %v with another directory, and is replaced once it is Lost", errNameTaken, name, old.State, old.Addr)
 	}
 	s := state.NodeStatus{
 		State: state.Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: h.cfg.Timings.Failover, Addr: h.cfg.Addr,
-		RunsPods: h.cfg.RunsPods, NodeAttributes: h.cfg.Attributes(), Prefixes: old.Prefixes,
+		Cluster: store.Cluster, RunsPods: h.cfg.RunsPods, NodeAttributes: h.cfg.Attributes(), Prefixes: old.Prefixes,
 	}
 	if s.RunsPods {
 		if s.Prefixes, err = ipam.AllocatePrefixes(tx, h.cfg.Pods, h.cfg.Settings.NodeBits, name, old.Prefixes); err != nil {
@@ -44,7 +46,19 @@ func (h *Heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (state
 	return s, h.rows.UpdateTx(tx, name, func(i *state.NodeInfo) error { i.Status = s; return nil })
 }
 
+// markReplaced overrides the eviction pause for the node that had the name, which would otherwise wait for ever for that node.
+func (h *Heartbeat) markReplaced(ctx context.Context) error {
+	_, err := h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if row, _ := h.rows.GetTx(tx, h.cfg.Node); row.Value.Status.State != state.Down || row.Value.Status.Replaced {
+			return nil
+		}
+		return h.rows.UpdateTx(tx, h.cfg.Node, func(i *state.NodeInfo) error { i.Status.Replaced = true; return nil })
+	})
+	return err
+}
+
 var (
+	errNameTaken   = errors.New("cluster: the name is taken")
 	errSessionOver = errors.New("cluster: the leader has found the node down")
 	// The node cannot go on, since the prefixes of its pods may be another node's by now.
 	errRowRemoved = fmt.Errorf("cluster: the node's row was deleted while it was cut off: %w", raftstore.ErrRemoved)
@@ -66,22 +80,41 @@ func (h *Heartbeat) changeStatusTx(tx *raftstore.Tx, change func(*state.NodeStat
 	})
 }
 
-// followAttributes copies the changes of the node's gossip attributes to its row, until ctx ends.
-func (h *Heartbeat) followAttributes(ctx context.Context) error {
-	if h.cfg.Members != nil {
-		for ev, err := range h.cfg.Members.Watch(ctx) {
-			if err != nil { // the row keeps the last attributes
-				break
-			}
-			if ev.Op == clusterparts.Put && ev.Key == h.cfg.Members.Self().Name {
-				if _, err := h.changeStatus(ctx, func(s *state.NodeStatus) { s.NodeAttributes = h.cfg.Attributes() }); err != nil {
-					return err
-				}
+// followGossip copies the changes of the node's gossip attributes to its row.
+func (h *Heartbeat) followGossip(ctx context.Context) error {
+	if h.cfg.Members == nil {
+		return nil
+	}
+	for ev, err := range h.cfg.Members.Watch(ctx) {
+		if err != nil { // the row keeps the last attributes
+			break
+		}
+		if ev.Op == clusterparts.Put && ev.Key == h.cfg.Members.Self().Name {
+			if err := h.writeAttributes(ctx); err != nil {
+				return err
 			}
 		}
 	}
-	<-ctx.Done()
 	return nil
+}
+
+// followAttributes copies their other changes, until ctx ends.
+func (h *Heartbeat) followAttributes(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-h.cfg.AttributesChanged:
+			if err := h.writeAttributes(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+func (h *Heartbeat) writeAttributes(ctx context.Context) error {
+	_, err := h.changeStatus(ctx, func(s *state.NodeStatus) { s.NodeAttributes = h.cfg.Attributes() })
+	return err
 }
 
 // RemoveRow deletes the row of a node that has announced its absence.

@@ -134,7 +134,7 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 	name, s := row.Key, row.Value.Status
 	wait := timing.For(cmp.Or(s.Failover, r.failover)).Lost // its own, since its AtMostOne pods stop by that
 	brake := ""
-	if !row.Value.Draining { // an operator says that it is really gone
+	if !row.Value.Draining && !s.Replaced { // an operator or its successor says that it is really gone
 		brake = r.checkBrake()
 	}
 	r.mu.Lock()
@@ -165,7 +165,7 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 	case left > 0:
 		return left, nil
 	}
-	return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State = state.Lost }, unchanged)
+	return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Replaced = state.Lost, false }, unchanged)
 }
 
 // checkBrake returns why no pods are to be evicted, or "". If most nodes are gone at once, the fault is more likely in the network
@@ -198,7 +198,7 @@ func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unch
 // releaseClaims removes the deleted claims of a node that has been forgotten.
 func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
 	for _, row := range r.view.Claims.All() {
-		if row.Value.Status == (workload.ClaimStatus{Node: node, Deleting: true}) {
+		if row.Value.Status.Node == node && row.Value.Status.Deleting {
 			if _, err := r.env.Claims.Release(ctx, row.Key, node, unchanged); err != nil {
 				return err
 			}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -45,7 +46,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	fillWatch(&cfg.Nodes, clusterparts.Map(nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	}))
-	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return p.ForScheduler(), !p.Finished() }))
+	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return avoidUnfitNodes(p), !p.Finished() }))
 	fillWatch(&cfg.Claims, clusterparts.Map(v.Claims.Watch, claimForScheduler))
 	fillWatch(&cfg.Volumes, clusterparts.Map(v.Claims.Watch, volumeForScheduler))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
@@ -56,7 +57,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
 			_, err := env.Pods.Bind(ctx, to, env.Fenced())
 			if err != nil {
-				c.explainPending(ctx, env, to.Pod, err.Error())
+				c.explainPending(ctx, env, to.Pod, cmp.Or(c.describeMissingClaim(to.Pod), err.Error()))
 			}
 			return err
 		}
@@ -68,7 +69,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	}
 	pending := cfg.Pending
 	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
-		if c.explainPending(ctx, env, pod, why.String()); pending != nil {
+		if c.explainPending(ctx, env, pod, c.describeDiagnosis(pod, why)); pending != nil {
 			pending(pod, why)
 		}
 	}
@@ -128,6 +129,50 @@ func (c schedulerController) evictFromLiveNode(ctx context.Context, env *workloa
 	}
 	_, err := env.Pods.Evict(ctx, key, why, env.Fenced(), raftstore.If(row.Value.PlacementFence()))
 	return err
+}
+
+// avoidUnfitNodes is a preference, since the pod may fit nowhere else and those nodes may have been repaired. The default spread would
+// draw the pod back to the gap that it has left.
+func avoidUnfitNodes(p *workload.Pod) scheduler.Pod {
+	out := p.ForScheduler()
+	if len(p.Status.Unfit) == 0 || out.Node != "" {
+		return out
+	}
+	others := clusterparts.Requirement{Key: clusterparts.LabelHostname, Operator: clusterparts.OpNotIn, Values: p.Status.Unfit}
+	out.PreferNodes = []scheduler.PreferredNodes{{Weight: 100, Term: scheduler.NodeTerm{Labels: []clusterparts.Requirement{others}}}}
+	out.PreferPods, out.Spread = nil, slices.DeleteFunc(slices.Clone(out.Spread), func(s scheduler.Spread) bool { return s.Soft })
+	return out
+}
+
+func (c schedulerController) describeDiagnosis(pod scheduler.PodRef, why scheduler.Diagnosis) string {
+	if why.Nodes > 0 || c.election.cfg.Scheduler.Nodes != nil {
+		return cmp.Or(c.describeMissingClaim(pod), why.String())
+	}
+	text := "no node runs pods: none has Config.Run"
+	for _, row := range c.view.Nodes.All() {
+		switch s := row.Value.Status; {
+		case s.RunsPods && s.State.HasLease(): // the diagnosis is not about nodes, or is outdated
+			return why.String()
+		case s.RunsPods:
+			text = "all nodes that run pods are down"
+		}
+	}
+	return text
+}
+
+// describeMissingClaim returns "" if the pod has all its claims.
+func (c schedulerController) describeMissingClaim(pod scheduler.PodRef) string {
+	row, ok := c.view.Pods.Get(pod.String())
+	if !ok {
+		return ""
+	}
+	for _, name := range row.Value.Claims {
+		key := row.Value.Namespace + "/" + name
+		if _, exists := c.view.Claims.Get(key); !exists {
+			return "it waits for the claim " + key
+		}
+	}
+	return ""
 }
 
 // explainPending puts the reason why a pod has no node into its status. If that fails, the pod only lacks its message.

@@ -7,7 +7,7 @@ import "time"
 // a new leader, which gives every lease its whole time again, and then the node has to stay down for a while.
 type Timings struct {
 	Failover  time.Duration
-	Heartbeat time.Duration // of the store
+	Heartbeat time.Duration // of the store, which allows a minute at most
 	Lease     time.Duration // of a node, and of the leadership
 	Lost      time.Duration // from the end of a node's lease to the eviction of its pods; AtMostOne pods stop within it
 	Restart   time.Duration // that a node keeps its pods after Shutdown, and again while it catches up
@@ -16,7 +16,7 @@ type Timings struct {
 // For returns the timings of a node with that Failover.
 func For(failover time.Duration) Timings {
 	return Timings{
-		Failover: failover, Heartbeat: min(failover/20, 500*time.Millisecond), Lease: failover * 3 / 10, Lost: failover / 4,
+		Failover: failover, Heartbeat: min(failover/20, time.Minute), Lease: failover * 3 / 10, Lost: failover / 4,
 		Restart: max(failover, time.Minute),
 	}
 }
