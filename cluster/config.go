@@ -58,6 +58,9 @@ type Config struct {
 	// Probe is the check of pods that have no Readiness of their own, and of probes that name no check. It returns nil if the
 	// pod is well, and by ctx's end at the latest. Default [ProbeTCP].
 	Probe func(ctx context.Context, r Running) error
+	// Waive names guards, such as "seccompProfile", without which a pod may start on this node if Run does not enforce them: see
+	// workload.Security. The pod's status then lists them. Default: such a pod does not start.
+	Waive []string
 	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine.
 	Resources scheduler.Resources
 	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.Members.Set. The node

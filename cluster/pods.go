@@ -5,12 +5,14 @@ import (
 	"errors"
 	"iter"
 	"path/filepath"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -42,8 +44,15 @@ func (w *wiring) wirePods() (err error) {
 		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
 		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Volumes: w.volumes.Dirs, Logger: w.log,
+		Guards: podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
 	})
 	return err
+}
+
+// writtenGuards returns the guards in the manifest of a pod's set.
+func (w *wiring) writtenGuards(ctx context.Context, p workload.Pod) []string {
+	revision, _ := workload.RevisionOf(ctx, w.Store, p) // without one there is nothing to warn of
+	return revision.Guards()
 }
 
 // ownShare returns the rows of a cache that are on this node. It is used only once the caches are loaded.

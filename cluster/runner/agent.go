@@ -24,6 +24,11 @@ type Agent interface {
 	// before it closes the node. [Running.Listen] says so too.
 	EndsWithNode()
 
+	// Enforces declares which guards of workload.Security and which of the pod's Limits will hold, by their names. A runner calls
+	// it before it starts a pod. If the pod asks for another guard that the node does not waive, the error is a [*GuardError]:
+	// start nothing, and return it. Otherwise the pod's status names what it runs without, until the next call.
+	Enforces(guards, limits []string) error
+
 	// GoneBy returns when a pod with AtMostOne has to be dead, or the zero time if it must not run now. While the node has its
 	// lease, that is usually more than Running.Lease ahead. The node closes Running.Kill in time; but its process may be stalled, so
 	// a runner whose pods live outside it hands each new time to a watchdog that does too.

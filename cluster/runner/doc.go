@@ -18,6 +18,8 @@
 //  7. A pod with AtMostOne that lives outside the node process runs only until [Agent.GoneBy], even if that process stalls.
 //     A runner that cannot see to that refuses such pods with an error.
 //
+// A runner should also say which of a pod's guards and limits it enforces, with [Agent.Enforces]. One that does not gets every pod.
+//
 // [Goroutines] runs functions of the program, and package process runs commands, with nothing but this package. Package runnertest
 // tests any runner against these rules. A [Step] prepares pods for whichever runner the node has.
 package runner

@@ -10,7 +10,8 @@ import (
 //	Run: runner.Goroutines{"web": serveWeb, "worker": work}.Run
 //
 // Such a pod ends with the node process, so Shutdown takes it out of its services first. It must return when its context ends,
-// since nothing can kill it.
+// since nothing can kill it. It has no limits, and of the guards of workload.Security only those that the program's own user and
+// group meet.
 type Goroutines map[string]func(context.Context, Running) error
 
 // Run calls the function that the pod names. A pod without a Command names "".
@@ -26,6 +27,9 @@ func (g Goroutines) Run(ctx context.Context, r Running) error {
 		return fmt.Errorf("cluster: this program has no function %q", name)
 	case r.Agent != nil:
 		r.Agent.EndsWithNode()
+		if err := enforceOwnUser(r); err != nil {
+			return err
+		}
 	}
 	return g[name](ctx, r)
 }

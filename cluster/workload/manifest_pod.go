@@ -87,6 +87,8 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 		p.Restart = restart
 	}
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
+	r.readSecurity(spec, claims)
+	r.readHostname(spec)
 	r.readVolumes(spec, claims)
 	paths, containers := spec.takeList("containers")
 	if len(containers) > 0 {

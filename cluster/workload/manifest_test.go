@@ -138,12 +138,12 @@ func TestTemplateBecomesAPod(t *testing.T) {
 		Readiness: &Probe{HTTP: "/ready", Port: "http", HTTPS: true, Headers: map[string]string{"A": "b"}, Period: 2 * time.Second},
 		Liveness:  &Probe{Command: []string{"check"}, Failures: 5}, Startup: &Probe{TCP: true, Port: "81"},
 		Tolerations: []scheduler.Toleration{{Key: "spot", Operator: scheduler.OpExists}},
+		Security:    Security{User: new(7), ReadOnlyClaims: []string{"files"}},
 	}
 	expectSameJSON(t, "the pod", s.Pod, want)
 	unread := []string{"spec.laterField"}
-	for path := range strings.FieldsSeq(`containers[0].env[4].valueFrom containers[0].laterField containers[0].securityContext
-		containers[0].startupProbe.grpc initContainers priorityClassName tolerations[0].laterField volumes[0]
-		volumes[1].persistentVolumeClaim.readOnly`) {
+	for path := range strings.FieldsSeq(`containers[0].env[4].valueFrom containers[0].laterField
+		containers[0].startupProbe.grpc initContainers priorityClassName tolerations[0].laterField volumes[0]`) {
 		unread = append(unread, "spec.template.spec."+path)
 	}
 	expectSameJSON(t, "unread", s.Unread, unread)

@@ -40,8 +40,13 @@ type Pod struct {
 	Service string `json:"service,omitempty"`
 	// Claims are the names of the [Claim]s in its namespace that the pod uses. It is not placed before they exist.
 	Claims []string `json:"claims,omitempty"`
-	// Limits bound what the pod may use, in the units of Requests, if Run enforces them.
+	// Limits bound what the pod may use, in the units of Requests, if Run enforces them: see PodStatus.Unenforced.
 	Limits map[string]int64 `json:"limits,omitempty"`
+	// Security is the pod's user, and what it must not do. Default: whatever Run does.
+	Security Security `json:"security,omitzero"`
+	// Hostname is a DNS label that the pod sees as its machine's name, if Run can give it one. A StatefulSet's pods ignore it, and
+	// so does the cluster's DNS. Default: the pod's name if it has a network namespace, else the machine's.
+	Hostname string `json:"hostname,omitempty"`
 
 	// Restart says when the pod is run again on its node. Default: Always, and in a Job Never.
 	Restart Restart `json:"restart,omitempty"`
@@ -115,6 +120,9 @@ type PodStatus struct {
 	Restarts   int       `json:"restarts,omitempty"`
 	Exit       *Exit     `json:"exit,omitempty"`    // how its last run ended
 	Message    string    `json:"message,omitempty"` // why it waits, is not ready, or moves
+	// Unenforced names what the pod runs without, if its runner tells: limits, as in "limits.memory", and guards of [Security]
+	// that the node waives or that were not read from its manifest when the pod was stored.
+	Unenforced []string `json:"unenforced,omitempty"`
 
 	// These two stay when the pod moves, until it has run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"` // how often a node has evicted it for lack of room; each doubles the delay of its start

@@ -84,6 +84,7 @@ func (p Pod) Validate() error {
 	}
 	v.checkOwner("owner", p.Owner)
 	v.checkPodSpec("", p)
+	v.checkSecurity("security.", p.Security, p.claimNames())
 	return v.Err()
 }
 
@@ -97,6 +98,9 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	v.checkDuration(prefix+"stopDelay", p.StopDelay)
 	if p.Service != "" {
 		v.Check(prefix+"service", manifest.DNSLabel(p.Service))
+	}
+	if p.Hostname != "" {
+		v.Check(prefix+"hostname", manifest.DNSLabel(p.Hostname))
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Env)) {
 		if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(p.Env[name], "\x00") {
@@ -207,6 +211,7 @@ func (v *validator) checkSet(s *Set) {
 		v.Add("pod", "is a template; must have no namespace, name, owner, origin or status")
 	}
 	v.checkPodSpec("pod.", s.Pod)
+	v.checkSecurity("pod.security.", s.Pod.Security, s.claimNames())
 	v.checkOwner("owner", s.Owner)
 	v.checkFieldsFitKind(s)
 	for path, n := range map[string]int{

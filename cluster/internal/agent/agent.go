@@ -31,6 +31,7 @@ type Config struct {
 	// Run and Probe are those of cluster.Config. Describe sets what they get and the agent does not have.
 	Run, Probe func(context.Context, runner.Running) error
 	Describe   func(*runner.Running)
+	Guards     podrun.Guards
 
 	Pods    mirror.Source[*workload.Pod] // those placed on this node
 	Reports Reports
@@ -83,7 +84,7 @@ func New(cfg Config) (*Agent, error) {
 		return nil, err
 	}
 	a := &Agent{cfg: cfg, pods: mirror.New(cfg.Pods), steps: ownSteps(), workers: map[string]*worker{}, records: records}
-	a.runs = &podrun.Node{Network: cfg.Dial, GoneBy: a.goneBy, ReportMetric: cfg.Reports.ReportMetric, Logger: cfg.Logger}
+	a.runs = &podrun.Node{Network: cfg.Dial, GoneBy: a.goneBy, ReportMetric: cfg.Reports.ReportMetric, Logger: cfg.Logger, Guards: cfg.Guards}
 	a.ctx, a.detach = context.WithCancelCause(context.Background())
 	a.open, a.close = context.WithCancel(context.Background())
 	return a, nil

@@ -32,12 +32,14 @@ type runSupervisor struct {
 }
 
 // runPod calls Config.Run once. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped it.
-func (w *worker) runPod(p *workload.Pod, r runner.Running) *workload.Exit {
+// If the runner refuses the pod for a guard, the pod has not run, and the error says why.
+func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit, refusal error) {
 	ctx, stop := context.WithCancelCause(context.Background())
 	kill := make(chan struct{})
 	s := &runSupervisor{worker: w, placed: p, stop: stop, kill: sync.OnceFunc(func() { close(kill) })}
 	r.Kill = kill
 	run := w.agent.runs.Begin(ctx, &r, w.agent.cfg.Logs.Writer(p))
+	run.OnEnforces = w.reportUnenforced
 	w.setRun(run)
 
 	var beside sync.WaitGroup
@@ -67,9 +69,12 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) *workload.Exit {
 		if !w.mayRun {
 			w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
 		}
-		return nil
+		return nil, nil
 	}
-	return describeExit(err, s.failure)
+	if _, refused := errors.AsType[*runner.GuardError](err); refused {
+		return nil, err
+	}
+	return describeExit(err, s.failure), nil
 }
 
 // callRun turns a panic into an error. The stack goes to the pod's log.

@@ -209,7 +209,11 @@ func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool)
 		}
 		return true
 	}
-	exit := w.runPod(p, r)
+	exit, refusal := w.runPod(p, r)
+	if refusal != nil {
+		w.reportRefusal(refusal)
+		return true
+	}
 	if exit == nil {
 		return false
 	}
@@ -263,7 +267,7 @@ func (w *worker) stopLeftover(p *workload.Pod) {
 	if err := w.connect(context.Background(), &r); err != nil {
 		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
 	}
-	w.runPod(p, r)
+	_, _ = w.runPod(p, r) // it starts nothing
 }
 
 // finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.

@@ -22,6 +22,7 @@ type Node struct {
 	GoneBy       func() time.Time
 	ReportMetric func(ctx context.Context, p workload.Pod, metric string, value float64) error
 	Logger       *slog.Logger
+	Guards       Guards
 
 	warned sync.Map // topics
 }
@@ -29,9 +30,12 @@ type Node struct {
 // Run is a runner.Agent. It is safe for concurrent use.
 type Run struct {
 	runner.Agent // nil; only for its unexported method
+	// OnEnforces gets what the pod starts without. It may be set before the runner is called.
+	OnEnforces func(unenforced []string)
 
 	node    *Node
 	ctx     context.Context // that of the runner
+	pod     *workload.Pod
 	key     string
 	log     *podlog.Handle
 	listens chan struct{} // a port has been opened through ListenOnPort
@@ -51,7 +55,7 @@ type Run struct {
 // Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run takes over the log.
 func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle) *Run {
 	run := &Run{
-		node: n, ctx: ctx, key: r.Key(), log: log, listening: map[int]bool{},
+		node: n, ctx: ctx, pod: new(r.Pod), key: r.Key(), log: log, listening: map[int]bool{},
 		listens: make(chan struct{}, 1), started: make(chan struct{}), closing: make(chan struct{}),
 	}
 	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {

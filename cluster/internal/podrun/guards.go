@@ -1,0 +1,59 @@
+package podrun
+
+import (
+	"context"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Guards is how a node treats the guards that a runner does not enforce. The zero value waives none.
+type Guards struct {
+	Waived []string
+	// Written returns the guards in the manifest that a set's pod was made from. It may be nil.
+	Written func(context.Context, workload.Pod) []string
+}
+
+// Enforces is that of runner.Agent.
+func (r *Run) Enforces(guards, limits []string) error {
+	asked := r.pod.Security.Guards()
+	var refused, unenforced []string
+	for _, name := range asked {
+		switch {
+		case slices.Contains(guards, name):
+		case slices.Contains(r.node.Guards.Waived, name):
+			unenforced = append(unenforced, name)
+		default:
+			refused = append(refused, name)
+		}
+	}
+	if len(refused) > 0 {
+		return &runner.GuardError{Guards: refused}
+	}
+	if len(asked) == 0 {
+		unenforced = r.warnOfUnreadGuards()
+	}
+	for name, limit := range r.pod.Limits {
+		if limit > 0 && !slices.Contains(limits, name) {
+			unenforced = append(unenforced, "limits."+name)
+		}
+	}
+	if slices.Sort(unenforced); r.OnEnforces != nil {
+		r.OnEnforces(unenforced)
+	}
+	return nil
+}
+
+// warnOfUnreadGuards returns the guards that a pod's row lacks because an earlier version of the program has stored it.
+func (r *Run) warnOfUnreadGuards() []string {
+	if r.node.Guards.Written == nil || r.pod.Origin.Kind == "" {
+		return nil
+	}
+	unread := r.node.Guards.Written(r.ctx, *r.pod)
+	if len(unread) > 0 {
+		r.WarnOnce("guards of "+r.pod.Owner, "a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
+			"pod", r.key, "guards", unread)
+	}
+	return unread
+}

@@ -1,0 +1,109 @@
+package workload
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+)
+
+// Security says as whom a pod runs, and what it must not do. The zero value asks for nothing: the runner decides.
+//
+// All fields but Groups, FSGroup and AddCapabilities are guards. Where the runner does not enforce one, the pod does not start and
+// its status says why, unless the node waives that guard (cluster.Config.Waive). This holds for cluster.Processes,
+// cluster.Goroutines and every runner that calls runner.Agent.Enforces.
+type Security struct {
+	// User and Group are numeric ids from 0 to 2^31-1, as in User: new(1000). Default: the runner's user; that user's group.
+	User  *int `json:"user,omitempty"`
+	Group *int `json:"group,omitempty"`
+	// Groups are further groups that the pod is a member of. Default: none.
+	Groups []int `json:"groups,omitempty"`
+	// FSGroup is one more, which is given the files of the pod's claims. Default: none.
+	FSGroup *int `json:"fsGroup,omitempty"`
+	// NonRoot keeps the pod from starting as user 0. It does not choose another.
+	NonRoot bool `json:"nonRoot,omitempty"`
+	// NoNewPrivileges keeps the pod from gaining rights by a program such as sudo.
+	NoNewPrivileges bool `json:"noNewPrivileges,omitempty"`
+	// ReadOnlyRoot lets the pod write only to its own directory and its claims.
+	ReadOnlyRoot bool `json:"readOnlyRoot,omitempty"`
+	// ReadOnlyClaims are those of Pod.Claims, or of the claim templates of its StatefulSet, that it may not write to. Default: none.
+	ReadOnlyClaims []string `json:"readOnlyClaims,omitempty"`
+	// DropCapabilities leaves the pod the capabilities that containers usually have, without these and with AddCapabilities. The
+	// names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root gets to use them.
+	DropCapabilities []string `json:"dropCapabilities,omitempty"`
+	AddCapabilities  []string `json:"addCapabilities,omitempty"`
+	// Other names further guards, which have no field here. A manifest's reader lists "seccompProfile", "appArmorProfile",
+	// "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not understand in a securityContext.
+	// A runner that enforces one finds its value with [RevisionOf].
+	Other []string `json:"other,omitempty"`
+}
+
+// The names of the guards of [Security], which are those of Kubernetes' fields.
+const (
+	GuardUser            = "runAsUser"
+	GuardGroup           = "runAsGroup"
+	GuardNonRoot         = "runAsNonRoot"
+	GuardNoNewPrivileges = "allowPrivilegeEscalation"
+	GuardReadOnlyRoot    = "readOnlyRootFilesystem"
+	GuardReadOnlyClaims  = "readOnly"
+	GuardCapabilities    = "capabilities"
+)
+
+// Guards returns the names of the guards that s asks for, sorted.
+func (s Security) Guards() []string {
+	names := slices.Clone(s.Other)
+	add := func(name string, asked bool) {
+		if asked {
+			names = append(names, name)
+		}
+	}
+	add(GuardUser, s.User != nil)
+	add(GuardGroup, s.Group != nil)
+	add(GuardNonRoot, s.NonRoot)
+	add(GuardNoNewPrivileges, s.NoNewPrivileges)
+	add(GuardReadOnlyRoot, s.ReadOnlyRoot)
+	add(GuardReadOnlyClaims, len(s.ReadOnlyClaims) > 0)
+	add(GuardCapabilities, len(s.DropCapabilities) > 0)
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// checkSecurity leaves the names of capabilities to the runner, since Linux gains some. claims are the names that the pod can use.
+func (v *validator) checkSecurity(prefix string, s Security, claims []string) {
+	checkID := func(path string, id *int) {
+		if id != nil {
+			checkRange(v, prefix+path, *id, 0, math.MaxInt32)
+		}
+	}
+	checkID("user", s.User)
+	checkID("group", s.Group)
+	checkID("fsGroup", s.FSGroup)
+	for i := range s.Groups {
+		checkID(fmt.Sprintf("groups[%d]", i), &s.Groups[i])
+	}
+	for i, name := range s.ReadOnlyClaims {
+		if !slices.Contains(claims, name) {
+			v.Addf(fmt.Sprintf("%sreadOnlyClaims[%d]", prefix, i), "is %q; must be one of the pod's claims", name)
+		}
+	}
+}
+
+// claimNames returns the names of the pod's claims, and in a StatefulSet also those of their templates.
+func (p *Pod) claimNames() []string {
+	names := slices.Clone(p.Claims)
+	if p.Origin.Kind == StatefulSet {
+		for _, claim := range p.Claims {
+			names = append(names, strings.TrimSuffix(claim, "-"+p.Name))
+		}
+	}
+	return names
+}
+
+// claimNames returns the names of the template's claims and of the claim templates.
+func (s *Set) claimNames() []string {
+	names := slices.Clone(s.Pod.Claims)
+	for _, c := range s.Claims {
+		names = append(names, c.Name)
+	}
+	return names
+}
