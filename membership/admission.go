@@ -20,7 +20,11 @@ type admission struct {
 
 const admissionRetryAfter = time.Minute // for a boot that was rejected
 
-var errNotMember = errors.New("membership: not accepted as a member")
+var (
+	errNotMember = errors.New("membership: not accepted as a member")
+	// errUnchecked is how every member begins with TLS or Admit. If a check fails, that is logged with its reason.
+	errUnchecked = errors.New("membership: not accepted before its checks have passed")
+)
 
 // NotifyAlive rejects nodes that are malformed, not authenticated or not admitted.
 func (in *inbox) NotifyAlive(n *memberlist.Node) error {
@@ -32,7 +36,7 @@ func (in *inbox) NotifyAlive(n *memberlist.Node) error {
 		return errNotMember
 	}
 	if !in.auth.VerifyAnnouncement(n.Name, n.Addr, n.Port, n.Meta, [6]byte{n.PMin, n.PMax, n.PCur, n.DMin, n.DMax, n.DCur}) {
-		return errNotMember // its proof may be on its way
+		return errUnchecked // its proof may be on its way
 	}
 	in.mu.Lock()
 	defer in.mu.Unlock()
@@ -48,7 +52,7 @@ func (in *inbox) NotifyAlive(n *memberlist.Node) error {
 	if len(in.applicants) < maxUnknownBoots && time.Since(in.admissions[n.Name].at) > admissionRetryAfter {
 		in.applicants[n.Name], _ = gossipAddrOf(n)
 	}
-	return errNotMember // gossip announces it again once it is admitted
+	return errUnchecked // gossip announces it again once it is admitted
 }
 
 // takeApplicants removes and returns the boots that wait for admission, and prunes old results.

@@ -30,12 +30,15 @@ func (m *Members) firstAdvertiseAddr(saved []netip.AddrPort) netip.AddrPort {
 // its address, since no other is better.
 func (m *Members) chooseAdvertiseAddr(current netip.Addr, seeds, peers []netip.AddrPort) netip.Addr {
 	routes := discovery.Routes{Network: m.transport.network, IPv4Only: m.cfg.wildcard.Is4()}
+	if m.cfg.usesSystemNetwork() && !routes.IPv4Only {
+		routes.Replacements = discovery.ReadReplacements()
+	}
 	if addr := routes.ChooseSource(m.ctx, current, seeds, peers); addr.IsValid() {
 		return addr
 	}
 	if m.cfg.usesSystemNetwork() && (current.IsLoopback() || len(seeds)+len(peers) == 0) {
 		if addr := discovery.DefaultAdvertiseAddr(routes.IPv4Only); !addr.IsLoopback() {
-			return addr
+			return routes.Replacements.Lasting(addr)
 		}
 	}
 	return current

@@ -25,10 +25,6 @@ func TestMain(m *testing.M) { leak.Main(m) }
 
 var lan = memnet.Link{Latency: 200 * time.Microsecond, Jitter: 600 * time.Microsecond}
 
-// slowestFailure covers a member that gossip has missed, and that waits out memberlist's longest suspicion. It happens only
-// in small clusters, where a message is repeated least.
-const slowestFailure = 20 * time.Second
-
 // cluster runs members in virtual time, each on a host of its own, and follows each one's watch.
 type cluster struct {
 	t     *testing.T

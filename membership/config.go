@@ -32,7 +32,8 @@ type Config struct {
 	Listen string
 	// Advertise is the address at which other members reach this one. Default: the Listen address or, if that is unspecified
 	// (0.0.0.0, ::), the local address that leads to the seeds and members, else that of the default route, else the first
-	// private one. That choice is checked every RejoinInterval, and once seeds that are names have resolved; a new address is
+	// private one; on Linux, a lasting address stands in for a temporary one of IPv6.
+	// That choice is checked every RejoinInterval, and once seeds that are names have resolved; a new address is
 	// announced as a new Boot. Port 0 means the listening port.
 	Advertise netip.AddrPort
 	// Seeds are members to join: "10.0.0.1:7946", "[fd00::1]:7946", "name:7946" (every A and AAAA record), or
@@ -74,8 +75,9 @@ type Config struct {
 	Network clusterparts.Network
 	// Preset chooses timings. Default LAN.
 	Preset Preset
-	// ProbeInterval is the time between two probes of other members, 10 ms to 1 min. All members detect a crash within about
-	// 6 to 10 intervals. Default: the preset's (LAN: 500 ms).
+	// ProbeInterval is the time between two probes of other members, 10 ms to 1 min. On a LAN of n members a crash is
+	// suspected after about 2 intervals, and is a failure everywhere 4 × max(1, log10 n) intervals and at most 10 rounds of gossip
+	// later. Default: the preset's (LAN: 500 ms).
 	ProbeInterval time.Duration
 	// ProbeTimeout is how long a probe waits for its ack before indirect probes start. It must be less than ProbeInterval.
 	// Default: the preset's (LAN: 200 ms).

@@ -56,7 +56,7 @@ func TestNearest(t *testing.T) {
 				x.crash()
 			}
 		}
-		c.within(slowestFailure, "crash", c.allSee(gone, membership.Failed))
+		c.within(15*time.Second, "crash", c.allSee(gone, membership.Failed))
 		if far := late.Nearest(-1); len(far) != n-1 || far[0].Name == gone {
 			t.Error("who failed is near")
 		}

@@ -40,6 +40,7 @@ func (m *Members) runEventLoop() {
 			}
 		case <-probeTimer.C:
 			if probing = m.probeSuspects(); probing {
+				m.judgeSuspects()
 				probeTimer.Reset(2 * m.cfg.GossipInterval)
 			}
 		case <-tick.C:

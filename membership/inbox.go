@@ -59,6 +59,11 @@ type inbox struct {
 	changedAt   time.Time                 // last change of any of the hashes
 	agreedAt    time.Time                 // last ack that had the same namesHash
 	ackedAt     time.Time                 // last ack over UDP, however late
+
+	accusations map[string]*accusation // against live members
+	verdicts    map[string]verdict     // our own, on members that are down
+	roll        map[uint32]rollEntry   // by the sequence number of their pings; nil unless a roll call runs
+	rollPings   uint32
 }
 
 func newInbox(self string, quiet time.Duration, wake chan struct{}) *inbox {
@@ -67,6 +72,7 @@ func newInbox(self string, quiet time.Duration, wake chan struct{}) *inbox {
 		updates: map[string]nodeUpdate{}, records: map[string]attributeRecord{},
 		intents: map[string]intent{}, seen: dedupWindows{}, coordinates: newCoordinateMap(self),
 		up: map[string]uint64{}, suspicions: map[string]suspicion{},
+		accusations: map[string]*accusation{}, verdicts: map[string]verdict{},
 	}
 	in.queue = &memberlist.TransmitLimitedQueue{RetransmitMult: retransmitMult, NumNodes: in.countUpMembers}
 	// memberlist's queue restarts its message ids whenever it is empty, even while messages are out to be put back, and it
@@ -177,6 +183,10 @@ func (in *inbox) storeMessage(m any) {
 		if _, up := in.up[m.wire]; up {
 			in.coordinates.applyReport(m.wire, m.at)
 		}
+	case verdict:
+		if a := in.accusationOf(m.wire, m.incarnation); a != nil {
+			a.hasVerdict = true
+		}
 	}
 }
 
@@ -184,15 +194,20 @@ func (in *inbox) storeMessage(m any) {
 // have their own measurements.
 func (in *inbox) LocalState(join bool) []byte {
 	b := in.pushPullState(join)
+	in.mu.Lock()
+	for _, v := range in.verdicts { // memberlist takes another member's "dead" for a mere suspicion
+		if len(b) < maxPushPullBytes {
+			b = appendToPushPull(b, v.encodeMessage())
+		}
+	}
 	if join {
-		in.mu.Lock()
 		in.coordinates.forEachReliable(func(wire string, at compactCoordinate) {
 			if len(b) < maxPushPullBytes {
 				b = appendToPushPull(b, coordinateReport{wire, at}.encodeMessage())
 			}
 		})
-		in.mu.Unlock()
 	}
+	in.mu.Unlock()
 	return in.auth.AppendProofs(b, join)
 }
 
@@ -239,9 +254,11 @@ func (in *inbox) storeNodeEvent(n *memberlist.Node, s swimState, joins bool) {
 		if s == swimUp {
 			h := hashViewEntry(n.Name, m.encodeForViewHash())
 			in.up[n.Name] = h
+			delete(in.verdicts, n.Name)
 			in.stateHash ^= h
 			in.namesHash ^= hashViewEntry(n.Name, nil)
 		} else {
+			in.noteFailure(n.Name)
 			in.setSuspicion(n.Name, suspicion{})
 			delete(in.suspicions, n.Name)
 			in.coordinates.forgetMember(n.Name)

@@ -54,7 +54,7 @@ func TestChangeKeys(t *testing.T) {
 			missing(a.UseKey(ctx, fresh), "late")
 			must(a.AddKey(ctx, fresh))
 			b.crash()
-			c.within(slowestFailure, "crash", c.allSee(b.name, membership.Failed))
+			c.within(10*time.Second, "crash", c.allSee(b.name, membership.Failed))
 			missing(a.UseKey(ctx, fresh), b.name)
 			must(a.Forget(ctx, b.name))
 			must(a.UseKey(ctx, fresh))

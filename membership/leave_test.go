@@ -88,8 +88,8 @@ func TestForget(t *testing.T) {
 			a.crash()
 			c.net.Partition([]string{b.host})
 			b.down = true
-			c.within(slowestFailure, "failed", c.allSee(a.name, membership.Failed))
-			c.within(slowestFailure, "cut off", c.allSee(b.name, membership.Failed))
+			c.within(10*time.Second, "failed", c.allSee(a.name, membership.Failed))
+			c.within(10*time.Second, "cut off", c.allSee(b.name, membership.Failed))
 			for _, name := range []string{a.name, b.name} {
 				if err := c.nodes[0].Forget(c.t.Context(), name); err != nil {
 					t.Fatal(err)

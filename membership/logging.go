@@ -118,17 +118,15 @@ func (e *memberlistLogWriter) Write(b []byte) (int, error) {
 }
 
 // parseMemberlistLine splits a line into level and text. memberlist's errors are mostly about other members, so they become
-// warnings; its info lines become debug lines.
+// warnings; its info lines become debug lines, as does its warning about a member that waits for its checks.
 func parseMemberlistLine(s string) (slog.Level, string) {
 	tag, text, ok := strings.Cut(s, "] ")
 	if !ok || !strings.HasPrefix(tag, "[") {
 		return slog.LevelWarn, s
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
-	switch tag[1:] {
-	case "DEBUG", "INFO":
+	if tag == "[DEBUG" || tag == "[INFO" || strings.HasSuffix(text, errUnchecked.Error()) {
 		return slog.LevelDebug, text
-	default:
-		return slog.LevelWarn, text
 	}
+	return slog.LevelWarn, text
 }

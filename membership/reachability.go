@@ -111,7 +111,7 @@ func (m *Members) pickLivePeer() (peer *Member) {
 // cancels any diagnosis.
 func (m *Members) diagnoseWithPeer(peer *Member) diagnosis {
 	node := m.node.Load()
-	ping := packet.EncodePing(wireName(peer.Name, peer.Boot), node.inbox.self, node.advertise)
+	ping := packet.EncodePing(0, wireName(peer.Name, peer.Boot), node.inbox.self, node.advertise)
 	_, _ = node.WriteTo(ping, peer.Addr.String()) // an error is as good as a loss
 	failure, err := m.callMember(m.ctx, peer.Name, peer.Addr, rpcRequest{method: methodDialBack, wire: node.inbox.self})
 	switch {

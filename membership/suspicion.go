@@ -14,12 +14,12 @@ import (
 type suspicion struct {
 	incarnation uint32
 	suspect     bool
-	since       time.Duration // when suspect last changed, relative to inbox.createdAt
+	since       time.Duration // when suspect or incarnation last changed, relative to inbox.createdAt
 }
 
 // inspectSent reads an outgoing packet before encryption. memberlist has no callback for suspicions, but it gossips them, so
 // they are observed here.
-func (in *inbox) inspectSent(p []byte) {
+func (in *inbox) inspectSent(p []byte, to string) {
 	packet.ForEachMessage(p, func(kind byte) bool {
 		return kind == packet.PingMsg || kind == packet.SuspectMsg || kind == packet.AliveMsg
 	}, func(kind byte, m packet.MemberlistMessage) {
@@ -28,27 +28,35 @@ func (in *inbox) inspectSent(p []byte) {
 		} else {
 			in.observeSuspicion(m.Node, suspicion{incarnation: m.Incarnation, suspect: kind == packet.SuspectMsg})
 		}
+		if kind == packet.SuspectMsg && m.Node != to { // the suspect itself is told by members that have not probed it yet
+			in.noteAccuser(m.Node, m.Incarnation, m.From)
+		}
 	})
 }
 
 // inspectReceived reads an incoming packet before memberlist does. It looks for members that announce their own departure;
 // for refutations, because memberlist's queue may lose them before inspectSent sees them; and for suspicions of this member,
-// because memberlist refutes only once, whether or not the refutation arrives.
+// because memberlist refutes only once, whether or not the refutation arrives. It also notes accusers, and the acks of a roll call.
 func (in *inbox) inspectReceived(p []byte) {
 	in.mu.Lock()
-	suspects := in.suspects
+	suspects, calling := in.suspects, len(in.roll) > 0
 	in.mu.Unlock()
 	packet.ForEachMessage(p, func(kind byte) bool {
 		if kind == packet.AckMsg {
-			in.recordAck() // its fields do not matter
+			in.recordAck()
+			return calling
 		}
 		return kind == packet.DeadMsg || kind == packet.SuspectMsg || kind == packet.AliveMsg && suspects > 0
 	}, func(kind byte, m packet.MemberlistMessage) {
 		switch {
+		case kind == packet.AckMsg:
+			in.markPresent(m.SeqNo)
 		case m.Node == in.self:
 			if kind != packet.AliveMsg {
 				in.updateAndWake(func() { in.accused = true })
 			}
+		case kind == packet.SuspectMsg:
+			in.noteAccuser(m.Node, m.Incarnation, m.From)
 		case kind == packet.AliveMsg:
 			in.observeSuspicion(m.Node, suspicion{incarnation: m.Incarnation})
 		case kind == packet.DeadMsg && m.Node == m.From && in.auth == nil: // with TLS, only a signed intent counts
@@ -88,7 +96,7 @@ func (in *inbox) observeSuspicion(wire string, is suspicion) {
 	changed := up && fresh && is.suspect != was.suspect && !in.closed
 	if up && fresh {
 		is.since = was.since
-		if changed {
+		if changed || is.incarnation > was.incarnation {
 			is.since = time.Since(in.createdAt)
 		}
 		in.setSuspicion(wire, is)
@@ -120,7 +128,7 @@ func (in *inbox) expireSuspicions(limit time.Duration) {
 			}
 		}
 	}
-	if in.suspects == 0 {
+	if in.pruneEvidence(); in.suspects == 0 {
 		return
 	}
 	for w, s := range in.suspicions {

@@ -162,7 +162,7 @@ func (n *swimNode) WriteToAddress(b []byte, a memberlist.Address) (time.Time, er
 	if err != nil {
 		return time.Time{}, fmt.Errorf("membership: sending to %q: %w", a.Addr, err)
 	}
-	n.inbox.inspectSent(b)
+	n.inbox.inspectSent(b, a.Name)
 	if n.ctx.Err() != nil {
 		return time.Time{}, net.ErrClosed // not a *net.OpError, which memberlist would blame on the peer
 	}

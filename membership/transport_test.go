@@ -50,7 +50,7 @@ func TestPacketSizeLimit(t *testing.T) {
 			c.must(c.nodes[0].Publish("", make([]byte, size)))
 		}
 		c.nodes[2].crash()
-		c.within(slowestFailure, "crash", c.allSee(c.nodes[2].name, membership.Failed))
+		c.within(10*time.Second, "crash", c.allSee(c.nodes[2].name, membership.Failed))
 	})
 	if !filled.Load() {
 		t.Error("no packet came near the limit")

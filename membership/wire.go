@@ -112,6 +112,7 @@ const (
 	msgIntent      = 2 // kind, sequence number, age in seconds
 	msgPublication = 3 // sequence number, length-prefixed topic, data
 	msgCoordinate  = 5 // compactCoordinate
+	msgVerdict     = 6 // memberlist's incarnation
 )
 
 const (
@@ -150,6 +151,10 @@ type coordinateReport struct {
 
 func (s coordinateReport) encodeMessage() []byte {
 	return s.at.appendEncoded(appendMessageHeader(nil, msgCoordinate, s.wire))
+}
+
+func (v verdict) encodeMessage() []byte {
+	return binary.BigEndian.AppendUint32(appendMessageHeader(nil, msgVerdict, v.wire), v.incarnation)
 }
 
 // intentKind is the reason why a member departs.
@@ -196,8 +201,8 @@ func (i intent) encodeMessage() []byte {
 
 var errMalformedMessage = errors.New("membership: malformed message")
 
-// decodeGossipMessage returns an attributeRecord, intent, publication or coordinateReport that shares no memory with b. For
-// an unknown type it returns nil and no error.
+// decodeGossipMessage returns an attributeRecord, intent, publication, verdict or coordinateReport that shares no memory
+// with b. For an unknown type it returns nil and no error.
 func decodeGossipMessage(b []byte) (any, error) {
 	kind, wire, rest, err := splitMessageHeader(b)
 	if err != nil {
@@ -220,6 +225,11 @@ func decodeGossipMessage(b []byte) (any, error) {
 			return nil, errMalformedMessage
 		}
 		return publication{wire, binary.BigEndian.Uint64(rest), string(rest[9 : 9+int(rest[8])]), bytes.Clone(rest[9+int(rest[8]):])}, nil
+	case msgVerdict:
+		if len(rest) < 4 {
+			return nil, errMalformedMessage
+		}
+		return verdict{wire: wire, incarnation: binary.BigEndian.Uint32(rest)}, nil
 	case msgCoordinate:
 		if at, ok := decodeCoordinate(rest); ok {
 			return coordinateReport{wire, at}, nil

@@ -35,8 +35,8 @@ func DefaultAdvertiseAddr(ipv4 bool) netip.Addr {
 	return best
 }
 
-// OtherFamilyAddrs returns an address of the other IP family from the interface that has a. It returns nil if there is none,
-// or if a is a loopback address or not local.
+// OtherFamilyAddrs returns a lasting address of the other IP family from the interface that has a. It returns nil if there is
+// none, or if a is a loopback address or not local.
 func OtherFamilyAddrs(a netip.Addr) []netip.Addr {
 	if a.IsLoopback() {
 		return nil
@@ -55,6 +55,9 @@ func OtherFamilyAddrs(a netip.Addr) []netip.Addr {
 			continue
 		}
 		if other, ok := pickOtherFamily(a, addrs); ok {
+			if len(other) > 0 && other[0].Is6() {
+				other[0] = ReadReplacements().Lasting(other[0])
+			}
 			return other
 		}
 	}

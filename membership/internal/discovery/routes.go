@@ -17,8 +17,9 @@ var beyondDefaultRoute = []netip.AddrPort{netip.MustParseAddrPort("203.0.113.1:9
 
 // Routes finds the address that a wildcard listener should advertise. It connects UDP sockets, which sends nothing.
 type Routes struct {
-	Network  clusterparts.Network
-	IPv4Only bool
+	Network      clusterparts.Network
+	IPv4Only     bool
+	Replacements Replacements
 }
 
 // ChooseSource returns the local address that leads to seeds or peers on other machines, else a seed that is an address of
@@ -52,7 +53,7 @@ func (r Routes) lookupSources(ctx context.Context, current netip.Addr, targets [
 		if err != nil {
 			continue // no route
 		}
-		from := AddrPort(c.LocalAddr()).Addr()
+		from := r.Replacements.Lasting(AddrPort(c.LocalAddr()).Addr())
 		_ = c.Close()
 		switch {
 		case !from.IsValid() || from.IsUnspecified() || from.IsLoopback() || from.Zone() != "":

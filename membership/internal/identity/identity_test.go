@@ -312,7 +312,7 @@ func FuzzFilterMessage(f *testing.F) {
 	f.Add(r.Proof())
 	f.Add([]byte{1, 0, 0, 0, 0, 2, 4, 9})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if _, _, ok := splitWireHeader(b); ok && b[0] != msgCoordinate && r.FilterMessage(b) != nil {
+		if _, _, ok := splitWireHeader(b); ok && b[0] != msgCoordinate && b[0] != msgVerdict && r.FilterMessage(b) != nil {
 			t.Errorf("%q is believed", b)
 		}
 		r.FilterPushPull(b)

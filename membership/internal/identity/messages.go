@@ -23,6 +23,7 @@ const (
 	msgPublication = 3
 	msgProof       = 4
 	msgCoordinate  = 5
+	msgVerdict     = 6
 
 	ageLen       = 4
 	intentForget = 2 // the only kind of intent that another member may sign
@@ -73,7 +74,7 @@ func (r *Authenticator) filterAndRelay(b []byte, relayOneIn int) []byte {
 		good = n > len(b)-len(rest) && r.isSignedBy(wire, b[:n], b[n:])
 	case msgIntent:
 		return r.filterIntent(wire, b, rest)
-	case msgCoordinate:
+	case msgCoordinate, msgVerdict: // a verdict does less than memberlist's dead message, which is unsigned too
 		good = true
 	}
 	if !good {

@@ -162,27 +162,31 @@ func EncodeAlive(wire string, ip []byte, port uint16, meta []byte, vsn [6]byte) 
 	}{1, wire, ip, port, meta, vsn[:]})
 }
 
+// EncodeAccusation returns a SuspectMsg or a DeadMsg about wire.
+func EncodeAccusation(kind byte, wire string, incarnation uint32, from string) []byte {
+	return encodeMemberlistMessage(kind, &struct {
+		Incarnation uint32
+		Node, From  string
+	}{incarnation, wire, from})
+}
+
 // EncodeSuspectProbe returns a suspect message and a ping in one packet. The suspect's pending broadcasts, such as its
 // refutation, are piggybacked on the ack.
 func EncodeSuspectProbe(wire string, incarnation uint32, self string, addr netip.AddrPort) []byte {
-	suspect := encodeMemberlistMessage(SuspectMsg, &struct {
-		Incarnation uint32
-		Node, From  string
-	}{incarnation, wire, self})
-	ping := EncodePing(wire, self, addr)
+	suspect, ping := EncodeAccusation(SuspectMsg, wire, incarnation, self), EncodePing(0, wire, self, addr)
 	b := []byte{compoundMsg, 2}
 	b = binary.BigEndian.AppendUint16(b, uint16(len(suspect)))
 	b = binary.BigEndian.AppendUint16(b, uint16(len(ping)))
 	return append(append(b, suspect...), ping...)
 }
 
-// EncodePing returns a ping for wire, whose ack goes to self at addr.
-func EncodePing(wire, self string, addr netip.AddrPort) []byte {
+// EncodePing returns a ping for wire, whose ack goes to self at addr. No probe waits for the sequence number 0.
+func EncodePing(seq uint32, wire, self string, addr netip.AddrPort) []byte {
 	return encodeMemberlistMessage(PingMsg, &struct {
-		SeqNo      uint32 // 0: no probe waits for this ack
+		SeqNo      uint32
 		Node       string
 		SourceAddr []byte
 		SourcePort uint16
 		SourceNode string
-	}{0, wire, addr.Addr().AsSlice(), addr.Port(), self})
+	}{seq, wire, addr.Addr().AsSlice(), addr.Port(), self})
 }
