@@ -97,10 +97,12 @@ func (a *aggregate) serve(x *exchange) *refusal {
 	var running sync.WaitGroup
 	for i := range a.parts {
 		p := &a.parts[i]
-		c := x.newPartCall(p)
+		c, failure := x.newPartCall(p)
 		running.Go(func() {
-			var failure *refusal
-			if results[i], failure = p.fetch(ctx, c, a.maxBytes); failure == nil {
+			if failure == nil {
+				results[i], failure = p.fetch(ctx, c, a.maxBytes)
+			}
+			if failure == nil {
 				return
 			}
 			if failures[i] = (&refusal{failure.status, "part " + p.label}).withCause(failure); !p.optional {
@@ -118,17 +120,20 @@ func (a *aggregate) serve(x *exchange) *refusal {
 const statusCancelled = 0
 
 // newPartCall asks for the whole JSON as it is, whatever the client would accept or has cached.
-func (x *exchange) newPartCall(p *part) *call {
+func (x *exchange) newPartCall(p *part) (*call, *refusal) {
 	header := x.request.Header.Clone()
 	for _, name := range [...]string{"Accept-Encoding", "Expect", "Range", "If-Range", "If-None-Match", "If-Modified-Since"} {
 		delete(header, name)
 	}
 	header["Accept"] = []string{"application/json"}
-	c := x.newCall(&p.backend, header)
+	c, refused := x.newCall(&p.backend, header)
+	if refused != nil {
+		return nil, refused
+	}
 	if c.upgrade = ""; c.method == http.MethodHead {
 		c.method = http.MethodGet
 	}
-	return c
+	return c, nil
 }
 
 // fetch returns the members that the part contributes.

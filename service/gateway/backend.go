@@ -162,7 +162,7 @@ func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet
 		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" {
 			c.Add("", "Protocol, headers and Rewrite are for HTTP routes only")
 		}
-		if b := spec.Balance; b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer) {
+		if b := spec.Balance; b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer || b.HashBy.Template != "") {
 			c.Add("Balance.HashBy", "a stream has only an Address")
 		}
 		if isUDP && (spec.TLS != nil || spec.Check != nil && spec.Check.Port == 0) {

@@ -21,6 +21,9 @@ type Balance struct {
 	// excess goes to each key's next endpoint. At least 1; default 1.25.
 	HashLoad float64
 
+	// HashSubset spreads the requests of a key at random over its first so many endpoints, 0 to 100. Default 1.
+	HashSubset int
+
 	// ZoneFirst uses only endpoints in Config.Zone, as long as one of them is healthy, below MaxInFlight and not yet tried.
 	ZoneFirst bool
 
@@ -60,6 +63,9 @@ func (c *compiler) compileBalance(spec *Balance) Balance {
 	}
 	if !(b.HashLoad >= 1) {
 		c.Add("HashLoad", "must be at least 1")
+	}
+	if b.HashSubset < 0 || b.HashSubset > 100 || b.HashSubset > 0 && !hasKey {
+		c.Add("HashSubset", "must be 0 to 100, and needs HashBy")
 	}
 	checkQuantity(c, "SlowStart", b.SlowStart)
 	checkQuantity(c, "MaxInFlight", b.MaxInFlight)
@@ -169,6 +175,11 @@ func (u *upstream) chooseIn(t *tier, key uint64, tried []*endpoint) *endpoint {
 	case len(t.members) == 1:
 		return t.members[0].endpoint
 	case key != 0:
+		if size := min(u.balance.HashSubset, len(t.members)); size > 1 {
+			for range rand.IntN(size) {
+				tried = append(slices.Clip(tried), u.chooseByHash(t, key, tried))
+			}
+		}
 		return u.chooseByHash(t, key, tried)
 	case u.balance.Algorithm == RoundRobin:
 		return u.drawMember(t, func() uint64 { return u.turn.Add(1) % t.total * t.stride }).endpoint

@@ -10,8 +10,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-
-	"golang.org/x/crypto/bcrypt"
 )
 
 // Consumer is a known client of an API. It is recognized by any of its credentials that a route's [Auth] accepts.
@@ -21,7 +19,7 @@ type Consumer struct {
 	// APIKeys are the keys themselves, or "sha256:" and their hash in hex. Several allow a key to be replaced without a gap.
 	APIKeys []string
 
-	// PasswordHash is a bcrypt hash, as "htpasswd -nB" prints it.
+	// PasswordHash is as htpasswd prints it: bcrypt (-B), or one of the weaker "$apr1$", "$1$" and "{SHA}".
 	PasswordHash string
 
 	// CertificateNames are common names, DNS names, URIs and email addresses, of which a client certificate must have one. Each
@@ -81,8 +79,8 @@ func (c *compiler) compileConsumer(i int, spec *Consumer) {
 		index.byCertificate[name] = who
 	}
 	if spec.PasswordHash != "" {
-		if _, err := bcrypt.Cost([]byte(spec.PasswordHash)); err != nil || strings.Contains(spec.Name, ":") {
-			c.Add("PasswordHash", `must be a bcrypt hash, of a consumer without ":" in its name`)
+		if !isPasswordHash(spec.PasswordHash) || strings.Contains(spec.Name, ":") {
+			c.Add("PasswordHash", "must be "+hashFormats+`, of a consumer without ":" in its name`)
 		}
 		index.decoyHash = spec.PasswordHash
 	}
@@ -146,7 +144,7 @@ func (p *passwordChecker) isPasswordOf(ctx context.Context, user, hash, password
 	case <-ctx.Done():
 		return false
 	}
-	if !p.wasAccepted(key) && bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) != nil {
+	if !p.wasAccepted(key) && !matchesHash(hash, password) {
 		return false
 	}
 	p.mu.Lock()

@@ -15,7 +15,8 @@ import (
 // for a method or a header needs one more for it.
 type CORS struct {
 	// Origins are "https://shop.example.com", "https://*.example.com" for one or more labels, or "*" for any. Default: none.
-	Origins []string
+	Origins           []string
+	OneLabelWildcards bool // "*." stands for exactly one label
 
 	Methods       []string      // beyond GET, HEAD and POST, which browsers always allow; "*": any
 	Headers       []string      // that requests may have; "*": any
@@ -26,7 +27,7 @@ type CORS struct {
 
 // cors is a compiled CORS. The lists are header values.
 type cors struct {
-	anyOrigin                        bool
+	anyOrigin, oneLabel              bool
 	origins                          []origin
 	methods, headers, expose, maxAge string
 	credentials                      bool
@@ -52,7 +53,7 @@ func (c *compiler) compileCORS(spec *CORS) *cors {
 	all := &cors{
 		methods: c.joinTokens("Methods", spec.Methods), headers: c.joinTokens("Headers", spec.Headers),
 		expose: c.joinTokens("ExposeHeaders", spec.ExposeHeaders), credentials: spec.Credentials,
-		maxAge: formatSeconds(cmp.Or(spec.MaxAge, 5*time.Second)),
+		maxAge: formatSeconds(cmp.Or(spec.MaxAge, 5*time.Second)), oneLabel: spec.OneLabelWildcards,
 	}
 	for i, pattern := range spec.Origins {
 		switch o, ok := parseOrigin(pattern); {
@@ -91,7 +92,9 @@ func (c *cors) allowsOrigin(text string) bool {
 	o, ok := parseOrigin(text)
 	return ok && slices.ContainsFunc(c.origins, func(pattern origin) bool {
 		suffix, isWildcard := strings.CutPrefix(pattern.host, "*")
-		return pattern.scheme == o.scheme && pattern.port == o.port && (pattern.host == o.host || isWildcard && strings.HasSuffix(o.host, suffix))
+		labels, hasSuffix := strings.CutSuffix(o.host, suffix)
+		isCovered := isWildcard && hasSuffix && (!c.oneLabel || !strings.Contains(labels, "."))
+		return pattern.scheme == o.scheme && pattern.port == o.port && (pattern.host == o.host || isCovered)
 	})
 }
 

@@ -27,13 +27,14 @@ type exchange struct {
 	isGRPC       bool
 	upgrade      string // the protocols that the client asks for; empty: none
 
-	listener *listener
-	matcher  *matcher
-	route    *route
-	state    *routeState
-	identity *Identity // nil without Auth
-	isListed bool      // its consumer is among Spec.Consumers
-	charges  []quotaCharge
+	listener  *listener
+	matcher   *matcher
+	route     *route
+	state     *routeState
+	identity  *Identity // nil without Auth
+	isListed  bool      // its consumer is among Spec.Consumers
+	charges   []quotaCharge
+	countedAs *inFlightKey // for Access.InFlight; nil: not counted
 
 	body     *requestBody        // nil: none
 	bodyFile *bodyFile           // nil: none
@@ -197,11 +198,15 @@ func (x *exchange) serveRoute() *refusal {
 		return errOverloaded
 	}
 	if route.cors != nil {
-		if x.response.origin = firstValue(r.Header, "Origin"); isPreflight(r) {
-			x.response.preflight = r.Header
-			x.out.WriteHeader(http.StatusNoContent)
-			return nil
-		}
+		x.response.origin = firstValue(r.Header, "Origin")
+	}
+	if refused := route.access.checkClient(x); refused != nil {
+		return refused
+	}
+	if route.cors != nil && isPreflight(r) {
+		x.response.preflight = r.Header
+		x.out.WriteHeader(http.StatusNoContent)
+		return nil
 	}
 	if route.compression != nil {
 		route.compression.maybeCompress(x)
@@ -245,9 +250,14 @@ func (x *exchange) serveRoute() *refusal {
 	return x.forwardRequest()
 }
 
-// admitRequest applies limits and Auth.
+// admitRequest applies limits, and checks credentials.
 func (x *exchange) admitRequest() *refusal {
-	if refused := x.applyLimits(x.route.clientLimits, nil); refused != nil {
+	if !x.route.access.isUnlimited(x.client) {
+		if refused := x.applyLimits(x.route.clientLimits, nil); refused != nil {
+			return refused
+		}
+	}
+	if refused := x.route.access.checkCredentials(x); refused != nil {
 		return refused
 	}
 	var plan []limit
@@ -257,6 +267,7 @@ func (x *exchange) admitRequest() *refusal {
 			return refused
 		}
 	}
+	x.route.access.removePassword(x.request.Header)
 	return x.applyLimits(x.route.laterLimits, plan)
 }
 
@@ -264,11 +275,12 @@ func (x *exchange) admitRequest() *refusal {
 func (x *exchange) serveHandler() *refusal {
 	r := x.request.WithContext(context.WithValue(x.ctx, identityKey{}, x.identity))
 	if rewrite := x.route.changes.rewrite; rewrite != nil {
-		u := *r.URL
-		setRawPath(&u, rewrite.changePath(x.path, x.matcher))
-		if r.URL = &u; rewrite.host != "" {
-			r.Host = rewrite.host
+		u, out := *r.URL, outbound{host: r.Host, query: r.URL.RawQuery, header: r.Header}
+		if refused := rewrite.applyTo(&out, x); refused != nil {
+			return refused
 		}
+		setRawPath(&u, out.path)
+		r.URL, r.Host, u.RawQuery = &u, out.host, out.query
 	}
 	if x.upgrade != "" {
 		r.Header["Connection"], r.Header["Upgrade"] = []string{"Upgrade"}, []string{x.upgrade}
@@ -317,6 +329,9 @@ func (x *exchange) record() {
 	g := x.gateway
 	defer g.requests.leave()
 	g.counters.inFlight.Add(-1)
+	if x.countedAs != nil {
+		g.limitTables.inFlight.release(*x.countedAs)
+	}
 	o := outcome{
 		status: x.response.loggedStatus(), duration: time.Since(x.start), received: x.body.bytesRead(), sent: x.response.written,
 	}

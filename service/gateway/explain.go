@@ -206,7 +206,11 @@ func (m *matcher) explainMiss(r *http.Request, path string) (level int, reason s
 		return missesPath, "the path is not " + m.path
 	case m.kind == prefixPath && !strings.HasPrefix(path+"/", m.path+"/"):
 		return missesPath, "the path is not under " + m.path
-	case m.kind == regexpPath && !c.path.MatchString(path):
+	case !strings.HasPrefix(path, c.start):
+		return missesPath, "the path does not begin with " + c.start
+	case c.pattern != nil && !c.pattern.MatchString(decodePath(path)):
+		return missesPath, "the path does not match " + c.pattern.String()
+	case c.path != nil && !c.path.MatchString(path):
 		return missesPath, "the path does not match " + c.path.String()
 	case c.method != "" && c.method != r.Method:
 		return missesCondition, "the method is not " + c.method

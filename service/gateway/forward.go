@@ -49,7 +49,10 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	if x.route.failover && b.changes != nil {
 		header = header.Clone()
 	}
-	c := x.newCall(b, header)
+	c, refused := x.newCall(b, header)
+	if refused != nil {
+		return nil, false, refused
+	}
 	c.preferred, c.watchdog, x.backend = session, &x.watchdog, c.upstream
 	if x.isGRPC {
 		c.deadline = grpcDeadline(header, x.start)
@@ -69,7 +72,7 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 }
 
 // newCall prepares the request for a backend. It may change header.
-func (x *exchange) newCall(b *backend, header http.Header) *call {
+func (x *exchange) newCall(b *backend, header http.Header) (*call, *refusal) {
 	r, rewrite := x.request, x.route.changes.rewrite
 	c := &call{
 		outbound: outbound{
@@ -84,9 +87,11 @@ func (x *exchange) newCall(b *backend, header http.Header) *call {
 		rewrite = cmp.Or(b.changes.rewrite, rewrite)
 	}
 	if rewrite != nil {
-		c.host, c.path = cmp.Or(rewrite.host, c.host), rewrite.changePath(x.path, x.matcher)
+		if refused := rewrite.applyTo(&c.outbound, x); refused != nil {
+			return nil, refused
+		}
 	}
-	return c
+	return c, nil
 }
 
 // sendInterimResponse passes on a response such as 103 Early Hints.

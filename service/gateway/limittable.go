@@ -9,7 +9,10 @@ import (
 
 // limitTables holds the counts of rate limits and quotas, by limit.id. A table outlives its limit until its counts have expired,
 // so that a route that is removed and put back does not start afresh.
-type limitTables struct{ byID sync.Map }
+type limitTables struct {
+	byID     sync.Map
+	inFlight inFlightTable
+}
 
 // limitTable holds the counts of one limit, by a seeded hash of the key, so that a long key takes no more room than a short one.
 type limitTable struct {

@@ -18,10 +18,15 @@ import (
 //
 // Paths are compared in a normal form, in which "%61" equals "a" but "%2F" does not equal "/". Case counts.
 type Match struct {
-	// At most one of these is set. Only Regexp has wildcards; "*" and "{id}" in the others are literal.
+	// At most one of these five is set. Only Regexp and Pattern have wildcards; "*" and "{id}" in the others are literal.
 	Prefix string // by whole segments: "/api" and "/api/" both match "/api" and "/api/users", but not "/apis"
 	Path   string // exactly
 	Regexp string // RE2 syntax; it must match the whole path
+	Start  string // a prefix of characters: "/api" matches "/apis" too. It ranks among the prefixes by its length
+
+	// Pattern is an expression in RE2 syntax as in a location of nginx. It is searched for in the path, which is decoded and has its
+	// slashes merged, and a [Template] can use its groups. Of two that match, the earlier route's wins, whatever else they ask for.
+	Pattern string
 
 	Method  string
 	Headers []ValueMatch // repeated ones are joined by ","; of those that frame a message, only Upgrade can be matched
@@ -67,10 +72,12 @@ type matcher struct {
 
 // conditions is what a matcher asks besides the path by which it is found.
 type conditions struct {
-	path   *regexp.Regexp
-	method string
-	values []valueCondition // the query parameters come last
-	inHead int              // how many of values are not query parameters
+	path    *regexp.Regexp
+	pattern *regexp.Regexp
+	start   string // normal; the matcher is found by its whole segments
+	method  string
+	values  []valueCondition // the query parameters come last
+	inHead  int              // how many of values are not query parameters
 }
 
 type valueSource string
@@ -120,12 +127,16 @@ func (c *compiler) sharePath(path string) string {
 
 func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
 	defer c.prefixFaults(len(c.Faults), "Matches", i)
+	start := ""
 	switch {
-	case spec.Path != "" && spec.Prefix != "" || spec.Regexp != "" && (spec.Path != "" || spec.Prefix != ""):
-		c.Add("", "must have at most one of Prefix, Path and Regexp")
+	case spec.countPaths() > 1:
+		c.Add("", "must have at most one of Prefix, Path, Regexp, Start and Pattern")
+	case spec.Start != "" && spec.Start != "/":
+		start = c.checkPath("Start", spec.Start)
+		m.kind, m.path = prefixPath, start[:strings.LastIndexByte(start, '/')]
 	case spec.Path != "":
 		m.kind, m.path = exactPath, c.checkPath("Path", spec.Path)
-	case spec.Regexp != "":
+	case spec.Regexp != "" || spec.Pattern != "":
 		m.kind = regexpPath
 	case spec.Prefix != "":
 		if m.path = strings.TrimRight(c.checkPath("Prefix", spec.Prefix), "/"); m.path != "" {
@@ -133,13 +144,15 @@ func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
 		}
 	}
 	m.path = c.sharePath(m.path)
-	if spec.Regexp == "" && spec.Method == "" && spec.MediaType == "" && len(spec.Headers)+len(spec.Query)+len(spec.Cookies) == 0 {
+	if m.kind != regexpPath && start == "" && spec.Method == "" && spec.MediaType == "" &&
+		len(spec.Headers)+len(spec.Query)+len(spec.Cookies) == 0 {
 		return
 	}
 	if spec.Method != "" && (!isToken(spec.Method) || spec.Method != strings.ToUpper(spec.Method)) {
 		c.Add("Method", "must be an HTTP method in upper case")
 	}
-	all := &conditions{path: c.compileRegexp("Regexp", spec.Regexp), method: spec.Method}
+	all := &conditions{path: c.compileRegexp("Regexp", spec.Regexp), method: spec.Method, start: start}
+	all.pattern = c.compileSearch("Pattern", spec.Pattern)
 	c.compileValueMatches(all, "Headers", inHeader, spec.Headers)
 	c.compileValueMatches(all, "Cookies", inCookie, spec.Cookies)
 	if spec.MediaType != "" {
@@ -152,6 +165,10 @@ func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
 	all.inHead = len(all.values)
 	c.compileValueMatches(all, "Query", inQuery, spec.Query)
 	m.conditions = all
+}
+
+func (m *Match) countPaths() int {
+	return min(1, len(m.Prefix)) + min(1, len(m.Path)) + min(1, len(m.Regexp)) + min(1, len(m.Start)) + min(1, len(m.Pattern))
 }
 
 func (c *compiler) compileValueMatches(into *conditions, field string, source valueSource, specs []ValueMatch) {
@@ -189,6 +206,18 @@ func (c *compiler) compileRegexp(field, expr string) *regexp.Regexp {
 	return re
 }
 
+// compileSearch returns an expression that may match any part of a text, or nil for an empty one.
+func (c *compiler) compileSearch(field, expr string) *regexp.Regexp {
+	if expr == "" {
+		return nil
+	}
+	re, err := regexp.Compile(expr)
+	if err != nil {
+		c.Add(field, err.Error())
+	}
+	return re
+}
+
 // comparePrecedence orders matchers with the same host and path, from the one that wins.
 func comparePrecedence(a, b matcher) int {
 	if order := cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(b.writtenLength(), a.writtenLength())); order != 0 {
@@ -198,6 +227,9 @@ func comparePrecedence(a, b matcher) int {
 }
 
 func (m *matcher) writtenLength() int {
+	if m.conditions != nil && m.conditions.start != "" {
+		return len(m.conditions.start)
+	}
 	if m.finalSlash {
 		return len(m.path) + 1
 	}
@@ -206,7 +238,7 @@ func (m *matcher) writtenLength() int {
 
 // specificity is larger with a method, then with more headers, then with more query parameters.
 func (c *conditions) specificity() int64 {
-	if c == nil {
+	if c == nil || c.pattern != nil {
 		return 0
 	}
 	n := int64(c.inHead)<<24 | int64(len(c.values)-c.inHead)
@@ -222,6 +254,9 @@ func (c *conditions) holdFor(r *http.Request, path string) bool {
 		return true
 	}
 	if c.method != "" && c.method != r.Method || c.path != nil && !c.path.MatchString(path) {
+		return false
+	}
+	if !strings.HasPrefix(path, c.start) || c.pattern != nil && !c.pattern.MatchString(decodePath(path)) {
 		return false
 	}
 	for i := range c.values {

@@ -1,6 +1,9 @@
 package gateway
 
-import "net/netip"
+import (
+	"cmp"
+	"net/netip"
+)
 
 // RequestKey says which requests belong together, for limits and for hashing. At most one field is set.
 type RequestKey struct {
@@ -8,18 +11,21 @@ type RequestKey struct {
 	Consumer bool   // as Auth found it
 	Header   string // the first value of this header
 	Cookie   string // the value of this cookie
+
+	Template Template // what this expands to
 }
 
 func (c *compiler) compileRequestKey(field string, k RequestKey) RequestKey {
 	count := 0
-	for _, isSet := range [...]bool{k.Address, k.Consumer, k.Header != "", k.Cookie != ""} {
+	for _, isSet := range [...]bool{k.Address, k.Consumer, k.Header != "", k.Cookie != "", k.Template != ""} {
 		if isSet {
 			count++
 		}
 	}
 	if count > 1 {
-		c.Add(field, "must have at most one of Address, Consumer, Header and Cookie")
+		c.Add(field, "must have at most one of Address, Consumer, Header, Cookie and Template")
 	}
+	c.checkTemplate(field+".Template", k.Template)
 	if k.Header != "" {
 		k.Header = c.checkHeaderName(field+".Header", k.Header)
 	}
@@ -42,6 +48,8 @@ func (k RequestKey) valueIn(x *exchange) (value string) {
 		value = firstValue(x.request.Header, k.Header) // as most servers read it; a second must not make a new key
 	case k.Cookie != "":
 		value, _ = cookieValue(x.request.Header, k.Cookie)
+	case k.Template != "":
+		value = k.Template.expandText(x)
 	}
 	return value
 }
@@ -61,7 +69,7 @@ func hashOfKey(value string) uint64 {
 	return hashText(value)
 }
 
-// String describes the key: "address", "consumer", "header NAME", "cookie NAME" or "all".
+// String describes the key: "address", "consumer", "header NAME", "cookie NAME", a template or "all".
 func (k RequestKey) String() string {
 	switch {
 	case k.Address:
@@ -73,5 +81,5 @@ func (k RequestKey) String() string {
 	case k.Cookie != "":
 		return "cookie " + k.Cookie
 	}
-	return "all"
+	return cmp.Or(string(k.Template), "all")
 }

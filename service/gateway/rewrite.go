@@ -16,6 +16,12 @@ type Rewrite struct {
 
 	// Prefix replaces the prefix that matched; "/" removes it. All of the route's Matches must be by Prefix.
 	Prefix string
+
+	// Target replaces both path and query, instead of Path and Prefix: "/v2/$1$is_args$args". It gets a "/" before it if it has
+	// none. A request for which the path would have a dot segment gets 400.
+	Target Template
+
+	Headers *TemplateHeaders // set after all other changes of headers
 }
 
 // Redirect answers with another location. What is empty stays as in the request, and so does the query.
@@ -26,6 +32,8 @@ type Redirect struct {
 	Port   uint16 // default: that of Scheme if it is set, else the listener's
 
 	Path, Prefix string // as in [Rewrite]
+
+	URL Template // the whole location, instead of all fields but Status
 }
 
 // changes is what a route or a backend changes in the requests that it passes on, and in their responses.
@@ -37,6 +45,8 @@ type changes struct {
 type rewrite struct {
 	host string
 	pathChange
+	target  Template
+	headers TemplateHeaders
 }
 
 // pathChange holds normal paths.
@@ -54,9 +64,30 @@ func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrit
 		if spec.Host != "" && !isAuthority(spec.Host) {
 			c.Add("Host", `must be "host" or "host:port"`)
 		}
-		all.rewrite = &rewrite{spec.Host, c.compilePathChange(spec.Path, spec.Prefix, matches)}
+		all.rewrite = &rewrite{host: spec.Host, pathChange: c.compilePathChange(spec.Path, spec.Prefix, matches), target: spec.Target}
+		if c.checkURLTemplate("Target", spec.Target); spec.Target != "" && spec.Path+spec.Prefix != "" {
+			c.Add("Target", "cannot be combined with Path or Prefix")
+		}
+		if spec.Headers != nil {
+			all.rewrite.headers = c.compileTemplateHeaders("Headers", *spec.Headers)
+		}
 	}
 	return all
+}
+
+// applyTo changes a request on its way out.
+func (r *rewrite) applyTo(out *outbound, x *exchange) *refusal {
+	out.host, out.path = cmp.Or(r.host, out.host), r.changePath(x.path, x.matcher)
+	if r.target != "" {
+		if out.path, out.query, out.hasQuery = strings.Cut(r.target.expandURL(x), "?"); !strings.HasPrefix(out.path, "/") {
+			out.path = "/" + out.path
+		}
+		if isUnsafePath(normalizePath(out.path)) { // "/static(.*)" to "/files/$1", asked for "/static../key"
+			return errDotSegment
+		}
+	}
+	r.headers.applyTo(out.header, x)
+	return nil
 }
 
 // isAuthority reports whether s can be a Host header.
@@ -80,7 +111,7 @@ func (c *compiler) compilePathChange(path, prefix string, matches []Match) (chan
 	if path != "" {
 		c.Add("Prefix", "cannot be combined with Path")
 	}
-	if slices.ContainsFunc(matches, func(m Match) bool { return m.Path != "" || m.Regexp != "" }) {
+	if slices.ContainsFunc(matches, func(m Match) bool { return m.Prefix == "" && m.countPaths() > 0 }) {
 		c.Add("Prefix", "needs a route that matches only by Prefix")
 	}
 	return change
@@ -109,6 +140,9 @@ func (c *compiler) compileRedirect(spec *Redirect, matches []Match) *redirect {
 	if r.Host != "" && !isHostName(strings.ToLower(r.Host)) {
 		c.Add("Host", "must be a host name without a port")
 	}
+	if c.checkURLTemplate("URL", r.URL); r.URL != "" && *spec != (Redirect{Status: spec.Status, URL: spec.URL}) {
+		c.Add("URL", "cannot be combined with other fields than Status")
+	}
 	return r
 }
 
@@ -120,6 +154,11 @@ func defaultPort(scheme string) uint16 {
 }
 
 func (r *redirect) send(x *exchange) {
+	if r.URL != "" {
+		x.out.Header()["Location"] = []string{r.URL.expandURL(x)}
+		x.out.WriteHeader(r.Status)
+		return
+	}
 	scheme, host, port := cmp.Or(r.Scheme, x.scheme), cmp.Or(r.Host, x.host), r.Port
 	if host == "" {
 		x.sendRefusal(&refusal{http.StatusBadRequest, "the request names no host to redirect to"})
@@ -128,10 +167,7 @@ func (r *redirect) send(x *exchange) {
 	if port == 0 && r.Scheme == "" {
 		port = x.publicPort()
 	}
-	if strings.Contains(host, ":") {
-		host = "[" + host + "]"
-	}
-	if port != 0 && port != defaultPort(scheme) {
+	if host = bracketIPv6(host); port != 0 && port != defaultPort(scheme) {
 		host += ":" + strconv.Itoa(int(port))
 	}
 	location := scheme + "://" + host + r.change.changePath(x.path, x.matcher)

@@ -52,6 +52,7 @@ type policy struct {
 	deprecation http.Header
 	grpcWeb     bool
 
+	access                    *access
 	auth                      *auth
 	clientLimits, laterLimits []limit // before and after auth
 
@@ -216,7 +217,7 @@ func (r *Route) canSharePolicy(o *Route) bool {
 		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb && r.Auth == o.Auth &&
 		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky && r.MaxRequestBody == o.MaxRequestBody &&
 		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) && slices.Equal(r.Quotas, o.Quotas) &&
-		r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody && !r.needsOwnPolicy() && !o.needsOwnPolicy()
+		r.Access == o.Access && r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody && !r.needsOwnPolicy() && !o.needsOwnPolicy()
 }
 
 // needsOwnPolicy reports whether the policy depends on the route's name, matches or backends, or cannot be compared.
@@ -230,7 +231,7 @@ func (r *Route) hasPolicy() bool {
 	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
 		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil || r.Deprecation != nil ||
 		r.GRPCWeb || r.Failover || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
-		r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 || r.BufferRequestBody != 0
+		r.Access != nil || r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 || r.BufferRequestBody != 0
 }
 
 func (c *compiler) compilePolicy(spec *Route) *policy {
@@ -250,6 +251,7 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 		compression: c.compileCompression(spec.Compression),
 		deprecation: c.compileDeprecation(spec.Deprecation),
 		grpcWeb:     spec.GRPCWeb,
+		access:      c.compileAccess(spec.Access),
 		auth:        c.compileAuth(spec.Auth),
 		failover:    spec.Failover,
 		timeouts:    timeouts,
@@ -265,7 +267,7 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 	}
 	for _, l := range c.compileLimits(limitOwner{name: "route " + spec.Name, hasAuth: spec.Auth != nil}, spec.RateLimits, spec.Quotas) {
 		// A request that is refused must not use up a quota, and a client must not choose a key that Auth will replace.
-		if l.by.Consumer || l.isQuota || p.auth.setsHeader(l.by.Header) {
+		if l.by.Consumer || l.isQuota || p.auth.setsHeader(l.by.Header) || p.access.maySetKey(l.by) || l.by.Template != "" {
 			p.laterLimits = append(p.laterLimits, l)
 		} else {
 			p.clientLimits = append(p.clientLimits, l)

@@ -69,8 +69,8 @@ type ServerTLS struct {
 
 // Route says which HTTP requests it takes, what is checked and changed on the way, and who answers them.
 //
-// A request passes the steps in this order: CORS preflight, MaxRequestBody, limits that need no consumer, Auth, the other limits,
-// Fault, RequestHeaders and Rewrite, BufferRequestBody, Mirrors, the answer.
+// A request passes the steps in this order: Access up to InFlight, CORS preflight, MaxRequestBody, limits that need no consumer, the
+// rest of Access, Auth, the other limits, Fault, RequestHeaders and Rewrite, BufferRequestBody, Mirrors, the answer.
 type Route struct {
 	Name      string   // required and unique; statistics, limits and upgraded connections follow it from one Routes to the next
 	Listeners []string // by name; default: all HTTP and HTTPS listeners
@@ -96,6 +96,7 @@ type Route struct {
 	Deprecation                     *Deprecation
 	GRPCWeb                         bool // gRPC-Web requests are translated to gRPC
 
+	Access     *Access
 	Auth       *Auth
 	RateLimits []RateLimit
 	Quotas     []Quota

@@ -17,6 +17,10 @@ type StickyCookie struct {
 	Name       string        // default "gateway-session"; routes to different backends of one host need different names
 	Lifetime   time.Duration // from the first request; default: no limit
 	Persistent bool          // the browser keeps the cookie when it is closed; needs Lifetime
+
+	Path, Domain string        // for which browsers send it; default: "/", and the request's host alone
+	SameSite     http.SameSite // default: http.SameSiteLaxMode
+	Secure       bool          // it is marked so even if it is set in plain text; default: only with HTTPS
 }
 
 func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
@@ -27,6 +31,13 @@ func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
 	s := *spec
 	if s.Name = cmp.Or(s.Name, "gateway-session"); !isToken(s.Name) {
 		c.Add("Name", "must be the name of a cookie")
+	}
+	s.Path, s.SameSite = cmp.Or(s.Path, "/"), cmp.Or(s.SameSite, http.SameSiteLaxMode)
+	if (&http.Cookie{Name: "a", Path: s.Path}).Valid() != nil {
+		c.Add("Path", "must be the path of a cookie")
+	}
+	if (&http.Cookie{Name: "a", Domain: s.Domain}).Valid() != nil {
+		c.Add("Domain", "must be a domain name")
 	}
 	checkQuantity(c, "Lifetime", s.Lifetime)
 	if s.Persistent && s.Lifetime == 0 {
@@ -62,8 +73,8 @@ func (s *StickyCookie) findSession(x *exchange) (*backend, *endpoint) {
 // startSession returns the Set-Cookie value that names an endpoint.
 func (s *StickyCookie) startSession(x *exchange, e *endpoint) string {
 	cookie := http.Cookie{
-		Name: s.Name, Value: stickyToken(x.gateway.cookieKey, e.addr), Path: "/",
-		HttpOnly: true, Secure: x.scheme == "https", SameSite: http.SameSiteLaxMode,
+		Name: s.Name, Value: stickyToken(x.gateway.cookieKey, e.addr), Path: s.Path, Domain: s.Domain,
+		HttpOnly: true, Secure: s.Secure || x.scheme == "https", SameSite: s.SameSite,
 	}
 	if s.Lifetime > 0 {
 		cookie.Value += "." + strconv.FormatInt(x.start.Add(s.Lifetime).Unix(), 10)

@@ -36,7 +36,7 @@ func (g *Gateway) logNewWarnings(old, next *Routes) {
 }
 
 // isGuarded reports whether the route decides who may use it.
-func (p *policy) isGuarded() bool { return p.auth != nil }
+func (p *policy) isGuarded() bool { return p.auth != nil || p.access != nil }
 
 // warnOfUnknownConsumers leaves out routes with JWT, whose subjects need no Consumer.
 func (c *compiler) warnOfUnknownConsumers(r *route) {
@@ -84,6 +84,12 @@ func (c *conditions) describe() string {
 	var all []string
 	if c.path != nil {
 		all = append(all, "path "+c.path.String())
+	}
+	if c.pattern != nil {
+		all = append(all, "pattern "+c.pattern.String())
+	}
+	if c.start != "" {
+		all = append(all, "start "+c.start)
 	}
 	if c.method != "" {
 		all = append(all, "method "+c.method)
