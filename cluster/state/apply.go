@@ -17,6 +17,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+// maxManifestBytes leaves room for comments and skipped objects beside what one transaction holds.
+const maxManifestBytes = 16 << 20
+
 // Applied says what became of one object in the manifests given to [Tables.Apply] or [Tables.Delete].
 type Applied struct {
 	Kind string // as in the manifest
@@ -40,24 +43,24 @@ type Applied struct {
 //	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies
 //
 // Each object is stored as it was written, and [Kind.Get] returns it. An unknown field is kept and named in Unread. A near miss
-// of a known one, such as "replica", is refused, as is any unknown field of a network policy.
+// of a known one, such as "replica", is refused, as is any unknown field of a network policy. A Service from the output of kubectl
+// get, which has a uid, gets new cluster IPs if its own lie outside the ranges, and they are named in Unread.
 //
 // Apply returns the revision and the objects in the order of the text. It does not wait for pods: Tables.Manifests.Wait does.
 //
 // Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not YAML or has
-// no object, joined, each after the line of its document; raftstore.ErrTooLarge if the objects do not fit one transaction, which
-// has at most 1 MiB and 4,096 reads and writes: a workload takes two, and another object at least three and its size twice; those of
-// the tables' Put.
+// no object or aliases that add more than 4 MiB, joined, each after the line of its document, and at most 50; raftstore.ErrTooLarge if
+// the text has more than 16 MiB, or the objects do not fit one transaction, which has at most 1 MiB and 4,096 reads and writes: a
+// workload takes two, and another object at least three and its size twice; those of the tables' Put.
 func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
-	objects, err := t.parseManifests(manifests)
-	errs := []error{err}
+	objects, errs := t.parseManifests(manifests)
 	skipControlledObjects(objects)
 	for _, o := range objects {
-		if !o.Skipped {
-			errs = append(errs, locateError(o.source, o.preparePut()))
+		if !o.Skipped && !errs.isFull() {
+			errs.add(o.source, o.preparePut())
 		}
 	}
-	if err := errors.Join(errs...); err != nil {
+	if err := errs.join(); err != nil {
 		return 0, nil, err
 	}
 	return t.writeObjects(ctx, objects)
@@ -67,8 +70,8 @@ func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revisio
 // reads only their kinds and names. The pods of a deleted workload stop afterwards. Deleting a Namespace removes only its labels,
 // and deleting a PersistentVolumeClaim removes its data. Text, results and errors are as for [Tables.Apply].
 func (t *Tables) Delete(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
-	objects, err := t.parseManifests(manifests)
-	if err != nil {
+	objects, errs := t.parseManifests(manifests)
+	if err := errs.join(); err != nil {
 		return 0, nil, err
 	}
 	for _, o := range objects {
@@ -94,7 +97,11 @@ type objectID struct{ kind, namespace, name string }
 func (o *manifestObject) preparePut() error {
 	put, unread, err := o.kind.rows.read(o.data)
 	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
-		if err := put(tx, o.Key); err != nil || o.kind.rows.asWritten {
+		replaced, err := put(tx, o.Key)
+		if o.Unread = unread; len(replaced) > 0 {
+			o.Unread = slices.Sorted(slices.Values(slices.Concat(unread, replaced)))
+		}
+		if err != nil || o.kind.rows.asWritten {
 			return err
 		}
 		return keepObject(tx, o.kind.storeKey(o.id.namespace, o.id.name), o.data)
@@ -103,9 +110,12 @@ func (o *manifestObject) preparePut() error {
 }
 
 // parseManifests returns the objects that it can identify, and the errors of the others.
-func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err error) {
+func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, errs manifestErrors) {
 	if t.kinds == nil {
-		return nil, schema.ErrNoStore
+		return nil, manifestErrors{schema.ErrNoStore}
+	}
+	if len(text) > maxManifestBytes {
+		return nil, manifestErrors{fmt.Errorf("cluster: the manifests have %d bytes, and may have %d; pass them in parts: %w", len(text), maxManifestBytes, raftstore.ErrTooLarge)}
 	}
 	checkKind := func(meta manifest.TypeMeta) string {
 		_, err := t.Kind(meta.Kind)
@@ -114,8 +124,10 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err err
 		}
 		return ""
 	}
-	var errs []error
 	for found, err := range manifest.Parse("manifests", text, yamljson.NewConverter(), checkKind) {
+		if errs.isFull() {
+			break
+		}
 		if fault, ok := errors.AsType[*manifest.SourceError](err); ok {
 			errs = append(errs, &clusterparts.FieldError{Object: fault.Source, Path: fault.Path, Reason: fault.Reason})
 			continue
@@ -123,15 +135,15 @@ func (t *Tables) parseManifests(text []byte) (objects []*manifestObject, err err
 		kind, _ := t.Kind(found.Kind) // checkKind has found it
 		o, err := identifyObject(found.Object, kind)
 		if err != nil {
-			errs = append(errs, locateError(found.Source, err))
+			errs.add(found.Source, err)
 			continue
 		}
 		o.source, objects = found.Source, append(objects, o)
 	}
 	if len(objects)+len(errs) == 0 {
-		return nil, &clusterparts.FieldError{Object: "manifests", Reason: "must have at least one object"}
+		return nil, manifestErrors{&clusterparts.FieldError{Object: "manifests", Reason: "must have at least one object"}}
 	}
-	return objects, errors.Join(errs...)
+	return objects, errs
 }
 
 // identifyObject reads what all kinds have. An object without a kind and an API version gets those of found.
@@ -199,32 +211,16 @@ func skipControlledObjects(objects []*manifestObject) {
 	}
 }
 
-// locateError puts a source before each of the joined errors in err, which may be nil.
-func locateError(source string, err error) error {
-	joined, ok := err.(interface{ Unwrap() []error }) //nolint:errorlint // it walks the tree itself
-	switch {
-	case err == nil:
-		return nil
-	case !ok:
-		return fmt.Errorf("%s: %w", source, err)
-	}
-	var errs []error
-	for _, err := range joined.Unwrap() {
-		errs = append(errs, locateError(source, err))
-	}
-	return errors.Join(errs...)
-}
-
 func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (raftstore.Revision, []Applied, error) {
 	var refused error
 	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
-		var errs []error
+		var errs manifestErrors
 		for _, o := range objects {
-			if !o.Skipped {
-				errs = append(errs, locateError(o.source, o.write(tx)))
+			if !o.Skipped && !errs.isFull() {
+				errs.add(o.source, o.write(tx))
 			}
 		}
-		refused = errors.Join(errs...)
+		refused = errs.join()
 		return refused
 	})
 	// A field that the store itself refuses is the number of the transaction's operations.

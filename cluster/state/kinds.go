@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
@@ -47,7 +48,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("v1", "PersistentVolumeClaim", namespaced, derive(t.Claims, workload.ClaimFromManifest)),
 		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
 
-		f.newKind("v1", "Service", namespaced, deriveInto(f, &t.Services, "services/", decodeKnown[clusterparts.Service], f.admitService)),
+		f.newKind("v1", "Service", namespaced, f.deriveServices(&t.Services)),
 		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced, deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
 			admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name }))),
 		f.newKind("v1", "Namespace", global, deriveInto(f, &t.Namespaces, "namespaces/", decodeKnown[clusterparts.Namespace],
@@ -94,7 +95,8 @@ type kindRows struct {
 	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
 }
 
-type rowWrite = func(tx *raftstore.Tx, key string) error
+// rowWrite returns the paths of the fields whose values it had to replace.
+type rowWrite = func(tx *raftstore.Tx, key string) (replaced []string, err error)
 
 type rowTable interface {
 	Prefix() string
@@ -128,7 +130,7 @@ func storeAsWritten(t tableOf[json.RawMessage], check func(json.RawMessage) ([]s
 func derive[T any](t tableOf[T], convert func(json.RawMessage) (T, []string, error)) kindRows {
 	return kindRows{table: t, read: func(data json.RawMessage) (rowWrite, []string, error) {
 		value, unread, err := convert(data)
-		return func(tx *raftstore.Tx, key string) error { return t.PutTx(tx, key, value) }, unread, err
+		return func(tx *raftstore.Tx, key string) ([]string, error) { return nil, t.PutTx(tx, key, value) }, unread, err
 	}}
 }
 
@@ -144,12 +146,35 @@ func deriveInto[T any](f tableFactory, field **table.Table[T], prefix string, co
 func derivePods(t *workload.Pods) kindRows {
 	return kindRows{table: t, read: func(data json.RawMessage) (rowWrite, []string, error) {
 		_, unread, err := workload.PodFromManifest(data)
-		return func(tx *raftstore.Tx, key string) error {
+		return func(tx *raftstore.Tx, key string) ([]string, error) {
 			_, previous, err := readRowAndObject(tx, t.Prefix()+key)
 			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
-				return err
+				return nil, err
 			}
-			return t.PutManifestTx(tx, data, previous)
+			return nil, t.PutManifestTx(tx, data, previous)
+		}, unread, err
+	}}
+}
+
+// deriveServices opens the table of services. The cluster IPs of a service that another cluster has exported were that cluster's choice.
+func (f tableFactory) deriveServices(field **table.Table[clusterparts.Service]) kindRows {
+	t := dropObjects(newTable(f, workload.Prefix+"services/", f.admitService))
+	*field = t
+	return kindRows{table: t, read: func(data json.RawMessage) (rowWrite, []string, error) {
+		s, unread, err := decodeKnown[clusterparts.Service](data)
+		var written struct{ Metadata struct{ UID string } }
+		_ = json.Unmarshal(data, &written) // err has what is wrong with it
+		return func(tx *raftstore.Tx, key string) ([]string, error) {
+			network, _ := f.findNetwork(tx) // PutTx has its error
+			isForeign := func(vip netip.Addr) bool {
+				return !slices.ContainsFunc(network.Services, func(p netip.Prefix) bool { return p.Contains(vip) })
+			}
+			if written.Metadata.UID == "" || !slices.ContainsFunc(s.VIPs, isForeign) {
+				return nil, t.PutTx(tx, key, s)
+			}
+			moved := s
+			moved.VIPs = nil
+			return []string{"spec.clusterIP"}, t.PutTx(tx, key, moved)
 		}, unread, err
 	}}
 }
