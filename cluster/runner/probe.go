@@ -3,9 +3,7 @@ package runner
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"net"
-	"net/http"
 	"net/netip"
 	"strconv"
 
@@ -27,8 +25,8 @@ func ProbeTCP(ctx context.Context, r Running) error {
 	return nil
 }
 
-// ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399. A pod without such a
-// port passes.
+// ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399, after
+// any redirects on the same host. A pod without such a port passes.
 func ProbeHTTP(path string) func(context.Context, Running) error {
 	return func(ctx context.Context, r Running) error {
 		if !r.Addr("").IsValid() {
@@ -80,35 +78,4 @@ func (r Running) probeAddr(port string) netip.AddrPort {
 	}
 	number, _ := strconv.ParseUint(port, 10, 16) // the pod has been validated
 	return netip.AddrPortFrom(r.Status.Addrs[0], uint16(number))
-}
-
-func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
-	addr, scheme := r.probeAddr(p.Port), "http://"
-	if p.HTTPS {
-		scheme = "https://"
-	}
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, scheme+addr.String()+p.HTTP, nil)
-	if err != nil {
-		return err
-	}
-	request.Header.Set("User-Agent", "clusterparts-probe")
-	for name, value := range p.Headers {
-		if !isValidHeader(name, value) { // Request.Write would drop or change it
-			return fmt.Errorf("the probe's header %q is not valid in HTTP", name)
-		}
-		request.Header.Set(name, value)
-	}
-	request.Host = cmp.Or(request.Header.Get("Host"), request.Host)
-	conn, err := r.dialForProbe(ctx, addr)
-	if err != nil {
-		return err
-	}
-	response, err := sendProbeRequest(ctx, conn, request)
-	if err != nil {
-		return cmp.Or(context.Cause(ctx), err)
-	}
-	if response.StatusCode < 200 || response.StatusCode > 399 {
-		return fmt.Errorf("GET %s: %s", p.HTTP, response.Status)
-	}
-	return nil
 }

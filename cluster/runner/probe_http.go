@@ -2,33 +2,107 @@ package runner
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
 	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// maxProbeResponse limits what a probe reads, headers included.
-const maxProbeResponse = 10 << 20
+const (
+	// maxProbeResponse limits what a probe reads, headers included.
+	maxProbeResponse = 10 << 20
+	// maxProbeRequests is the kubelet's limit on the requests of one check.
+	maxProbeRequests = 10
+)
 
-// sendProbeRequest returns the final response without its body, and closes conn. It follows no redirect, which could lead away
-// from the pod. An http.Transport would do the same, but add half a megabyte to each program, for pools and HTTP/2.
-func sendProbeRequest(ctx context.Context, conn net.Conn, request *http.Request) (*http.Response, error) {
+// checkHTTP follows redirects as the kubelet does: one that leads away from the pod is a success.
+func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
+	addr, scheme := r.probeAddr(p.Port), "http://"
+	if p.HTTPS {
+		scheme = "https://"
+	}
+	target, err := url.Parse(scheme + addr.String() + p.HTTP)
+	if err != nil {
+		return err
+	}
+	header := http.Header{"User-Agent": {"clusterparts-probe"}}
+	for name, value := range p.Headers {
+		if !isValidHeader(name, value) { // Header.Write would drop or change it
+			return fmt.Errorf("the probe's header %q is not valid in HTTP", name)
+		}
+		header.Set(name, value)
+	}
+	for range maxProbeRequests {
+		conn, err := r.dialForProbe(ctx, addr)
+		if err != nil {
+			return err
+		}
+		response, err := sendProbeRequest(ctx, conn, target, header) //nolint:bodyclose // it closes the connection
+		if err != nil {
+			return cmp.Or(context.Cause(ctx), err)
+		}
+		if response.StatusCode < 200 || response.StatusCode > 399 {
+			return fmt.Errorf("GET %s: %s", target.RequestURI(), response.Status)
+		}
+		var next netip.AddrPort
+		if target, next = findRedirect(target, response); next != addr && !r.ownsPort(next) {
+			return nil
+		}
+		addr = next
+	}
+	return fmt.Errorf("GET %s: stopped after %d redirects", p.HTTP, maxProbeRequests)
+}
+
+// ownsPort keeps a pod without a namespace from sending the node to the ports of the machine's other programs.
+func (r Running) ownsPort(addr netip.AddrPort) bool {
+	for i := range r.Ports {
+		if r.addrOfPort(i) == addr {
+			return true
+		}
+	}
+	return r.NetNS != "" && slices.Contains(r.Status.Addrs, addr.Addr())
+}
+
+// findRedirect returns where a response leads. The address is zero if it leads nowhere, or to a name.
+func findRedirect(from *url.URL, response *http.Response) (*url.URL, netip.AddrPort) {
+	location := response.Header.Get("Location")
+	to, err := from.Parse(location)
+	if err != nil || location == "" || !slices.Contains([]int{301, 302, 303, 307, 308}, response.StatusCode) {
+		return nil, netip.AddrPort{}
+	}
+	port := cmp.Or(to.Port(), map[string]string{"http": "80", "https": "443"}[to.Scheme])
+	addr, _ := netip.ParseAddrPort(net.JoinHostPort(to.Hostname(), port))
+	return to, addr
+}
+
+// sendProbeRequest returns the final response to a GET without its body, and closes conn. An http.Transport would do the same, but
+// add half a megabyte to each program, for pools and HTTP/2; Request.Write adds the tables of international names.
+func sendProbeRequest(ctx context.Context, conn net.Conn, target *url.URL, header http.Header) (*http.Response, error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	stream := conn
-	if request.URL.Scheme == "https" {
+	if target.Scheme == "https" {
 		stream = tls.Client(conn, &tls.Config{InsecureSkipVerify: true}) // as in Kubernetes: pods have no certificates for their addresses
 		defer stream.Close()
 	}
-	request.Close = true
-	if err := request.Write(stream); err != nil {
+	out := bufio.NewWriter(stream)
+	fmt.Fprintf(out, "GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n", target.RequestURI(), cmp.Or(header.Get("Host"), target.Host))
+	_ = header.WriteSubset(out, map[string]bool{"Host": true, "Content-Length": true, "Transfer-Encoding": true}) // Flush has the error
+	fmt.Fprint(out, "\r\n")
+	if err := out.Flush(); err != nil {
 		return nil, err
 	}
 	for in := bufio.NewReader(io.LimitReader(stream, maxProbeResponse)); ; {
-		response, err := http.ReadResponse(in, request)
+		response, err := http.ReadResponse(in, nil)
 		if err != nil {
 			return nil, err
 		}

@@ -7,11 +7,16 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
+	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 func TestProbeResponses(t *testing.T) {
@@ -42,9 +47,8 @@ func TestProbeResponses(t *testing.T) {
 					}
 					_, _ = io.WriteString(server, tc.reply) // the probe need not read all
 				})
-				request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://pod/ready", nil)
 				began, status := time.Now(), 0
-				response, err := sendProbeRequest(ctx, client, request) //nolint:bodyclose // it closes the connection
+				response, err := sendProbeRequest(ctx, client, &url.URL{Host: "pod", Path: "/ready"}, nil) //nolint:bodyclose // it closes the connection
 				if err == nil {
 					status = response.StatusCode
 				}
@@ -63,8 +67,7 @@ func TestProbeOverTLS(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	request, _ := http.NewRequestWithContext(t.Context(), http.MethodGet, server.URL, nil)
-	response, err := sendProbeRequest(t.Context(), conn, request) //nolint:bodyclose // it closes the connection
+	response, err := sendProbeRequest(t.Context(), conn, &url.URL{Scheme: "https", Host: "pod"}, nil) //nolint:bodyclose // it closes the connection
 	if err != nil || response.StatusCode != http.StatusNotFound {
 		t.Errorf("got %+v, %v; want 404", response, err)
 	}
@@ -76,6 +79,34 @@ func TestProbeHeaders(t *testing.T) {
 	} {
 		if got := isValidHeader(header[0], header[1]); got != want {
 			t.Errorf("%q is valid: %v, want %v", header, got, want)
+		}
+	}
+}
+
+func TestProbeFollowsRedirectsOnThePod(t *testing.T) {
+	mux := http.NewServeMux()
+	server := httptest.NewServer(mux)
+	defer server.Close()
+	other := httptest.NewServer(http.NotFoundHandler())
+	defer other.Close()
+	for from, to := range map[string]string{
+		"/good": "ok", "/bad": "/missing", "/absolute": server.URL + "/missing", "/circle": "/circle", "/away": other.URL,
+	} {
+		mux.Handle(from, http.RedirectHandler(to, http.StatusFound))
+	}
+	mux.HandleFunc("/ok", func(w http.ResponseWriter, r *http.Request) {
+		if r.Host != "web.example" || r.Header.Get("X-Key") != "k" {
+			w.WriteHeader(http.StatusForbidden)
+		}
+	})
+	addr := netip.MustParseAddrPort(server.Listener.Addr().String())
+	r := Running{Pod: workload.Pod{Status: workload.PodStatus{Addrs: []netip.Addr{addr.Addr()}}}}
+	for path, want := range map[string]string{
+		"/good": "", "/away": "", "/bad": "GET /missing: 404", "/absolute": "GET /missing: 404", "/circle": "after 10 redirects",
+	} {
+		probe := workload.Probe{HTTP: path, Port: strconv.Itoa(int(addr.Port())), Headers: map[string]string{"host": "web.example", "X-Key": "k"}}
+		if err := r.Check(t.Context(), probe); (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", path, err, want)
 		}
 	}
 }
