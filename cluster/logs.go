@@ -2,9 +2,11 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
+	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -12,11 +14,15 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
+// ErrPodMoved ends a log that is followed when its pod leaves the node to go on elsewhere, as after a drain or a preemption. Another
+// call of [Node.Logs] follows it there.
+var ErrPodMoved = errors.New("cluster: the pod has moved")
+
 // LogOptions choose the part of a log that [Node.Logs] reads. The zero value is all that is kept of it so far.
 type LogOptions struct {
 	// Tail is how many of the last lines to begin with; not negative. Default: all.
 	Tail int
-	// Follow goes on with what the pod writes later, across its restarts, until it has finished or has left its node.
+	// Follow goes on with what the pod writes later, across its restarts, until it has finished, is deleted or has moved.
 	Follow bool
 }
 
@@ -26,8 +32,9 @@ type LogOptions struct {
 //
 // Parts.LogFileSize and Parts.LogFiles bound what is kept. A reader that falls further behind goes on with the oldest whole line.
 //
-// The reader returns io.EOF only after the last byte. If the stream breaks, or the pod's node is silent for Failover, its error
-// matches io.ErrUnexpectedEOF. The end of ctx ends the stream too, with ctx's cause. Close the reader; that may be done during a Read.
+// The reader returns io.EOF only after the last byte, and with Follow ErrPodMoved in its place if the pod goes on elsewhere. If
+// the stream breaks, or the pod's node is silent for Failover, its error matches io.ErrUnexpectedEOF. The end of ctx ends the stream
+// too, with ctx's cause. Close the reader; that may be done during a Read.
 //
 // Errors: *clusterparts.FieldError for an invalid key or Tail; raftstore.ErrNotFound if there is no such pod; ErrNoStore; those of
 // the store, and of connecting to the pod's node.
@@ -59,7 +66,40 @@ func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io
 		return nil, fmt.Errorf("cluster: finding node %s for the log of %s: %w", pod.Status.Node, podKey, err)
 	}
 	request.Placement, request.Revision = pod.Status.Placement, rev
-	return podlog.Read(ctx, w.peers, pod.Status.Node, node.Value.Status.Addr, request, w.cfg.Failover, cancel)
+	log, err := podlog.Read(ctx, w.peers, pod.Status.Node, node.Value.Status.Addr, request, w.cfg.Failover, cancel)
+	if err != nil || !opts.Follow {
+		return log, err
+	}
+	return followedLog{log, sync.OnceValue(func() error { return w.explainEndOfLog(ctx, pod) })}, nil
+}
+
+// followedLog ends with io.EOF only if the pod has nothing more to say.
+type followedLog struct {
+	io.ReadCloser
+	end func() error
+}
+
+func (l followedLog) Read(b []byte) (int, error) {
+	n, err := l.ReadCloser.Read(b)
+	if errors.Is(err, io.EOF) {
+		err = l.end()
+	}
+	return n, err
+}
+
+func (w *wiring) explainEndOfLog(ctx context.Context, followed *workload.Pod) error {
+	ctx, cancel := context.WithTimeout(ctx, w.cfg.Failover)
+	defer cancel()
+	row, err := w.Pods.Get(ctx, followed.Key())
+	was, is := followed.Status, row.Value.Status
+	switch {
+	case errors.Is(err, raftstore.ErrNotFound):
+	case err != nil:
+		return fmt.Errorf("cluster: finding why the log of %s ends: %w: %w", followed.Key(), err, io.ErrUnexpectedEOF)
+	case is.Created.Equal(was.Created) && (is.Placement != was.Placement || is.Node != was.Node):
+		return fmt.Errorf("%w: %s has left %s", ErrPodMoved, followed.Key(), was.Node)
+	}
+	return io.EOF
 }
 
 func (w *wiring) findPodForLog(ctx context.Context, key string, awaitPlacement bool) (*workload.Pod, raftstore.Revision, error) {

@@ -103,6 +103,7 @@ func TestFollowerTellsABreakFromTheEnd(t *testing.T) {
 		want   error
 	}{
 		"deleted":       {func(f follower) { must(f.Node("n2").Pods.Delete(f.ctx, "default/greeter"))(f.t) }, nil},
+		"moved":         {func(f follower) { _ = f.Node("n2").Drain(f.ctx, "n1") }, cluster.ErrPodMoved},
 		"cut off":       {func(f follower) { f.Partition("n1") }, io.ErrUnexpectedEOF},
 		"server closed": {func(f follower) { f.Node("n1").Close() }, io.ErrUnexpectedEOF},
 		"client closed": {func(f follower) { f.Node("n2").Close() }, clusterparts.ErrClosed},
