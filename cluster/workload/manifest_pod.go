@@ -238,11 +238,12 @@ var variableReference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
 // readEnv resolves the references between the container's variables, since they depend on an order that Pod.Env does not have.
 func (r podReader) readEnv(c jsonObject) {
 	c.convertsTo("env", r.prefix+"env")
-	env, later, room := map[string]string{}, map[string]bool{}, maxPodBytes
+	env, later, replaced, room := map[string]string{}, map[string]bool{}, map[string]bool{}, maxPodBytes
 	variables := c.takeObjects("env")
 	for _, v := range variables {
 		name, _ := v.fields["name"].(string)
 		later[name] = true
+		replaced[name] = replaced[name] || fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name
 	}
 	substitute := func(text string) string {
 		return variableReference.ReplaceAllStringFunc(text, func(reference string) string {
@@ -265,7 +266,7 @@ func (r podReader) readEnv(c jsonObject) {
 		name, value := v.takeString("name"), substitute(v.takeString("value"))
 		if source := v.takeValue("valueFrom"); source != nil {
 			var ok bool
-			if value, ok = r.resolveFieldRef(source); !ok {
+			if value, ok = r.resolveFieldRef(fieldPathOf(source), replaced); !ok {
 				v.markUnread("valueFrom")
 				delete(later, name)
 				continue
@@ -284,10 +285,18 @@ func (r podReader) readEnv(c jsonObject) {
 	}
 }
 
-// resolveFieldRef returns the value for a valueFrom that names a field which is known here, or to cluster.Processes.
-func (r podReader) resolveFieldRef(source any) (string, bool) {
-	field, _ := pickFields(pickFields(source, "fieldRef")["fieldRef"], "fieldPath")["fieldPath"].(string)
+func fieldPathOf(valueFrom any) string {
+	field, _ := pickFields(pickFields(valueFrom, "fieldRef")["fieldRef"], "fieldPath")["fieldPath"].(string)
+	return field
+}
+
+// resolveFieldRef returns the value of a field that is known here, or to cluster.Processes. replaced has the variables to which
+// the container gives another meaning.
+func (r podReader) resolveFieldRef(field string, replaced map[string]bool) (string, bool) {
 	if variable, ok := fieldVariables[field]; ok {
+		if replaced[variable] {
+			variable = "=" + variable
+		}
 		return "$(" + variable + ")", true
 	}
 	list, key, _ := strings.Cut(strings.TrimSuffix(field, "']"), "['")

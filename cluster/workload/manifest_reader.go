@@ -153,7 +153,9 @@ func isNullOrEmptyList(value any) bool {
 // expectJSON returns a value as a T. Null gives the zero value, and another type also a fault.
 func expectJSON[T any](r *manifestReader, path string, value any, what string) T {
 	v, ok := value.(T)
-	if !ok && value != nil {
+	if f, isFloat := value.(float64); !ok && isFloat {
+		r.Addf(path, "is %s; must be %s", manifest.FormatFloat(f), what)
+	} else if !ok && value != nil {
 		r.Addf(path, "is %.40s; must be %s", encodeTree(value), what)
 	}
 	return v

@@ -30,6 +30,9 @@ func (p *Runner) buildEnvironment(r runner.Running) (environment, error) {
 		env[name] = value
 	}
 	env.describePod(r)
+	for _, name := range []string{"POD_NAME", "POD_NAMESPACE", "NODE_NAME", "POD_IP"} {
+		env["="+name] = env[name] // for references only: no variable can have such a name
+	}
 	if name := env.addExpanded(r.Env); name != "" {
 		return nil, &clusterparts.FieldError{Object: "Pod " + r.Key(), Path: "env[" + name + "]", Reason: "expands to more than 128 KiB"}
 	}
@@ -100,7 +103,9 @@ func (env environment) expandCommand(command []string) ([]string, error) {
 
 func (env environment) entries() (entries []string) {
 	for _, name := range slices.Sorted(maps.Keys(env)) {
-		entries = append(entries, name+"="+env[name])
+		if !strings.HasPrefix(name, "=") {
+			entries = append(entries, name+"="+env[name])
+		}
 	}
 	return entries
 }

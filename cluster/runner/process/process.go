@@ -28,6 +28,7 @@ import (
 // Names are in upper case, with "_" for "-" and ".". As in Kubernetes, $(NAME) in Command, in a probe's Command and in the values of
 // the pod's Env stands for a variable, $$ stands for $, and an unknown name stays as it is. Env has no order, so its values may refer
 // to each other in any order, but not in a circle; in its own value, a name stands for what it would be without that entry.
+// $(=POD_NAME), $(=POD_NAMESPACE), $(=NODE_NAME) and $(=POD_IP) keep their meaning where the pod's Env replaces these variables.
 //
 // To stop a pod, its process gets SIGTERM, and all that it has started gets SIGKILL when the grace period is over or the process has
 // ended. Only a cgroup catches a child that starts a session of its own.
