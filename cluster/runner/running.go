@@ -35,7 +35,7 @@ type Running struct {
 	workload.Pod
 	// Resumed means that the pod may be running already, because the node process was restarted under it: attach to it if so, and
 	// start it otherwise. If the pod was deleted or moved meanwhile, or has AtMostOne and the node has no lease yet, the context has
-	// ended already: stop it.
+	// ended already: stop it, and start nothing. A pod with AtMostOne gets that call only if the node process died during its run.
 	Resumed bool
 	// Kill is closed when the grace period is over, when the node is closed, and when a pod with AtMostOne may be replaced any
 	// moment: a quarter of Failover later it can run elsewhere. A Run that detaches ignores it.
@@ -114,7 +114,8 @@ func (r Running) addrOfPort(i int) netip.AddrPort {
 }
 
 // Listen listens on one of the pod's TCP ports, named as for [Running.Addr], in all its address families. The listener is closed
-// when Run's context ends or Run returns. [ProbeTCP] counts such a port as open without connecting to it.
+// when Run's context ends or Run returns. The connections that it has accepted are closed when Run returns or Kill is closed, so
+// finish their requests first, as http.Server.Shutdown does. [ProbeTCP] counts such a port as open without connecting to it.
 func (r Running) Listen(port string) (net.Listener, error) {
 	i := workload.FindPort(r.Ports, port)
 	agent, fromNode := r.Agent.(nodeAgent)

@@ -52,9 +52,15 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 		s.beginStop(context.Canceled)
 		s.obeyVerdict(withdraw)
 	}
+	call, dirs := w.agent.callRun, w.agent.cfg.Dirs
+	if p.AtMostOne && s.stopping && dirs.HasStopped(w.key) { // its replacement may run, and a function need not look at its context
+		call = func(context.Context, runner.Running) error { return nil }
+	} else if p.AtMostOne {
+		dirs.MarkStopped(w.key, false)
+	}
 	beside.Go(func() {
 		w.probePod(watching, &beside, r, run, unhealthy) // from here, so that Run has a head start
-		ended <- w.agent.callRun(ctx, r)
+		ended <- call(ctx, r)
 	})
 	err := s.supervise(ended, unhealthy, withdrawn, withdraw)
 
@@ -65,6 +71,9 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 	beside.Wait()
 	run.End()
 	w.setRun(nil)
+	if p.AtMostOne {
+		dirs.MarkStopped(w.key, true)
+	}
 	if w.mayRun = closing && errors.Is(err, runner.ErrDetached); s.stopping && s.failure == nil {
 		if !w.mayRun {
 			w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })

@@ -26,6 +26,7 @@ type record struct {
 const (
 	recordFile    = "pod.json"
 	recordVersion = 1
+	stoppedFile   = "pod.stopped"
 )
 
 // Root is the directory that has one for each pod.
@@ -50,6 +51,22 @@ func (r Root) Record(p *workload.Pod) error {
 		return err
 	}
 	return atomicfile.Write(filepath.Join(r.Of(p.Key()), recordFile), data)
+}
+
+// MarkStopped notes that a pod's runner has returned and left nothing running, or takes that back before it is called again. A mark
+// that cannot be written costs one needless call.
+func (r Root) MarkStopped(key string, stopped bool) {
+	if path := filepath.Join(r.Of(key), stoppedFile); stopped {
+		_ = os.WriteFile(path, nil, 0o600)
+	} else {
+		_ = os.Remove(path)
+	}
+}
+
+// HasStopped reports whether the pod has that mark.
+func (r Root) HasStopped(key string) bool {
+	_, err := os.Lstat(filepath.Join(r.Of(key), stoppedFile))
+	return err == nil
 }
 
 // Remove removes a pod's directory with all that is in it.

@@ -21,8 +21,18 @@ func (r *Run) ListenOnPort(network clusterparts.Network, index int, address stri
 	chans.Signal(r.listens)
 	own := &listener{Listener: l, run: r, port: index}
 	context.AfterFunc(r.ctx, func() { own.Close() })
-	r.listeners = append(r.listeners, own)
+	if r.listeners = append(r.listeners, own); len(r.listeners) == 1 && !chans.IsClosed(r.closing) {
+		r.beside.Go(r.cutConnectionsAtKill)
+	}
 	return own, nil
+}
+
+func (r *Run) cutConnectionsAtKill() {
+	select {
+	case <-r.kill:
+		r.accepted.closeAll()
+	case <-r.closing:
+	}
 }
 
 // Listens receives when a port has been opened, which is a good moment for a probe.
@@ -44,6 +54,14 @@ type listener struct {
 	port int
 	once sync.Once
 	err  error
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return l.run.accepted.add(c)
 }
 
 func (l *listener) Close() error {

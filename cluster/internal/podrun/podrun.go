@@ -41,7 +41,10 @@ type Run struct {
 	listens chan struct{} // a port has been opened through ListenOnPort
 	started chan struct{}
 	closing chan struct{}
-	rotator sync.WaitGroup
+	kill    <-chan struct{}
+	beside  sync.WaitGroup
+
+	accepted connections
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports
@@ -55,7 +58,7 @@ type Run struct {
 // Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run takes over the log.
 func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle) *Run {
 	run := &Run{
-		node: n, ctx: ctx, pod: new(r.Pod), key: r.Key(), log: log, listening: map[int]bool{},
+		node: n, ctx: ctx, pod: new(r.Pod), key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
 		listens: make(chan struct{}, 1), started: make(chan struct{}), closing: make(chan struct{}),
 	}
 	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {
@@ -64,7 +67,8 @@ func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle)
 	return run
 }
 
-// End is called once, when the runner has returned. Then the pod's ports are free for the next run.
+// End is called once, when the runner has returned. Then the pod's ports are free for the next run, and what they have
+// accepted is closed.
 func (r *Run) End() {
 	r.mu.Lock()
 	listeners := r.listeners
@@ -73,7 +77,8 @@ func (r *Run) End() {
 	for _, l := range listeners {
 		l.Close()
 	}
-	r.rotator.Wait()
+	r.accepted.closeAll()
+	r.beside.Wait()
 	r.log.Close()
 }
 
@@ -136,7 +141,7 @@ func (r *Run) startRotating() {
 	defer r.mu.Unlock()
 	if !r.rotating && !chans.IsClosed(r.closing) {
 		r.rotating = true
-		r.rotator.Go(r.keepRotating)
+		r.beside.Go(r.keepRotating)
 	}
 }
 
