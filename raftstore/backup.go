@@ -73,13 +73,44 @@ func readBackup(r io.Reader) (BackupInfo, *mvcc.State, error) {
 //
 // Errors: those of [VerifyBackup], those of [Open] for the Config and the directory, and *clusterparts.FieldError if the
 // directory is not empty. After an interrupted Restore, Open fails with ErrRecovering; remove the directory and start again.
+//
+// The store goes on at the backup's revision, so it gives out revisions and lock tokens a second time. If anything outside the store
+// remembers those, use [RestoreWith].
 func Restore(cfg Config, r io.Reader) (BackupInfo, error) {
+	return RestoreWith(cfg, r, RestoreOptions{})
+}
+
+// RestoreOptions are the options of [RestoreWith].
+type RestoreOptions struct {
+	// AdvanceRevision starts the store far above every revision that the old cluster can have reached, and compacts all before. The
+	// keys keep their revisions. A watch that resumes at an old revision then gets a [CompactedError] instead of silence, and new
+	// lock tokens are above all old ones.
+	//
+	// The new revision is the time in microseconds since 1970, so it is also above those of an earlier restore, of any backup. If the
+	// clock is behind the backup's revision, it is that revision plus a billion.
+	AdvanceRevision bool
+}
+
+// advancePastLostRevisions implements [RestoreOptions.AdvanceRevision]. No store writes a million revisions a second for long.
+func advancePastLostRevisions(st *mvcc.State) {
+	rev, clock := st.View().Rev, uint64(max(time.Now().UnixMicro(), 0))
+	if clock <= rev {
+		clock = rev + 1e9
+	}
+	st.AdvanceRevision(clock)
+}
+
+// RestoreWith is [Restore] with options. The result describes the backup.
+func RestoreWith(cfg Config, r io.Reader, o RestoreOptions) (BackupInfo, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return BackupInfo{}, err
 	}
 	info, st, err := readBackup(r)
 	if err != nil {
 		return info, err
+	}
+	if o.AdvanceRevision {
+		advancePastLostRevisions(st)
 	}
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	err = datadir.Restore(cfg.FS, cfg.Dir, cfg.Name, cfg.Cluster, cfg.Logger, st, addr)

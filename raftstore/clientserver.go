@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
@@ -30,6 +31,7 @@ type clientCall struct {
 	*rpc.ServerCall
 	store        *Store
 	args, reply  wire
+	ticket       mvcc.Ticket // of callOnce
 	isClientGone bool
 }
 
@@ -63,7 +65,9 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 		return c.serveRevision(ctx)
 	case callWrite, callTxn:
 		return c.serveTxn(ctx)
-	case callHistory:
+	case callOnce:
+		return c.serveOnce(ctx)
+	case callHistory, callHistoryInOpOrder:
 		return c.serveHistory(ctx)
 	case callGrant:
 		return c.serveGrant(ctx)
@@ -81,10 +85,35 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 		return c.replyWithJSON(c.store.Peers())
 	case callStats:
 		return c.replyWithJSON(c.store.Stats())
-	case callCompact, callBackup, callHash, callForget, callTransfer:
+	case callCompact, callAdvance, callBackup, callHash, callForget, callTransfer:
 		return c.serveAdministration(ctx)
 	}
 	return fmt.Errorf("%w: %s does not know call %d", ErrVersion, c.store.node.cfg.Name, c.Kind)
+}
+
+// serveOnce serves the write that follows a ticket.
+func (c *clientCall) serveOnce(ctx context.Context) error {
+	c.args.ticket(&c.ticket)
+	if c.Kind = c.args.in.Byte(); c.ticket.Seq == 0 || c.Kind == callOnce {
+		return fmt.Errorf("raftstore: the arguments of call %d: %w", callOnce, codec.ErrMalformed)
+	}
+	if c.ticketsSince() == 0 {
+		return errElsewhere
+	}
+	err := c.dispatch(ctx)
+	if errors.Is(err, errStaleTicket) {
+		c.reply.out = c.reply.out[:1]
+		wireNumber(&c.reply, new(c.ticketsSince()))
+	}
+	return err
+}
+
+// ticketsSince returns the log index for new tickets, or 0 if the cluster takes none.
+func (c *clientCall) ticketsSince() uint64 {
+	if v := c.store.node.fsm.View(); v.Version >= mvcc.TicketVersion {
+		return v.Applied
+	}
+	return 0
 }
 
 // authorizeTxn ends the reading of arguments, and checks that the client may run t.
@@ -137,7 +166,7 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 	n := c.store.node
 	_, err := c.store.reads.linearizableView(ctx)
 	leader, _ := n.Leader()
-	status := rpc.ServerStatus{IsReady: err == nil, Cluster: n.dir.Identity.Get().Cluster, Leader: leader.Name()}
+	status := rpc.ServerStatus{IsReady: err == nil, Cluster: n.dir.Identity.Get().Cluster, Leader: leader.Name(), TicketsSince: c.ticketsSince()}
 	for _, m := range n.raftServers() {
 		if n.acl.CanWriteAll(datadir.NodeID(m.ID).Name()) {
 			status.Addrs = append(status.Addrs, datadir.NetworkAddress(m.Address))
@@ -284,7 +313,7 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 		return err
 	}
 	if c.Kind == callTxn {
-		outcome, err := c.store.proposeTxn(ctx, &t)
+		outcome, err := c.store.proposeTxn(ctx, c.ticket, &t)
 		if err != nil && !errors.Is(err, ErrConflict) {
 			return err
 		}
@@ -294,7 +323,7 @@ func (c *clientCall) serveTxn(ctx context.Context) error {
 	if len(t.Then) != 1 {
 		return argumentError("Txn", "Then", "must have one operation")
 	}
-	outcome, err := c.store.commitWrite(ctx, &t)
+	outcome, err := summarizeWrite(c.store.proposeTxn(ctx, c.ticket, &t))
 	c.reply.writeOutcome(&outcome)
 	return err
 }
@@ -306,6 +335,7 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 	if err := c.authorizeRead(h.keys); err != nil {
 		return err
 	}
+	h.filter.OpOrder = c.Kind == callHistoryInOpOrder
 	options := watchOption(func(o *watchOptions) { o.progressRequests, o.filter = c.Nudges(), h.filter })
 	var message wire
 	for batch, err := range c.store.History(ctx, h.keys, from, options) {
@@ -333,7 +363,10 @@ func (c *clientCall) serveAdministration(ctx context.Context) error {
 	}
 	switch c.Kind {
 	case callCompact:
-		return c.store.Compact(ctx, rev)
+		_, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeCompact(rev))
+		return err
+	case callAdvance:
+		return c.store.AdvanceRevision(ctx, rev)
 	case callForget:
 		return c.store.Forget(ctx, name)
 	case callTransfer:

@@ -45,7 +45,7 @@ func (c *clientCall) serveGrant(ctx context.Context) (err error) {
 	if !c.store.node.acl.CanWriteAny(c.Names) {
 		return fmt.Errorf("%w: %q may write no key, and so has no use for a lease", ErrDenied, c.Names)
 	}
-	g.LeaseInfo, err = c.store.grantLeaseTo(ctx, c.leaseOwner(), g.ID, g.TTL)
+	g.LeaseInfo, err = c.store.grantLeaseTo(ctx, c.ticket, c.leaseOwner(), g.ID, g.TTL)
 	g.heartbeat = c.store.node.cfg.HeartbeatTimeout
 	c.reply.grant(&g)
 	return err
@@ -110,7 +110,7 @@ func (c *clientCall) serveRevoke(ctx context.Context) error {
 	if c.authorizeAdministration() != nil {
 		owner = c.leaseOwner() // the state machine checks again: the ID may have passed to another
 	}
-	outcome, err := c.store.writes.proposeAndWait(ctx, mvcc.EncodeRevoke(id, owner))
+	outcome, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeRevoke(id, owner))
 	wireNumber(&c.reply, &outcome.Rev)
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/watch"
 )
@@ -35,6 +36,10 @@ const (
 	callStats          = 21             // → Stats as JSON
 	callForget         = 22             // 0, name
 	callTransfer       = 23             // 0, name
+
+	callOnce             = 24 // ticket, and the number and arguments of a write → its reply; with errStaleTicket, a log index
+	callHistoryInOpOrder = 25 // as callHistory
+	callAdvance          = 26 // revision, ""
 )
 
 // wire carries the values of a call in either direction: it either writes or reads them. So each type's
@@ -215,6 +220,12 @@ func (w *wire) writeOutcome(o *writeOutcome) {
 	wireNumber(w, &o.rev)
 	wireNumber(w, &o.deleted)
 	wireNumber(w, &o.failedCond)
+}
+
+func (w *wire) ticket(t *mvcc.Ticket) {
+	for _, n := range [...]*uint64{&t.Client, &t.Seq, &t.Oldest, &t.Since} {
+		wireNumber(w, n)
+	}
 }
 
 // historyRequest is what a node is asked for, and so what watchers must have in common to share a stream.

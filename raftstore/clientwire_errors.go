@@ -10,10 +10,16 @@ import (
 // errElsewhere means that a node has not done a call, for a reason that need not hold on another node.
 var errElsewhere = errors.New("raftstore: the node cannot serve the call now")
 
+// What the state machine answers to a write with a ticket: see mvcc.StaleTicket and mvcc.ResultLost.
+var (
+	errStaleTicket = errors.New("raftstore: the store has dropped the write's receipt")
+	errResultLost  = errors.New("raftstore: the transaction has run, but its result was lost with its server")
+)
+
 // wireSentinels are sent as bits, by their index. Add new ones at the end.
 var wireSentinels = [...]error{
 	errElsewhere, ErrUnknownOutcome, ErrConflict, ErrNotFound, ErrNoLease, ErrLeaseTaken, ErrLost, ErrHeld, ErrTooLarge, ErrQuota,
-	ErrDiskFull, ErrFuture, ErrNotLeader, ErrDenied, ErrNoMajority, ErrVersion,
+	ErrDiskFull, ErrFuture, ErrNotLeader, ErrDenied, ErrNoMajority, ErrVersion, errStaleTicket, errResultLost,
 }
 
 // errorForClient hides what concerns only the node: that it stops, or that its own context has ended.

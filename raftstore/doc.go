@@ -63,7 +63,8 @@
 //
 // [Store.Backup] copies a running store, and [Restore] creates a new cluster from the copy. If the majority is lost for good,
 // [Inspect] finds the most up-to-date survivor and [Recover] creates a new cluster from its directory. If the only
-// copy has a damaged log, [RecoverWith] keeps what stands before the damage.
+// copy has a damaged log, [RecoverWith] keeps what stands before the damage. [RestoreWith] and RecoverWith can skip the revisions
+// that were lost, for the sake of those who remember them.
 //
 // # Security
 //
@@ -77,7 +78,7 @@
 // An oversized request has no effect. It fails with [ErrTooLarge], or with a *clusterparts.FieldError that names the field.
 //
 //	key                     1 to 4,096 bytes
-//	encoded transaction     1 MiB, so a value is slightly less; ErrTooLarge
+//	encoded transaction     1 MiB, so a value is slightly less; up to 16 MiB with Store.RaiseTxnLimit; ErrTooLarge
 //	transaction size        4,096 conditions and operations, including nested ones; 8 levels of nesting
 //	operations in flight    per node, two or three groups of 256 KiB or of one larger operation;
 //	                        further calls block, and canceled calls are freed

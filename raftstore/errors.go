@@ -31,7 +31,7 @@ var (
 	ErrLost = errors.New("raftstore: no longer held")
 	// ErrHeld means that another caller holds the lock or is waiting for it.
 	ErrHeld = errors.New("raftstore: held by another")
-	// ErrTooLarge means that an encoded operation exceeds 1 MiB.
+	// ErrTooLarge means that an encoded operation exceeds 1 MiB, or what [Store.RaiseTxnLimit] allows.
 	ErrTooLarge = errors.New("raftstore: too large")
 	// ErrQuota means that a put was refused because the store exceeds [Config.Quota]. Deletions still work, and free space.
 	ErrQuota = errors.New("raftstore: over quota")

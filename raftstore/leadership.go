@@ -6,7 +6,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/datadir"
-	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
 
 // leadership is a node's view of the Raft leader.
@@ -102,7 +101,7 @@ func (s *Store) watchLeadership() {
 		}
 		if now.self && proposedTerm != now.term && n.appliedLeaderTerm() != now.term {
 			proposedTerm = now.term
-			s.settings.proposeAndRecheck(mvcc.EncodeBeginTerm())
+			s.settings.beginTerm()
 		}
 		select {
 		case <-observed:

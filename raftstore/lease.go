@@ -83,7 +83,7 @@ type LeaseInfo struct {
 // GrantLease creates a lease that the caller must renew with [Store.KeepAlive]. If id is 0 the store chooses one. ttl is as
 // for [Store.Grant]. Errors: ErrLeaseTaken, and those of [Store.Put].
 func (s *Store) GrantLease(ctx context.Context, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
-	return s.grantLeaseTo(ctx, s.node.cfg.Name, id, ttl)
+	return s.grantLeaseTo(ctx, mvcc.Ticket{}, s.node.cfg.Name, id, ttl)
 }
 
 func checkLeaseTTL(ttl time.Duration) error {
@@ -93,19 +93,21 @@ func checkLeaseTTL(ttl time.Duration) error {
 	return nil
 }
 
-func (s *Store) grantLeaseTo(ctx context.Context, owner string, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
+func (s *Store) grantLeaseTo(ctx context.Context, ticket mvcc.Ticket, owner string, id LeaseID, ttl time.Duration) (LeaseInfo, error) {
 	if err := checkLeaseTTL(ttl); err != nil {
 		return LeaseInfo{}, err
 	}
 	ttl = max(ttl, 6*s.node.cfg.HeartbeatTimeout)
 	if id == 0 {
-		id = LeaseID(rand.Int64N(1<<62) + 1)
+		id = newLeaseID()
 	}
-	if _, err := s.writes.proposeAndWait(ctx, mvcc.EncodeGrant(int64(id), uint64(ttl), owner)); err != nil {
+	if _, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeGrant(int64(id), uint64(ttl), owner)); err != nil {
 		return LeaseInfo{}, err
 	}
 	return LeaseInfo{ID: id, TTL: ttl, Left: ttl}, nil
 }
+
+func newLeaseID() LeaseID { return LeaseID(rand.Int64N(1<<62) + 1) }
 
 // KeepAlive renews a lease once, to its full TTL. It needs a confirmed leader but usually no log entry, and concurrent calls
 // share one request. Errors: ErrNoLease; ctx's error joined with ErrNoLeader (the lease may still have been renewed); or the

@@ -22,8 +22,9 @@ type proposer struct {
 	node *raftNode
 	life *lifecycle
 
-	queue     *proposals.Queue // this node's calls
-	pauseNext atomic.Bool      // runSendLoop pauses before its next attempt
+	queue       *proposals.Queue // this node's calls
+	raisedLimit atomic.Int64     // by Store.RaiseTxnLimit
+	pauseNext   atomic.Bool      // runSendLoop pauses before its next attempt
 
 	groups       chan []byte // on the leader: waiting for the next log entry
 	transferring atomic.Bool // a leadership transfer is in progress, so groups are refused
@@ -39,11 +40,35 @@ func newProposer(n *raftNode) *proposer {
 // proposeAndWait submits an operation and returns its outcome. If ctx ends first, the error tells whether the operation
 // may still be applied.
 func (p *proposer) proposeAndWait(ctx context.Context, op []byte) (mvcc.Outcome, error) {
+	return p.proposeOnce(ctx, mvcc.Ticket{}, op)
+}
+
+// opLimit returns the size of the largest operation, in bytes.
+func (p *proposer) opLimit() int {
+	limit := max(int(p.raisedLimit.Load()), defaultTxnLimit)
+	if p.node.fsm.View().Version < mvcc.TicketVersion {
+		return min(limit, mixedTxnLimit)
+	}
+	return limit
+}
+
+func checkSize(size, limit int) error {
+	if size > limit {
+		return fmt.Errorf("%w: %d bytes, %d at most", ErrTooLarge, size, limit)
+	}
+	return nil
+}
+
+// proposeOnce is proposeAndWait for an operation that may have a client's ticket.
+func (p *proposer) proposeOnce(ctx context.Context, ticket mvcc.Ticket, op []byte) (mvcc.Outcome, error) {
 	if err := ctx.Err(); err != nil {
 		return mvcc.Outcome{}, wrapErrors(ErrNoLeader, err)
 	}
-	if len(op) > maxOpBytes {
-		return mvcc.Outcome{}, fmt.Errorf("%w: %d bytes encoded, %d at most", ErrTooLarge, len(op), maxOpBytes)
+	if err := checkSize(len(op), p.opLimit()); err != nil {
+		return mvcc.Outcome{}, err
+	}
+	if ticket.Seq != 0 {
+		op = mvcc.EncodeOnce(ticket, op)
 	}
 	shortage := p.node.space.shortage.Load()
 	if shortage.hasBegun() {
@@ -97,6 +122,10 @@ func callOutcome(c *proposals.Call) (mvcc.Outcome, error) {
 		return out, ErrQuota
 	case mvcc.Future:
 		return out, ErrFuture
+	case mvcc.StaleTicket:
+		return out, errStaleTicket
+	case mvcc.ResultLost:
+		return out, wrapErrors(ErrUnknownOutcome, errResultLost)
 	default:
 		return out, &CompactedError{out.Rev}
 	}

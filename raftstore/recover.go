@@ -36,11 +36,13 @@ type Loss struct {
 // RecoverOptions are the options of [RecoverWith].
 type RecoverOptions struct {
 	// DropDamaged accepts a damaged log: the newest snapshot and the entries before the damage are kept, and the rest is
-	// dropped although it was acknowledged. Its revisions and lock tokens will be used again. Use it only if no other node
-	// has the data. A damaged snapshot is still refused.
+	// dropped although it was acknowledged. Its revisions and lock tokens will be used again, unless AdvanceRevision is set.
+	// Use it only if no other node has the data. A damaged snapshot is still refused.
 	DropDamaged bool
 	// DryRun only reports what would be kept and dropped, like [Inspect].
 	DryRun bool
+	// AdvanceRevision is [RestoreOptions.AdvanceRevision], for the revisions that this node had not received or drops.
+	AdvanceRevision bool
 }
 
 // Inspect reads a stopped node's directory. Like Open it truncates a torn last write, and it changes nothing else. It needs
@@ -59,31 +61,39 @@ func Inspect(cfg Config) (Copy, error) {
 // become committed. Old and new nodes refuse each other, but if the old majority returns there are two clusters. For the
 // same reason, run Recover on one node only. After an interrupted Recover, Open fails with ErrRecovering until Recover has
 // succeeded. A damaged log is refused: see [RecoverWith].
-func Recover(cfg Config) (Copy, error) {
+func Recover(cfg Config) (Copy, error) { return recoverSoundDir(cfg, RecoverOptions{}) }
+
+func recoverSoundDir(cfg Config, o RecoverOptions) (Copy, error) {
+	if o.DryRun {
+		return Inspect(cfg)
+	}
 	addr := cmp.Or(cfg.Advertise, cfg.Listen) // the node corrects it when it starts
 	return withStoppedNodeDir(cfg, "recovering", func(dir *datadir.Dir) (*datadir.Contents, error) {
-		return dir.Recover(addr)
+		c, err := dir.Replay()
+		if err != nil {
+			return nil, err
+		}
+		if o.AdvanceRevision {
+			advancePastLostRevisions(c.State)
+		}
+		return c, dir.Recover(c, addr)
 	})
 }
 
 // RecoverWith is [Recover] with options. If it is interrupted, repeat it with the same ones.
 func RecoverWith(cfg Config, o RecoverOptions) (Copy, error) {
-	do := Recover
-	if o.DryRun {
-		do = Inspect
-	}
-	c, err := do(cfg)
+	c, err := recoverSoundDir(cfg, o)
 	var damage *wal.CorruptError
 	if !o.DropDamaged || !errors.As(err, &damage) {
 		return c, err
 	}
-	if c, err = recoverDamagedDir(cfg, damage, o.DryRun); err != nil {
+	if c, err = recoverDamagedDir(cfg, damage, o); err != nil {
 		return Copy{}, fmt.Errorf("raftstore: recovering %s: %w", cfg.Dir, classifyStorageError(err))
 	}
 	return c, nil
 }
 
-func recoverDamagedDir(cfg Config, damage *wal.CorruptError, dryRun bool) (Copy, error) {
+func recoverDamagedDir(cfg Config, damage *wal.CorruptError, o RecoverOptions) (Copy, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return Copy{}, err
 	}
@@ -91,7 +101,10 @@ func recoverDamagedDir(cfg Config, damage *wal.CorruptError, dryRun bool) (Copy,
 	if err != nil {
 		return Copy{}, err
 	}
-	if !dryRun {
+	if !o.DryRun {
+		if o.AdvanceRevision {
+			advancePastLostRevisions(dir.Contents.State)
+		}
 		err = dir.Recover(cmp.Or(cfg.Advertise, cfg.Listen))
 	}
 	c := describeCopy(dir.Contents)

@@ -22,6 +22,7 @@ type Remote struct {
 	life     *lifecycle
 	seen     atomic.Uint64 // the highest revision in any reply
 	feeds    feedRegistry
+	tickets  ticketBook
 
 	renewerOnce sync.Once
 	renewer     atomic.Pointer[leaseRenewer] // made by the first Grant
@@ -65,59 +66,48 @@ type effect uint8
 const (
 	readsFromLeader effect = iota // it may; if ctx ends, no leader has answered
 	waitsOnReplica                // it may; if ctx ends, that is all there is to say
-	changesStore                  // it may not
+	changesStore                  // only with a ticket: see callWrite
 )
 
 // cancelGrace is how long a write whose context has ended waits to hear whether it was proposed.
 const cancelGrace = 100 * time.Millisecond
 
 // callServer returns the reply to a call with a single message. With an error the reply may be empty, but is never nil.
-func (r *Remote) callServer(ctx context.Context, e effect, request *wire) (reply *wire, err error) {
-	reply = readWire(nil)
-	err = r.repeatCall(ctx, e, func(s *rpc.Session) error {
-		call, err := startCall(s, request, e)
-		if err != nil {
-			return err
-		}
-		defer call.Close()
-		message, _, err := call.Receive(ctx)
-		if e == changesStore && err != nil {
-			message, err = settleWrite(ctx, call, err)
-		}
-		if err == nil {
-			*reply = *readWire(message)
-			reply.callError(&err)
-		}
-		return err
-	})
-	return reply, err
+func (r *Remote) callServer(ctx context.Context, e effect, request *wire) (*wire, error) {
+	reply := readWire(nil)
+	return reply, r.repeatCall(ctx, e, func(s *rpc.Session) error { return exchange(ctx, s, e, request, reply) })
 }
 
-// startCall refuses what no node would read. Transactions have a lower limit, which the node checks.
+// exchange is one attempt at a call with a single message.
+func exchange(ctx context.Context, s *rpc.Session, e effect, request, reply *wire) error {
+	*reply = *readWire(nil)
+	call, err := startCall(s, request, e)
+	if err != nil {
+		return err
+	}
+	defer call.Close()
+	message, _, err := call.Receive(ctx)
+	if e == changesStore && err != nil {
+		message, err = settleWrite(ctx, call, err)
+	}
+	if err == nil {
+		*reply = *readWire(message)
+		reply.callError(&err)
+	}
+	return err
+}
+
+// startCall refuses what no node would read. The node checks its own limit for transactions.
 func startCall(s *rpc.Session, request *wire, e effect) (*rpc.Call, error) {
-	if len(request.out) > rpc.MaxRequest {
-		return nil, fmt.Errorf("%w: %d bytes encoded, %d at most", ErrTooLarge, len(request.out), maxOpBytes)
+	if err := checkSize(len(request.out), rpc.MaxRequest); err != nil {
+		return nil, err
 	}
 	return s.Start(request.out, e == changesStore)
 }
 
-// settleWrite finds out what can be known of a write whose reply has not come.
-func settleWrite(ctx context.Context, call *rpc.Call, cause error) (message []byte, err error) {
-	if err = cause; ctx.Err() != nil {
-		call.Cancel()
-		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelGrace)
-		defer cancel()
-		message, _, err = call.Receive(grace)
-	}
-	if err != nil && !errors.Is(err, rpc.ErrNotBegun) {
-		err = ErrUnknownOutcome
-	}
-	return message, err
-}
-
 var errServerLost = errors.New("the server was lost")
 
-// repeatCall runs try until it has an outcome. It is never run again after a write may have been applied.
+// repeatCall runs try until it has an outcome.
 func (r *Remote) repeatCall(ctx context.Context, e effect, try func(*rpc.Session) error) error {
 	for {
 		s, err := r.sessions.Current(ctx)
@@ -200,7 +190,16 @@ func newAdministrationRequest(call byte, rev Revision, name string) *wire {
 
 // Compact is [Store.Compact].
 func (r *Remote) Compact(ctx context.Context, rev Revision) error {
-	_, err := r.callServer(ctx, changesStore, newAdministrationRequest(callCompact, rev, ""))
+	_, err := r.callWrite(ctx, newAdministrationRequest(callCompact, rev, ""))
+	return err
+}
+
+// AdvanceRevision is [Store.AdvanceRevision]. It needs the permission to write all keys.
+func (r *Remote) AdvanceRevision(ctx context.Context, rev Revision) error {
+	_, err := r.callWrite(ctx, newAdministrationRequest(callAdvance, rev, "")) // it needs no receipt: a second copy changes nothing
+	if err == nil {
+		r.noteRevision(rev)
+	}
 	return err
 }
 

@@ -204,6 +204,9 @@ func (f *feed) receiveBatches(ctx context.Context) error {
 	next := f.from
 	return f.remote.repeatCall(ctx, waitsOnReplica, func(s *rpc.Session) error {
 		request := newRequest(callHistory)
+		if f.request.filter.OpOrder {
+			request = newRequest(callHistoryInOpOrder)
+		}
 		request.historyRequest(&f.request, &next)
 		call, err := startCall(s, request, waitsOnReplica)
 		if err != nil {

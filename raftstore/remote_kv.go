@@ -216,9 +216,12 @@ func (r *Remote) sendTxn(ctx context.Context, call byte, t *Txn) (*wire, error) 
 	if _, err := t.validateAndConvert(); err != nil {
 		return readWire(nil), err
 	}
+	if err := checkSize(t.measure().valueBytes, rpc.MaxRequest); err != nil {
+		return readWire(nil), err
+	}
 	request := newRequest(call)
 	request.transaction(t)
-	return r.callServer(ctx, changesStore, request)
+	return r.callWrite(ctx, request)
 }
 
 // Update is [Store.Update]. Each read of f is a call to the server. If one fails, Update returns its error, whatever f does.

@@ -14,7 +14,7 @@ import (
 func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	from := time.Now()
 	g, err := r.requestGrant(ctx, 0, ttl)
-	for errors.Is(err, errServerLost) { // a lease that nobody knows of just expires
+	for errors.Is(err, errServerLost) { // with an older node; a lease that nobody knows of just expires
 		from = time.Now()
 		g, err = r.requestGrant(ctx, 0, ttl)
 	}
@@ -40,9 +40,12 @@ func (r *Remote) requestGrant(ctx context.Context, id LeaseID, ttl time.Duration
 	if err := checkLeaseTTL(ttl); err != nil {
 		return g, err
 	}
+	if id == 0 {
+		id = newLeaseID() // here, so that all copies of the call have the same
+	}
 	request := newRequest(callGrant)
 	request.grant(&grant{LeaseInfo: LeaseInfo{ID: id, TTL: ttl}})
-	reply, err := r.callServer(ctx, changesStore, request)
+	reply, err := r.callWrite(ctx, request)
 	reply.grant(&g)
 	return g, reply.finishReply(err)
 }
@@ -91,7 +94,7 @@ func (r *Remote) askAboutLease(ctx context.Context, request lease.Request) (Leas
 func (r *Remote) Revoke(ctx context.Context, id LeaseID) error {
 	request := newRequest(callRevoke)
 	wireNumber(request, &id)
-	reply, err := r.callServer(ctx, changesStore, request)
+	reply, err := r.callWrite(ctx, request)
 	var rev Revision
 	wireNumber(reply, &rev)
 	r.noteRevision(rev)

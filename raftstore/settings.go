@@ -42,20 +42,38 @@ func (r *settingsReplicator) replicateSettings(now time.Time) {
 			return // one proposal at a time
 		}
 	}
-	common := r.node.maxEntryVersion
-	if others := r.node.OtherMembers(); len(others) > 0 {
-		common = min(common, r.node.peerTable.CommonEntryVersion(others))
-	}
-	v := r.node.fsm.View()
+	common, v := r.commonVersion(), r.node.fsm.View()
 	op := v.NextConfigOp(common, mvcc.Settings{Quota: uint64(r.node.cfg.Quota), History: uint64(r.node.cfg.HistoryBytes)})
 	if common > v.Version {
-		r.node.log.Info("all nodes support a higher version of log entries", "version", common)
-	} else if op == nil && v.Version == mvcc.EntryVersion && now.Sub(r.lastHashCheck) >= hashCheckInterval {
+		r.logRaise(common)
+	} else if op == nil && v.Version >= mvcc.SettingsVersion && now.Sub(r.lastHashCheck) >= hashCheckInterval {
 		r.lastHashCheck, op = now, mvcc.EncodeHashCheck()
 	}
 	if op != nil {
 		r.pending = r.proposeAndRecheck(op)
 	}
+}
+
+// commonVersion returns the highest version of log entries that all members are known to support.
+func (r *settingsReplicator) commonVersion() uint16 {
+	common := r.node.maxEntryVersion
+	if others := r.node.OtherMembers(); len(others) > 0 {
+		common = min(common, r.node.peerTable.CommonEntryVersion(others))
+	}
+	return common
+}
+
+func (r *settingsReplicator) logRaise(version uint16) {
+	r.node.log.Info("all nodes support a higher version of log entries", "version", version)
+}
+
+// beginTerm proposes a leader's first entry. The version is raised before it, so that a new cluster has all features once it is ready.
+func (r *settingsReplicator) beginTerm() {
+	if common := r.commonVersion(); common > r.node.fsm.View().Version {
+		r.logRaise(common)
+		r.proposeAndRecheck(mvcc.EncodeRaiseVersion(common))
+	}
+	r.proposeAndRecheck(mvcc.EncodeBeginTerm())
 }
 
 // proposeAndRecheck proposes an operation without waiting. Once it is applied, replicateSettings runs again.

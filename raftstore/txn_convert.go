@@ -5,17 +5,54 @@ import (
 
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
 )
 
+// MaxTxnLimit is the most that [Store.RaiseTxnLimit] accepts, in bytes.
+const MaxTxnLimit = rpc.MaxOperation
+
 const (
-	maxOpBytes  = 1 << 20 // bytes of one encoded operation
-	maxTxnParts = 4096    // conditions and operations of one transaction
+	defaultTxnLimit = 1 << 20 // bytes of one encoded operation
+	mixedTxnLimit   = 3 << 20 // what fits a frame of a node before mvcc.TicketVersion
+	maxTxnParts     = 4096    // conditions and operations of one transaction
 )
+
+// txnSize is known before a transaction is converted or encoded, which for a huge one would take long, or all memory.
+type txnSize struct{ parts, valueBytes int }
+
+// add stops counting at the limits of parts and depth.
+func (n *txnSize) add(t *Txn, depth int) {
+	if n.parts += len(t.If) + len(t.Then) + len(t.Else); n.parts > maxTxnParts {
+		return
+	}
+	for i := range t.If {
+		n.valueBytes += len(t.If[i].Bytes)
+	}
+	for _, ops := range [...][]Op{t.Then, t.Else} {
+		for i := range ops {
+			switch o := &ops[i]; {
+			case o.Kind == PutKey:
+				n.valueBytes += len(o.Value)
+			case o.Kind == Nested && o.Txn != nil && depth < mvcc.MaxDepth:
+				n.add(o.Txn, depth+1)
+			}
+		}
+	}
+}
+
+func (t *Txn) measure() (n txnSize) {
+	n.add(t, 0)
+	return n
+}
 
 // validateAndConvert converts a transaction to its form in the log, and reports all invalid fields. It is the only
 // conversion from Txn to mvcc.Txn; DESIGN.md explains why there are two forms.
 func (t *Txn) validateAndConvert() (*mvcc.Txn, error) {
 	faults := validation.FieldErrors{Object: "raftstore.Txn"}
+	if t.measure().parts > maxTxnParts {
+		faults.Addf("", "has more than %d conditions and operations", maxTxnParts)
+		return nil, faults.Err()
+	}
 	e := t.convertAtDepth("", 0, faults.Add)
 	e.Check(maxTxnParts, faults.Add)
 	return e, faults.Err()

@@ -40,6 +40,10 @@ func NoPuts() WatchOption { return watchOption(func(o *watchOptions) { o.filter.
 // NoDeletes makes History leave out deletions.
 func NoDeletes() WatchOption { return watchOption(func(o *watchOptions) { o.filter.NoDeletes = true }) }
 
+// InOpOrder makes History give the changes of a transaction in the order of its operations, as etcd does, and those of one operation by
+// key. Revisions that reached this node in a snapshot or backup of a version without this option stay sorted by key.
+func InOpOrder() WatchOption { return watchOption(func(o *watchOptions) { o.filter.OpOrder = true }) }
+
 // collectWatchOptions validates the arguments that Watch and History share.
 func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions, error) {
 	var o watchOptions
@@ -60,7 +64,7 @@ func collectWatchOptions(call string, r Range, opts []WatchOption) (watchOptions
 func checkWatchArguments(r Range, opts []WatchOption) (watchOptions, error) {
 	o, err := collectWatchOptions("Watch", r, opts)
 	if o.filter != (watch.HistoryFilter{}) {
-		err = errors.Join(err, argumentError("Watch", "WatchOption", "Prev, NoPuts and NoDeletes are for History"))
+		err = errors.Join(err, argumentError("Watch", "WatchOption", "InOpOrder, Prev, NoPuts and NoDeletes are for History"))
 	}
 	return o, err
 }
@@ -114,8 +118,8 @@ func (s *Store) Watch(ctx context.Context, r Range, opts ...WatchOption) iter.Se
 	}
 }
 
-// Batch holds all changes of one revision within a range, sorted by key. A Batch without changes reports progress:
-// everything up to Revision has been delivered.
+// Batch holds all changes of one revision within a range, sorted by key unless [InOpOrder] is given. A Batch without changes
+// reports progress: everything up to Revision has been delivered.
 type Batch struct {
 	Revision Revision
 	Changes  []Change

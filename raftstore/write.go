@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 )
@@ -107,7 +108,10 @@ func deleteRange(ctx context.Context, h host, r Range, opts []WriteOption) (int,
 }
 
 func (s *Store) commitWrite(ctx context.Context, t *Txn) (writeOutcome, error) {
-	out, err := s.proposeTxn(ctx, t)
+	return summarizeWrite(s.proposeTxn(ctx, mvcc.Ticket{}, t))
+}
+
+func summarizeWrite(out mvcc.Outcome, err error) (writeOutcome, error) {
 	w := writeOutcome{rev: out.Rev}
 	if err == nil {
 		only := &out.Res.Ops[0]
@@ -125,7 +129,7 @@ func (s *Store) commitWrite(ctx context.Context, t *Txn) (writeOutcome, error) {
 // ErrUnknownOutcome if the transaction may still be applied, and with ErrNoLeader if not. If the store stops first, the
 // error is the reason, joined with ErrUnknownOutcome if the transaction may still be applied; likewise ErrDiskFull.
 func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
-	out, err := s.proposeTxn(ctx, &t)
+	out, err := s.proposeTxn(ctx, mvcc.Ticket{}, &t)
 	if errors.Is(err, ErrConflict) {
 		err = nil
 	}
@@ -135,16 +139,34 @@ func (s *Store) Txn(ctx context.Context, t Txn) (TxnResult, error) {
 	return t.convertResult(out.Res), nil
 }
 
-func (s *Store) proposeTxn(ctx context.Context, t *Txn) (mvcc.Outcome, error) {
+func (s *Store) proposeTxn(ctx context.Context, ticket mvcc.Ticket, t *Txn) (mvcc.Outcome, error) {
 	e, err := t.validateAndConvert()
+	if err == nil {
+		err = checkSize(t.measure().valueBytes, s.writes.opLimit())
+	}
 	if err != nil {
 		return mvcc.Outcome{}, err
 	}
-	out, err := s.writes.proposeAndWait(ctx, mvcc.EncodeTxn(e))
+	out, err := s.writes.proposeOnce(ctx, ticket, mvcc.EncodeTxn(e))
 	if out.Status == mvcc.Conflict {
 		err = &ConflictError{t.If[out.Res.FailedCond]}
 	}
 	return out, err
+}
+
+// RaiseTxnLimit lets this node's callers and clients write transactions, and so values, of up to that many bytes when encoded. The limit
+// is 1 MiB after Open and is never lowered, so each user of a store can ask for what it needs. Every node applies what another has
+// accepted. A large write delays all others while it is replicated. Until all nodes run a version with this method, at most 3 MiB
+// apply. Errors: *clusterparts.FieldError if bytes is not 1 to [MaxTxnLimit].
+func (s *Store) RaiseTxnLimit(bytes int) error {
+	if bytes < 1 || bytes > MaxTxnLimit {
+		return argumentError("RaiseTxnLimit", "bytes", fmt.Sprintf("is %d; must be 1 to %d", bytes, MaxTxnLimit))
+	}
+	limit := &s.writes.raisedLimit
+	for old := limit.Load(); int64(bytes) > old && !limit.CompareAndSwap(old, int64(bytes)); {
+		old = limit.Load()
+	}
+	return nil
 }
 
 // Compact discards the history before revision r, which stays readable. The store also compacts automatically: see
@@ -152,5 +174,26 @@ func (s *Store) proposeTxn(ctx context.Context, t *Txn) (mvcc.Outcome, error) {
 // store's revision, and those of [Store.Put].
 func (s *Store) Compact(ctx context.Context, r Revision) error {
 	_, err := s.writes.proposeAndWait(ctx, mvcc.EncodeCompact(r))
+	return err
+}
+
+// AdvanceRevision raises the store's revision to r and compacts everything before it. The keys keep their revisions. If the store has
+// reached r already, nothing changes. It is for data that was copied from another store: whoever resumes a watch with a revision of
+// that one is then told to read again. [RestoreOptions] does the same for a backup.
+//
+// Errors: *clusterparts.FieldError if r is above 2^62, ErrVersion until all nodes run a version with this method, and those of
+// [Store.Put].
+func (s *Store) AdvanceRevision(ctx context.Context, r Revision) error {
+	if r > mvcc.MaxAdvance {
+		return argumentError("AdvanceRevision", "r", fmt.Sprintf("is %d; must be at most 2^62", r))
+	}
+	v, err := s.reads.linearizableView(ctx)
+	if err != nil {
+		return err
+	}
+	if v.Version < mvcc.TicketVersion {
+		return fmt.Errorf("%w: AdvanceRevision needs all nodes to be upgraded", ErrVersion)
+	}
+	_, err = s.writes.proposeAndWait(ctx, mvcc.EncodeAdvance(r))
 	return err
 }

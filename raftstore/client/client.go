@@ -21,7 +21,8 @@ type Config struct {
 	Servers []string
 	// OnlyServers keeps the client from using the addresses that it learns, for example behind a load balancer or a tunnel.
 	OnlyServers bool
-	// Cluster is the nodes' raftstore.Config.Cluster.
+	// Cluster is the raftstore.Config.Cluster that a server must have. Default: any. Either way the client keeps to the cluster that
+	// it has met first.
 	Cluster string
 
 	// TLS is required if the nodes have it. It needs RootCAs and a certificate for clients, whose names select the

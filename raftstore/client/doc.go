@@ -14,16 +14,20 @@
 // has a leader. It moves at once if its connection breaks or its server shuts down, and within about [Config.Timeout] if the server
 // is silent or cut off from the others. If no server has a leader, it stays with one for local reads and watches.
 //
-// A call waits for a server until its context ends, and its error then says why each server has failed. Only a client that has
-// never been served fails at once, if all servers refuse it: ErrCertificate, ErrCluster, ErrDenied or ErrVersion. A client keeps
-// to the cluster that it has met first. One that was restored or recovered has another ID, and needs a new client.
+// A call waits for a server until its context ends, and its error then says why each server has failed. A client that has never
+// been served fails at once, if all servers refuse it: ErrCertificate, ErrCluster, ErrDenied or ErrVersion.
+//
+// A client keeps to the cluster that it has met first. One that was restored or recovered has another ID, and needs a new client.
+// While all of [Config.Servers] answer for another cluster and no learned node serves, all calls and watches end with ErrCluster.
 //
 // # Guarantees
 //
 // They are those of the store, with these differences:
 //
-//   - A write is applied at most once, and is sent again only if its server has said that it was not proposed. If the connection
-//     is lost while it is under way, it fails with ErrUnknownOutcome. [raftstore.Store.Shutdown] lets writes finish first.
+//   - If its server is lost while a write is under way, the client settles it through another node: it is applied once, and the call
+//     returns its result. As on a node, ErrUnknownOutcome remains for a context that ends first. It also comes if the store has not
+//     kept the result: it keeps 2 MiB of keys and values that a client's running transactions have read, and 16 MiB for all clients.
+//     While the cluster has a node of a version that cannot settle writes, each such write has an unknown outcome.
 //   - A write whose context ends waits up to 100 ms more, to hear whether it was proposed.
 //   - Reads, ranges, watches, leases and locks go on with the next server. A watch loses and repeats no event.
 //   - [raftstore.Local] reads the server's replica, but never an older revision than the client has seen, so after a move it may
@@ -38,5 +42,6 @@
 // # Limits
 //
 // A node serves 65,536 clients. An idle one costs it a goroutine, a 16 KiB buffer and two small calls a second. A client may have
-// 65,536 calls running, with 32 MiB of requests; further ones wait. Its watches of the same range share one stream from the server.
+// 65,536 calls running, with 32 MiB of requests; further ones wait. A request has at most 4 MiB, even if the node allows more. A
+// client's watches of the same range share one stream from the server.
 package client

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"runtime"
 	"strings"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
 
@@ -88,19 +90,6 @@ func TestLockIsLostBeforeAnotherGetsIt(t *testing.T) {
 		l.Any().DeleteRange(l.ctx, raftstore.Range{Prefix: "deleted/"})
 		<-held.Done()
 		l.expectError("a lock whose key is deleted", held.Err(), raftstore.ErrLost)
-	})
-}
-
-func TestWriteWhoseReplyIsLostIsNotRepeated(t *testing.T) {
-	inLab(t, 3, func(l *lab) {
-		server := l.followerName()
-		c := l.connectTo(server)
-		l.Cut(server, "app")
-		_, err := c.Put(l.ctx, "k", nil)
-		l.expectError("the put", err, raftstore.ErrUnknownOutcome)
-		if kv := must(c.Get(l.ctx, "k")); kv.Version != 1 || errors.Is(err, context.Canceled) {
-			l.Errorf("applied %d times: %v", kv.Version, err)
-		}
 	})
 }
 
@@ -239,16 +228,42 @@ func TestErrorSaysWhyServersFail(t *testing.T) {
 	})
 }
 
-func TestClientKeepsToItsCluster(t *testing.T) {
+func lastError[T any](seq iter.Seq2[T, error]) (last error) {
+	for _, err := range seq {
+		last = err
+	}
+	return last
+}
+
+func TestClientWithoutAClusterNameTakesAny(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
+		must(l.openClient(client.Config{}, "n0").Put(l.ctx, "k", nil))
+	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Cluster = "named" }))
+}
+
+func TestClientKeepsToItsCluster(t *testing.T) {
+	inLab(t, 3, func(l *lab) {
 		c := l.connectTo("n0")
-		l.Kill("n0")
+		var watchers sync.WaitGroup
+		watchers.Go(func() { l.expectError("Watch", lastError(c.Watch(l.ctx, raftstore.Range{})), raftstore.ErrCluster) })
+		watchers.Go(func() {
+			l.expectError("History", lastError(c.History(l.ctx, raftstore.Range{}, 1)), raftstore.ErrCluster)
+		})
+		watchers.Go(func() { l.expectError("Observe", lastError(c.Observe(l.ctx, "l")), raftstore.ErrCluster) })
+		time.Sleep(time.Second)
+		for _, name := range l.Names() { // the others stay down
+			l.Kill(name)
+		}
 		time.Sleep(time.Second)
 		successor := must(raftstore.Open(raftstore.Config{
 			Name: "n0", Dir: "data", FS: disk.New(), Network: l.Network("n0"), Listen: l.Addr("n0"), BootstrapExpect: 1,
 		}))
 		defer successor.Close()
 		l.expectError("a new cluster at the same address", errorOf(c.Put(l.within(3*time.Second), "k", nil)), raftstore.ErrCluster)
+		began := time.Now()
+		if watchers.Wait(); time.Since(began) > time.Second {
+			l.Errorf("the watches have ended after %v", time.Since(began))
+		}
 	})
 }
 

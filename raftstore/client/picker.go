@@ -33,8 +33,8 @@ type serverPicker struct {
 
 // choice is what calls get, until replaced is closed.
 type choice struct {
-	session  *rpc.Session // nil at first
-	refusal  error        // all servers have refused a client that was never served
+	session  *rpc.Session // nil while there is no server
+	refusal  error        // why calls should not wait for one
 	replaced chan struct{}
 }
 
@@ -113,8 +113,10 @@ func (p *serverPicker) keepConnected() {
 	for pause := time.Duration(0); retry.Sleep(p.ctx, pause); {
 		next := p.findServer(p.ctx, firstReady)
 		if next == nil {
-			if refusal := p.commonRefusal(); current == nil {
-				p.publishChoice(&choice{refusal: refusal})
+			if current == nil {
+				p.publishChoice(&choice{refusal: p.commonRefusal()})
+			} else {
+				p.publishChoice(&choice{refusal: p.replacedCluster()})
 			}
 			pause = backoff.Next()
 			continue

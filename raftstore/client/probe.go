@@ -138,6 +138,9 @@ func (p *serverPicker) adoptStatus(status rpc.ServerStatus) error {
 		p.cluster = status.Cluster
 	}
 	if status.Cluster != p.cluster {
+		if status.Cluster.IsZero() {
+			return errors.New("it has not joined a cluster yet")
+		}
 		return fmt.Errorf("%w: its ID is %s, and this client began with %s", raftstore.ErrCluster, status.Cluster, p.cluster)
 	}
 	if !p.cfg.OnlyServers && (status.IsReady || p.learned == nil) {
@@ -200,4 +203,25 @@ func (p *serverPicker) commonRefusal() error {
 		return nil
 	}
 	return p.explainFailures(errRefused)
+}
+
+var errReplaced = errors.New("client: the servers belong to another cluster, as after a restore")
+
+// replacedCluster returns an error if Config.Servers have all answered with another cluster, after a search that found no server.
+// Learned addresses need not answer, since a restored cluster may have none of them.
+func (p *serverPicker) replacedCluster() error {
+	p.mu.Lock()
+	asked, foreign := 0, 0
+	for _, addr := range p.cfg.Servers {
+		if failure := p.failures[addr]; failure != nil {
+			if asked++; errors.Is(failure, raftstore.ErrCluster) {
+				foreign++
+			}
+		}
+	}
+	p.mu.Unlock()
+	if asked == 0 || foreign < asked {
+		return nil
+	}
+	return p.explainFailures(errReplaced)
 }

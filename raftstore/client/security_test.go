@@ -120,7 +120,7 @@ func FuzzRequest(f *testing.F) {
 	dialer := rpc.Dialer{Network: clusterparts.SystemNetwork{}}
 	session := must(dialer.Dial(f.Context(), store.AdvertisedHost()))
 	f.Cleanup(session.Close)
-	for call := range byte(25) {
+	for call := range byte(28) {
 		f.Add([]byte{call})
 		f.Add([]byte{call, 0, 0, 1, 'k', 0})
 	}

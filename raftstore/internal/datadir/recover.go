@@ -83,18 +83,14 @@ func (d *Dir) Replay() (*Contents, error) {
 	return c, nil
 }
 
-// Recover turns the directory into the only node of a new cluster, which has everything in the log and is reachable at addr.
+// Recover turns the directory into the only node of a new cluster, which has c, from Replay, and is reachable at addr.
 // Node and cluster get new IDs, so that old and new nodes refuse each other. An interrupted Recover must be repeated; until
 // then the directory is marked as recovering.
-func (d *Dir) Recover(addr string) (*Contents, error) {
-	c, err := d.Replay()
-	if err != nil {
-		return nil, err
-	}
+func (d *Dir) Recover(c *Contents, addr string) error {
 	if err := d.beginRecovery(c, addr); err != nil {
-		return nil, err
+		return err
 	}
-	return c, d.finishRecovery(c)
+	return d.finishRecovery(c)
 }
 
 // beginRecovery gives the directory and c new IDs, and saves c as a snapshot. After that the log is not needed.

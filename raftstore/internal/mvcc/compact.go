@@ -38,6 +38,14 @@ func (s *State) trimHistory() {
 	}
 }
 
+// AdvanceRevision raises the revision to rev, if it is lower, and compacts everything before. The keys keep their revisions.
+func (s *State) AdvanceRevision(rev uint64) {
+	if rev > s.rev {
+		s.rev = rev
+		s.compactHistory(rev)
+	}
+}
+
 // compactHistory discards the versions that are visible only below rev. The changes of rev itself stay, including deletions,
 // so that a watcher that starts at the oldest readable revision sees all of it.
 func (s *State) compactHistory(rev uint64) {

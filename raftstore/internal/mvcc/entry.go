@@ -28,8 +28,10 @@ import (
 // for a higher one. So two consecutive releases can run in one cluster, and a node that does not support the cluster's
 // version stops or is refused, rather than diverging.
 const (
-	FirstVersion = 1
-	EntryVersion = 2 // the highest supported; adds Configure and HashCheck
+	FirstVersion    = 1
+	SettingsVersion = 2             // adds Configure and HashCheck
+	TicketVersion   = 3             // adds Once and Advance, and groups of more than 4 MiB
+	EntryVersion    = TicketVersion // the highest supported
 )
 
 // ErrVersion means that an entry or a state has an unknown version or contains an unknown type.
@@ -50,12 +52,17 @@ const (
 	RaiseVersion      // raises the entry version
 	Configure         // changes the cluster's Settings
 	HashCheck         // freezes the state, so that the nodes can compare hashes
+	Once              // a Ticket, and then the type and body of a client's operation
+	Advance           // raises the revision, and compacts all before it
 )
 
 // minEntryVersion returns the entry version that introduced t.
 func (t Type) minEntryVersion() uint16 {
-	if t == Configure || t == HashCheck {
-		return 2
+	switch t {
+	case Configure, HashCheck:
+		return SettingsVersion
+	case Once, Advance:
+		return TicketVersion
 	}
 	return FirstVersion
 }
@@ -130,6 +137,22 @@ func appendLeaseRefs(term uint64, refs []LeaseRef) []byte {
 // EncodeCompact encodes the compaction of the history below rev.
 func EncodeCompact(rev uint64) []byte { return encodeOp(Compact, codec.AppendUint(nil, rev)) }
 
+// MaxAdvance is the highest revision that Advance accepts. It leaves room for all writes that can follow.
+const MaxAdvance = 1 << 62
+
+// EncodeAdvance encodes a jump of the revision to rev.
+func EncodeAdvance(rev uint64) []byte { return encodeOp(Advance, codec.AppendUint(nil, rev)) }
+
+// EncodeOnce gives an encoded operation a ticket.
+func EncodeOnce(t Ticket, op []byte) []byte {
+	var buf [1 + 8 + 3*binary.MaxVarintLen64]byte
+	head := codec.AppendUint64(append(buf[:0], byte(Once)), t.Client)
+	head = codec.AppendUint(codec.AppendUint(codec.AppendUint(head, t.Seq), t.Oldest), t.Since)
+	inner := (&codec.Decoder{B: op}).Blob()
+	n := len(head) + len(inner)
+	return append(append(codec.AppendUint(make([]byte, 0, n+5), uint64(n)), head...), inner...)
+}
+
 // EncodeRaiseVersion encodes the cluster's switch to a higher entry version.
 func EncodeRaiseVersion(version uint16) []byte {
 	return encodeOp(RaiseVersion, codec.AppendUint(nil, uint64(version)))
@@ -151,7 +174,8 @@ func EncodeHashCheck() []byte { return encodeOp(HashCheck, nil) }
 
 // operation is one decoded operation of a group.
 type operation struct {
-	kind      Type
+	kind      Type // never Once
+	ticket    Ticket
 	txn       *Txn
 	lease     int64
 	owner     string
@@ -168,6 +192,12 @@ type operation struct {
 func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error) {
 	d := &codec.Decoder{B: b}
 	o := operation{kind: Type(d.Byte())}
+	if o.kind == Once && version >= TicketVersion {
+		o.ticket, o.kind = Ticket{Client: d.Uint64(), Seq: d.Uint(), Oldest: d.Uint(), Since: d.Uint()}, Type(d.Byte())
+		if o.ticket.Seq == 0 || o.kind == Once {
+			return o, codec.ErrMalformed
+		}
+	}
 	if o.kind.minEntryVersion() > version {
 		return o, fmt.Errorf("%w: operation of type %d in an entry of version %d", ErrVersion, o.kind, version)
 	}
@@ -191,6 +221,10 @@ func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error)
 		}
 	case Compact:
 		o.rev = d.Uint()
+	case Advance:
+		if o.rev = d.Uint(); o.rev > MaxAdvance {
+			d.Fail()
+		}
 	case RaiseVersion:
 		if o.version = d.Uint(); o.version > EntryVersion {
 			return o, fmt.Errorf("%w: the cluster switches to entry version %d", ErrVersion, o.version)

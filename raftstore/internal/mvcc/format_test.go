@@ -74,6 +74,11 @@ func everyOp(version uint16) [][]byte {
 	if version >= 2 {
 		ops = append(ops, EncodeConfigure(Settings{Quota: 1 << 30, History: 1 << 20}), EncodeHashCheck())
 	}
+	if version >= 3 {
+		ops = append(ops, EncodeAdvance(1000), EncodeOnce(Ticket{Client: 1 << 60, Seq: 3, Oldest: 2, Since: 4}, EncodeTxn(&Txn{Then: []Op{
+			{Kind: PutKey, Key: "z"}, {Kind: PutKey, Key: "a", Flags: Prev}, {Kind: Nested, Txn: &Txn{Then: []Op{{Kind: DeleteKey, Span: KeySpan("d")}}}},
+		}})))
+	}
 	return append(ops, EncodeRaiseVersion(version))
 }
 
@@ -114,7 +119,8 @@ func TestGolden(t *testing.T) {
 			t.Errorf("an entry of version %d for one who knows the one before: %v", version, err)
 		}
 		if version < EntryVersion {
-			later := append(AppendGroup(AppendEntry(nil, version), 1, 1, 1), EncodeHashCheck()...)
+			next := map[uint16][]byte{1: EncodeHashCheck(), 2: EncodeOnce(Ticket{Seq: 1}, EncodeCompact(1))}[version]
+			later := append(AppendGroup(AppendEntry(nil, version), 1, 1, 1), next...)
 			err := DecodeEntry(later, EntryVersion, func(g Group) error { _, err := newTestState(t).ApplyGroup(5, 1, g, nil); return err })
 			if !errors.Is(err, ErrVersion) || !errors.Is(CheckGroup(later[2:], version, nil), ErrVersion) {
 				t.Errorf("an operation in an entry that is too old for it: %v", err)

@@ -12,10 +12,10 @@ import (
 const StreamFormat = stateMajor<<16 | stateMinor
 
 // Sum hashes the whole state, including leases, sessions and history. It is equal on all nodes at the same log index,
-// whatever their memory layout. stop is polled; an error from it aborts the work.
+// whatever their memory layout. It leaves out [Version.Run], which a snapshot from an older node lacks. stop is polled; an error from it aborts the work.
 func (f *Frozen) Sum(stop func() error) (sum [32]byte, err error) {
 	h := sha256.New()
-	err = f.Write(h, stop)
+	err = f.writeRecords(h, false, stop)
 	h.Sum(sum[:0])
 	return sum, err
 }

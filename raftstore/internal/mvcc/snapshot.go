@@ -35,7 +35,9 @@ const (
 	recSession  = 4
 	recEnd      = 5
 	recSettings = 6 // entry version and settings; omitted at FirstVersion, which has no settings
+	recReceipts = 7 // omitted while there are none, as before TicketVersion
 	recSkip     = 0x80
+	recRuns     = recSkip | 1 // Version.Run of the versions in the recKey before it, from new to old; omitted if all are 0
 
 	// A record holds a key's whole history, which only the settings bound. A corrupt length is harmless, because the buffer
 	// grows only as data arrives.
@@ -49,20 +51,21 @@ type Frozen struct {
 	keyspace
 	leases   leaseTree
 	sessions map[uint64]session
+	receipts receiptTable
 	head     [7]uint64
 	settings [3]uint64
 }
 
-// Freeze copies the state in O(1), apart from the sessions.
+// Freeze copies the state in O(1), apart from the sessions and receipts.
 func (s *State) Freeze() *Frozen {
 	return &Frozen{
-		keyspace: keyspace{s.keys.clone(), s.arena.table}, leases: s.leases.Copy(), sessions: maps.Clone(s.sessions),
+		keyspace: keyspace{s.keys.clone(), s.arena.table}, leases: s.leases.Copy(), sessions: maps.Clone(s.sessions), receipts: s.receipts.clone(),
 		head:     [7]uint64{s.rev, s.floor, s.applied, s.term, s.leaderTerm, s.opened, s.granted},
 		settings: [3]uint64{uint64(s.format), uint64(s.quota), uint64(s.maxHistoryBytes)},
 	}
 }
 
-// Freeze returns the state for a backup: without sessions and log positions.
+// Freeze returns the state for a backup: without sessions, receipts and log positions.
 func (v *View) Freeze() *Frozen {
 	f := &Frozen{
 		keyspace: v.keyspace, leases: v.leases,
@@ -74,9 +77,10 @@ func (v *View) Freeze() *Frozen {
 	return f
 }
 
-// Rebase prepares the state to start a new log. It drops the sessions and restores every lease's full TTL.
+// Rebase prepares the state to start a new log. It drops the sessions and receipts, and restores every lease's full TTL.
 func (s *State) Rebase(index, term uint64) {
 	s.sessions, s.opened, s.leaderTerm = map[uint64]session{}, 0, 0
+	s.receipts = receiptTable{clients: map[uint64]*clientReceipts{}}
 	s.applied, s.term = index, term
 	var left []Lease
 	s.leases.Scan(func(l Lease) bool { left = append(left, l); return true })
@@ -91,6 +95,10 @@ func (f *Frozen) Release() { f.keyspace = keyspace{} }
 
 // Write serializes the state. stop is polled; an error from it aborts the work.
 func (f *Frozen) Write(out io.Writer, stop func() error) error {
+	return f.writeRecords(out, true, stop)
+}
+
+func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) error {
 	crc := crc32.New(castagnoli)
 	w := bufio.NewWriterSize(io.MultiWriter(out, crc), 64<<10)
 	hdr := binary.LittleEndian.AppendUint16([]byte(stateMagic), stateMajor)
@@ -148,7 +156,17 @@ func (f *Frozen) Write(out io.Writer, stop func() error) error {
 			body = codec.AppendUint(codec.AppendUint(body, v.Count()), uint64(v.Lease()))
 			body = codec.AppendString(body, v.rawValue())
 		}
-		return record(recKey)
+		if !record(recKey) {
+			return false
+		}
+		if !withRuns || !slices.ContainsFunc(chain, func(v Version) bool { return v.Run() != 0 && v.Mod() >= floor }) {
+			return true
+		}
+		body = body[:0]
+		for _, v := range chain {
+			body = codec.AppendUint(body, uint64(v.Run()))
+		}
+		return record(recRuns)
 	})
 	runtime.KeepAlive(f.table)
 	if err != nil {
@@ -166,6 +184,10 @@ func (f *Frozen) Write(out io.Writer, stop func() error) error {
 		o := f.sessions[id]
 		body = codec.AppendUint64(codec.AppendUint64(codec.AppendUint64(body[:0], id), o.seq), o.index)
 		record(recSession)
+	}
+	if err == nil && (len(f.receipts.clients) > 0 || f.receipts.forgotten > 0) {
+		body = f.receipts.appendTo(body[:0])
+		record(recReceipts)
 	}
 	if err != nil {
 		return err
@@ -304,6 +326,10 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			s.applySettings(c)
 		case kind == recKey:
 			sorted = s.readKey(d, sorted)
+		case kind == recRuns:
+			s.readRuns(d, sorted)
+		case kind == recReceipts:
+			s.receipts = decodeReceipts(d)
 		case kind == recLease:
 			s.leases.Set(Lease{int64(d.Uint64()), d.Uint64(), time.Duration(d.Uint64()), time.Duration(d.Uint64()), d.Text()})
 		case kind == recSession:
@@ -333,7 +359,7 @@ func (s *State) readKey(d *codec.Decoder, sorted []ref) []ref {
 	for range n {
 		create, mod, count, lease := d.Uint64(), d.Uint64(), d.Uint(), int64(d.Uint())
 		value := d.Blob()
-		if d.Err != nil || newest.Mod() >= mod || mod < s.floor && (at != 0 || count == 0) {
+		if d.Err != nil || count > maxCount || newest.Mod() >= mod || mod < s.floor && (at != 0 || count == 0) {
 			d.Fail()
 			return nil
 		}
@@ -364,6 +390,17 @@ func (s *State) readKey(d *codec.Decoder, sorted []ref) []ref {
 		sorted = slices.Grow(sorted, len(sorted))
 	}
 	return append(sorted, at)
+}
+
+// readRuns completes the versions of the last key in sorted.
+func (s *State) readRuns(d *codec.Decoder, sorted []ref) {
+	if len(sorted) == 0 {
+		d.Fail()
+		return
+	}
+	for at := sorted[len(sorted)-1]; at != 0; at = s.versionAt(at).previousRef() {
+		s.versionAt(at).setRun(uint16(d.Uint()))
+	}
 }
 
 // finishRestore sorts the history and indexes the keys after the last record.

@@ -35,6 +35,7 @@ type State struct {
 	attached index // the keys that have a lease, by lease and key
 	leases   leaseTree
 	sessions map[uint64]session
+	receipts receiptTable
 	opened   uint64  // total sessions opened
 	granted  uint64  // total leases granted
 	touched  []int64 // leases granted or ended since TakeTouchedLeases
@@ -72,6 +73,7 @@ func newState(m memory) *State {
 		arena:    newArena(m),
 		leases:   newLeaseTree(),
 		sessions: map[uint64]session{},
+		receipts: receiptTable{clients: map[uint64]*clientReceipts{}},
 		rev:      1,
 		format:   FirstVersion,
 	}
@@ -101,14 +103,16 @@ type Status byte
 
 // The result codes.
 const (
-	OK         Status = iota
-	Conflict          // conditions did not hold; Else was run
-	NoLease           // a lease that it needs does not exist; nothing was done
-	Future            // the revision is in the future
-	Compacted         // the revision was compacted
-	LeaseTaken        // a lease of that ID exists; nothing was done
-	NoKey             // a key whose value or lease it would keep does not exist; nothing was done
-	OverQuota         // a put was refused by the quota; nothing was done
+	OK          Status = iota
+	Conflict           // conditions did not hold; Else was run
+	NoLease            // a lease that it needs does not exist; nothing was done
+	Future             // the revision is in the future
+	Compacted          // the revision was compacted
+	LeaseTaken         // a lease of that ID exists; nothing was done
+	NoKey              // a key whose value or lease it would keep does not exist; nothing was done
+	OverQuota          // a put was refused by the quota; nothing was done
+	StaleTicket        // the receipt of an earlier copy may have been dropped; this copy was not applied
+	ResultLost         // an earlier copy was applied, and its result was too large for a receipt
 )
 
 // Outcome is what an operation did.
@@ -167,7 +171,12 @@ func (s *State) ApplyGroup(index, term uint64, g Group, done func(i int, o Outco
 	defer clear(s.decoded) // they refer to the entry's memory
 	s.prefetch.expectGroup(&s.keys, s.decoded)
 	for i := range s.decoded {
-		out := s.applyOperation(index, term, &s.decoded[i], done != nil)
+		var out Outcome
+		if o := &s.decoded[i]; o.ticket.Seq != 0 {
+			out = s.applyOnce(index, term, o, done != nil)
+		} else {
+			out = s.applyOperation(index, term, o, done != nil)
+		}
 		if done != nil {
 			done(i, out)
 		}
@@ -243,6 +252,8 @@ func (s *State) applyOperation(index, term uint64, o *operation, wantResult bool
 			return Outcome{Status: Compacted, Rev: max(s.floor, 1)}
 		}
 		s.compactHistory(o.rev)
+	case Advance:
+		s.AdvanceRevision(o.rev)
 	case RaiseVersion:
 		s.format = max(s.format, uint16(o.version))
 	case Configure:

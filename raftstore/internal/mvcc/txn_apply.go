@@ -2,6 +2,7 @@ package mvcc
 
 import (
 	"cmp"
+	"math"
 	"slices"
 )
 
@@ -27,15 +28,27 @@ func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 	}
 	w.runBranch(t, res)
 	s.rev = w.currentRevision()
-	// Sort by key, as a restored state does, so that watchers see the same order on all nodes.
-	if wrote := s.log[before:]; len(wrote) > 1 {
-		slices.SortFunc(wrote, func(a, b ref) int { return s.versionAt(a).compareKey(s.versionAt(b)) })
-	}
+	s.sortWrites(s.log[before:])
 	out := Outcome{Rev: s.rev, Res: res}
 	if !t.succeeded {
 		out.Status = Conflict
 	}
 	return out
+}
+
+// sortWrites orders a transaction's writes by key, as a restored state has them. Each keeps its place in [Version.Run].
+func (s *State) sortWrites(wrote []ref) {
+	run := 0 // an operation writes in the order of keys, so there are no more runs than operations
+	for i := 1; i < len(wrote); i++ {
+		v := s.versionAt(wrote[i])
+		if s.versionAt(wrote[i-1]).compareKey(v) > 0 {
+			run++
+		}
+		v.setRun(uint16(min(run, math.MaxUint16)))
+	}
+	if run > 0 {
+		slices.SortFunc(wrote, func(a, b ref) int { return s.versionAt(a).compareKey(s.versionAt(b)) })
+	}
 }
 
 func (s *State) evaluateConditions(t *Txn) {

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 	"runtime"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/codec"
 )
 
 // Version is one version of a key. The zero Version does not exist, and all its numbers are 0. A Version may be stored and
@@ -15,7 +17,7 @@ type Version struct {
 
 // A record is the immutable form of a version in a chunk:
 //
-//	uint64 ref of the previous version | uint64 mod, create, count | int64 lease |
+//	uint64 ref of the previous version | uint64 mod, create | uint48 count | uint16 run | int64 lease |
 //	uint32 length of the key, of the value | key | value | zeros up to a multiple of 8
 //
 // The previous version exists while this one is above the state's floor. After that the link must not be followed.
@@ -27,6 +29,11 @@ const (
 	atLease
 	atLengths
 	atKey
+)
+
+const (
+	atRun    = atCount + 6
+	maxCount = 1<<48 - 1
 )
 
 var le = binary.LittleEndian
@@ -92,7 +99,17 @@ func (v Version) Create() uint64 { return v.headerField(atCreate) }
 func (v Version) Mod() uint64 { return v.headerField(atMod) }
 
 // Count returns the number of puts since the key was created, or 0 for a tombstone.
-func (v Version) Count() uint64 { return v.headerField(atCount) }
+func (v Version) Count() uint64 { return v.headerField(atCount) & maxCount }
+
+// Run gives the order of a transaction's writes, which the history has by key. They were made in runs of ascending keys, and this is
+// the number of the version's run.
+func (v Version) Run() uint16 { return uint16(v.headerField(atCount) >> 48) }
+
+// setRun must be called before a view has the version.
+func (v Version) setRun(run uint16) {
+	le.PutUint16(v.c.mem[int(v.at)+atRun:], run)
+	runtime.KeepAlive(v.c)
+}
 
 // Lease returns the lease that the key is attached to, or 0.
 func (v Version) Lease() int64 { return int64(v.headerField(atLease)) }
@@ -152,4 +169,22 @@ func (v Version) compareValueOf(o Version) int {
 	n := v.compareValue(o.rawValue())
 	runtime.KeepAlive(o.c)
 	return n
+}
+
+// appendDetached encodes a version, for decodeDetached.
+func (v Version) appendDetached(b []byte) []byte {
+	for _, n := range [...]uint64{v.Mod(), v.Create(), v.Count(), uint64(v.Lease())} {
+		b = codec.AppendUint(b, n)
+	}
+	b = codec.AppendString(codec.AppendString(b, v.rawKey()), v.rawValue())
+	runtime.KeepAlive(v.c)
+	return b
+}
+
+// decodeDetached returns a version that belongs to no state.
+func decodeDetached(d *codec.Decoder) Version {
+	mod, create, count, lease, key, value := d.Uint(), d.Uint(), d.Uint(), int64(d.Uint()), d.Blob(), d.Blob()
+	c := &chunk{make([]byte, recordSize(len(key), len(value)))}
+	putRecord(c.mem, 0, mod, create, count, lease, key, value)
+	return Version{c: c}
 }

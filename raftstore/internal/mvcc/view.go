@@ -93,12 +93,12 @@ func (v *View) Attached(id int64, f func(key string) bool) { v.attached.walkLeas
 func (v *View) LeaseCount() int { return v.leases.Len() }
 
 // NextConfigOp returns the next operation that the leader must propose, or nil. It first raises the entry version to common,
-// the highest that all nodes support. Once that is EntryVersion, it applies the settings want.
+// the highest that all nodes support. From SettingsVersion on, it applies the settings want.
 func (v *View) NextConfigOp(common uint16, want Settings) []byte {
 	switch {
 	case common > v.Version:
 		return EncodeRaiseVersion(common)
-	case v.Version < EntryVersion: // older nodes do not know Configure
+	case v.Version < SettingsVersion: // older nodes do not know Configure
 	case v.Settings != want:
 		return EncodeConfigure(want)
 	}

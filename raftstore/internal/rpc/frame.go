@@ -16,7 +16,10 @@ const (
 	kindReply   = 0
 	frameHeader = 13
 	maxFrame    = 4 << 20
-	maxPending  = 1024 // unanswered calls per Client
+	// MaxOperation bounds an operation that a node forwards, in bytes. Only such a frame may exceed maxFrame.
+	MaxOperation = 16 << 20
+	maxForward   = MaxOperation + 1<<10
+	maxPending   = 1024 // unanswered calls per Client
 )
 
 // frameWriter writes frames to a connection from one goroutine, so that callers never wait for the network.
@@ -90,12 +93,16 @@ func encodeFrame(kind byte, number uint64, body ...[]byte) []byte {
 }
 
 func readFrame(r *bufio.Reader) (kind byte, number uint64, body []byte, err error) {
+	return readFrameUpTo(r, maxFrame)
+}
+
+func readFrameUpTo(r *bufio.Reader, limit uint32) (kind byte, number uint64, body []byte, err error) {
 	var h [frameHeader]byte
 	if _, err := io.ReadFull(r, h[:]); err != nil {
 		return 0, 0, nil, err
 	}
 	n := binary.LittleEndian.Uint32(h[:])
-	if n > maxFrame {
+	if n > limit || n > maxFrame && h[4] != KindForward {
 		return 0, 0, nil, fmt.Errorf("rpc: frame of %d bytes", n)
 	}
 	body = make([]byte, n)

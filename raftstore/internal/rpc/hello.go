@@ -21,7 +21,7 @@ import (
 //
 // The hello's body has the cluster's name and ID, the sender's ID and address, and the ID that it expects to reach. The
 // reply's body has the same fields, or an error text if the code is not helloOK. If only one side uses TLS, the refusal is
-// sent in plain text, so that both sides can report the cause. A client has only the cluster's name.
+// sent in plain text, so that both sides can report the cause. A client has at most the cluster's name.
 const (
 	purposeRaft   = 'R'
 	purposeCall   = 'C'
@@ -208,7 +208,7 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 		return refuse(helloCert, "%v", err)
 	}
 	switch {
-	case purpose == purposeClient && peer.clusterName != me.clusterName:
+	case purpose == purposeClient && peer.clusterName != "" && peer.clusterName != me.clusterName:
 		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q", peer.clusterName, me.id.Name(), me.clusterName)
 	case purpose == purposeClient:
 		if err := e.cfg.AdmitClient(c.certificateNames()); err != nil {

@@ -114,7 +114,7 @@ func (e *Endpoint) serveRequests(c *conn, peer hello) {
 	e.goUnlessDisconnected(w.runWriteLoop)
 	r := bufio.NewReaderSize(c, 64<<10)
 	for {
-		kind, number, body, err := readFrame(r)
+		kind, number, body, err := readFrameUpTo(r, maxForward)
 		if err != nil || kind == kindReply {
 			return
 		}

@@ -40,11 +40,12 @@ type Session struct {
 	Server string // the node's name
 	Addr   string // as dialed
 
-	writer     *batchWriter
-	frames     atomic.Uint64 // received
-	retired    chan struct{}
-	ended      chan struct{}
-	goroutines sync.WaitGroup
+	writer       *batchWriter
+	frames       atomic.Uint64 // received
+	ticketsSince atomic.Uint64
+	retired      chan struct{}
+	ended        chan struct{}
+	goroutines   sync.WaitGroup
 
 	mu        sync.Mutex
 	calls     map[uint64]*Call
@@ -105,6 +106,12 @@ func (s *Session) Retired() <-chan struct{} { return s.retired }
 
 // Frames counts what has come from the server.
 func (s *Session) Frames() uint64 { return s.frames.Load() }
+
+// TicketsSince returns the latest [ServerStatus.TicketsSince].
+func (s *Session) TicketsSince() uint64 { return s.ticketsSince.Load() }
+
+// AdvanceTickets records a [ServerStatus.TicketsSince]. It does no harm if a late one replaces a higher.
+func (s *Session) AdvanceTickets(since uint64) { s.ticketsSince.Store(since) }
 
 // Drain closes the session without making outcomes unknown where it can help it. Calls that can be repeated fail at once. Writes get
 // half of patience to finish, and the other half to be canceled, by which the server tells whether they were proposed.
@@ -312,6 +319,8 @@ type ServerStatus struct {
 	Cluster datadir.ClusterID
 	Leader  string   // the name; "" if none is known
 	Addrs   []string // of the members that serve clients
+
+	TicketsSince uint64 // a log index that the server has applied; 0 if its cluster takes no tickets
 }
 
 // AppendTo encodes the status.
@@ -321,7 +330,7 @@ func (s *ServerStatus) AppendTo(b []byte) []byte {
 	for _, a := range s.Addrs {
 		b = codec.AppendString(b, a)
 	}
-	return b
+	return codec.AppendUint(b, s.TicketsSince)
 }
 
 // AskStatus gives the server wait to become ready. With 0 it answers at once, and is not ready.
@@ -341,6 +350,10 @@ func (s *Session) AskStatus(ctx context.Context, wait time.Duration) (status Ser
 	status.Leader = d.Text()
 	for n := d.Count(); n > 0 && d.Err == nil; n-- {
 		status.Addrs = append(status.Addrs, d.Text())
+	}
+	if len(d.B) > 0 { // an older node ends here
+		status.TicketsSince = d.Uint()
+		s.AdvanceTickets(status.TicketsSince)
 	}
 	return status, d.Err // a later version may add fields
 }

@@ -2,6 +2,7 @@ package watch
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -197,6 +198,7 @@ func (e *CompactedError) Error() string { return "compacted" }
 type HistoryFilter struct {
 	Prev              bool // include each key's previous version
 	NoPuts, NoDeletes bool
+	OpOrder           bool // a revision's changes are in the order in which they were made, not by key
 }
 
 // StreamHistory yields all changes from revision from on, one call per revision. A call without changes reports progress.
@@ -216,7 +218,7 @@ func StreamHistory[T any](ctx context.Context, f Subscription, from uint64, filt
 			if err := f.terminalError(ctx); err != nil {
 				return false, err
 			}
-			if reported = h.batches[i].rev; !yield(reported, h.batches[i].changes) {
+			if reported = h.batches[i].rev; !yield(reported, h.batches[i].inOrder()) {
 				return false, nil
 			}
 		}
@@ -241,6 +243,26 @@ type historyStream[T any] struct {
 type revisionBatch[T any] struct {
 	rev     uint64
 	changes []T
+	runs    []uint16 // mvcc.Version.Run of each change, up to the last that is not 0
+}
+
+// inOrder returns the changes by run, and within a run by key.
+func (b *revisionBatch[T]) inOrder() []T {
+	if len(b.runs) == 0 {
+		return b.changes
+	}
+	places := make([]uint64, len(b.changes))
+	for i := range places {
+		if places[i] = uint64(i); i < len(b.runs) {
+			places[i] |= uint64(b.runs[i]) << 48
+		}
+	}
+	slices.Sort(places)
+	ordered := make([]T, len(places))
+	for i, place := range places {
+		ordered[i] = b.changes[place&(1<<48-1)]
+	}
+	return ordered
 }
 
 func (h *historyStream[T]) bufferChange(v *mvcc.View, ver mvcc.Version) (enough bool) {
@@ -257,6 +279,9 @@ func (h *historyStream[T]) bufferChange(v *mvcc.View, ver mvcc.Version) (enough 
 	}
 	ch, size := h.change(ver, prev)
 	b := &h.batches[len(h.batches)-1]
+	if h.OpOrder && ver.Run() != 0 {
+		b.runs = append(append(b.runs, make([]uint16, len(b.changes)-len(b.runs))...), ver.Run())
+	}
 	b.changes = append(b.changes, ch)
 	h.n++
 	h.size += size

@@ -1,0 +1,112 @@
+package raftstore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"sync"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+	"github.com/clusterparts/clusterparts/raftstore/internal/rpc"
+)
+
+// ticketBook numbers a client's writes, and knows which of them it still waits for.
+type ticketBook struct {
+	mu     sync.Mutex
+	client uint64
+	last   uint64
+	open   []uint64 // ascending
+}
+
+func (b *ticketBook) issue(since uint64) mvcc.Ticket {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.last++; b.last == 1 {
+		b.client = rand.Uint64()
+	}
+	b.open = append(b.open, b.last)
+	return mvcc.Ticket{Client: b.client, Seq: b.last, Oldest: b.open[0], Since: since}
+}
+
+// retire lets the store drop the ticket's receipt, and ignore copies of the write that are still under way.
+func (b *ticketBook) retire(t mvcc.Ticket) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if i, isOpen := slices.BinarySearch(b.open, t.Seq); isOpen {
+		b.open = slices.Delete(b.open, i, i+1)
+	}
+}
+
+// remoteWrite is a write on its way through one server after the other.
+type remoteWrite struct {
+	remote         *Remote
+	request, reply *wire
+	ticket         mvcc.Ticket
+	isInDoubt      bool // a copy with this ticket may have been applied, or may be yet
+}
+
+// callWrite is callServer for a call that changes the store. It sends the call again until a server has told its outcome.
+func (r *Remote) callWrite(ctx context.Context, request *wire) (*wire, error) {
+	w := remoteWrite{remote: r, request: request, reply: readWire(nil)}
+	err := r.repeatCall(ctx, changesStore, func(s *rpc.Session) error { return w.send(ctx, s) })
+	r.tickets.retire(w.ticket)
+	if w.isInDoubt && !errors.Is(err, ErrUnknownOutcome) { // err is only about the last copy
+		err = wrapErrors(ErrUnknownOutcome, cmp.Or(r.life.errIfStopping(), ctx.Err(), err))
+	}
+	return w.reply, err
+}
+
+func (w *remoteWrite) send(ctx context.Context, s *rpc.Session) error {
+	since := s.TicketsSince()
+	switch {
+	case since == 0 && w.isInDoubt:
+		return errElsewhere // the server is behind
+	case since == 0: // the cluster has an older node
+		return exchange(ctx, s, changesStore, w.request, w.reply)
+	case !w.isInDoubt:
+		w.remote.tickets.retire(w.ticket)
+		w.ticket = w.remote.tickets.issue(since)
+	}
+	request := wire{out: append(make([]byte, 0, 48+len(w.request.out)), callOnce)}
+	request.ticket(&w.ticket)
+	request.out = append(request.out, w.request.out...)
+	err := exchange(ctx, s, changesStore, &request, w.reply)
+	switch {
+	case isOutcome(err):
+		w.isInDoubt = false
+	case errors.Is(err, errStaleTicket) && !w.isInDoubt:
+		wireNumber(w.reply, &since)
+		s.AdvanceTickets(since)
+		return errElsewhere
+	case errors.Is(err, ErrUnknownOutcome) && !errors.Is(err, errResultLost) && !errors.Is(err, ErrDiskFull):
+		w.isInDoubt = true
+		return errElsewhere
+	}
+	return err
+}
+
+// isOutcome reports whether the result of a write comes from the state machine, and so holds for all its copies.
+func isOutcome(err error) bool {
+	if err == nil {
+		return true
+	}
+	isStatus := func(status error) bool { return errors.Is(err, status) }
+	return slices.ContainsFunc([]error{ErrConflict, ErrNoLease, ErrLeaseTaken, ErrNotFound, ErrQuota, ErrFuture}, isStatus) ||
+		errors.As(err, new(*CompactedError))
+}
+
+// settleWrite finds out what the server knows of a write whose reply has not come.
+func settleWrite(ctx context.Context, call *rpc.Call, cause error) (message []byte, err error) {
+	if err = cause; ctx.Err() != nil {
+		call.Cancel()
+		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), cancelGrace)
+		defer cancel()
+		message, _, err = call.Receive(grace)
+	}
+	if err != nil && !errors.Is(err, rpc.ErrNotBegun) {
+		err = ErrUnknownOutcome
+	}
+	return message, err
+}
