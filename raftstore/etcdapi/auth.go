@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
+
+// A request must pass two checks: Config.Permissions, by the client's certificate, and etcd's roles, by its token or else its
+// certificate. Either permits everything while it is not in use.
 
 // userTable has each user's own permissions. A nil table permits everything.
 type userTable map[string]user
@@ -18,7 +20,10 @@ type user struct {
 	isUnrestricted bool
 }
 
-var writeAllKeys = raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Range: &raftstore.Range{}}}}
+var (
+	readAllKeys  = raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Range: &raftstore.Range{}}}}
+	writeAllKeys = raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Range: &raftstore.Range{}}}}
+)
 
 func newUserTable(all raftstore.Permissions) userTable {
 	if all == nil {
@@ -37,25 +42,10 @@ func (s *Server) isUnrestricted(ctx context.Context) bool {
 	return s.users == nil || s.users[userOf(ctx)].isUnrestricted
 }
 
-// authorizeTxn checks that the client may run t, and use the leases that it names.
-func (s *Server) authorizeTxn(ctx context.Context, t *raftstore.Txn) error {
+func (s *Server) checkPermissions(ctx context.Context, t *raftstore.Txn) error {
 	if s.isUnrestricted(ctx) {
 		return nil
 	}
-	if err := s.checkPermissions(ctx, t); err != nil {
-		return err
-	}
-	leases := map[raftstore.LeaseID]bool{}
-	collectLeases(t, leases)
-	for id := range leases {
-		if err := s.authorizeLease(ctx, id); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (s *Server) checkPermissions(ctx context.Context, t *raftstore.Txn) error {
 	name := userOf(ctx)
 	u, isKnown := s.users[name]
 	err := raftstore.ErrDenied
@@ -67,6 +57,86 @@ func (s *Server) checkPermissions(ctx context.Context, t *raftstore.Txn) error {
 		s.cfg.Logger.Debug("denied a request", "user", name, "error", err)
 	}
 	return err
+}
+
+// identify returns the client's rights. In a call that has been admitted, a token does not expire.
+func (s *Server) identify(ctx context.Context, p *policy, isAdmitted bool) (*rights, error) {
+	if !p.Enabled {
+		return everybody, nil
+	}
+	name := userOf(ctx)
+	if token := tokenOf(ctx); token != "" {
+		user, issued, isValid := p.verifyToken(token)
+		if !isValid || !s.tokenUses.renew(token, issued, s.cfg.TokenTTL) && !isAdmitted {
+			return nil, rpctypes.ErrGRPCInvalidAuthToken
+		}
+		name = user
+	}
+	switch {
+	case name == "":
+		return nil, rpctypes.ErrGRPCUserEmpty
+	case p.rights[name] == nil:
+		return nil, rpctypes.ErrGRPCPermissionDenied
+	}
+	return p.rights[name], nil
+}
+
+func (s *Server) checkRights(ctx context.Context, suffice func(*rights) bool) (*policy, *rights, error) {
+	p, err := s.localPolicy()
+	if err != nil {
+		return nil, nil, err
+	}
+	call := admissionOf(ctx)
+	r, err := s.identify(ctx, p, call.hasPassed())
+	if call.record(p, r); err == nil && !suffice(r) {
+		err = rpctypes.ErrGRPCPermissionDenied
+	}
+	return p, r, err
+}
+
+// newestPolicy has every change that was acknowledged before the call.
+func (s *Server) newestPolicy(ctx context.Context) (*policy, error) {
+	if err := s.store.WaitReady(ctx); err != nil {
+		return nil, err
+	}
+	return s.localPolicy()
+}
+
+// authorizeRights goes by the local replica, and catches up before it refuses. It can so permit what has just been forbidden, and
+// each caller has its way to exclude that: see DESIGN.md.
+func (s *Server) authorizeRights(ctx context.Context, suffice func(*rights) bool) (*policy, *rights, error) {
+	p, r, err := s.checkRights(ctx, suffice)
+	if err != nil && s.hasLeader() {
+		limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
+		defer cancel()
+		if s.store.WaitReady(limited) == nil {
+			p, r, err = s.checkRights(ctx, suffice)
+		}
+	}
+	if err != nil && p != nil {
+		s.denials.Add(1)
+		s.cfg.Logger.Debug("denied a request", "error", err)
+	}
+	return p, r, err
+}
+
+// authorizeTxn checks that the client may run t, and use the leases that it names. It returns the policy that it went by.
+func (s *Server) authorizeTxn(ctx context.Context, t *raftstore.Txn) (*policy, error) {
+	p, r, err := s.authorizeRights(ctx, func(r *rights) bool { return r.mayRun(t) })
+	if err != nil || r.isRoot && s.isUnrestricted(ctx) {
+		return p, err
+	}
+	if err := s.checkPermissions(ctx, t); err != nil {
+		return nil, err
+	}
+	leases := map[raftstore.LeaseID]bool{}
+	collectLeases(t, leases)
+	for id := range leases {
+		if err := s.authorizeLease(ctx, id, raftstore.DeleteKey); err != nil {
+			return nil, err
+		}
+	}
+	return p, nil
 }
 
 func collectLeases(t *raftstore.Txn, leases map[raftstore.LeaseID]bool) {
@@ -81,25 +151,52 @@ func collectLeases(t *raftstore.Txn, leases map[raftstore.LeaseID]bool) {
 	}
 }
 
-// authorizeUser lets any user pass who has an entry in the permissions.
+// authorizeUser lets any known user pass.
 func (s *Server) authorizeUser(ctx context.Context) error {
-	return s.authorizeTxn(ctx, &raftstore.Txn{})
+	_, err := s.authorizeTxn(ctx, &raftstore.Txn{})
+	return err
 }
 
+// authorizeInspection is for administrators, and also works on a node that has lost its leader.
+func (s *Server) authorizeInspection(ctx context.Context) error {
+	if s.hasLeader() {
+		return s.authorizeAdministrator(ctx)
+	}
+	if err := s.awaitJoined(ctx); err != nil {
+		return err
+	}
+	return s.authorizeLocalAdministrator(ctx)
+}
+
+// authorizeAdministrator needs a leader.
 func (s *Server) authorizeAdministrator(ctx context.Context) error {
-	return s.authorizeTxn(ctx, &writeAllKeys)
+	if err := s.store.WaitReady(ctx); err != nil {
+		return err
+	}
+	return s.authorizeLocalAdministrator(ctx)
+}
+
+func (s *Server) authorizeLocalAdministrator(ctx context.Context) error {
+	if _, _, err := s.authorizeRights(ctx, func(r *rights) bool { return r.isRoot }); err != nil {
+		return err
+	}
+	return s.checkPermissions(ctx, &writeAllKeys)
 }
 
 func (s *Server) authorizeRead(ctx context.Context, keys raftstore.Range) error {
-	if s.isUnrestricted(ctx) {
-		return nil
+	if _, _, err := s.authorizeRights(ctx, func(r *rights) bool { return r.mayRead(keys) }); err != nil || s.isUnrestricted(ctx) {
+		return err
 	}
-	return s.checkPermissions(ctx, &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Range: &keys}}})
+	return s.checkPermissions(ctx, &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.GetKey, Range: new(keys)}}})
 }
 
-// authorizeLease needs the permission to write each key of the lease.
-func (s *Server) authorizeLease(ctx context.Context, id raftstore.LeaseID) error {
-	if err := s.authorizeUser(ctx); err != nil || s.isUnrestricted(ctx) {
+// authorizeLease needs the permission to do an operation of this kind on each key of the lease.
+func (s *Server) authorizeLease(ctx context.Context, id raftstore.LeaseID, kind raftstore.Kind) error {
+	_, r, err := s.authorizeRights(ctx, func(*rights) bool { return true })
+	if err != nil || r.isRoot && s.isUnrestricted(ctx) {
+		return err
+	}
+	if err := s.checkPermissions(ctx, &raftstore.Txn{}); err != nil {
 		return err
 	}
 	keys, err := s.store.LeaseKeys(ctx, id)
@@ -107,37 +204,7 @@ func (s *Server) authorizeLease(ctx context.Context, id raftstore.LeaseID) error
 		return nil // the request says so in its own way
 	}
 	for i := 0; i < len(keys) && err == nil; i++ {
-		err = s.checkPermissions(ctx, &raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.DeleteKey, Key: keys[i]}}})
+		_, err = s.authorizeTxn(ctx, &raftstore.Txn{Then: []raftstore.Op{{Kind: kind, Key: keys[i]}}})
 	}
 	return err
 }
-
-// authService has no users and roles of its own to manage.
-type authService struct {
-	pb.UnimplementedAuthServer
-	*Server
-}
-
-// AuthStatus reports whether there are permissions.
-func (s authService) AuthStatus(context.Context, *pb.AuthStatusRequest) (*pb.AuthStatusResponse, error) {
-	return &pb.AuthStatusResponse{Header: s.currentHeader(), Enabled: s.users != nil}, nil
-}
-
-// Authenticate gives the answer after which clients with a password go on without a token.
-func (authService) Authenticate(context.Context, *pb.AuthenticateRequest) (*pb.AuthenticateResponse, error) {
-	return nil, rpctypes.ErrGRPCAuthNotEnabled
-}
-
-func (authService) AuthEnable(context.Context, *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
-	return nil, errNoUsers
-}
-
-func (authService) UserAdd(context.Context, *pb.AuthUserAddRequest) (*pb.AuthUserAddResponse, error) {
-	return nil, errNoUsers
-}
-
-func (authService) RoleAdd(context.Context, *pb.AuthRoleAddRequest) (*pb.AuthRoleAddResponse, error) {
-	return nil, errNoUsers
-}
-
-var errNoUsers = notOffered("there are no passwords and roles; users are the common names of certificates, and the server's configuration has their permissions")

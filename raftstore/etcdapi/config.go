@@ -12,6 +12,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/crypto/bcrypt"
+
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -22,18 +24,26 @@ type Config struct {
 	Store *raftstore.Store
 	// Listen is the TCP address for gRPC and the JSON gateway. Default "127.0.0.1:2379".
 	Listen string
+	// Listeners are further addresses, each with TLS of its own or none. Default: none.
+	Listeners []Listener
 	// ClientURLs has, by node name, the URL at which clients reach each node's server. It is used only for the member list,
 	// from which some clients learn their endpoints. By default a node is taken to serve on its store's host, at this server's
 	// port, unless it shares that host with this node.
 	ClientURLs map[string]string
 
 	// TLS is the server's configuration, whose certificate clients check against the address that they dial. The result of
-	// [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, without any access control.
+	// [raftstore.LoadTLS] fits, and asks clients for a certificate. Default: plain TCP, on which passwords and tokens can be read.
 	TLS *tls.Config
 	// Permissions restricts what each user, the common name of a client's certificate, may read and write. It needs TLS that
 	// verifies these certificates. As in etcd, a lease is open to those who may write all its keys. Compaction, hashes and
-	// changes of the cluster need the permission to write all keys. Default: every client may do everything.
+	// changes of the cluster need the permission to write all keys. They apply in addition to etcd's users and roles, which
+	// clients manage through the API. Default: no restriction.
 	Permissions raftstore.Permissions
+	// PasswordCost is bcrypt's cost for new passwords. 4 to 31; default 10, as in etcd.
+	PasswordCost int
+	// TokenTTL is how long a user's token stays valid after its issue, and on each node after its last use there. At least 1 s;
+	// default 5 min, as in etcd.
+	TokenTTL time.Duration
 
 	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128, as in etcd.
 	MaxTxnOps int
@@ -50,6 +60,20 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// Listener is a further address of a server.
+type Listener struct {
+	// Addr is the TCP address, as host:port. Required.
+	Addr string
+	// TLS is like Config.TLS. Default: plain TCP, on which Config.Permissions permit nothing.
+	TLS *tls.Config
+	// MonitoringOnly serves only /metrics, /health, /livez, /readyz and /version, for probes that have no certificate.
+	MonitoringOnly bool
+}
+
+func lacksCertificate(c *tls.Config) bool {
+	return c != nil && c.GetConfigForClient == nil && len(c.Certificates) == 0 && c.GetCertificate == nil
+}
+
 // setDefaults fills in the defaults and reports all invalid fields.
 func (c *Config) setDefaults() error {
 	var faults []error
@@ -63,6 +87,15 @@ func (c *Config) setDefaults() error {
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
 		refuse("Listen", "is %q; must be host:port", c.Listen)
 	}
+	c.Listeners = slices.Clone(c.Listeners)
+	for i, l := range c.Listeners {
+		if _, _, err := net.SplitHostPort(l.Addr); err != nil {
+			refuse(fmt.Sprintf("Listeners[%d].Addr", i), "is %q; must be host:port", l.Addr)
+		}
+		if lacksCertificate(l.TLS) {
+			refuse(fmt.Sprintf("Listeners[%d].TLS", i), "has no certificate")
+		}
+	}
 	c.ClientURLs = maps.Clone(c.ClientURLs)
 	for _, name := range slices.Sorted(maps.Keys(c.ClientURLs)) {
 		if u, err := url.Parse(c.ClientURLs[name]); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Port() == "" {
@@ -70,11 +103,17 @@ func (c *Config) setDefaults() error {
 		}
 	}
 	isChosenLater := c.TLS != nil && c.TLS.GetConfigForClient != nil
-	if c.TLS != nil && !isChosenLater && len(c.TLS.Certificates) == 0 && c.TLS.GetCertificate == nil {
+	if lacksCertificate(c.TLS) {
 		refuse("TLS", "has no certificate")
 	}
 	if c.Permissions != nil && !isChosenLater && (c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
 		refuse("Permissions", "need TLS with ClientCAs, and a ClientAuth that verifies certificates")
+	}
+	if c.PasswordCost = cmp.Or(c.PasswordCost, bcrypt.DefaultCost); c.PasswordCost < bcrypt.MinCost || c.PasswordCost > bcrypt.MaxCost {
+		refuse("PasswordCost", "is %d; must be %d to %d", c.PasswordCost, bcrypt.MinCost, bcrypt.MaxCost)
+	}
+	if c.TokenTTL = cmp.Or(c.TokenTTL, 5*time.Minute); c.TokenTTL < time.Second {
+		refuse("TokenTTL", "is %v; must be at least 1s", c.TokenTTL)
 	}
 	if c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128); c.MaxTxnOps < 1 || c.MaxTxnOps > maxTxnParts {
 		refuse("MaxTxnOps", "is %d; must be 1 to %d", c.MaxTxnOps, maxTxnParts)

@@ -4,9 +4,13 @@
 //	s, err := etcdapi.Open(etcdapi.Config{Store: store, Listen: "127.0.0.1:2379"})
 //	defer s.Close()
 //
-// One port has gRPC and the JSON gateway, with /health, /livez, /readyz and /version. The services are KV, Watch, Lease, Cluster,
-// Maintenance and gRPC's health service. Errors have etcd's codes and texts. The keys are the store's own, so Go programs can use
-// them beside, in process or through package client. The command etcdkv is such a node, and moves keys in and out.
+// One port has gRPC and the JSON gateway, with /metrics, /health, /livez, /readyz and /version; [Config.Listeners] adds others. The
+// services are KV, Watch, Lease, Lock, Election, Auth, Cluster, Maintenance and gRPC's health service. Errors have etcd's codes and
+// texts. The keys are the store's own, so Go programs can use them beside, in process or through package client. The command etcdkv
+// is such a node, takes etcd's flags, and moves keys in and out.
+//
+// Users, roles and passwords are managed as in etcd. They guard this API, and not the store's own port or its Go API, where their
+// row can be read and deleted too.
 //
 // As in etcd, a node serves no keys before it has reached a leader once, and the response to a range or transaction is built in
 // memory, however large it is.
@@ -17,13 +21,15 @@
 //
 // Requests:
 //
-//   - A key has at most 4,096 bytes, and a request 1 MiB instead of 1.5. A transaction has at most 8 levels, and 4,096
-//     comparisons and operations in all.
-//   - A transaction that puts a key and may also delete it is always refused. etcd overlooks that for a range without an end, and
-//     for a nested transaction that deletes what an earlier one puts.
+//   - A key has at most 4,096 bytes, and a request 1 MiB instead of 1.5. A transaction has at most 8 levels, and 4,090
+//     comparisons and operations in all. Keys that begin with 64 bytes 0xff are the server's own: they cannot be put, and no range
+//     has them.
+//   - A transaction that puts a key and may also delete it is refused, unless the puts directly follow a deletion without an end.
+//     Then a key that existed is overwritten: it keeps its revision of creation, and has no event for the deletion. etcd also
+//     overlooks other orders with such a range, and a nested transaction that deletes what an earlier one puts.
 //   - A comparison with an unknown target or result is refused, where etcd ignores it. In a transaction, a negative revision reads
 //     the current one, as it does outside. Compacting at revision 0 is refused on a new store too.
-//   - A transaction that only reads needs a leader, even if its ranges are serializable.
+//   - A transaction that has only comparisons needs a leader.
 //   - RangeStream with a sort target and no order sorts the whole range, and sends one message. etcd sorts each part, and skips keys.
 //   - A lease lives at least six of the store's heartbeat timeouts: by default 3 s instead of 2.
 //
@@ -35,14 +41,17 @@
 //
 // Operations:
 //
-//   - Users are the common names of certificates, and [Config.Permissions] has their rights. There are no passwords, tokens or roles.
-//     Listing leases needs the permission to read all keys.
-//   - MemberAdd and MemberUpdate are refused, because nodes join and move by themselves. MemberPromote only waits for the store
-//     to promote. MemberRemove needs a reachable majority of the others, but not that they have been so for 5 s. A member's ID is
-//     derived from its name.
+//   - A change of users or roles, and MemberAdd, raise the revision. Users and roles together have the size of at most one request.
+//   - A stream whose client loses a permission ends with Unavailable; etcd lets its watches run on. Tokens are signed, and are no JWTs.
+//     A certificate's common name is a user in the JSON gateway too.
+//   - Nodes join and move by themselves. MemberAdd only lists the member until it has joined, and its ID stays valid beside the one
+//     that is derived from the member's name. MemberUpdate accepts only the present address. The store promotes learners by itself,
+//     while that keeps the voters odd, and MemberPromote waits for it. MemberRemove needs a reachable majority of the others, but not
+//     that they have been so for 5 s.
+//   - A learner serves everything, so /readyz leaves out the check non_learner.
 //   - NOSPACE lasts exactly as long as puts are refused, and cannot be disarmed. Defragment does nothing.
 //   - Hashes are equal on all nodes, but differ from etcd's, and cover no history.
-//   - Snapshot and Downgrade are refused with the reason: use [raftstore.Store.Backup], or etcdkv copy.
-//   - There are no services for locks and elections; etcdctl and clientv3's concurrency package do not use them. There is no
-//     /metrics: see module prom for [Server.Stats] and the store's.
+//   - A snapshot has a backup of the store, which etcdutl cannot read: see [BackupInSnapshot]. Downgrade is refused.
+//   - /metrics lacks etcd's histograms of the disk and its metrics of peers, which the store does not measure. It adds the Stats of
+//     the store and the server, as raftstore_* and etcdapi_*.
 package etcdapi

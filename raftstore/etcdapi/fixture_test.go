@@ -4,7 +4,13 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
+	"io"
 	"net"
+	"net/http"
+	"net/netip"
+	"regexp"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -40,6 +46,7 @@ func inLab(t *testing.T, nodes int, test func(*lab), opts ...raftstoretest.Optio
 func (l *lab) serve(node string, cfg etcdapi.Config) *etcdapi.Server {
 	host, _, _ := net.SplitHostPort(l.Addr(node))
 	cfg.Store, cfg.Network, cfg.Listen = l.Node(node), l.Network(node), net.JoinHostPort(host, "2379")
+	cfg.PasswordCost = 4
 	s := must(etcdapi.Open(cfg))
 	l.Cleanup(func() { s.Close() })
 	return s
@@ -51,6 +58,7 @@ type etcdClient struct {
 	pb.LeaseClient
 	pb.ClusterClient
 	pb.MaintenanceClient
+	pb.AuthClient
 	conn *grpc.ClientConn
 }
 
@@ -65,11 +73,37 @@ func (l *lab) dial(s *etcdapi.Server, cfg *tls.Config) *etcdClient {
 		})))
 	l.Cleanup(func() { conn.Close() })
 	return &etcdClient{
-		pb.NewKVClient(conn), pb.NewWatchClient(conn), pb.NewLeaseClient(conn), pb.NewClusterClient(conn), pb.NewMaintenanceClient(conn), conn,
+		pb.NewKVClient(conn), pb.NewWatchClient(conn), pb.NewLeaseClient(conn), pb.NewClusterClient(conn), pb.NewMaintenanceClient(conn),
+		pb.NewAuthClient(conn), conn,
 	}
 }
 
 func (l *lab) connectTo(node string) *etcdClient { return l.dial(l.serve(node, etcdapi.Config{}), nil) }
+
+// request sends plain HTTP: a POST if there is a body. The caller closes the response.
+func (l *lab) request(ctx context.Context, addr netip.AddrPort, path, token, body string) (*http.Response, error) {
+	request := must(http.NewRequestWithContext(ctx, http.MethodGet, "http://"+addr.String()+path, strings.NewReader(body)))
+	if body != "" {
+		request.Method = http.MethodPost
+	}
+	if token != "" {
+		request.Header.Set("Authorization", token)
+	}
+	return (&http.Transport{DialContext: l.Network("app").DialContext, DisableKeepAlives: true}).RoundTrip(request)
+}
+
+// expectAnswer returns the submatches of a pattern in "status body".
+func (l *lab) expectAnswer(addr netip.AddrPort, path, token, body, pattern string) []string {
+	l.Helper()
+	response := must(l.request(l.ctx, addr, path, token, body))
+	defer response.Body.Close()
+	answer := fmt.Sprintf("%d %s", response.StatusCode, must(io.ReadAll(response.Body)))
+	match := regexp.MustCompile(pattern).FindStringSubmatch(answer)
+	if match == nil {
+		l.Errorf("%s %s: got %s, want %s", path, body, answer, pattern)
+	}
+	return match
+}
 
 func (l *lab) expectError(what string, err, want error) {
 	l.Helper()
@@ -97,4 +131,8 @@ func nestedOp(ops ...*pb.RequestOp) *pb.RequestOp {
 
 func createRequest(r *pb.WatchCreateRequest) *pb.WatchRequest {
 	return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}
+}
+
+func rangeOp(r *pb.RangeRequest) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: r}}
 }

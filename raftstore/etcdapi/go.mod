@@ -5,6 +5,7 @@ go 1.26.0
 require (
 	github.com/clusterparts/clusterparts v0.0.0-20261226084627-d18717cd272c
 	go.etcd.io/etcd/api/v3 v3.7.3
+	golang.org/x/crypto v0.58.0
 	google.golang.org/grpc v1.83.2
 	google.golang.org/protobuf v1.36.12
 )

@@ -19,13 +19,24 @@ func requiresLeader(ctx context.Context) bool {
 	return slices.Contains(metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataRequireLeaderKey), rpctypes.MetadataHasLeader)
 }
 
-func (s *Server) interceptRequest(ctx context.Context, request any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	defer s.inFlight.Add(-1)
-	if s.inFlight.Add(1); s.isDraining.Load() {
+func (s *Server) interceptRequest(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (_ any, err error) {
+	counters := s.metrics.methods[info.FullMethod]
+	began := counters.countStart()
+	defer func() { counters.countEnd(began, err) }()
+	waits := info.FullMethod == lockMethod || info.FullMethod == campaignMethod
+	if !waits {
+		s.inFlight.Add(1)
+		defer s.inFlight.Add(-1)
+	}
+	if s.isDraining.Load() {
 		return nil, s.finishRequest(ctx, rpctypes.ErrGRPCStopped)
 	}
 	if !s.hasLeader() && requiresLeader(ctx) {
 		return nil, s.finishRequest(ctx, rpctypes.ErrGRPCNoLeader)
+	}
+	if waits {
+		response, err := handle(withAdmission(ctx), request)
+		return response, s.finishRequest(ctx, err)
 	}
 	limited, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
@@ -33,7 +44,15 @@ func (s *Server) interceptRequest(ctx context.Context, request any, _ *grpc.Unar
 	return response, s.finishRequest(ctx, err)
 }
 
-func (s *Server) interceptStream(service any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+func (s *Server) interceptStream(service any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
+	counters := s.metrics.methods[info.FullMethod]
+	began := counters.countStart()
+	err := s.serveStream(service, s.admitStream(stream), handle)
+	counters.countEnd(began, err)
+	return err
+}
+
+func (s *Server) serveStream(service any, stream grpc.ServerStream, handle grpc.StreamHandler) error {
 	s.streams.Add(1)
 	defer s.streams.Add(-1)
 	if !requiresLeader(stream.Context()) {
@@ -93,10 +112,7 @@ func (s *Server) finishRequest(ctx context.Context, err error) error {
 		return nil
 	}
 	s.failures.Add(1)
-	if _, isStatus := status.FromError(err); isStatus {
-		return err
-	}
-	if ctx.Err() != nil {
+	if _, isStatus := status.FromError(err); !isStatus && ctx.Err() != nil {
 		return status.FromContextError(ctx.Err()).Err()
 	}
 	return s.toEtcdError(err)
@@ -123,6 +139,9 @@ var etcdErrors = []struct{ ours, theirs error }{
 }
 
 func (s *Server) toEtcdError(err error) error {
+	if _, isStatus := status.FromError(err); isStatus {
+		return err
+	}
 	for _, e := range etcdErrors {
 		if errors.Is(err, e.ours) {
 			return e.theirs

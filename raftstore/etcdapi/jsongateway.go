@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -31,7 +32,14 @@ var gatewayPaths = map[string][]string{
 	"Status": {"maintenance/status"}, "Alarm": {"maintenance/alarm"}, "Defragment": {"maintenance/defragment"},
 	"Hash": {"maintenance/hash"}, "HashKV": {"maintenance/hashkv"}, "Snapshot": {"maintenance/snapshot"},
 	"MoveLeader": {"maintenance/transfer-leadership"},
-	"AuthStatus": {"auth/status"}, "Authenticate": {"auth/authenticate"},
+	"AuthStatus": {"auth/status"}, "Authenticate": {"auth/authenticate"}, "AuthEnable": {"auth/enable"}, "AuthDisable": {"auth/disable"},
+	"UserAdd": {"auth/user/add"}, "UserGet": {"auth/user/get"}, "UserList": {"auth/user/list"}, "UserDelete": {"auth/user/delete"},
+	"UserChangePassword": {"auth/user/changepw"}, "UserGrantRole": {"auth/user/grant"}, "UserRevokeRole": {"auth/user/revoke"},
+	"RoleAdd": {"auth/role/add"}, "RoleGet": {"auth/role/get"}, "RoleList": {"auth/role/list"}, "RoleDelete": {"auth/role/delete"},
+	"RoleGrantPermission": {"auth/role/grant"}, "RoleRevokePermission": {"auth/role/revoke"},
+	"Lock": {"lock/lock"}, "Unlock": {"lock/unlock"},
+	"Campaign": {"election/campaign"}, "Proclaim": {"election/proclaim"}, "Leader": {"election/leader"}, "Observe": {"election/observe"},
+	"Resign": {"election/resign"},
 }
 
 // newJSONGateway calls the gRPC services directly, with their messages in JSON.
@@ -47,7 +55,10 @@ func (s *Server) newJSONGateway() http.Handler {
 			}
 		}
 	}
-	for description, service := range s.services() {
+	for description, service := range s.services {
+		if description == &healthpb.Health_ServiceDesc { // it has a Watch too
+			continue
+		}
 		for _, method := range description.Methods {
 			route(method.MethodName, func(stream *jsonStream) error {
 				response, err := method.Handler(service, stream.ctx, stream.receiveOnlyRequest, s.interceptRequest)
@@ -58,35 +69,26 @@ func (s *Server) newJSONGateway() http.Handler {
 			})
 		}
 		for _, method := range description.Streams {
+			info := &grpc.StreamServerInfo{FullMethod: "/" + description.ServiceName + "/" + method.StreamName}
 			route(method.StreamName, func(stream *jsonStream) error {
 				_ = stream.control.EnableFullDuplex()        // it fails only for HTTP/2, which does not come here
 				stream.w.Header().Set("Connection", "close") // a read may still be waiting when the stream ends
 				defer stream.stopReading()
-				return s.interceptStream(service, stream, nil, method.Handler)
+				return s.interceptStream(service, stream, info, method.Handler)
 			})
 		}
 	}
-	mux.HandleFunc("GET /version", func(w http.ResponseWriter, _ *http.Request) {
-		w.Header().Set("Content-Type", "application/json")
-		fmt.Fprintf(w, `{"etcdserver":%q,"etcdcluster":"3.7.0","storage":"3.7.0"}`, Version)
-	})
-	mux.HandleFunc("GET /livez", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", s.newHealthHandler("ok\n", "no leader\n"))
-	mux.HandleFunc("GET /health", s.newHealthHandler(`{"health":"true","reason":""}`, `{"health":"false","reason":"RAFT NO LEADER"}`))
-	return http.NewCrossOriginProtection().Handler(mux) // a web page must not be able to write to a store on loopback
-}
-
-func (s *Server) newHealthHandler(healthy, unhealthy string) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), s.cfg.RequestTimeout)
-		defer cancel()
-		if r.FormValue("serializable") == "true" || s.hasLeader() && s.store.WaitReady(ctx) == nil {
-			fmt.Fprint(w, healthy)
-			return
+	monitoring := http.NewServeMux()
+	s.handleMonitoring(monitoring)
+	s.handleMonitoring(mux)
+	whole := http.NewCrossOriginProtection().Handler(mux) // a web page must not be able to write to a store on loopback
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if clientOf(r.Context()).isMonitor {
+			monitoring.ServeHTTP(w, r)
+		} else {
+			whole.ServeHTTP(w, r)
 		}
-		w.WriteHeader(http.StatusServiceUnavailable)
-		fmt.Fprint(w, unhealthy)
-	}
+	})
 }
 
 // jsonStream is a request over HTTP as a gRPC stream. Its body has one JSON object for each message.
@@ -103,9 +105,11 @@ type jsonStream struct {
 
 func newJSONStream(w http.ResponseWriter, r *http.Request) *jsonStream {
 	s := &jsonStream{ctx: r.Context(), w: w, control: http.NewResponseController(w), body: &io.LimitedReader{R: r.Body}}
-	if values := r.Header.Values("Grpc-Metadata-" + rpctypes.MetadataRequireLeaderKey); values != nil {
-		s.ctx = metadata.NewIncomingContext(s.ctx, metadata.MD{rpctypes.MetadataRequireLeaderKey: values})
-	}
+	s.ctx = metadata.NewIncomingContext(s.ctx, metadata.MD{
+		rpctypes.MetadataRequireLeaderKey: r.Header.Values("Grpc-Metadata-" + rpctypes.MetadataRequireLeaderKey),
+		rpctypes.TokenFieldNameGRPC:       r.Header.Values("Grpc-Metadata-" + rpctypes.TokenFieldNameGRPC),
+		rpctypes.TokenFieldNameSwagger:    r.Header.Values("Authorization"),
+	})
 	s.decoder = json.NewDecoder(s.body)
 	w.Header().Set("Content-Type", "application/json")
 	return s
@@ -135,9 +139,12 @@ func (s *jsonStream) RecvMsg(message any) error {
 // receiveOnlyRequest takes an empty body for an empty request.
 func (s *jsonStream) receiveOnlyRequest(message any) error {
 	_ = s.control.SetReadDeadline(time.Now().Add(time.Minute))
-	if err := s.RecvMsg(message); !errors.Is(err, io.EOF) {
+	if err := s.RecvMsg(message); err != nil && !errors.Is(err, io.EOF) {
 		return err
 	}
+	// Only at the end of the body does net/http begin to notice that a client has left, such as one that waits for a lock.
+	_, _ = io.Copy(io.Discard, s.body)
+	_ = s.control.SetReadDeadline(time.Time{})
 	return nil
 }
 
@@ -164,7 +171,7 @@ var httpStatuses = map[codes.Code]int{
 	codes.InvalidArgument: http.StatusBadRequest, codes.FailedPrecondition: http.StatusBadRequest, codes.OutOfRange: http.StatusBadRequest,
 	codes.NotFound: http.StatusNotFound, codes.PermissionDenied: http.StatusForbidden, codes.ResourceExhausted: http.StatusTooManyRequests,
 	codes.Unimplemented: http.StatusNotImplemented, codes.Unavailable: http.StatusServiceUnavailable,
-	codes.DeadlineExceeded: http.StatusGatewayTimeout,
+	codes.DeadlineExceeded: http.StatusGatewayTimeout, codes.Unauthenticated: http.StatusUnauthorized,
 }
 
 func (s *jsonStream) finishResponse(err error) {

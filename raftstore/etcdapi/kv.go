@@ -21,16 +21,19 @@ type kvService struct {
 	*Server
 }
 
-// toRange converts etcd's form: no end means one key, and the end "\x00" means none.
+// toRange converts etcd's form: no end means one key, and the end "\x00" means none. It leaves out the server's own rows.
 func toRange(key, end []byte) raftstore.Range {
-	switch string(end) {
+	r := raftstore.Range{From: string(key), To: string(end)}
+	switch r.To {
 	case "":
-		return raftstore.Range{From: string(key), To: string(key) + "\x00"}
+		r = singleKey(r.From)
 	case "\x00":
-		return raftstore.Range{From: string(key)}
+		r.To = reservedFrom
 	}
-	return raftstore.Range{From: string(key), To: string(end)}
+	return raftstore.Range{From: min(r.From, reservedFrom), To: min(r.To, reservedFrom)}
 }
+
+func singleKey(key string) raftstore.Range { return raftstore.Range{From: key, To: key + "\x00"} }
 
 var (
 	sortTargets = map[pb.RangeRequest_SortTarget]raftstore.SortBy{
@@ -105,6 +108,9 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 		}
 	}
 	page, err := s.store.Query(ctx, q, opts...)
+	if err == nil { // the read has brought the replica up to date, with its users and roles
+		_, _, err = s.authorizeRights(ctx, func(r *rights) bool { return r.mayRead(q.Range) })
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -225,23 +231,21 @@ func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 	if err != nil {
 		return nil, err
 	}
-	result, err := s.runTxn(ctx, *t)
+	run, restore := s.runTxn, spareReplacedKeys(t)
+	if isSerializable(r) {
+		run = s.runLocalTxn
+	}
+	result, err := run(ctx, *t)
 	if errors.As(err, new(*clusterparts.FieldError)) { // convertTxn has checked all else that the store refuses
 		err = rpctypes.ErrGRPCDuplicateKey
 	}
 	if err != nil {
 		return nil, err
 	}
+	restore(&result)
 	response := newTxnResponder(r, &result).toTxnResponse(r, &result)
 	response.Header = s.newHeader(result.Revision)
 	return response, nil
-}
-
-func (s kvService) runTxn(ctx context.Context, t raftstore.Txn) (raftstore.TxnResult, error) {
-	if err := s.authorizeTxn(ctx, &t); err != nil {
-		return raftstore.TxnResult{}, err
-	}
-	return s.store.Txn(ctx, t)
 }
 
 // Compact ignores physical: the store gives memory back by itself, and the disk with its next snapshot.

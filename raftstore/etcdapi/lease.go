@@ -27,8 +27,14 @@ func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	if r.TTL > maxLeaseSeconds {
 		return nil, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
+	if err := s.awaitJoined(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.authorizeUser(ctx); err != nil {
 		return nil, err
+	}
+	if isFull(s.store.Stats()) { // leases take memory, and the quota does not count them
+		return nil, rpctypes.ErrGRPCNoSpace
 	}
 	lease, err := s.store.GrantLease(ctx, raftstore.LeaseID(r.ID), time.Duration(max(r.TTL, 1))*time.Second)
 	if err != nil {
@@ -38,7 +44,10 @@ func (s leaseService) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 }
 
 func (s leaseService) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	if err := s.authorizeLease(ctx, raftstore.LeaseID(r.ID)); err != nil {
+	if err := s.store.WaitReady(ctx); err != nil { // for the newest users and roles
+		return nil, err
+	}
+	if err := s.authorizeLease(ctx, raftstore.LeaseID(r.ID), raftstore.DeleteKey); err != nil {
 		return nil, err
 	}
 	if err := s.store.Revoke(ctx, raftstore.LeaseID(r.ID)); err != nil {
@@ -101,7 +110,10 @@ func (s leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKee
 func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb.LeaseKeepAliveResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.RequestTimeout)
 	defer cancel()
-	if err := s.authorizeLease(ctx, id); err != nil {
+	if err := s.awaitJoined(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.authorizeLease(ctx, id, raftstore.DeleteKey); err != nil {
 		return nil, err
 	}
 	// The revision is from before the renewal, so that a client cannot take a lease for alive at one where it was revoked.
@@ -118,6 +130,9 @@ func (s leaseService) renewLease(ctx context.Context, id raftstore.LeaseID) (*pb
 // LeaseTimeToLive answers TTL -1 for a lease that has ended.
 func (s leaseService) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLiveRequest) (*pb.LeaseTimeToLiveResponse, error) {
 	id := raftstore.LeaseID(r.ID)
+	if err := s.awaitJoined(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.authorizeUser(ctx); err != nil {
 		return nil, err
 	}
@@ -139,14 +154,19 @@ func (s leaseService) LeaseTimeToLive(ctx context.Context, r *pb.LeaseTimeToLive
 	return response, err
 }
 
+// LeaseLeases needs the right to read the keys of all leases, as in etcd.
 func (s leaseService) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	if err := s.authorizeRead(ctx, raftstore.Range{}); err != nil {
+	if err := s.checkPermissions(ctx, &readAllKeys); err != nil {
 		return nil, err
 	}
 	ids, err := s.store.Leases(ctx)
+	if err == nil {
+		err = s.authorizeUser(ctx)
+	}
 	response := &pb.LeaseLeasesResponse{Header: s.currentHeader()}
-	for _, id := range ids {
-		response.Leases = append(response.Leases, &pb.LeaseStatus{ID: int64(id)})
+	for i := 0; i < len(ids) && err == nil; i++ {
+		response.Leases = append(response.Leases, &pb.LeaseStatus{ID: int64(ids[i])})
+		err = s.authorizeLease(ctx, ids[i], raftstore.GetKey)
 	}
 	return response, err
 }

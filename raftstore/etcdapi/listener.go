@@ -4,12 +4,16 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"sync"
 	"time"
 
 	"google.golang.org/grpc/peer"
+
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // One port serves gRPC and the JSON gateway, as etcd's does. A connection that begins with HTTP/2's preface goes to gRPC's own
@@ -19,8 +23,40 @@ const handshakeTimeout = 10 * time.Second
 
 var http2Preface = []byte("PRI ")
 
-func (s *Server) acceptConnections(listener net.Listener, forRPC, forWeb *connQueue) {
-	tlsConfig := preferHTTP1(s.cfg.TLS)
+type boundListener struct {
+	net.Listener
+	cfg  Listener
+	addr netip.AddrPort
+}
+
+// bindListeners binds all addresses or none. Config.Listen is the first.
+func bindListeners(cfg *Config) (bound []boundListener, err error) {
+	for _, wanted := range append([]Listener{{Addr: cfg.Listen, TLS: cfg.TLS}}, cfg.Listeners...) {
+		l := boundListener{cfg: wanted}
+		if l.Listener, err = cfg.Network.Listen(context.Background(), "tcp", wanted.Addr); err != nil {
+			closeListeners(bound)
+			return nil, fmt.Errorf("etcdapi: %w: %w", raftstore.ErrListen, err)
+		}
+		if a, err := netip.ParseAddrPort(l.Addr().String()); err == nil {
+			l.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+		}
+		if wanted.TLS == nil && !wanted.MonitoringOnly && l.addr.IsValid() && !l.addr.Addr().IsLoopback() {
+			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, "+
+				"unless authentication is enabled; then passwords can be read on the way", "address", l.addr)
+		}
+		bound = append(bound, l)
+	}
+	return bound, nil
+}
+
+func closeListeners(listeners []boundListener) {
+	for _, l := range listeners {
+		_ = l.Close()
+	}
+}
+
+func (s *Server) acceptConnections(listener boundListener, forRPC, forWeb *connQueue) {
+	tlsConfig := preferHTTP1(listener.cfg.TLS)
 	for s.ctx.Err() == nil {
 		raw, err := listener.Accept()
 		if err != nil { // the server stops, or the process is out of file descriptors for now
@@ -36,7 +72,11 @@ func (s *Server) acceptConnections(listener net.Listener, forRPC, forWeb *connQu
 			case err != nil:
 				s.cfg.Logger.Info("refused a connection", "client", raw.RemoteAddr().String(), "error", err)
 				_ = raw.Close()
+			case listener.cfg.MonitoringOnly:
+				conn.from.isMonitor = true
+				forWeb.offerConnection(conn)
 			case bytes.Equal(conn.unread, http2Preface):
+				conn.metrics = &s.metrics
 				forRPC.offerConnection(conn)
 			default:
 				forWeb.offerConnection(conn)
@@ -67,12 +107,14 @@ type clientConn struct {
 	from    *clientAddr
 	unread  []byte
 	onClose func()
+	metrics *serverMetrics // nil unless it speaks gRPC
 }
 
 // clientAddr carries the user to a request's context, where gRPC puts the remote address.
 type clientAddr struct {
 	net.Addr
-	user string // the common name of a verified certificate
+	user      string // the common name of a verified certificate
+	isMonitor bool   // it has come to a listener that is MonitoringOnly
 }
 
 func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clientConn, error) {
@@ -104,13 +146,25 @@ func (s *Server) identifyConnection(raw net.Conn, tlsConfig *tls.Config) (*clien
 
 func (c *clientConn) RemoteAddr() net.Addr { return c.from }
 
-func (c *clientConn) Read(p []byte) (int, error) {
+func (c *clientConn) Read(p []byte) (n int, err error) {
 	if len(c.unread) == 0 {
-		return c.Conn.Read(p)
+		n, err = c.Conn.Read(p)
+	} else {
+		n = copy(p, c.unread)
+		c.unread = c.unread[n:]
 	}
-	n := copy(p, c.unread)
-	c.unread = c.unread[n:]
-	return n, nil
+	if c.metrics != nil {
+		c.metrics.receivedBytes.Add(uint64(n))
+	}
+	return n, err
+}
+
+func (c *clientConn) Write(p []byte) (int, error) {
+	n, err := c.Conn.Write(p)
+	if c.metrics != nil {
+		c.metrics.sentBytes.Add(uint64(n))
+	}
+	return n, err
 }
 
 // Close skips TLS's close_notify, which can block for seconds if the client is gone. HTTP delimits its messages without it.
@@ -123,14 +177,16 @@ func contextWithPeer(ctx context.Context, c net.Conn) context.Context {
 	return peer.NewContext(ctx, &peer.Peer{Addr: c.RemoteAddr()})
 }
 
-func userOf(ctx context.Context) string {
+func clientOf(ctx context.Context) clientAddr {
 	if p, ok := peer.FromContext(ctx); ok {
 		if from, ok := p.Addr.(*clientAddr); ok {
-			return from.user
+			return *from
 		}
 	}
-	return ""
+	return clientAddr{}
 }
+
+func userOf(ctx context.Context) string { return clientOf(ctx).user }
 
 // connQueue is a listener for connections that have been accepted already. It ends with its context.
 type connQueue struct {

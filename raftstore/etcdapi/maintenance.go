@@ -23,12 +23,9 @@ func (s maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	}
 	stats := s.store.Stats()
 	response := &pb.StatusResponse{
-		Header: s.newHeader(stats.Revision), Version: Version, StorageVersion: "3.7.0",
+		Header: s.newHeader(stats.Revision), Version: Version, StorageVersion: clusterVersion, IsLearner: s.isLearner(),
 		DbSize: stats.Size, DbSizeInUse: stats.Size, DbSizeQuota: stats.Quota, DowngradeInfo: &pb.DowngradeInfo{},
 		Leader: numericID(stats.Leader), RaftTerm: stats.Term, RaftIndex: max(stats.Commit, stats.Applied), RaftAppliedIndex: stats.Applied,
-	}
-	for _, p := range s.store.Peers() {
-		response.IsLearner = response.IsLearner || p.Name == stats.Name && p.Learner
 	}
 	if stats.Leader == "" {
 		response.Errors = append(response.Errors, rpctypes.ErrNoLeader.Error())
@@ -39,9 +36,13 @@ func (s maintenanceService) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	return response, nil
 }
 
+func isFull(stats raftstore.Stats) bool {
+	return stats.DiskFull || stats.Quota > 0 && stats.Size > stats.Quota
+}
+
 // alarmsOf reports NOSPACE for as long as puts are refused. There is no CORRUPT: a node whose state differs stops.
 func alarmsOf(stats raftstore.Stats) []*pb.AlarmMember {
-	if stats.DiskFull || stats.Quota > 0 && stats.Size > stats.Quota {
+	if isFull(stats) {
 		return []*pb.AlarmMember{{MemberID: numericID(stats.Name), Alarm: pb.AlarmType_NOSPACE}}
 	}
 	return nil
@@ -64,7 +65,7 @@ func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 
 // Defragment succeeds, so that scheduled jobs go on working. Its response has no field to say more in, so the header does.
 func (s maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	if err := s.authorizeAdministrator(ctx); err != nil {
+	if err := s.authorizeInspection(ctx); err != nil {
 		return nil, err
 	}
 	s.cfg.Logger.Info("Defragment has done nothing: the store gives space back by itself")
@@ -74,7 +75,7 @@ func (s maintenanceService) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 
 // HashKV is equal on all nodes, but not equal to etcd's. It covers the keys at a revision, without their history.
 func (s maintenanceService) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	if err := s.authorizeAdministrator(ctx); err != nil {
+	if err := s.authorizeInspection(ctx); err != nil {
 		return nil, err
 	}
 	stats := s.store.Stats()
@@ -100,7 +101,7 @@ func (s maintenanceService) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 func (s maintenanceService) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequest) (*pb.MoveLeaderResponse, error) {
 	target, err := s.findMemberToChange(ctx, r.TargetID)
 	switch stats := s.store.Stats(); {
-	case err != nil && !errors.Is(err, rpctypes.ErrGRPCMemberNotFound):
+	case err != nil && !errors.Is(err, rpctypes.ErrGRPCMemberNotFound) && !errors.Is(err, errNotStarted):
 	case !stats.Leading:
 		err = rpctypes.ErrGRPCNotLeader
 	case err != nil || target.Learner:
@@ -111,11 +112,6 @@ func (s maintenanceService) MoveLeader(ctx context.Context, r *pb.MoveLeaderRequ
 		}
 	}
 	return &pb.MoveLeaderResponse{Header: s.currentHeader()}, err
-}
-
-func (maintenanceService) Snapshot(*pb.SnapshotRequest, grpc.ServerStreamingServer[pb.SnapshotResponse]) error {
-	return notOffered("a snapshot would be etcd's bbolt file, which this store does not have; " +
-		"use raftstore's Backup (etcdkv backup), or etcdkv copy to move the keys into an etcd")
 }
 
 func (maintenanceService) Downgrade(context.Context, *pb.DowngradeRequest) (*pb.DowngradeResponse, error) {

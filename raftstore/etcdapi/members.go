@@ -1,9 +1,14 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"math/rand/v2"
 	"net"
+	"net/url"
+	"slices"
 	"strconv"
 	"time"
 
@@ -18,13 +23,69 @@ type clusterService struct {
 	*Server
 }
 
-func (s *Server) listMembers() (members []*pb.Member) {
+// announcements is the row of the members that MemberAdd has announced, by the host and port of their peer URL. Nodes join by
+// themselves; the row lets the tools that are made for etcd see the member before it starts, and go on using the ID that they got.
+type announcements map[string]announcement
+
+type announcement struct {
+	ID        uint64
+	PeerURLs  []string
+	IsLearner bool
+}
+
+var errNotStarted = errors.New("etcdapi: the member has not started")
+
+func (s *Server) isLearner() bool {
+	own := s.status.Load().member
+	return slices.ContainsFunc(s.store.Peers(), func(p raftstore.Peer) bool { return p.Learner && numericID(p.Name) == own })
+}
+
+func (s *Server) localAnnouncements(ctx context.Context) announcements {
+	announced, _, err := readRow[announcements](ctx, s.store, membersKey, raftstore.Local())
+	if err != nil { // the store's own members are still worth listing
+		return nil
+	}
+	return *announced
+}
+
+func (s *Server) listMembers(ctx context.Context) (members []*pb.Member) {
+	announced := s.localAnnouncements(ctx)
 	for _, p := range s.store.Peers() {
-		members = append(members, &pb.Member{
+		member := &pb.Member{
 			ID: numericID(p.Name), Name: p.Name, IsLearner: p.Learner, PeerURLs: []string{"tcp://" + p.Host}, ClientURLs: s.clientURLsOf(p),
-		})
+		}
+		if a, ok := announced[p.Host]; ok {
+			member.PeerURLs = a.PeerURLs
+			delete(announced, p.Host)
+		}
+		members = append(members, member)
+	}
+	for _, host := range slices.Sorted(maps.Keys(announced)) {
+		members = append(members, announced[host].toMember())
 	}
 	return members
+}
+
+func (a announcement) toMember() *pb.Member {
+	return &pb.Member{ID: a.ID, PeerURLs: a.PeerURLs, IsLearner: a.IsLearner}
+}
+
+// hostOfPeerURLs returns the first one's, since a node has one address.
+func hostOfPeerURLs(urls []string) (host string, err error) {
+	for _, text := range urls {
+		u, err := url.Parse(text)
+		if err != nil || !slices.Contains([]string{"http", "https", "tcp"}, u.Scheme) || u.Port() == "" || u.Path != "" {
+			return "", rpctypes.ErrGRPCMemberBadURLs
+		}
+		if host == "" && u.Hostname() == "localhost" {
+			host = "127.0.0.1:" + u.Port()
+		}
+		host = cmp.Or(host, u.Host)
+	}
+	if host == "" {
+		return "", rpctypes.ErrGRPCMemberBadURLs
+	}
+	return host, nil
 }
 
 // clientURLsOf returns none rather than one that cannot be right.
@@ -38,52 +99,69 @@ func (s *Server) clientURLsOf(p raftstore.Peer) []string {
 	if !isSelf && host == ownHost {
 		return nil
 	}
-	if isSelf && s.addr.IsValid() && !s.addr.Addr().IsUnspecified() {
-		host = s.addr.Addr().String()
+	addr := s.Addr()
+	if isSelf && addr.IsValid() && !addr.Addr().IsUnspecified() {
+		host = addr.Addr().String()
 	}
 	scheme := "http://"
 	if s.cfg.TLS != nil {
 		scheme = "https://"
 	}
-	return []string{scheme + net.JoinHostPort(host, strconv.Itoa(int(s.addr.Port())))}
+	return []string{scheme + net.JoinHostPort(host, strconv.Itoa(int(addr.Port())))}
 }
 
-// findMemberToChange is for administrators.
+// findMemberToChange is for administrators. A member that has only been announced comes with its Host and errNotStarted.
 func (s *Server) findMemberToChange(ctx context.Context, id uint64) (raftstore.Peer, error) {
 	if err := s.authorizeAdministrator(ctx); err != nil {
 		return raftstore.Peer{}, err
 	}
+	announced := s.localAnnouncements(ctx)
 	for _, p := range s.store.Peers() {
-		if numericID(p.Name) == id {
+		if a, ok := announced[p.Host]; numericID(p.Name) == id || ok && a.ID == id {
 			return p, nil
+		}
+	}
+	for host, a := range announced {
+		if a.ID == id {
+			return raftstore.Peer{Host: host}, errNotStarted
 		}
 	}
 	return raftstore.Peer{}, rpctypes.ErrGRPCMemberNotFound
 }
 
 func (s clusterService) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	err := s.authorizeUser(ctx)
-	if err == nil && r.Linearizable {
-		err = s.store.WaitReady(ctx)
+	if r.Linearizable {
+		if err := s.store.WaitReady(ctx); err != nil {
+			return nil, err
+		}
 	}
-	return &pb.MemberListResponse{Header: s.newHeader(0), Members: s.listMembers()}, err
+	err := s.authorizeUser(ctx)
+	return &pb.MemberListResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, err
 }
 
 func (s clusterService) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
 	member, err := s.findMemberToChange(ctx, r.ID)
-	if err == nil {
+	if err == nil || errors.Is(err, errNotStarted) { // first, since a node that removes itself can write nothing afterwards
+		err = updateRow(ctx, s.store, membersKey, func(announced *announcements) error {
+			delete(*announced, member.Host)
+			return nil
+		})
+	}
+	if member.Name != "" && (err == nil || errors.Is(err, raftstore.ErrQuota)) {
 		err = s.store.Forget(ctx, member.Name)
 	}
 	if errors.Is(err, raftstore.ErrNoMajority) && len(s.store.Peers()) == 1 {
 		err = rpctypes.ErrGRPCMemberNotEnoughStarted
 	}
-	return &pb.MemberRemoveResponse{Header: s.newHeader(0), Members: s.listMembers()}, err
+	return &pb.MemberRemoveResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, err
 }
 
 // MemberPromote waits for the store, which promotes a learner by itself once it has kept up for a while, if there is a vote to give.
 func (s clusterService) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
 	member, err := s.findMemberToChange(ctx, r.ID)
-	if err == nil && !member.Learner {
+	if errors.Is(err, errNotStarted) {
+		return nil, rpctypes.ErrGRPCLearnerNotReady
+	} else if err == nil && !member.Learner && !s.localAnnouncements(ctx)[member.Host].IsLearner {
 		return nil, rpctypes.ErrGRPCMemberNotLearner
 	}
 	tick := time.NewTicker(statusInterval)
@@ -93,16 +171,50 @@ func (s clusterService) MemberPromote(ctx context.Context, r *pb.MemberPromoteRe
 		case <-tick.C:
 			member, err = s.findMemberToChange(ctx, r.ID)
 		case <-ctx.Done():
+			err = ctx.Err()
+		}
+		if err != nil && ctx.Err() != nil || errors.Is(err, errNotStarted) {
 			err = rpctypes.ErrGRPCLearnerNotReady
 		}
 	}
-	return &pb.MemberPromoteResponse{Header: s.newHeader(0), Members: s.listMembers()}, err
+	return &pb.MemberPromoteResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, err
 }
 
-func (clusterService) MemberAdd(context.Context, *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
-	return nil, notOffered("a member is not announced beforehand: start it with the address of any member to join, and it becomes a learner and then a voter")
+// MemberAdd changes no majority: the node counts once it has joined and caught up.
+func (s clusterService) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
+	host, err := hostOfPeerURLs(r.PeerURLs)
+	if err == nil {
+		err = s.authorizeAdministrator(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	added := announcement{ID: rand.Uint64() | 1<<63, PeerURLs: r.PeerURLs, IsLearner: r.IsLearner}
+	err = updateRow(ctx, s.store, membersKey, func(announced *announcements) error {
+		if _, exists := (*announced)[host]; exists || slices.ContainsFunc(s.store.Peers(), func(p raftstore.Peer) bool { return p.Host == host }) {
+			return rpctypes.ErrGRPCPeerURLExist
+		}
+		if *announced == nil {
+			*announced = announcements{}
+		}
+		(*announced)[host] = added
+		return nil
+	})
+	return &pb.MemberAddResponse{Header: s.newHeader(0), Member: added.toMember(), Members: s.listMembers(ctx)}, err
 }
 
-func (clusterService) MemberUpdate(context.Context, *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
-	return nil, notOffered("a member's address is not set from outside: restart the member at the new one, and it tells the others")
+// MemberUpdate accepts the address that the member has, which scripts repeat at each start.
+func (s clusterService) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
+	host, err := hostOfPeerURLs(r.PeerURLs)
+	if err != nil {
+		return nil, err
+	}
+	member, err := s.findMemberToChange(ctx, r.ID)
+	switch {
+	case err != nil && !errors.Is(err, errNotStarted):
+		return nil, err
+	case member.Host != host:
+		return nil, notOffered("a member's address is not set from outside: restart the member at the new one, and it tells the others")
+	}
+	return &pb.MemberUpdateResponse{Header: s.newHeader(0), Members: s.listMembers(ctx)}, nil
 }

@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,15 +25,22 @@ import (
 // Version is the version of etcd whose API is served. Clients choose features by it.
 const Version = "3.7.3"
 
+const clusterVersion = "3.7.0"
+
 // maxMessageBytes is etcd's limit for a request, with its allowance for gRPC. The store's own is lower.
 const maxMessageBytes = 2 << 20
 
 // Server serves etcd's API for one node of a store. All methods are safe for concurrent use.
 type Server struct {
-	cfg   Config
-	store *raftstore.Store
-	users userTable
-	addr  netip.AddrPort
+	cfg       Config
+	store     *raftstore.Store
+	listeners []boundListener
+	services  map[*grpc.ServiceDesc]any // what gRPC and the JSON gateway serve
+
+	users        userTable
+	policies     policyCache
+	tokenUses    tokenUses
+	hashingTurns chan struct{}
 
 	ctx        context.Context // ends with the reason why the server stops
 	stop       context.CancelCauseFunc
@@ -48,6 +56,7 @@ type Server struct {
 
 	requests, failures, denials, events atomic.Uint64
 	connections, streams, watches       atomic.Int64
+	metrics                             serverMetrics
 }
 
 // Open starts a server and returns once it listens. The store need not be ready. Errors: joined *clusterparts.FieldErrors for the
@@ -56,34 +65,41 @@ func Open(cfg Config) (*Server, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
-	listener, err := cfg.Network.Listen(context.Background(), "tcp", cfg.Listen)
-	if err != nil {
-		return nil, fmt.Errorf("etcdapi: %w: %w", raftstore.ErrListen, err)
-	}
 	s := &Server{cfg: cfg, store: cfg.Store, users: newUserTable(cfg.Permissions), done: make(chan struct{}), health: health.NewServer()}
-	s.joined = make(chan struct{})
+	s.joined, s.hashingTurns = make(chan struct{}), make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
+	err := s.addServices()
+	if err == nil {
+		s.listeners, err = bindListeners(&cfg)
+	}
+	if err != nil {
+		return nil, err
+	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
-	if a, err := netip.ParseAddrPort(listener.Addr().String()); err == nil {
-		s.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
-	}
-	if cfg.TLS == nil && s.addr.IsValid() && !s.addr.Addr().IsLoopback() {
-		cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything", "address", s.addr)
-	}
 	s.refreshStatus()
-	go s.serveUntilStopped(listener) // Close waits for it
+	go s.serveUntilStopped() // Close waits for it
 	return s, nil
 }
 
-// services returns what gRPC and the JSON gateway serve.
-func (s *Server) services() map[*grpc.ServiceDesc]any {
-	return map[*grpc.ServiceDesc]any{
+func (s *Server) addServices() error {
+	locks := lockService{kvService{Server: s}}
+	lock, election, err := locks.describe()
+	if err != nil {
+		return err
+	}
+	s.services = map[*grpc.ServiceDesc]any{
 		&pb.KV_ServiceDesc: kvService{Server: s}, &pb.Watch_ServiceDesc: watchService{Server: s},
 		&pb.Lease_ServiceDesc: leaseService{Server: s}, &pb.Cluster_ServiceDesc: clusterService{Server: s},
 		&pb.Maintenance_ServiceDesc: maintenanceService{Server: s}, &pb.Auth_ServiceDesc: authService{Server: s},
+		lock: locks, election: locks, &healthpb.Health_ServiceDesc: s.health,
 	}
+	s.metrics.methods = map[string]*methodMetrics{}
+	for description := range s.services {
+		s.metrics.addService(description)
+	}
+	return nil
 }
 
-func (s *Server) serveUntilStopped(listener net.Listener) {
+func (s *Server) serveUntilStopped() {
 	defer close(s.done)
 	rpc := grpc.NewServer(
 		grpc.UnaryInterceptor(s.interceptRequest), grpc.StreamInterceptor(s.interceptStream),
@@ -91,10 +107,9 @@ func (s *Server) serveUntilStopped(listener net.Listener) {
 		grpc.NumStreamWorkers(64), // they keep their stacks, which a new goroutine would have to grow for each request
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)
-	for description, service := range s.services() {
+	for description, service := range s.services {
 		rpc.RegisterService(description, service)
 	}
-	healthpb.RegisterHealthServer(rpc, s.health)
 	web := &http.Server{
 		Handler: s.newJSONGateway(), ReadHeaderTimeout: handshakeTimeout, IdleTimeout: 2 * time.Minute,
 		BaseContext: func(net.Listener) context.Context { return s.ctx }, ConnContext: contextWithPeer,
@@ -107,10 +122,12 @@ func (s *Server) serveUntilStopped(listener net.Listener) {
 		},
 		ErrorLog: slog.NewLogLogger(s.cfg.Logger.Handler(), slog.LevelDebug),
 	}
-	forRPC, forWeb := newConnQueue(s.ctx, listener.Addr()), newConnQueue(s.ctx, listener.Addr())
+	forRPC, forWeb := newConnQueue(s.ctx, s.listeners[0].Addr()), newConnQueue(s.ctx, s.listeners[0].Addr())
 	s.goroutines.Go(func() { _ = rpc.Serve(forRPC) }) // a queue fails only when the server stops
 	s.goroutines.Go(func() { _ = web.Serve(forWeb) })
-	s.goroutines.Go(func() { s.acceptConnections(listener, forRPC, forWeb) })
+	for _, listener := range s.listeners {
+		s.goroutines.Go(func() { s.acceptConnections(listener, forRPC, forWeb) })
+	}
 
 	s.goroutines.Go(func() {
 		if s.store.WaitReady(s.ctx) == nil {
@@ -119,7 +136,7 @@ func (s *Server) serveUntilStopped(listener net.Listener) {
 	})
 
 	s.followStore()
-	_ = listener.Close()
+	closeListeners(s.listeners)
 	_ = web.Close()
 	rpc.Stop()
 	s.goroutines.Wait()
@@ -133,7 +150,7 @@ func (s *Server) Close() error {
 }
 
 // Shutdown refuses new requests with etcd's "server stopped", gives those that are under way until ctx ends, and closes the server.
-// It does not wait for streams, whose clients go on with another node.
+// It does not wait for streams and for those who wait for a lock, whose clients go on with another node.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.isDraining.Store(true)
 	s.health.Shutdown()
@@ -160,8 +177,16 @@ func (s *Server) Err() error {
 	}
 }
 
-// Addr returns the address on which the server listens.
-func (s *Server) Addr() netip.AddrPort { return s.addr }
+// Addr returns the address to which Config.Listen is bound.
+func (s *Server) Addr() netip.AddrPort { return s.listeners[0].addr }
+
+// Addrs returns that address, and then those of Config.Listeners in their order.
+func (s *Server) Addrs() (addrs []netip.AddrPort) {
+	for _, l := range s.listeners {
+		addrs = append(addrs, l.addr)
+	}
+	return addrs
+}
 
 // Stats is a snapshot of a server's counters.
 type Stats struct {
@@ -171,7 +196,7 @@ type Stats struct {
 
 	Requests uint64 // and streams
 	Failures uint64 // of those, that ended with an error
-	Denied   uint64 // requests and watches that Config.Permissions forbade
+	Denied   uint64 // requests and watches that Config.Permissions or a role forbade, and wrong passwords
 	Events   uint64 // queued for watches
 }
 

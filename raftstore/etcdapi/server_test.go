@@ -27,9 +27,12 @@ import (
 func TestOpenNamesEachBadField(t *testing.T) {
 	_, err := etcdapi.Open(etcdapi.Config{
 		Listen: "2379", ClientURLs: map[string]string{"n": "host:1"}, TLS: &tls.Config{}, Permissions: raftstore.Permissions{},
-		MaxTxnOps: -1, RequestTimeout: 7, ProgressInterval: 5,
+		MaxTxnOps: -1, RequestTimeout: 7, ProgressInterval: 5, PasswordCost: 3, TokenTTL: 5, Listeners: []etcdapi.Listener{{TLS: &tls.Config{}}},
 	})
-	for _, path := range []string{"Store", "Listen", "ClientURLs[n]", "TLS", "Permissions", "MaxTxnOps", "RequestTimeout", "ProgressInterval"} {
+	for _, path := range []string{
+		"Store", "Listen", "ClientURLs[n]", "TLS", "Permissions", "MaxTxnOps", "RequestTimeout", "ProgressInterval", "PasswordCost", "TokenTTL",
+		"Listeners[0].Addr", "Listeners[0].TLS",
+	} {
 		if !errors.As(err, new(*clusterparts.FieldError)) || !strings.Contains(err.Error(), "etcdapi.Config: "+path+": ") {
 			t.Errorf("%s is not named in %v", path, err)
 		}
@@ -128,7 +131,7 @@ func TestLimitsOfTheStoreAreNamedAndApplyNothing(t *testing.T) {
 		for range 9 {
 			deep = nestedOp(deep)
 		}
-		large, openEnded := putOp("large"), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}}
+		large, openEnded := putOp("large"), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}} // after the put
 		large.GetRequestPut().Value = make([]byte, 1<<20)
 		for want, op := range map[string]*pb.RequestOp{
 			"key is longer than 4096 bytes": putOp(strings.Repeat("k", 4097)), "more than 8 levels": deep, "request is too large": large,
@@ -262,9 +265,10 @@ func TestWhatIsNotOfferedSaysWhy(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
 		for want, err := range map[string]error{
-			"etcdkv backup":       errorOf(must(c.Snapshot(l.ctx, &pb.SnapshotRequest{})).Recv()),
-			"any member to join":  errorOf(c.MemberAdd(l.ctx, &pb.MemberAddRequest{})),
-			"names of certificat": errorOf(pb.NewAuthClient(c.conn).AuthEnable(l.ctx, &pb.AuthEnableRequest{})),
+			"etcdkv copy": errorOf(c.Downgrade(l.ctx, &pb.DowngradeRequest{})),
+			"restart the member": errorOf(c.MemberUpdate(l.ctx, &pb.MemberUpdateRequest{
+				ID: must(c.Status(l.ctx, &pb.StatusRequest{})).Leader, PeerURLs: []string{"http://elsewhere:2380"},
+			})),
 		} {
 			if status.Code(err) != codes.Unimplemented || !strings.Contains(err.Error(), want) {
 				l.Errorf("got %v, want %s", err, want)

@@ -1,6 +1,7 @@
 package etcdapi
 
 import (
+	"cmp"
 	"context"
 	"hash/fnv"
 	"time"
@@ -14,7 +15,8 @@ import (
 // nodeStatus is what each response says about the node. It is cached, because Store.Stats costs more than a read.
 type nodeStatus struct {
 	cluster, member, term uint64
-	hasLeader             bool
+	hasLeader, isFull     bool
+	ledTerm               uint64 // the last term in which a leader was seen
 	// led ends when the node has been without a leader for leaderGrace.
 	led     context.Context
 	endLead context.CancelFunc
@@ -67,6 +69,7 @@ func (s *Server) renewLeadContext(status *nodeStatus) {
 func (s *Server) refreshStatus() *nodeStatus {
 	stats := s.store.Stats()
 	status := &nodeStatus{cluster: numericID(stats.Cluster), member: numericID(stats.Name), term: stats.Term, hasLeader: stats.Leader != ""}
+	s.noteChanges(status, stats)
 	serving := healthpb.HealthCheckResponse_NOT_SERVING
 	if status.hasLeader {
 		serving = healthpb.HealthCheckResponse_SERVING
@@ -79,6 +82,21 @@ func (s *Server) refreshStatus() *nodeStatus {
 		s.status.Store(status)
 	}
 	return status
+}
+
+// noteChanges counts a new leader, and logs when the alarm begins and ends.
+func (s *Server) noteChanges(next *nodeStatus, stats raftstore.Stats) {
+	old := cmp.Or(s.status.Load(), &nodeStatus{})
+	if next.ledTerm = old.ledTerm; next.hasLeader && next.term != old.ledTerm {
+		next.ledTerm = next.term
+		s.metrics.leaderChanges.Add(1)
+	}
+	if next.isFull = isFull(stats); next.isFull && !old.isFull {
+		s.cfg.Logger.Warn("alarm NOSPACE: puts and new leases are refused until there is space",
+			"size", stats.Size, "quota", stats.Quota, "disk_full", stats.DiskFull)
+	} else if old.isFull && !next.isFull {
+		s.cfg.Logger.Warn("alarm NOSPACE has ended", "size", stats.Size, "quota", stats.Quota)
+	}
 }
 
 // awaitJoined comes before each use of the local replica. Until the node has caught up once, that may be empty, or arbitrarily old.

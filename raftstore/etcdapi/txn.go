@@ -29,7 +29,7 @@ type txnConverter struct{ parts int }
 func (c *txnConverter) convertTxn(r *pb.TxnRequest, maxOps, depth int) (_ *raftstore.Txn, err error) {
 	used := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
 	switch c.parts += len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure()); {
-	case used > maxOps || c.parts > maxTxnParts:
+	case used > maxOps || c.parts > maxTxnParts-guardParts:
 		return nil, rpctypes.ErrGRPCTooManyOps
 	case depth > maxTxnDepth:
 		return nil, errNestedTooDeep
@@ -112,6 +112,8 @@ func toPutOp(r *pb.PutRequest) (op raftstore.Op, err error) {
 		return op, rpctypes.ErrGRPCLeaseProvided
 	case len(r.Key) > maxKeyBytes:
 		return op, errKeyTooLong
+	case string(r.Key) >= reservedFrom:
+		return op, errReservedKey
 	}
 	return raftstore.Op{
 		Kind: raftstore.PutKey, Key: string(r.Key), Value: r.Value, Lease: raftstore.LeaseID(r.Lease),

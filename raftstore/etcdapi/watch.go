@@ -117,11 +117,11 @@ func (w *watchStream) createWatch(r *pb.WatchCreateRequest) {
 		r.Key = []byte{0}
 	}
 	keys, refusal := toRange(r.Key, r.RangeEnd), ""
-	switch {
+	switch denial := w.server.authorizeRead(w.ctx, keys); {
 	case r.StartRevision < 0:
 		refusal = rpctypes.ErrCompacted.Error()
-	case w.server.authorizeRead(w.ctx, keys) != nil:
-		refusal = rpctypes.ErrGRPCPermissionDenied.Error()
+	case denial != nil:
+		refusal = w.server.toEtcdError(denial).Error()
 	case keys.To != "" && keys.To <= keys.From:
 		refusal = "mvcc: watcher range is empty"
 	}

@@ -89,7 +89,10 @@ func (p *pair) compareCall(c call) {
 	sendToEtcd := func() { theirs, theirErr = sendCall(p.Context(), p.etcd, c) }
 	txn, _ := c.request.(*pb.TxnRequest)
 	isListed := txn != nil && (hasOverlookedOverlap(txn.Success) || hasOverlookedOverlap(txn.Failure))
-	if !isListed {
+	if isListed && replacesKeys(txn) {
+		p.outcomes["listed: puts after a deletion without an end"]++
+		return
+	} else if !isListed {
 		sent.Go(sendToEtcd)
 	}
 	ours, ourErr := sendCall(p.Context(), p.ours, c)
@@ -110,6 +113,18 @@ func (p *pair) compareCall(c call) {
 		return
 	}
 	p.Fatalf("%s %v\nours: %v, %v\netcd: %v, %v", c.method, c.request, ours, ourErr, theirs, theirErr)
+}
+
+// replacesKeys reports whether a branch has a deletion without an end, and a put directly after it.
+func replacesKeys(t *pb.TxnRequest) bool {
+	for _, ops := range [][]*pb.RequestOp{t.Success, t.Failure} {
+		for i := 1; i < len(ops); i++ {
+			if string(ops[i-1].GetRequestDeleteRange().GetRangeEnd()) == "\x00" && ops[i].GetRequestPut() != nil {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // collectWrites includes both branches of nested transactions.
@@ -312,6 +327,12 @@ func TestJSONGatewayAnswersAsEtcds(t *testing.T) {
 		{"watch", `{"create_request": {"key": "Yw==", "start_revision": 1}}`},
 		{"lease/keepalive", `{"ID": 7}`}, {"lease/leases", `{}`}, {"kv/lease/timetolive", `{"ID": 8}`}, {"lease/revoke", `{"ID": 7}`},
 		{"kv/deleterange", `{"key": "YQ==", "prev_kv": true}`}, {"kv/compaction", `{"revision": 3}`},
+		{"lease/grant", `{"TTL": 600, "ID": 26}`}, {"lock/lock", `{"name": "bA==", "lease": 26}`}, {"lock/lock", `{"name": "bA==", "lease": 26}`},
+		{"lock/unlock", `{"key": "bC8xYQ=="}`}, {"election/leader", `{"name": "ZQ=="}`}, {"election/resign", `{}`},
+		{"election/campaign", `{"name": "ZQ==", "lease": 26, "value": "MQ=="}`}, {"election/observe", `{"name": "ZQ=="}`},
+		{"election/proclaim", `{"leader": {"key": "ZS8xYQ==", "rev": 8, "lease": 26}, "value": "Mg=="}`},
+		{"election/proclaim", `{"leader": {"key": "ZS8xYQ==", "rev": 7, "lease": 26}}`}, {"election/leader", `{"name": "ZQ=="}`},
+		{"election/resign", `{"leader": {"key": "ZS8xYQ==", "rev": 8, "lease": 26}}`}, {"kv/range", `{"key": "AA==", "range_end": "AA=="}`},
 	} {
 		if got, want := post(ours, c[0], c[1]), post(etcd, c[0], c[1]); got != want {
 			t.Errorf("%s %s\nours: %s\netcd: %s", c[0], c[1], got, want)

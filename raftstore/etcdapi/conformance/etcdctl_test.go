@@ -99,7 +99,7 @@ func TestEtcdctl(t *testing.T) {
 	expect("defrag", `^(Finished defragmenting .*\n){3}$`)
 	leader, ids := c.findLeader()
 	expect(fmt.Sprintf("move-leader %x", ids[(leader+1)%3]), `^Leadership transferred from \w+ to \w+\n$`)
-	expectOutput(t, `etcdkv backup`, "", etcdctl, "--endpoints", c.endpoints[0], "snapshot", "save", filepath.Join(c.dir, "snapshot"))
+	expectOutput(t, `Snapshot saved at`, "", etcdctl, "--endpoints", c.endpoints[0], "snapshot", "save", filepath.Join(c.dir, "snapshot"))
 
 	backup := filepath.Join(c.dir, "backup")
 	expectOutput(t, `^revision \d+, 1 keys`, "", buildEtcdkv(), "backup", "-server", c.peers[0], "-file", backup)

@@ -26,6 +26,7 @@ func must[T any](v T, err error) T {
 func startEtcd(t *testing.T) string {
 	cfg, anyPort := embed.NewConfig(), []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	cfg.Dir, cfg.UnsafeNoFsync, cfg.ZapLoggerBuilder = t.TempDir(), true, embed.NewZapLoggerBuilder(zap.NewNop())
+	cfg.BcryptCost = 4
 	cfg.ListenPeerUrls, cfg.AdvertisePeerUrls = anyPort, anyPort
 	cfg.ListenClientUrls = []url.URL{{Scheme: "http", Host: freeAddress()}} // its JSON gateway dials it
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
@@ -45,7 +46,7 @@ func freeAddress() string {
 func startOurs(t *testing.T) string {
 	store := must(raftstore.Open(raftstore.Config{Name: "n", Dir: "data", FS: disk.New(), BootstrapExpect: 1}))
 	t.Cleanup(func() { store.Close() })
-	server := must(etcdapi.Open(etcdapi.Config{Store: store, Listen: "127.0.0.1:0", RequestTimeout: time.Minute}))
+	server := must(etcdapi.Open(etcdapi.Config{Store: store, Listen: "127.0.0.1:0", RequestTimeout: time.Minute, PasswordCost: 4}))
 	t.Cleanup(func() { server.Close() })
 	return server.Addr().String()
 }

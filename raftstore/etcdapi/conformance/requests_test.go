@@ -111,6 +111,15 @@ func (r *requests) txnRequest(depth int) *pb.TxnRequest {
 	return t
 }
 
+func (r *requests) serializableTxnRequest() *pb.TxnRequest {
+	read := func() []*pb.RequestOp {
+		request := r.rangeRequest()
+		request.Serializable = true
+		return []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: request}}}
+	}
+	return &pb.TxnRequest{Compare: []*pb.Compare{r.comparison(), r.comparison()}[r.IntN(2):], Success: read(), Failure: read()}
+}
+
 // call is a request, with its method and an empty response.
 type call struct {
 	method            string
@@ -133,6 +142,8 @@ func (r *requests) nextCall() call {
 		return call{"KV/Put", r.putRequest(), &pb.PutResponse{}}
 	case n < 580:
 		return call{"KV/DeleteRange", r.deleteRequest(), &pb.DeleteRangeResponse{}}
+	case n < 620:
+		return call{"KV/Txn", r.serializableTxnRequest(), &pb.TxnResponse{}}
 	case n < 900:
 		return call{"KV/Txn", r.txnRequest(0), &pb.TxnResponse{}}
 	case n < 905:
