@@ -45,6 +45,9 @@ type Config struct {
 	// default 5 min, as in etcd.
 	TokenTTL time.Duration
 
+	// MaxRequestBytes limits a request that writes. Open raises the store's limit to fit, also for its other users on this node. Use
+	// the same value on all nodes. 1 KiB to 15 MiB; default 1.5 MiB, as in etcd.
+	MaxRequestBytes int
 	// MaxTxnOps limits the comparisons, and the operations of each branch, of a transaction. 1 to 4,096; default 128, as in etcd.
 	MaxTxnOps int
 	// RequestTimeout limits a request that is not a stream, whatever deadline its client has set. At least 10 ms; default 7 s,
@@ -59,6 +62,12 @@ type Config struct {
 	// Logger receives messages for operators. Default: no logging.
 	Logger *slog.Logger
 }
+
+// encodingSlack is what a request may grow by on its way into the store's log, where ranges have explicit ends.
+const encodingSlack = 1 << 20
+
+// maxMessageBytes is the limit for a request with etcd's allowance for gRPC, within which one gets etcd's error.
+func (c *Config) maxMessageBytes() int { return c.MaxRequestBytes + 512<<10 }
 
 // Listener is a further address of a server.
 type Listener struct {
@@ -114,6 +123,10 @@ func (c *Config) setDefaults() error {
 	}
 	if c.TokenTTL = cmp.Or(c.TokenTTL, 5*time.Minute); c.TokenTTL < time.Second {
 		refuse("TokenTTL", "is %v; must be at least 1s", c.TokenTTL)
+	}
+	const most = raftstore.MaxTxnLimit - encodingSlack
+	if c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 1536<<10); c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > most {
+		refuse("MaxRequestBytes", "is %d; must be 1024 to %d", c.MaxRequestBytes, most)
 	}
 	if c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128); c.MaxTxnOps < 1 || c.MaxTxnOps > maxTxnParts {
 		refuse("MaxTxnOps", "is %d; must be 1 to %d", c.MaxTxnOps, maxTxnParts)

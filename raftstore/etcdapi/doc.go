@@ -21,7 +21,7 @@
 //
 // Requests:
 //
-//   - A key has at most 4,096 bytes, and a request 1 MiB instead of 1.5. A transaction has at most 8 levels, and 4,090
+//   - A key has at most 4,096 bytes. A transaction has at most 8 levels, and 4,090
 //     comparisons and operations in all. Keys that begin with 64 bytes 0xff are the server's own: they cannot be put, and no range
 //     has them.
 //   - A transaction that puts a key and may also delete it is refused, unless the puts directly follow a deletion without an end.

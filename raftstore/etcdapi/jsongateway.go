@@ -49,7 +49,7 @@ func (s *Server) newJSONGateway() http.Handler {
 		for _, path := range gatewayPaths[method] {
 			for _, version := range []string{"POST /v3/", "POST /v3beta/"} {
 				mux.HandleFunc(version+path, func(w http.ResponseWriter, r *http.Request) {
-					stream := newJSONStream(w, r)
+					stream := newJSONStream(w, r, s.cfg.maxMessageBytes())
 					stream.finishResponse(serve(stream))
 				})
 			}
@@ -100,11 +100,13 @@ type jsonStream struct {
 	control  *http.ResponseController
 	body     *io.LimitedReader
 	decoder  *json.Decoder
+	maxBytes int64 // of a message
 	hasBegun bool
 }
 
-func newJSONStream(w http.ResponseWriter, r *http.Request) *jsonStream {
+func newJSONStream(w http.ResponseWriter, r *http.Request, maxMessageBytes int) *jsonStream {
 	s := &jsonStream{ctx: r.Context(), w: w, control: http.NewResponseController(w), body: &io.LimitedReader{R: r.Body}}
+	s.maxBytes = 2 * int64(maxMessageBytes) // base64 is a third larger
 	s.ctx = metadata.NewIncomingContext(s.ctx, metadata.MD{
 		rpctypes.MetadataRequireLeaderKey: r.Header.Values("Grpc-Metadata-" + rpctypes.MetadataRequireLeaderKey),
 		rpctypes.TokenFieldNameGRPC:       r.Header.Values("Grpc-Metadata-" + rpctypes.TokenFieldNameGRPC),
@@ -122,7 +124,7 @@ func (s *jsonStream) stopReading() { _ = s.control.SetReadDeadline(time.Now()) }
 
 func (s *jsonStream) RecvMsg(message any) error {
 	var text json.RawMessage
-	s.body.N = 2 * maxMessageBytes // base64 is a third larger
+	s.body.N = s.maxBytes
 	err := s.decoder.Decode(&text)
 	if err == nil {
 		err = protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(text, message.(proto.Message))

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -202,8 +203,18 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 	return stream.Send(&pb.RangeStreamResponse{RangeResponse: chunk})
 }
 
+func (s kvService) checkSize(request proto.Message) error {
+	if proto.Size(request) > s.cfg.MaxRequestBytes {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	return nil
+}
+
 func (s kvService) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, error) {
 	op, err := toPutOp(r)
+	if err == nil {
+		err = s.checkSize(r)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -216,6 +227,9 @@ func (s kvService) Put(ctx context.Context, r *pb.PutRequest) (*pb.PutResponse, 
 
 func (s kvService) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*pb.DeleteRangeResponse, error) {
 	op, err := toDeleteOp(r)
+	if err == nil {
+		err = s.checkSize(r)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -228,6 +242,9 @@ func (s kvService) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*
 
 func (s kvService) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	t, err := (&txnConverter{}).convertTxn(r, s.cfg.MaxTxnOps, 0)
+	if err == nil {
+		err = s.checkSize(r)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -152,6 +152,19 @@ func TestMemberIsListedFromItsAnnouncementOn(t *testing.T) {
 	})
 }
 
+func TestRequestHasEtcdsSizeOrTheOneThatIsSet(t *testing.T) {
+	for setting, limit := range map[int]int{0: 1536 << 10, 5 << 20: 5 << 20} {
+		inLab(t, 1, func(l *lab) {
+			c := l.dial(l.serve("n0", etcdapi.Config{MaxRequestBytes: setting}), nil)
+			time.Sleep(time.Second) // until the store has agreed on the version of its entries
+			put := &pb.PutRequest{Key: []byte("k"), Value: make([]byte, limit)}
+			l.expectError("above the limit", errorOf(c.Put(l.ctx, put)), rpctypes.ErrGRPCRequestTooLarge)
+			put.Value = put.Value[10:]
+			l.expectError("just below", errorOf(c.Put(l.ctx, put)), nil)
+		})
+	}
+}
+
 func TestSerializableTxnNeedsNoLeader(t *testing.T) {
 	inLab(t, 3, func(l *lab) {
 		c, key := l.connectTo("n0"), []byte("k")

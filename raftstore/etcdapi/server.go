@@ -2,6 +2,7 @@ package etcdapi
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -26,9 +27,6 @@ import (
 const Version = "3.7.3"
 
 const clusterVersion = "3.7.0"
-
-// maxMessageBytes is etcd's limit for a request, with its allowance for gRPC. The store's own is lower.
-const maxMessageBytes = 2 << 20
 
 // Server serves etcd's API for one node of a store. All methods are safe for concurrent use.
 type Server struct {
@@ -67,7 +65,7 @@ func Open(cfg Config) (*Server, error) {
 	}
 	s := &Server{cfg: cfg, store: cfg.Store, users: newUserTable(cfg.Permissions), done: make(chan struct{}), health: health.NewServer()}
 	s.joined, s.hashingTurns = make(chan struct{}), make(chan struct{}, max(runtime.GOMAXPROCS(0)/2, 1))
-	err := s.addServices()
+	err := errors.Join(s.addServices(), cfg.Store.RaiseTxnLimit(cfg.MaxRequestBytes+encodingSlack))
 	if err == nil {
 		s.listeners, err = bindListeners(&cfg)
 	}
@@ -90,7 +88,7 @@ func (s *Server) addServices() error {
 		&pb.KV_ServiceDesc: kvService{Server: s}, &pb.Watch_ServiceDesc: watchService{Server: s},
 		&pb.Lease_ServiceDesc: leaseService{Server: s}, &pb.Cluster_ServiceDesc: clusterService{Server: s},
 		&pb.Maintenance_ServiceDesc: maintenanceService{Server: s}, &pb.Auth_ServiceDesc: authService{Server: s},
-		lock: locks, election: locks, &healthpb.Health_ServiceDesc: s.health,
+		&revisionsService: kvService{Server: s}, lock: locks, election: locks, &healthpb.Health_ServiceDesc: s.health,
 	}
 	s.metrics.methods = map[string]*methodMetrics{}
 	for description := range s.services {
@@ -103,7 +101,7 @@ func (s *Server) serveUntilStopped() {
 	defer close(s.done)
 	rpc := grpc.NewServer(
 		grpc.UnaryInterceptor(s.interceptRequest), grpc.StreamInterceptor(s.interceptStream),
-		grpc.MaxRecvMsgSize(maxMessageBytes), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.MaxRecvMsgSize(s.cfg.maxMessageBytes()), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(handshakeTimeout),
 		grpc.NumStreamWorkers(64), // they keep their stacks, which a new goroutine would have to grow for each request
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)

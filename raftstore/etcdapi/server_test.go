@@ -27,11 +27,11 @@ import (
 func TestOpenNamesEachBadField(t *testing.T) {
 	_, err := etcdapi.Open(etcdapi.Config{
 		Listen: "2379", ClientURLs: map[string]string{"n": "host:1"}, TLS: &tls.Config{}, Permissions: raftstore.Permissions{},
-		MaxTxnOps: -1, RequestTimeout: 7, ProgressInterval: 5, PasswordCost: 3, TokenTTL: 5, Listeners: []etcdapi.Listener{{TLS: &tls.Config{}}},
+		MaxTxnOps: -1, RequestTimeout: 7, ProgressInterval: 5, MaxRequestBytes: 16 << 20, PasswordCost: 3, TokenTTL: 5, Listeners: []etcdapi.Listener{{TLS: &tls.Config{}}},
 	})
 	for _, path := range []string{
 		"Store", "Listen", "ClientURLs[n]", "TLS", "Permissions", "MaxTxnOps", "RequestTimeout", "ProgressInterval", "PasswordCost", "TokenTTL",
-		"Listeners[0].Addr", "Listeners[0].TLS",
+		"MaxRequestBytes", "Listeners[0].Addr", "Listeners[0].TLS",
 	} {
 		if !errors.As(err, new(*clusterparts.FieldError)) || !strings.Contains(err.Error(), "etcdapi.Config: "+path+": ") {
 			t.Errorf("%s is not named in %v", path, err)
@@ -132,7 +132,7 @@ func TestLimitsOfTheStoreAreNamedAndApplyNothing(t *testing.T) {
 			deep = nestedOp(deep)
 		}
 		large, openEnded := putOp("large"), &pb.DeleteRangeRequest{Key: []byte("a"), RangeEnd: []byte{0}} // after the put
-		large.GetRequestPut().Value = make([]byte, 1<<20)
+		large.GetRequestPut().Value = make([]byte, 1536<<10)
 		for want, op := range map[string]*pb.RequestOp{
 			"key is longer than 4096 bytes": putOp(strings.Repeat("k", 4097)), "more than 8 levels": deep, "request is too large": large,
 			"too many operations": nestedOp(slices.Repeat([]*pb.RequestOp{nestedOp(slices.Repeat([]*pb.RequestOp{nestedOp()}, 64)...)}, 64)...),

@@ -81,6 +81,7 @@ func TestRolesGuardEveryPath(t *testing.T) {
 				"a lease's keys":       errorOf(c.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: lease, Keys: true})),
 				"LeaseLeases":          errorOf(c.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})),
 				"Compact":              errorOf(c.Compact(ctx, &pb.CompactionRequest{Revision: 2})),
+				"AdvanceRevision":      c.conn.Invoke(ctx, etcdapi.AdvanceRevisionMethod, &pb.CompactionRequest{Revision: 99}, &pb.CompactionResponse{}),
 				"HashKV":               errorOf(c.HashKV(ctx, &pb.HashKVRequest{})),
 				"Defragment":           errorOf(c.Defragment(ctx, &pb.DefragmentRequest{})),
 				"Snapshot":             errorOf(must(c.Snapshot(ctx, &pb.SnapshotRequest{})).Recv()),

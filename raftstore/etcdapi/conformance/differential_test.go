@@ -112,7 +112,7 @@ func (p *pair) compareCall(c call) {
 		p.outcomes[ourErr.Error()]++
 		return
 	}
-	p.Fatalf("%s %v\nours: %v, %v\netcd: %v, %v", c.method, c.request, ours, ourErr, theirs, theirErr)
+	p.Fatalf("%s %.9000v\nours: %.9000v, %v\netcd: %.9000v, %v", c.method, c.request, ours, ourErr, theirs, theirErr)
 }
 
 // replacesKeys reports whether a branch has a deletion without an end, and a put directly after it.
@@ -185,6 +185,22 @@ func TestRequestsAreAnsweredAsByEtcd(t *testing.T) {
 				t.Errorf("only %d kinds of outcomes were met", len(p.outcomes))
 			}
 		})
+	}
+}
+
+// etcd counts some bytes of its own into a request, so the sizes stay 100 bytes off the limit.
+func TestLargeValuesAreAnsweredAsByEtcd(t *testing.T) {
+	t.Parallel()
+	p, key := startPair(t, 1), []byte("large")
+	for _, size := range []int{1 << 20, 1536<<10 - 100, 1536<<10 + 100, 3 << 20} {
+		put := &pb.PutRequest{Key: key, Value: bytes.Repeat([]byte{byte(size)}, size), PrevKv: true}
+		txn := &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}, Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put}}}}
+		p.compareCall(call{"KV/Put", put, &pb.PutResponse{}})
+		p.compareCall(call{"KV/Txn", txn, &pb.TxnResponse{}})
+		p.compareCall(call{"KV/Range", &pb.RangeRequest{Key: key}, &pb.RangeResponse{}})
+	}
+	if p.outcomes["KV/Put"] != 2 || p.outcomes[rpctypes.ErrGRPCRequestTooLarge.Error()] != 2 {
+		t.Error(p.outcomes)
 	}
 }
 

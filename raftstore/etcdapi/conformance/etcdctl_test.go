@@ -2,6 +2,8 @@ package conformance
 
 import (
 	"context"
+	"crypto/sha256"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -13,7 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 )
 
 // expectOutput runs a program to its end, and returns the submatches of a pattern in what it has printed.
@@ -121,29 +125,54 @@ func TestCopyMovesKeysAndLeasesInAndOut(t *testing.T) {
 	}
 	describe := func(etcd *clientv3.Client) (all string) {
 		for _, kv := range must(etcd.Get(t.Context(), "", clientv3.WithFromKey())).Kvs {
-			all += fmt.Sprintln(kv.Key, kv.Value, kv.Lease)
+			all += fmt.Sprintln(kv.Key, sha256.Sum256(kv.Value), kv.Lease)
 		}
 		return fmt.Sprint(all, must(etcd.TimeToLive(t.Context(), lease)).GrantedTTL)
 	}
+	must(source.Put(t.Context(), "large", strings.Repeat("v", 1500<<10)))
 	want := describe(source)
-	must(source.Put(t.Context(), "large", strings.Repeat("v", 1<<20)))
 	must(source.Put(t.Context(), strings.Repeat("long", 2000), ""))
 
 	run := func(pattern string, from, to int, more ...string) {
 		t.Helper()
 		expectOutput(t, pattern, "", buildEtcdkv(), append([]string{"copy", "-from", "http://" + addrs[from], "-to", "http://" + addrs[to]}, more...)...)
 	}
-	run(`^(left out "l(arge": .*too large|ong.*longer than 4096 bytes)\n){2}copied 600 keys .* 2 leases.*\nnot copied: history.*\n.*\nexit status 3$`, 0, 1)
-	run(`^copied 600 keys .*\nnot copied: .*\n$`, 1, 2)
+	run(`^left out "long.*longer than 4096 bytes\ncopied 601 keys .* 2 leases.*\nnot copied: history.*\n.*\nexit status 3$`, 0, 1)
+	run(`^copied 601 keys .*\nnot copied: .*\n$`, 1, 2)
 	if describe(connect(t, addrs[2])) != want {
 		t.Error("the keys have changed on their way")
 	}
-	run(`has 600 keys and 2 leases; see -overwrite\nexit status 1$`, 1, 2)
-	run(`^copied 600 keys`, 1, 2, "-overwrite")
+	run(`has 601 keys and 2 leases; see -overwrite\nexit status 1$`, 1, 2)
+	run(`^copied 601 keys`, 1, 2, "-overwrite")
 	must(connect(t, addrs[1]).Delete(t.Context(), "\x000 0"))
-	run(`has 600 keys instead of 599\nexit status 3$`, 1, 2, "-overwrite")
+	run(`has 601 keys instead of 600\nexit status 3$`, 1, 2, "-overwrite")
 	run(`is the same cluster as -from\nexit status 2$`, 1, 1, "-overwrite")
 	run(`must be like http://host:port\nexit status 2$`, 1, 2, "-to", addrs[2])
+}
+
+func TestCopyReadsFromAnEtcdWithUsers(t *testing.T) {
+	t.Parallel()
+	from, to, ctx := startEtcd(t), startOurs(t), t.Context()
+	source := connect(t, from)
+	must(source.Put(ctx, "app/a", "1", clientv3.WithLease(must(source.Grant(ctx, 600)).ID)))
+	for _, name := range []string{"root", "app"} {
+		must(source.RoleAdd(ctx, name))
+		must(source.UserAdd(ctx, name, "old"))
+		must(source.UserGrantRole(ctx, name, name))
+	}
+	must(source.RoleGrantPermission(ctx, "app", "app/", "app0", clientv3.PermissionType(clientv3.PermRead)))
+	must(source.AuthEnable(ctx))
+	expectOutput(t, `^copied 1 keys .* 1 leases.*\n.*\ncopied 2 users and 2 roles.*\n$`, "", buildEtcdkv(),
+		"copy", "-from", "http://"+from, "-from-user", "root:old", "-to", "http://"+to)
+
+	destination := connect(t, to)
+	must(destination.UserChangePassword(ctx, "app", "new"))
+	must(destination.AuthEnable(ctx))
+	app := must(clientv3.New(clientv3.Config{Endpoints: []string{to}, Username: "app", Password: "new", Logger: zap.NewNop()}))
+	defer app.Close()
+	if _, err := app.Put(ctx, "app/a", "2"); !errors.Is(err, rpctypes.ErrPermissionDenied) || must(app.Get(ctx, "app/a")).Count != 1 {
+		t.Error(err)
+	}
 }
 
 // TestReadme runs the commands of etcdkv's README as one script, at another address, and compares what they print.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
+	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
 
 func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
@@ -54,14 +55,24 @@ func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) 
 func restoreCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 	var node raftstore.Config
 	addNodeFlags(f, &node)
-	path := f.String("file", "", "the backup's `file`")
+	path := f.String("file", "", "the `file` from etcdkv backup, or from etcdctl snapshot save")
 	return func(_ context.Context, stdout, _ io.Writer) error {
 		file, err := os.Open(*path)
 		if err != nil {
 			return badFlag("-file", err.Error())
 		}
-		info, err := raftstore.Restore(node, file)
-		if err := errors.Join(err, file.Close()); err != nil {
+		defer file.Close() //nolint:errcheck // it is only read
+		var backup io.Reader = file
+		stat, err := file.Stat()
+		if err == nil && stat.Mode().IsRegular() { // a pipe can only have a plain backup
+			backup, err = etcdapi.BackupInSnapshot(file, stat.Size())
+		}
+		if err != nil {
+			return err
+		}
+		// Clients remember revisions, and would wait in silence for the store to reach them again.
+		info, err := raftstore.RestoreWith(node, backup, raftstore.RestoreOptions{AdvanceRevision: true})
+		if err != nil {
 			return err
 		}
 		return printBackup(stdout, info)

@@ -7,8 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math"
-	"net/url"
 	"strings"
 	"sync"
 	"time"
@@ -16,65 +14,31 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
+
+	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
 
 var errDiffers = errors.New("the destination differs from the source")
 
 func copyCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
-	from := f.String("from", "", "`URL` of the source, such as http://127.0.0.1:2379; stop its writers first")
-	to := f.String("to", "", "`URL` of the destination")
-	fromTLS, toTLS := addTLSFlags(f, "from-"), addTLSFlags(f, "to-")
+	from := addEndpointFlags(f, "from", "`URL` of the source, such as http://127.0.0.1:2379; stop its writers first")
+	to := addEndpointFlags(f, "to", "`URL` of the destination")
 	overwrite := f.Bool("overwrite", false, "copy into a destination that has keys or leases, for example to repeat a copy that was interrupted")
 	return func(ctx context.Context, stdout, _ io.Writer) error {
-		source, err := dialEtcd("-from", *from, fromTLS)
+		source, err := from.dial(ctx)
 		if err != nil {
 			return err
 		}
 		defer source.conn.Close() //nolint:errcheck // nothing is buffered
-		destination, err := dialEtcd("-to", *to, toTLS)
+		destination, err := to.dial(ctx)
 		if err != nil {
 			return err
 		}
 		defer destination.conn.Close() //nolint:errcheck // nothing is buffered
 		return (&copier{source: source, destination: destination, overwrite: *overwrite, report: stdout}).copyAll(ctx)
 	}
-}
-
-// etcd is a server of etcd's API.
-type etcd struct {
-	pb.KVClient
-	pb.LeaseClient
-	conn *grpc.ClientConn
-}
-
-func dialEtcd(flagName, address string, files *tlsFlags) (*etcd, error) {
-	u, err := url.Parse(address)
-	if err != nil || u.Port() == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, badFlag(flagName, fmt.Sprintf("is %q; must be like http://host:port", address))
-	}
-	security := insecure.NewCredentials()
-	if u.Scheme == "https" {
-		cfg, err := files.loadForEtcd()
-		if err != nil {
-			return nil, err
-		}
-		security = credentials.NewTLS(cfg)
-	} else if files.cert+files.key+files.ca != "" {
-		return nil, badFlag(flagName, "must be https to use certificates")
-	}
-	limitTime := func(ctx context.Context, method string, request, reply any, c *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		ctx, cancel := context.WithTimeout(ctx, time.Minute)
-		defer cancel()
-		return call(ctx, method, request, reply, c, opts...)
-	}
-	conn, err := grpc.NewClient(u.Host, grpc.WithTransportCredentials(security), grpc.WithUnaryInterceptor(limitTime),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
-	return &etcd{pb.NewKVClient(conn), pb.NewLeaseClient(conn), conn}, err
 }
 
 var firstKey, noEnd = []byte{0}, []byte{0}
@@ -107,6 +71,7 @@ type copier struct {
 	report        io.Writer
 	keys, leftOut int
 	leases        []int64
+	hasAdvanced   bool
 }
 
 const (
@@ -126,6 +91,9 @@ func (c *copier) copyAll(ctx context.Context) error {
 	if err := c.checkDestination(ctx, page.Header); err != nil {
 		return err
 	}
+	if err := c.advanceRevision(ctx, page.Header.Revision); err != nil {
+		return err
+	}
 	defer c.renewInBackground(ctx)()
 	if err := forEachSideBySide(leases.Leases, func(l *pb.LeaseStatus) error { return c.copyLease(ctx, l.ID) }); err != nil {
 		return err
@@ -136,13 +104,25 @@ func (c *copier) copyAll(ctx context.Context) error {
 			return err
 		}
 		if !page.More {
-			return c.summarizeCopy(ctx, revision)
+			return errors.Join(c.summarizeCopy(ctx, revision), c.copyUsers(ctx))
 		}
 		next := append(page.Kvs[len(page.Kvs)-1].Key, 0)
 		if page, err = c.source.Range(ctx, &pb.RangeRequest{Key: next, RangeEnd: noEnd, Limit: copyPageKeys, Revision: revision}); err != nil {
 			return fmt.Errorf("reading the source after %d keys: %w", c.keys, err)
 		}
 	}
+}
+
+// revisionGap is room for what the source still writes, if only as its leases end.
+const revisionGap = 1_000_000_000
+
+// advanceRevision comes before the keys, so that none gets a revision that a client may remember for an older value.
+func (c *copier) advanceRevision(ctx context.Context, source int64) error {
+	err := c.destination.conn.Invoke(ctx, etcdapi.AdvanceRevisionMethod, &pb.CompactionRequest{Revision: source + revisionGap}, &pb.CompactionResponse{})
+	if c.hasAdvanced = err == nil; err != nil && status.Code(err) != codes.Unimplemented { // that is etcd
+		return fmt.Errorf("raising the destination's revision: %w", err)
+	}
+	return nil
 }
 
 func forEachSideBySide[T any](items []T, do func(T) error) error {
@@ -200,7 +180,7 @@ func (c *copier) renewLeases(ctx context.Context) error {
 	defer sender.Wait()
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	stream, err := c.destination.LeaseKeepAlive(ctx)
+	stream, err := c.destination.LeaseKeepAlive(c.destination.withToken(ctx))
 	if err != nil {
 		return err
 	}
@@ -239,7 +219,11 @@ func (c *copier) summarizeCopy(ctx context.Context, revision int64) error {
 		return fmt.Errorf("checking the copy: %w", err)
 	}
 	fmt.Fprintf(c.report, "copied %d keys of revision %d, and %d leases, which have begun anew with their whole TTL\n", c.keys, revision, len(c.leases))
-	fmt.Fprintln(c.report, "not copied: history, the keys' revisions and versions, users and roles; clients that remember revisions must restart")
+	clients := "clients that remember revisions must restart"
+	if c.hasAdvanced {
+		clients = "the revisions are above the source's, so watches are told to read again"
+	}
+	fmt.Fprintln(c.report, "not copied: history, the keys' revisions and versions;", clients)
 	var differences []string
 	if c.leftOut > 0 {
 		differences = append(differences, fmt.Sprintf("%d keys were left out", c.leftOut))

@@ -20,21 +20,24 @@ import (
 )
 
 const usage = `usage: etcdkv command [flags]
+       etcdkv [etcd's flags]
 
   serve     run a node, and serve etcd's API
   copy      copy keys and leases from a running etcd or etcdkv into another
   backup    write a backup of a running store to a file
-  restore   create the folder of a new cluster's first node from a backup
+  restore   create the folder of a new cluster's first node from a backup or a snapshot
   version   print the version of etcd's API that is served
 
-"etcdkv command -h" has the flags. Exit status: 0 done; 1 failed; 2 wrong arguments; 3 the copy differs.
+Without a command it runs a node from etcd's flags and ETCD_* variables, as in "etcdkv --data-dir d".
+"etcdkv command -h" has the flags, and "etcdkv etcd -h" has etcd's.
+Exit status: 0 done; 1 failed; 2 wrong arguments; 3 the copy differs.
 `
 
 // command declares its flags, and returns what runs once they are parsed.
 type command func(*flag.FlagSet) func(ctx context.Context, stdout, stderr io.Writer) error
 
 var commands = map[string]command{
-	"serve": serveCommand, "copy": copyCommand, "backup": backupCommand, "restore": restoreCommand,
+	"serve": serveCommand, "copy": copyCommand, "backup": backupCommand, "restore": restoreCommand, "etcd": etcdCommand,
 	"version": func(*flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 		return func(_ context.Context, stdout, _ io.Writer) error {
 			_, err := fmt.Fprintln(stdout, "etcdkv, with the API of etcd", etcdapi.Version)
@@ -54,6 +57,9 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	if len(args) == 1 && (args[0] == "help" || args[0] == "-h" || args[0] == "--help") {
 		fmt.Fprint(stdout, usage)
 		return 0
+	}
+	if len(args) > 0 && strings.HasPrefix(args[0], "-") || len(args) == 0 && hasEtcdSettings() {
+		args = append([]string{"etcd"}, args...)
 	}
 	if len(args) == 0 || commands[args[0]] == nil {
 		fmt.Fprint(stderr, usage)
@@ -76,7 +82,11 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	if err == nil {
 		return 0
 	}
-	fmt.Fprintln(stderr, "etcdkv:", flagsOfFields.Replace(err.Error()))
+	names := flagsOfFields
+	if args[0] == "etcd" {
+		names = etcdFlagsOfFields
+	}
+	fmt.Fprintln(stderr, "etcdkv:", names.Replace(err.Error()))
 	switch {
 	case errors.As(err, new(*clusterparts.FieldError)):
 		return 2
@@ -86,10 +96,15 @@ func runCommand(ctx context.Context, args []string, stdout, stderr io.Writer) in
 	return 1
 }
 
-// flagsOfFields names the flag where its field is called otherwise.
+// flagsOfFields names the flag in place of its field. A name comes before those that it begins with.
 var flagsOfFields = strings.NewReplacer(
-	"raftstore.Config: BootstrapExpect", "-expect", "raftstore.Config: HistoryBytes", "-history", "raftstore.Config: Permissions", "-permit",
-	"raftstore.Config: TLS", "-cert", "etcdapi.Config: ClientURLs", "-client-urls", "client.Config: Servers", "-server",
+	"raftstore.Config: Name", "-name", "raftstore.Config: Dir", "-dir", "raftstore.Config: Cluster", "-cluster",
+	"raftstore.Config: Listen", "-listen", "raftstore.Config: Advertise", "-advertise", "raftstore.Config: Join", "-join",
+	"raftstore.Config: BootstrapExpect", "-expect", "raftstore.Config: Learner", "-learner", "raftstore.Config: Quota", "-quota",
+	"raftstore.Config: HistoryBytes", "-history", "raftstore.Config: Permissions", "-permit", "raftstore.Config: TLS", "-cert",
+	"etcdapi.Config: ClientURLs", "-client-urls", "etcdapi.Config: Permissions", "-permit", "etcdapi.Config: MaxTxnOps", "-max-txn-ops",
+	"etcdapi.Config: MaxRequestBytes", "-max-request-bytes", "etcdapi.Config: ProgressInterval", "-progress-interval",
+	"client.Config: Servers", "-server",
 )
 
 func badFlag(name, reason string) error {

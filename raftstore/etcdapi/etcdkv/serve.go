@@ -2,7 +2,9 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"flag"
@@ -11,6 +13,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,7 +30,7 @@ func addNodeFlags(f *flag.FlagSet, node *raftstore.Config) {
 func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) error {
 	var node raftstore.Config
 	var api etcdapi.Config
-	var clientURLs []string
+	var clientURLs, addresses, monitors []string
 	addNodeFlags(f, &node)
 	f.StringVar(&node.Listen, "listen", "127.0.0.1:2380", "TCP `address` for the other nodes")
 	f.StringVar(&node.Advertise, "advertise", "", "`address` at which the other nodes reach this one (default: -listen)")
@@ -36,8 +39,14 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 	f.BoolVar(&node.Learner, "learner", false, "never vote")
 	f.Int64Var(&node.Quota, "quota", 0, "size in `bytes` above which puts are refused; 0: no limit")
 	f.Int64Var(&node.HistoryBytes, "history", 1<<30, "`bytes` of history, beyond which the oldest is compacted without being asked")
-	f.StringVar(&api.Listen, "etcd", "127.0.0.1:2379", "TCP `address` for etcd's API")
-	listFlag(f, &clientURLs, "client-urls", "`name=URL` of each node's -etcd, comma-separated, for the member list (default: each node's host, and this port)")
+	listFlag(f, &addresses, "etcd", "TCP `addresses` for etcd's API, comma-separated; one that begins with http:// has no TLS (default 127.0.0.1:2379)")
+	listFlag(f, &monitors, "monitor", "TCP `addresses` without TLS that serve only /metrics, /health, /livez and /readyz")
+	f.IntVar(&api.MaxRequestBytes, "max-request-bytes", 1536<<10, "most `bytes` in a request")
+	clients := clientTLS{certFlag: "-etcd-cert", caFlag: "-etcd-ca", namesUsers: true}
+	f.StringVar(&clients.cert, "etcd-cert", "", "`file` with the certificate for etcd's clients, who may use TLS 1.2 (default: mutual TLS 1.3 by -cert, -key and -ca)")
+	f.StringVar(&clients.key, "etcd-key", "", "`file` with its key")
+	f.StringVar(&clients.ca, "etcd-ca", "", "`file` with the authorities of etcd's clients; with -etcd-cert and without it they need no certificate")
+	listFlag(f, &clientURLs, "client-urls", "`name=URL` of each node's -etcd, comma-separated, for the member list (default: each node's host, and the first port)")
 	f.IntVar(&api.MaxTxnOps, "max-txn-ops", 128, "most `operations` in a transaction")
 	f.DurationVar(&api.ProgressInterval, "progress-interval", 10*time.Minute, "`time` between the notifications of an idle watch")
 	files := addTLSFlags(f, "")
@@ -61,7 +70,26 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		if err != nil {
 			return err
 		}
-		api.TLS, api.Permissions, api.Logger, api.ClientURLs = node.TLS, node.Permissions, node.Logger, map[string]string{}
+		secured, err := clients.load(node.Logger)
+		if err != nil {
+			return err
+		}
+		if secured != nil && clients.ca == "" && *permit != "" {
+			return badFlag("-permit", "needs -etcd-ca, since its users are the names in certificates")
+		}
+		if addresses == nil {
+			addresses = []string{"127.0.0.1:2379"}
+		}
+		listeners, err := parseListeners("-etcd", addresses, cmp.Or(secured, node.TLS), false)
+		more, monitorErr := parseListeners("-monitor", monitors, nil, true)
+		if err := errors.Join(err, monitorErr); err != nil {
+			return err
+		}
+		if secured != nil && !slices.ContainsFunc(listeners, hasTLS) {
+			return badFlag("-etcd-cert", "would guard nothing, since all addresses in -etcd begin with http://")
+		}
+		setListeners(&api, append(listeners, more...))
+		api.Permissions, api.Logger, api.ClientURLs = node.Permissions, node.Logger, map[string]string{}
 		for _, entry := range clientURLs {
 			name, url, _ := strings.Cut(entry, "=")
 			api.ClientURLs[name] = url
@@ -70,14 +98,61 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 	}
 }
 
+// parseListeners takes host:port, which has TLS if there is any, and URLs.
+func parseListeners(flagName string, addresses []string, secured *tls.Config, monitoringOnly bool) (listeners []etcdapi.Listener, err error) {
+	for _, address := range addresses {
+		scheme, hostPort, err := splitURL(flagName, address)
+		if err != nil {
+			return nil, err
+		}
+		listener := etcdapi.Listener{Addr: hostPort, TLS: secured, MonitoringOnly: monitoringOnly}
+		if scheme == "http" {
+			listener.TLS = nil
+		} else if scheme == "https" && secured == nil {
+			return nil, badFlag(flagName, fmt.Sprintf("has %s, but there is no certificate for it", address))
+		}
+		listeners = append(listeners, listener)
+	}
+	return listeners, nil
+}
+
+// splitURL also takes host:port, and the tcp:// of the member list. For both the scheme is "".
+func splitURL(flagName, address string) (scheme, hostPort string, err error) {
+	scheme, hostPort, hasScheme := strings.Cut(strings.TrimSuffix(strings.TrimSpace(address), "/"), "://")
+	if !hasScheme {
+		scheme, hostPort = "", scheme
+	} else if scheme == "tcp" {
+		scheme = ""
+	}
+	host, port, err := net.SplitHostPort(hostPort)
+	if err != nil || strings.Contains(hostPort, "/") || scheme != "" && scheme != "http" && scheme != "https" {
+		return "", "", badFlag(flagName, fmt.Sprintf("has %q; must be like host:port, http://host:port or https://host:port", address))
+	}
+	if host == "localhost" {
+		hostPort = net.JoinHostPort("127.0.0.1", port)
+	}
+	return scheme, hostPort, nil
+}
+
+func hasTLS(l etcdapi.Listener) bool { return l.TLS != nil }
+
+// setListeners puts one with TLS first, if there is one: the member list names the first, and permissions are checked against it.
+func setListeners(api *etcdapi.Config, listeners []etcdapi.Listener) {
+	first := max(slices.IndexFunc(listeners, func(l etcdapi.Listener) bool { return hasTLS(l) && !l.MonitoringOnly }), 0)
+	api.Listen, api.TLS = listeners[first].Addr, listeners[first].TLS
+	api.Listeners = slices.Delete(listeners, first, first+1)
+}
+
 func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, stdout io.Writer) (err error) {
 	// Opening the store ties the folder to the node's name, so the likeliest mistake is looked for first.
-	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", api.Listen)
-	if err == nil {
-		err = listener.Close()
-	}
-	if err != nil {
-		return fmt.Errorf("-etcd: %w", err)
+	for _, wanted := range append([]etcdapi.Listener{{Addr: api.Listen}}, api.Listeners...) {
+		listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", wanted.Addr)
+		if err == nil {
+			err = listener.Close()
+		}
+		if err != nil {
+			return fmt.Errorf("the address for etcd's API: %w", err)
+		}
 	}
 	if api.Store, err = raftstore.Open(node); err != nil {
 		return err
@@ -87,24 +162,44 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 		return errors.Join(err, api.Store.Close())
 	}
 	fmt.Fprintf(stdout, "node %s: nodes at %s, etcd's API at %s\n", node.Name, api.Store.AdvertisedHost(), server.Addr())
-	explainWaiting(ctx, api.Store, node.Logger)
+	if awaitReady(ctx, api.Store, node.Logger) {
+		notifySystemd("READY=1", node.Logger)
+	}
 	select {
 	case <-ctx.Done():
 	case <-server.Done():
 		err = server.Err()
 	}
+	notifySystemd("STOPPING=1", node.Logger)
 	bye, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
 	defer cancel()
 	return errors.Join(err, server.Shutdown(bye), api.Store.Shutdown(bye))
 }
 
-// explainWaiting returns once the store is ready or has stopped, or ctx has ended.
-func explainWaiting(ctx context.Context, store *raftstore.Store, log *slog.Logger) {
+// notifySystemd does nothing unless the unit has Type=notify.
+func notifySystemd(state string, log *slog.Logger) {
+	socket := os.Getenv("NOTIFY_SOCKET")
+	if socket == "" {
+		return
+	}
+	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
+	if err == nil {
+		_ = conn.SetWriteDeadline(time.Now().Add(5 * time.Second))
+		_, err = io.WriteString(conn, state)
+		err = errors.Join(err, conn.Close())
+	}
+	if err != nil {
+		log.Warn("systemd could not be notified", "state", state, "error", err)
+	}
+}
+
+// awaitReady logs what the store waits for. It returns false if the store stops or ctx ends first.
+func awaitReady(ctx context.Context, store *raftstore.Store, log *slog.Logger) bool {
 	for wait := 5 * time.Second; ; wait = time.Minute {
 		limited, cancel := context.WithTimeout(ctx, wait)
 		err := store.WaitReady(limited)
 		if cancel(); ctx.Err() != nil || !errors.Is(err, raftstore.ErrNoLeader) {
-			return
+			return err == nil
 		}
 		log.Warn("not ready yet", "error", err)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"flag"
@@ -30,6 +31,54 @@ func (t *tlsFlags) loadMutual(log *slog.Logger) (*tls.Config, error) {
 		return nil, badFlag("-"+t.prefix+"cert, -"+t.prefix+"key and -"+t.prefix+"ca", "go together")
 	}
 	return raftstore.LoadTLS(t.cert, t.key, t.ca, log)
+}
+
+// clientTLS is how a node meets etcd's clients.
+type clientTLS struct {
+	certFlag, caFlag       string // for errors
+	cert, key, ca          string // without ca, clients need no certificate
+	namesUsers             bool   // a certificate's common name is a user
+	minVersion, maxVersion uint16
+	cipherSuites           []uint16
+}
+
+// load returns nil if no file is named. The files are read again when they change.
+func (c *clientTLS) load(log *slog.Logger) (*tls.Config, error) {
+	switch {
+	case c.cert+c.key+c.ca == "":
+		return nil, nil
+	case c.cert+c.key == "":
+		return nil, badFlag(c.caFlag, "needs "+c.certFlag)
+	case c.cert == "" || c.key == "":
+		return nil, badFlag(c.certFlag, "and its key go together")
+	}
+	files, err := raftstore.LoadTLS(c.cert, c.key, cmp.Or(c.ca, c.cert), log) // it needs authorities, even where nobody is checked
+	if err != nil {
+		return nil, err
+	}
+	return &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		current, err := files.GetConfigForClient(hello)
+		if err != nil {
+			return nil, err
+		}
+		cfg := current.Clone()
+		cfg.MinVersion, cfg.MaxVersion, cfg.CipherSuites = cmp.Or(c.minVersion, tls.VersionTLS12), c.maxVersion, c.cipherSuites
+		if c.ca == "" {
+			cfg.ClientAuth, cfg.ClientCAs = tls.NoClientCert, nil
+		} else if !c.namesUsers { // only a chain that crypto/tls has verified itself names a user
+			cfg.ClientAuth, cfg.VerifyConnection = tls.RequireAnyClientCert, func(s tls.ConnectionState) error { return verifyClient(s, cfg.ClientCAs) }
+		}
+		return cfg, nil
+	}}, nil
+}
+
+func verifyClient(s tls.ConnectionState, authorities *x509.CertPool) error {
+	opts := x509.VerifyOptions{Roots: authorities, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}
+	for _, c := range s.PeerCertificates[1:] { // RequireAnyClientCert has seen to the first
+		opts.Intermediates.AddCert(c)
+	}
+	_, err := s.PeerCertificates[0].Verify(opts)
+	return err
 }
 
 // loadForEtcd is for a client of etcd, which may do without a certificate of its own, and with the system's authorities.

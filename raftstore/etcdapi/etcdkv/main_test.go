@@ -1,0 +1,221 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/certs"
+)
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func expectRun(t *testing.T, line, pattern string) {
+	t.Helper()
+	var out bytes.Buffer
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	code := runCommand(ctx, strings.Fields(line), &out, &out)
+	if got := fmt.Sprint(code, " ", &out); !regexp.MustCompile(pattern).MatchString(got) {
+		t.Errorf("%s:\n%s\nwant %s", line, got, pattern)
+	}
+}
+
+// startNode returns the addresses for nodes and for clients. The node stops with the test.
+func startNode(t *testing.T, line string) (nodes, clients string) {
+	ctx, cancel := context.WithCancel(t.Context())
+	stdout, writer := io.Pipe()
+	var running sync.WaitGroup
+	running.Go(func() {
+		if code := runCommand(ctx, strings.Fields(line), writer, t.Output()); writer.Close() != nil || code != 0 {
+			t.Errorf("%s ended with %d", line, code)
+		}
+	})
+	t.Cleanup(func() { cancel(); running.Wait() })
+	var name string
+	if _, err := fmt.Fscanf(stdout, "node %s nodes at %s etcd's API at %s\n", &name, &nodes, &clients); err != nil {
+		t.Fatal(err)
+	}
+	return strings.TrimSuffix(nodes, ","), clients
+}
+
+// post reads the answer until it has want, and returns it or the error. Without a body it is a GET.
+func post(cfg *tls.Config, url, body, want string) (line string) {
+	request := must(http.NewRequest(map[bool]string{true: "GET", false: "POST"}[body == ""], url, strings.NewReader(body)))
+	response, err := (&http.Client{Transport: &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}, Timeout: time.Minute}).Do(request)
+	if err != nil {
+		return err.Error()
+	}
+	defer response.Body.Close()
+	for buffer := make([]byte, 1<<16); err == nil && !strings.Contains(line, want); {
+		var n int
+		n, err = response.Body.Read(buffer)
+		line += string(buffer[:n])
+	}
+	return line
+}
+
+func expectAnswer(t *testing.T, cfg *tls.Config, url, body, want string) {
+	t.Helper()
+	if got := post(cfg, url, body, want); !strings.Contains(got, want) {
+		t.Errorf("%s %s: got %s, want %s", url, body, got, want)
+	}
+}
+
+func enableUsers(t *testing.T, cfg *tls.Config, url string) {
+	for _, call := range [][2]string{
+		{"user/add", `{"name":"root","password":"secret"}`}, {"user/grant", `{"user":"root","role":"root"}`},
+		{"role/add", `{"name":"r"}`}, {"role/grant", `{"name":"r","perm":{"permType":"WRITE","key":"YQ=="}}`}, {"enable", `{}`},
+	} {
+		expectAnswer(t, cfg, url+"/v3/auth/"+call[0], call[1], `"header"`)
+	}
+}
+
+func freeAddress() string {
+	l := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer l.Close()
+	return l.Addr().String()
+}
+
+const anyPorts = " --listen-peer-urls=http://127.0.0.1:0 --log-level=warn --bcrypt-cost=4 --election-timeout=200 "
+
+func TestWrongArgumentsAreNamedByTheirFlag(t *testing.T) {
+	t.Chdir(t.TempDir())
+	must(0, os.MkdirAll("old/member/snap", 0o700))
+	for line, want := range map[string]string{
+		"serve -etcd 127.0.0.1:0":               `-dir: is required`,
+		"serve -dir d -etcd https://[::1]:0":    `-etcd: .* no certificate`,
+		"serve -dir d -etcd-ca ca":              `-etcd-ca: needs -etcd-cert`,
+		"--client-crl-file crl":                 `--client-crl-file: is not supported`,
+		"--peer-cert-allowed-cn a --auto-tls":   `(?s)--auto-tls: .*--peer-cert-allowed-cn: `,
+		"--enable-grpc-gateway=false":           `--enable-grpc-gateway: `,
+		"--client-cert-auth":                    `--client-cert-auth: needs --trusted-ca-file`,
+		"--peer-client-cert-auth":               `--peer-trusted-ca-file: are all needed`,
+		"--initial-cluster default=https://a:1": `--peer-trusted-ca-file: are all needed`,
+		"--initial-cluster a=http://a:1":        `--initial-cluster: does not have this node`,
+		"--data-dir old":                        `--data-dir: has etcd's own data`,
+		"--listen-client-urls unix://a:1":       `--listen-client-urls: has "unix`,
+	} {
+		expectRun(t, line, `^2 etcdkv: .*`+want)
+	}
+	if entries := must(os.ReadDir(".")); len(entries) != 1 {
+		t.Errorf("a refused start has left %v", entries)
+	}
+	t.Setenv("ETCD_VERSION", "3.5.0")
+	expectRun(t, "", `^2 usage`)
+	expectRun(t, "--version", `^0 etcd Version: 3\.\d+\.\d+\n`)
+	t.Setenv("ETCD_PEER_AUTO_TLS", "1")
+	expectRun(t, "", `^2 etcdkv: --peer-auto-tls: is not supported`)
+	expectRun(t, "--peer-auto-tls=false", `^2 etcdkv: ETCD_PEER_AUTO_TLS: contradicts`)
+}
+
+func TestUnitOfSystemdIsToldWhenTheClusterIsReady(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("systemd is Linux's")
+	}
+	socket := must(net.ListenUnixgram("unixgram", &net.UnixAddr{Name: fmt.Sprint("@etcdkv-test-", os.Getpid())}))
+	defer socket.Close()
+	a, b, probes := freeAddress(), freeAddress(), freeAddress()
+	t.Chdir(t.TempDir())
+	t.Setenv("NOTIFY_SOCKET", socket.LocalAddr().String())
+	t.Setenv("ETCD_INITIAL_CLUSTER", "a=http://"+a+",b=http://"+b)
+	t.Setenv("ETCD_LISTEN_CLIENT_URLS", "http://localhost:0")
+	t.Setenv("ETCD_SNAPSHOT_COUNT", "10000")
+	t.Setenv("ETCD_LOG_LEVEL", "error")
+	_, clients := startNode(t, "--name a --listen-peer-urls http://"+a+" --listen-metrics-urls http://"+probes)
+	expectAnswer(t, nil, "http://"+probes+"/readyz", "", "no leader")
+	message := make([]byte, 100)
+	socket.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+	if n, err := socket.Read(message); err == nil {
+		t.Errorf("%s, without a leader", message[:n])
+	}
+	startNode(t, "--name b --listen-peer-urls http://"+b)
+	socket.SetReadDeadline(time.Now().Add(time.Minute))
+	for range 2 {
+		if got := message[:must(socket.Read(message))]; string(got) != "READY=1" {
+			t.Errorf("%s", got)
+		}
+	}
+	expectAnswer(t, nil, "http://"+clients+"/v3/maintenance/status", "{}", `"dbSizeQuota":"2147483648"`)
+	must(os.Stat("a.etcd"))
+}
+
+func TestClientsHaveTLSOfTheirOwn(t *testing.T) {
+	t.Chdir(t.TempDir())
+	forNodes, forClients := must(certs.NewAuthority("nodes", time.Hour)), must(certs.NewAuthority("clients", time.Hour))
+	issue := func(ca *certs.Authority, name string) *tls.Config {
+		cert, key, err := ca.Issue(name, time.Hour, "127.0.0.1")
+		must(0, os.WriteFile(name+".key", must(key, err), 0o600))
+		must(0, os.WriteFile(name+".crt", cert, 0o600))
+		authority, _, err := ca.PEM()
+		must(0, os.WriteFile(name+".ca", must(authority, err), 0o600))
+		pair := must(tls.X509KeyPair(cert, key))
+		return &tls.Config{
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &pair, nil },
+			RootCAs:              forClients.Pool(), MaxVersion: tls.VersionTLS12,
+		}
+	}
+	node, root, anonymous := issue(forNodes, "n1"), issue(forClients, "root"), &tls.Config{RootCAs: forClients.Pool(), MaxVersion: tls.VersionTLS12}
+	issue(forClients, "server")
+	const serve = "serve -listen 127.0.0.1:0 -cert n1.crt -key n1.key -ca n1.ca -etcd-cert server.crt -etcd-key server.key "
+	const etcd = anyPorts + "--cert-file server.crt --key-file server.key --trusted-ca-file server.ca "
+	const status, refused = "/v3/maintenance/status", "tls: "
+
+	plain := freeAddress()
+	_, addr := startNode(t, serve+"-dir alone -etcd http://"+plain+",127.0.0.1:0")
+	expectAnswer(t, anonymous, "https://"+addr+status, "{}", "version")
+	expectAnswer(t, nil, "http://"+plain+status, "{}", "version")
+	expectRun(t, etcd+"--listen-client-urls http://127.0.0.1:0", `^2 etcdkv: --cert-file: would guard nothing`)
+
+	for flags, want := range map[string]string{"--data-dir users --client-cert-auth": "version", "--data-dir nameless": "user name is empty"} {
+		_, addr = startNode(t, etcd+"--listen-client-urls https://127.0.0.1:0 "+flags)
+		expectAnswer(t, anonymous, "https://"+addr+status, "{}", refused)
+		expectAnswer(t, node, "https://"+addr+status, "{}", refused)
+		enableUsers(t, root, "https://"+addr)
+		expectAnswer(t, root, "https://"+addr+status, "{}", want)
+	}
+}
+
+func TestWatchIsToldOfARestoreAndOfACopy(t *testing.T) {
+	dir := t.TempDir()
+	start := func(name string) (nodes, url string) {
+		nodes, clients := startNode(t, anyPorts+"--listen-client-urls http://127.0.0.1:0 --data-dir "+filepath.Join(dir, name))
+		return nodes, "http://" + clients
+	}
+	const put, resume = `{"key":"YQ=="}`, `{"create_request":{"key":"YQ==","start_revision":4}}`
+	nodes, source := start("source")
+	expectAnswer(t, nil, source+"/v3/kv/put", put, `"revision":"2"`)
+	expectRun(t, "backup -server "+nodes+" -file "+filepath.Join(dir, "backup"), `^0 revision 2`)
+	expectAnswer(t, nil, source+"/v3/kv/put", put, `"revision":"3"`)
+
+	expectRun(t, "restore -name default -file "+filepath.Join(dir, "backup")+" -dir "+filepath.Join(dir, "restored"), `^0 revision 2`)
+	_, restored := start("restored")
+	expectAnswer(t, nil, restored+"/v3/watch", resume, `"compact_revision"`)
+	expectAnswer(t, nil, restored+"/v3/kv/range", put, `"mod_revision":"2"`)
+
+	enableUsers(t, nil, source)
+	_, copied := start("copied")
+	line := "copy -from " + source + " -to " + copied
+	expectRun(t, line, `^1 .*user name is empty; see -from-user`)
+	t.Setenv("ETCDKV_FROM_PASSWORD", "secret")
+	expectRun(t, line+" -from-user root", `^0 copied 1 keys .*\n.*told to read again\ncopied 1 users and 1 roles`)
+	expectAnswer(t, nil, copied+"/v3/watch", resume, `"compact_revision"`)
+	expectAnswer(t, nil, copied+"/v3/auth/role/get", `{"role":"r"}`, `"perm":[{"permType":"WRITE","key":"YQ=="}]`)
+}
