@@ -99,13 +99,16 @@ type member struct {
 func (u *upstream) publishUsable() {
 	const near, healthy, ejected = 0, 1, 2
 	var groups [3][]member
+	var forSessions []member // ejected, and still there for those whom they know
 	for _, e := range u.endpoints {
 		group := healthy
 		switch {
 		case e.weight == 0 || e.isUnhealthy:
 			continue
 		case e.isEjected:
-			group = ejected
+			if group = ejected; e.keepsSessions() {
+				forSessions = append(forSessions, member{endpoint: e})
+			}
 		case u.balance.ZoneFirst && e.isSameZone:
 			group = near
 		}
@@ -119,7 +122,7 @@ func (u *upstream) publishUsable() {
 	}
 	set.byToken = sync.OnceValue(func() map[string]*endpoint {
 		tokens := map[string]*endpoint{}
-		for _, m := range slices.Concat(groups[near], groups[healthy]) {
+		for _, m := range slices.Concat(groups[near], groups[healthy], forSessions) {
 			tokens[stickyToken(u.gateway.cookieKey, m.addr)] = m.endpoint
 		}
 		return tokens

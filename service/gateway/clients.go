@@ -28,6 +28,7 @@ type clientConn struct {
 	idleSince           atomic.Int64 // in Unix nanoseconds; 0: it is busy
 	requests, cancelled atomic.Int64
 	tunnel              atomic.Pointer[tunnel] // nil: it is none
+	login               loginSlot
 
 	verifyOnce  sync.Once
 	certificate *x509.Certificate // the client's, if it is valid
@@ -57,6 +58,7 @@ func (c *clientConn) Read(p []byte) (int, error) {
 
 func (c *clientConn) Close() error {
 	defer c.socket.gateway.clients.forgetClient(c)
+	c.login.close()
 	return c.Conn.Close()
 }
 
@@ -75,11 +77,11 @@ func (c *clientConn) setIdle(isIdle bool) {
 	c.idleSince.Store(since)
 }
 
-// rapidResetTime tells a flood from the usual end of an event stream or a gRPC watch, which is also a cancellation.
+// rapidResetTime tells a flood from the usual end of a long poll or a silent gRPC watch, which is also a cancellation.
 const rapidResetTime = time.Second
 
-// countRequest closes a connection that mostly cancels its requests. Each of those costs a backend work and a connection, and the
-// client next to nothing (CVE-2023-44487).
+// countRequest closes a connection that mostly cancels its requests before they are answered. Each of those costs a backend work and
+// a connection, and the client next to nothing (CVE-2023-44487).
 func (c *clientConn) countRequest(isCancelled bool, maxStreams int) {
 	all := c.requests.Add(1)
 	if !isCancelled {

@@ -97,13 +97,21 @@ func (w *compressWriter) WriteHeader(status int) {
 func (w *compressWriter) startCompression(status int) {
 	h, x := w.Header(), w.exchange
 	if h["Content-Encoding"] != nil || h["Content-Range"] != nil || h["Content-Digest"] != nil || h["Repr-Digest"] != nil ||
-		hasHeaderElement(h["Cache-Control"], "no-transform") || !w.compression.coversType(firstValue(h, "Content-Type")) {
+		hasHeaderElement(h["Cache-Control"], "no-transform") {
+		return
+	}
+	// A 304 must have the ETag and Vary of the response that it confirms (RFC 9110 section 15.4.5), and seldom says its type.
+	isNotModified := status == http.StatusNotModified
+	if !w.compression.coversType(firstValue(h, "Content-Type")) && (!isNotModified || len(h["Content-Type"]) > 0) {
 		return
 	}
 	addVary(h, "Accept-Encoding")
+	if isNotModified && w.isAccepted && !hasHeaderElement(x.request.Header["If-None-Match"], firstValue(h, "Etag")) {
+		weakenETag(h)
+	}
 	length := announcedLength(h)
 	if !w.isAccepted || x.request.Method == http.MethodHead || length >= 0 && length < w.compression.MinBytes ||
-		status == http.StatusNoContent || status == http.StatusPartialContent || status == http.StatusNotModified {
+		status == http.StatusNoContent || status == http.StatusPartialContent || isNotModified {
 		return
 	}
 	if x.gateway.compressors.Add(1) > maxCompressors {
@@ -117,7 +125,12 @@ func (w *compressWriter) startCompression(status int) {
 	h["Content-Encoding"] = []string{"gzip"}
 	delete(h, "Content-Length")
 	delete(h, "Accept-Ranges")
-	if tag := firstValue(h, "Etag"); strings.HasPrefix(tag, `"`) { // a strong one promises the same bytes
+	weakenETag(h)
+}
+
+// weakenETag is needed because a strong one promises the same bytes.
+func weakenETag(h http.Header) {
+	if tag := firstValue(h, "Etag"); strings.HasPrefix(tag, `"`) {
 		h["Etag"] = []string{"W/" + tag}
 	}
 }

@@ -76,3 +76,20 @@ func TestCompressedStreamIsNotHeldBackNorEndedCleanlyWhenItBreaks(t *testing.T) 
 		expect(l, "end", err, io.ErrUnexpectedEOF)
 	})
 }
+
+func TestNotModifiedHasTheTagAndVaryOfItsResponse(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.serve(gateway.Route{Name: "r", Compression: &gateway.Compression{}, Backends: to(l.startBackend("web", func(w http.ResponseWriter, r *http.Request) {
+			w.Header().Set("Etag", `"1"`)
+			http.ServeContent(w, r, "a.html", time.Time{}, strings.NewReader(strings.Repeat("x", len(r.URL.Path)*500)))
+		}))})
+		for _, path := range []string{"/", "/long"} {
+			for _, accepts := range []string{"Accept-Encoding: gzip", "Accept-Encoding: br"} {
+				tag := l.get(path, accepts).Header.Get("Etag")
+				again := l.get(path, accepts, "If-None-Match: "+tag)
+				expect(l, "status", again.StatusCode, http.StatusNotModified)
+				expectHeaders(l, again.Header, "Etag: "+tag, "Vary: Accept-Encoding")
+			}
+		}
+	})
+}

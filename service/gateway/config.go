@@ -37,6 +37,11 @@ type Config struct {
 	// Default: random, so that sessions start over when the program does.
 	CookieKey []byte
 
+	// HeaderSpellings are names of headers as they are written in HTTP/1.1, for backends and clients that mind their case:
+	// "X-API-Key", "ETag". How the sender has written a name is not known, and all others are written as "X-Api-Key", except
+	// for "SOAPAction". Responses of [Gateway.ServeHTTP] keep the canonical names. Default: none.
+	HeaderSpellings []string
+
 	Limits Limits
 
 	// TempDir holds the files for Route.BufferRequestBody. They have no names there, except on Windows. Default: [os.TempDir].
@@ -58,7 +63,8 @@ type Config struct {
 // [Gateway.ServeHTTP], where the application's server has its own.
 type Limits struct {
 	// Connections* is the number of clients' TCP connections. Beyond it a new one replaces one that has long waited without a
-	// request, or a tunnel that has been silent for Idle, or else is closed. Default 20,000, which is about 1 GB if all are busy.
+	// request, or a tunnel that has been silent for Idle, or else is closed. Default 20,000, which is about 1 GB if all are busy
+	// with HTTP/1.1; for HTTP/2, see StreamWindow.
 	Connections int
 
 	// Requests is the number of requests in flight, upgraded ones included; more get 503. Default: twice Connections, which only
@@ -74,9 +80,15 @@ type Limits struct {
 	HeaderBytes int
 
 	// Streams* is the number of concurrent requests on an HTTP/2 connection. Default 100, the least that RFC 9113 recommends. A
-	// connection is closed once it has cancelled 5 times as many, each in its first second, if that is more than half of its
-	// requests (rapid reset).
+	// connection is closed once it has cancelled 5 times as many, each unanswered and in its first second, if that is more than
+	// half of its requests (rapid reset).
 	Streams int
+
+	// StreamWindow is how many bytes of an HTTP/2 stream wait in the gateway for a receiver that does not read: of an upload* from a
+	// client, and of a response from a backend. A connection has room for all its Streams, so that none holds up another. A stream
+	// moves at most this much in each round trip. 64 KiB to 2 MiB; default 256 KiB, which is 25 MiB each way for a connection whose
+	// streams all wait.
+	StreamWindow int
 
 	// KeepAlive* is how long a connection may wait for its next request. Default 75 s, more than the 60 s of common load balancers,
 	// so that these close first.
@@ -113,6 +125,10 @@ type Limits struct {
 	// and Apache, so that a request does not cross the backend's close.
 	BackendKeepAlive time.Duration
 
+	// BackendConnAge is how long a connection to a host name gets new requests. The next one resolves the name again. Connections to
+	// addresses have no limit. Default 30 s, a common time to live in DNS.
+	BackendConnAge time.Duration
+
 	// ReplayBytes is how much of a request's body is kept for retries, hedging and mirrors. A longer body is sent once. Default
 	// 64 KiB, which holds most calls of an API and no file.
 	ReplayBytes int
@@ -139,12 +155,16 @@ func checkConfig(cfg *Config) (Limits, error) {
 	if n := len(cfg.CookieKey); n > 0 && n < 16 {
 		faults.Add("CookieKey", "must have at least 16 bytes")
 	}
+	checkHeaderSpellings(faults, cfg.HeaderSpellings)
 	l := cfg.Limits
 	defaultLimit(faults, "Connections", &l.Connections, 20_000)
 	defaultLimit(faults, "Requests", &l.Requests, 2*min(max(l.Connections, 1), 1<<29))
 	defaultLimit(faults, "Handshake", &l.Handshake, 10*time.Second)
 	defaultLimit(faults, "HeaderBytes", &l.HeaderBytes, 64<<10)
 	defaultLimit(faults, "Streams", &l.Streams, 100)
+	if defaultLimit(faults, "StreamWindow", &l.StreamWindow, 256<<10); l.StreamWindow > 0 && l.StreamWindow < 64<<10 || l.StreamWindow > 2<<20 {
+		faults.Add("Limits.StreamWindow", "must be 64 KiB to 2 MiB")
+	}
 	defaultLimit(faults, "KeepAlive", &l.KeepAlive, 75*time.Second)
 	defaultLimit(faults, "Idle", &l.Idle, time.Minute)
 	defaultLimit(faults, "UploadRate", &l.UploadRate, 256)
@@ -154,6 +174,7 @@ func checkConfig(cfg *Config) (Limits, error) {
 	defaultLimit(faults, "UDPIdle", &l.UDPIdle, 2*time.Minute)
 	defaultLimit(faults, "Connect", &l.Connect, 3*time.Second)
 	defaultLimit(faults, "BackendKeepAlive", &l.BackendKeepAlive, 4*time.Second)
+	defaultLimit(faults, "BackendConnAge", &l.BackendConnAge, 30*time.Second)
 	defaultLimit(faults, "ReplayBytes", &l.ReplayBytes, 64<<10)
 	defaultLimit(faults, "BufferedBytes", &l.BufferedBytes, 1<<30)
 	defaultLimit(faults, "Mirrors", &l.Mirrors, 1024)

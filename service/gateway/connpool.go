@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -29,9 +30,18 @@ func (u *upstream) usesHTTP2(req *outbound) bool {
 // roundTrip sends a request once. The caller closes the response's body.
 func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
 	if p.endpoint.upstream.usesHTTP2(req) {
-		return p.poolForHTTP2().roundTrip(ctx, req)
+		return p.acquireHTTP2Pool().roundTrip(ctx, req)
+	}
+	if conn := req.login.takeConn(p); conn != nil {
+		if response, delivered, err := conn.roundTrip(ctx, req); !errors.Is(err, errStaleConn) {
+			return response, delivered, err
+		}
 	}
 	for conn := p.takeIdleConn(); conn != nil; conn = p.takeIdleConn() {
+		if hasExpired(conn.expires) {
+			conn.closeSocket()
+			continue
+		}
 		response, delivered, err := conn.roundTrip(ctx, req)
 		if delivered == sentOnOldConn {
 			p.closeIdleConns(time.Now())
@@ -76,6 +86,16 @@ func (e *endpoint) dial(ctx context.Context, greeting []byte, protocols ...strin
 	}
 	return socket, client, nil
 }
+
+// expiryOfNewConn is zero unless the endpoint has a name, whose address may change.
+func (p *connPool) expiryOfNewConn() time.Time {
+	if _, err := netip.ParseAddrPort(p.endpoint.addr); err == nil {
+		return time.Time{}
+	}
+	return time.Now().Add(p.endpoint.upstream.gateway.limits.BackendConnAge)
+}
+
+func hasExpired(expires time.Time) bool { return !expires.IsZero() && !time.Now().Before(expires) }
 
 // takeIdleConn returns nil if there is none.
 func (p *connPool) takeIdleConn() (conn *http1Conn) {
@@ -125,18 +145,23 @@ func (p *connPool) closeUnused() {
 	p.closeIdleConns(time.Now().Add(time.Hour))
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// A request is counted before it takes the pool under this lock, so none can be using it.
 	if p.http2 != nil && p.endpoint.inFlight.Load() == 0 {
-		p.http2.closeSockets()
+		p.http2.release()
 		p.http2 = nil
 	}
 }
 
-func (p *connPool) poolForHTTP2() *http2Pool {
+// acquireHTTP2Pool must be followed by a roundTrip. A pool that has expired lives on for the requests that it has.
+func (p *connPool) acquireHTTP2Pool() *http2Pool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.http2 != nil && hasExpired(p.http2.expires) {
+		p.http2.release()
+		p.http2 = nil
+	}
 	if p.http2 == nil {
 		p.http2 = newHTTP2Pool(p.endpoint)
 	}
+	p.http2.users.Add(1)
 	return p.http2
 }

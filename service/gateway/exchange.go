@@ -351,6 +351,6 @@ func (x *exchange) record() {
 		x.logRequest(o)
 	}
 	if x.conn != nil {
-		x.conn.countRequest(x.reason == errClientGone.reason && o.duration < rapidResetTime, g.limits.Streams)
+		x.conn.countRequest(o.status == statusClientGone && o.duration < rapidResetTime, g.limits.Streams)
 	}
 }

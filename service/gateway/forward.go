@@ -15,7 +15,7 @@ func (x *exchange) forwardRequest() *refusal {
 	if x.route.sticky != nil {
 		b, session = x.route.sticky.findSession(x)
 	}
-	if b = cmp.Or(b, x.route.backends.pickByWeight()); b == nil {
+	if b = cmp.Or(b, x.backendOfLogin(), x.route.backends.pickByWeight()); b == nil {
 		return errNoBackend
 	}
 	a, mayRepeat, refused := x.callBackend(b, session)
@@ -60,6 +60,7 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 	if !c.expectsContinue() && x.body.readAhead() != nil {
 		return nil, false, refusalOfContext(x.ctx)
 	}
+	x.offerLogin(c)
 	// The server writes "100 Continue" from the goroutine that reads the body, and nothing else may be written meanwhile.
 	if !c.expectsContinue() && !c.isHedged() && x.request.ProtoAtLeast(1, 1) {
 		c.interim = x.sendInterimResponse
@@ -96,7 +97,6 @@ func (x *exchange) newCall(b *backend, header http.Header) (*call, *refusal) {
 
 // sendInterimResponse passes on a response such as 103 Early Hints.
 func (x *exchange) sendInterimResponse(response *http.Response) {
-	x.watchdog.noteProgress()
 	dropHeaders(response.Header, isFramingHeader)
 	h := x.response.Header()
 	final := maps.Clone(h)
@@ -106,7 +106,7 @@ func (x *exchange) sendInterimResponse(response *http.Response) {
 	maps.Copy(h, final)
 }
 
-// relayAnswer sends a backend's response to the client. One of unknown length may be a stream, so each piece is sent at once.
+// relayAnswer sends a backend's response to the client. It may be a stream, so what has come is sent before more is awaited.
 func (x *exchange) relayAnswer(a *answer) *refusal {
 	if limit := x.route.maxResponseBody; limit > 0 && a.ContentLength > limit && a.Body != http.NoBody {
 		return errResponseTooLarge
@@ -125,13 +125,12 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 		h["Trailer"] = append(h["Trailer"], name)
 	}
 	x.out.WriteHeader(a.StatusCode)
-	isStream := a.ContentLength < 0 && a.Body != http.NoBody
-	if isStream {
-		flushResponse(x.out)
-	}
-	for {
+	for passed := int64(0); ; {
+		if len(a.pending) == 0 && a.Body != http.NoBody && passed != a.ContentLength {
+			flushResponse(x.out)
+		}
 		piece, err := a.nextPiece()
-		if len(piece) > 0 {
+		if passed += int64(len(piece)); len(piece) > 0 {
 			if _, err := x.out.Write(piece); err != nil {
 				return cmp.Or(x.response.refused, refusalOfContext(x.ctx))
 			}
@@ -139,10 +138,8 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 		if err == io.EOF { //nolint:errorlint // io.Reader returns it as it is
 			break
 		}
-		if isStream || err != nil {
-			flushResponse(x.out)
-		}
 		if err != nil {
+			flushResponse(x.out)
 			return x.breakResponseOff(a.refusalOfBodyError(err))
 		}
 	}

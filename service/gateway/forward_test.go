@@ -253,3 +253,52 @@ func TestClientSeesThatAResponseBrokeOff(t *testing.T) {
 		expect(l, "errors", l.settledStats().Routes["all"].ServerErrors, 2)
 	})
 }
+
+func TestInterimResponsesKeepALongRequestAlive(t *testing.T) {
+	inEachVersion(t, func(l *lab, route routeMaker) {
+		l.open(gateway.Config{Limits: gateway.Limits{HeaderBytes: 2000}}, gateway.Spec{Routes: []gateway.Route{
+			route(gateway.Route{}, l.startBackend("slow", func(w http.ResponseWriter, r *http.Request) {
+				io.Copy(io.Discard, r.Body)
+				w.Header().Set("Progress", strings.Repeat(".", 100))
+				for range 80 {
+					w.WriteHeader(http.StatusProcessing)
+					time.Sleep(30 * time.Second)
+				}
+			})),
+		}})
+		interims := 0
+		ctx := httptrace.WithClientTrace(l.Context(), &httptrace.ClientTrace{Got1xxResponse: func(int, textproto.MIMEHeader) error {
+			interims++
+			return nil
+		}})
+		response := must(l.client.Do(must(http.NewRequestWithContext(ctx, "POST", "http://shop.test/", nil))))
+		response.Body.Close()
+		expect(l, "status and interim responses", fmt.Sprint(response.StatusCode, interims), "200 80")
+		expect(l, "where they are not passed on", l.send("POST", "/", "x", "Expect: 100-continue").StatusCode, http.StatusOK)
+	})
+}
+
+func TestResponseWithALengthIsNotHeldBack(t *testing.T) {
+	inEachVersion(t, func(l *lab, route routeMaker) {
+		l.serve(route(gateway.Route{}, l.startBackend("drip", func(w http.ResponseWriter, _ *http.Request) {
+			w.Header().Set("Content-Length", "3")
+			for i := range 3 {
+				w.(http.Flusher).Flush()
+				time.Sleep(time.Second)
+				fmt.Fprint(w, i)
+			}
+		})))
+		for range 2 {
+			start := time.Now()
+			body := bufio.NewReader(l.beginRequest("GET", "/", nil).Body)
+			l.expectElapsed("the header", start, 100*time.Millisecond)
+			for i := range 3 {
+				expect(l, "byte", must(body.ReadByte()), byte('0'+i))
+				l.expectElapsed("a byte", start, time.Duration(i+1)*time.Second)
+			}
+		}
+		l.beginRequest("GET", "/", nil).Body.Close()
+		time.Sleep(3 * time.Second)
+		expect(l, "in flight after the client has left", l.settledStats().InFlight, 0)
+	})
+}

@@ -26,6 +26,7 @@ type Gateway struct {
 	trustedProxies []netip.Prefix
 	forwardedOnly  bool
 	tempDir        string
+	spellings      headerSpellings
 	getCertificate func(*tls.ClientHelloInfo) (*tls.Certificate, error)
 	counter        Counter // nil: quotas are counted in limitTables
 	cookieKey      []byte
@@ -84,7 +85,7 @@ func Open(cfg Config) (*Gateway, error) {
 	}
 	g := &Gateway{
 		limits: limits, node: cfg.Node, zone: cfg.Zone, trustedProxies: slices.Clone(cfg.TrustedProxies),
-		forwardedOnly: cfg.ForwardedOnly, tempDir: cfg.TempDir,
+		forwardedOnly: cfg.ForwardedOnly, tempDir: cfg.TempDir, spellings: newHeaderSpellings(cfg.HeaderSpellings),
 		getCertificate: cfg.GetCertificate, counter: cfg.Counter, cookieKey: slices.Clone(cfg.CookieKey),
 		log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), network: cfg.Network,
 		done: make(chan struct{}), sockets: map[portKey]*socket{}, services: map[string]*clusterparts.Service{},

@@ -36,6 +36,10 @@ type Ejection struct {
 	// MaxShare is the part of the healthy endpoints beyond which none is ejected, 0 to 1, rounded down. It keeps a failure of the
 	// requests, or of something that all endpoints need, from putting all load on a few. Default 0.5.
 	MaxShare float64
+
+	// EndSessions lets the statuses end sessions too. By default an endpoint that answers keeps the sessions of a [StickyCookie]
+	// while it is ejected, and is not ejected under ConsistentHash: the status may be that of one page, on all endpoints.
+	EndSessions bool
 }
 
 func (c *compiler) compileHealthCheck(spec *HealthCheck) HealthCheck {
@@ -78,13 +82,16 @@ func (c *compiler) compileEjection(spec *Ejection) Ejection {
 		c.Add("Failures", "must be at least -1")
 	}
 	checkQuantity(c, "Duration", spec.Duration)
-	return Ejection{cmp.Or(spec.Failures, 5), cmp.Or(spec.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(spec.MaxShare, 0.5))}
+	e := *spec
+	e.Failures, e.Duration, e.MaxShare = cmp.Or(e.Failures, 5), cmp.Or(e.Duration, 10*time.Second), c.checkShare("MaxShare", cmp.Or(e.MaxShare, 0.5))
+	return e
 }
 
 // endpointHealth is what checks and requests have shown of an endpoint.
 type endpointHealth struct {
 	isUnhealthy, isEjected bool
 	ejections              int // since the last success
+	outages                int // the failures since then that count against sessions
 	readmission            *time.Timer
 	lastError              string
 }
@@ -96,17 +103,32 @@ func (e *endpoint) recordSuccess() {
 	e.failuresInARow.Store(0)
 	e.upstream.mu.Lock()
 	defer e.upstream.mu.Unlock()
-	e.ejections = 0
+	e.ejections, e.outages = 0, 0
 }
 
-// recordFailure ejects the endpoint if that is due. The count of failures goes on, so that one more ejects it again.
-func (e *endpoint) recordFailure(reason string) {
+func (e *endpoint) recordFailure(reason string) { e.countFailure(reason, true) }
+
+func (e *endpoint) recordBadStatus(status int) {
+	e.countFailure("status "+strconv.Itoa(status), e.upstream.ejection.EndSessions)
+}
+
+// keepsSessions needs upstream.mu.
+func (e *endpoint) keepsSessions() bool { return e.outages < e.upstream.ejection.Failures }
+
+// countFailure ejects the endpoint if that is due. The count of failures goes on, so that one more ejects it again.
+func (e *endpoint) countFailure(reason string, isOutage bool) {
 	u := e.upstream
 	e.failed.Add(1)
 	inARow := e.failuresInARow.Add(1)
 	u.mu.Lock()
 	e.lastError = reason
-	if u.ejection.Failures < 0 || inARow < int64(u.ejection.Failures) || e.isEjected || e.gone.Err() != nil || !u.mayEjectAnother() {
+	if isOutage {
+		if e.outages++; e.isEjected && e.outages == u.ejection.Failures {
+			u.publishUsable()
+		}
+	}
+	isDue := u.ejection.Failures >= 0 && inARow >= int64(u.ejection.Failures) && (u.balance.Algorithm != ConsistentHash || !e.keepsSessions())
+	if !isDue || e.isEjected || e.gone.Err() != nil || !u.mayEjectAnother() {
 		u.mu.Unlock()
 		return
 	}

@@ -161,3 +161,34 @@ func TestEjectionKeepsItsFloor(t *testing.T) {
 		})
 	}
 }
+
+func TestStatusesEndNoSessionsByDefault(t *testing.T) {
+	for _, endSessions := range []bool{false, true} {
+		for _, byHash := range []bool{false, true} {
+			inLab(t, func(l *lab) {
+				pod := func(name string) string {
+					return l.startBackend(name, func(w http.ResponseWriter, r *http.Request) {
+						if r.URL.Path == "/report" {
+							w.WriteHeader(http.StatusServiceUnavailable)
+						}
+						io.WriteString(w, name)
+					})
+				}
+				route := gateway.Route{Name: "r", Backends: to(pod("a"), pod("b")), Sticky: &gateway.StickyCookie{}}
+				if route.Backends[0].Ejection = (&gateway.Ejection{EndSessions: endSessions}); byHash {
+					route.Sticky, route.Backends[0].Balance = nil, &gateway.Balance{HashBy: gateway.RequestKey{Address: true}}
+				}
+				l.serve(route)
+				first := l.get("/")
+				cookie := "Cookie: " + first.Header.Get("Set-Cookie")
+				l.tallyVerdicts(5, "/report", cookie)
+				expect(l, fmt.Sprint("moved, by hash: ", byHash), l.get("/", cookie).text != first.text, endSessions)
+				l.net.Host(first.text).Crash(memnet.Reset)
+				l.tallyVerdicts(5, "/", cookie)
+				retries := l.gateway.Stats().Retries
+				l.get("/", cookie)
+				expect(l, "further tries at an endpoint that is down", l.gateway.Stats().Retries, retries)
+			})
+		}
+	}
+}

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"net/textproto"
 	"os"
 	"strconv"
 	"sync"
@@ -27,11 +29,13 @@ type http1Conn struct {
 	reader    *bufio.Reader
 	peeker    *socketPeeker // nil: the socket cannot be read without waiting
 	idleSince time.Time     // zero: never used before
+	expires   time.Time     // from then on it gets no new request; zero: never
+	hasLogin  bool          // it has carried credentials that may hold for later requests
 }
 
 func newHTTP1Conn(p *connPool, socket, conn net.Conn) *http1Conn {
 	c := &http1Conn{pool: p, socket: socket, conn: conn, limited: io.LimitedReader{R: conn}, peeker: newSocketPeeker(socket)}
-	c.reader = bufio.NewReader(&c.limited)
+	c.reader, c.expires = bufio.NewReader(&c.limited), p.expiryOfNewConn()
 	return c
 }
 
@@ -75,6 +79,7 @@ func (c *http1Conn) hasReadAhead() bool {
 // that body is an *upgradedConn.
 func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
 	body := &http1Body{conn: c, stopAbort: context.AfterFunc(ctx, c.closeSocket)}
+	c.hasLogin = c.hasLogin || req.logsIn()
 	var mayContinue chan bool
 	if req.expectsContinue() && !req.body.isBuffered() {
 		mayContinue = make(chan bool, 1)
@@ -84,13 +89,19 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 		return nil, notSent, errStaleConn
 	}
 	response, delivered, err := c.readResponse(req, mayContinue)
-	signalContinue(mayContinue, false)
+	isSwitched := err == nil && response.StatusCode == http.StatusSwitchingProtocols
+	if signalContinue(mayContinue, isSwitched); isSwitched {
+		err = body.awaitRequestWritten(ctx) // the new protocol begins after the body
+	}
 	if err != nil {
 		body.Close()
 		return nil, delivered, err
 	}
+	if c.hasLogin {
+		body.login = req.slotAfter(response)
+	}
 	switch body.source, body.isBroken = response.Body, body.isBroken || response.Close; {
-	case response.StatusCode == http.StatusSwitchingProtocols:
+	case isSwitched:
 		body.stopAbort()
 		response.Body = &upgradedConn{c.conn, c.socket, bufferedBytes(c.reader)}
 	case response.Body == http.NoBody:
@@ -126,15 +137,11 @@ func signalContinue(mayContinue chan bool, may bool) {
 	}
 }
 
-// maxInterimResponses ends a backend that sends nothing else.
-const maxInterimResponses = 8
-
-var errTooManyInterims = errBadResponse.withCause(errors.New("too many interim responses"))
-
 var headRequest = &http.Request{Method: http.MethodHead}
 
 func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Response, delivery, error) {
-	c.limited.N = int64(c.pool.endpoint.upstream.gateway.limits.HeaderBytes + c.reader.Size())
+	headerBytes := int64(c.pool.endpoint.upstream.gateway.limits.HeaderBytes + c.reader.Size())
+	c.limited.N = headerBytes
 	if _, err := c.reader.Peek(1); err != nil {
 		if !c.idleSince.IsZero() && !errors.Is(err, net.ErrClosed) {
 			return nil, sentOnOldConn, err
@@ -145,8 +152,8 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 	if req.method == http.MethodHead {
 		asked = headRequest
 	}
-	for range maxInterimResponses {
-		response, err := http.ReadResponse(c.reader, asked)
+	for interims := (interimRate{}); ; c.limited.N = headerBytes {
+		response, err := c.readHead(asked)
 		switch {
 		case err != nil && c.limited.N <= 0:
 			return nil, sent, errBadResponse.withCause(errors.New("the headers exceed Limits.HeaderBytes"))
@@ -159,13 +166,38 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 		case response.StatusCode >= 200 || response.StatusCode == http.StatusSwitchingProtocols:
 			c.limited.N = math.MaxInt64
 			return response, sent, nil
+		case !interims.allowsAnother():
+			return nil, sent, errTooManyInterims
 		case response.StatusCode == http.StatusContinue:
 			signalContinue(mayContinue, true)
-		case req.interim != nil:
-			req.interim(response)
+		default:
+			if req.watchdog.noteProgress(); req.interim != nil {
+				req.interim(response)
+			}
 		}
 	}
-	return nil, sent, errTooManyInterims
+}
+
+// readHead is http.ReadResponse, which deletes a Connection header that says "close". The other names in it are needed, so the
+// head is then parsed once more.
+func (c *http1Conn) readHead(asked *http.Request) (*http.Response, error) {
+	head, _ := c.reader.Peek(c.reader.Buffered()) // it stays valid unless more must be read
+	var copied *bytes.Buffer
+	if !bytes.Contains(head, []byte("\r\n\r\n")) {
+		copied = bytes.NewBuffer(bytes.Clone(head))
+		c.limited.R = io.TeeReader(c.conn, copied)
+	}
+	response, err := http.ReadResponse(c.reader, asked)
+	if copied != nil {
+		head, c.limited.R = copied.Bytes(), c.conn
+	}
+	if err == nil && response.Close && response.Header["Connection"] == nil {
+		_, fields, _ := bytes.Cut(head, []byte("\n"))
+		if h, _ := textproto.NewReader(bufio.NewReaderSize(bytes.NewReader(fields), 256)).ReadMIMEHeader(); h["Connection"] != nil {
+			response.Header["Connection"] = h["Connection"]
+		}
+	}
+	return response, err
 }
 
 var requestWriters = sync.Pool{New: func() any { return bufio.NewWriter(nil) }}
@@ -194,7 +226,7 @@ func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
 		write("?", escapeSpaces(req.query))
 	}
 	write(" HTTP/1.1\r\nHost: ", cmp.Or(req.host, c.pool.endpoint.addr), "\r\n")
-	req.header.Write(w)
+	c.pool.endpoint.upstream.gateway.spellings.writeHeader(w, req.header)
 	if req.upgrade != "" {
 		write("Connection: Upgrade\r\nUpgrade: ", req.upgrade, "\r\n")
 	}
@@ -269,6 +301,7 @@ type http1Body struct {
 	stopAbort func() bool
 	written   chan error // the result of a write that runs beside the read; nil: it is over
 	isBroken  bool       // the connection cannot be used again
+	login     *loginSlot // takes a connection with a login
 }
 
 func (b *http1Body) Read(p []byte) (int, error) {
@@ -276,6 +309,21 @@ func (b *http1Body) Read(p []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n, err := b.source.Read(p)
+	if err == io.EOF { //nolint:errorlint // as above
+		b.releaseConn(true)
+	}
+	return n, err
+}
+
+func (b *http1Body) readBefore(p []byte, deadline time.Time) (int, error) {
+	c := b.conn
+	if c == nil || c.reader.Buffered() > 0 || c.conn.SetReadDeadline(deadline) != nil {
+		return b.Read(p)
+	}
+	n, err := b.source.Read(p)
+	if c.conn.SetReadDeadline(time.Time{}) != nil {
+		b.isBroken = true
+	}
 	if err == io.EOF { //nolint:errorlint // as above
 		b.releaseConn(true)
 	}
@@ -295,10 +343,26 @@ func (b *http1Body) releaseConn(isComplete bool) {
 		return
 	}
 	b.conn = nil
-	if b.stopAbort() && isComplete && !b.isBroken && b.isRequestWritten() && !c.hasReadAhead() {
-		c.pool.putIdleConn(c)
-	} else {
+	switch {
+	case !b.stopAbort() || !isComplete || b.isBroken || !b.isRequestWritten() || c.hasReadAhead():
 		c.closeSocket()
+	case c.hasLogin:
+		c.idleSince = time.Now()
+		b.login.keepConn(c)
+	default:
+		c.pool.putIdleConn(c)
+	}
+}
+
+func (b *http1Body) awaitRequestWritten(ctx context.Context) error {
+	if b.written == nil {
+		return nil
+	}
+	select {
+	case err := <-b.written:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
 	}
 }
 

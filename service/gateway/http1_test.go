@@ -197,3 +197,14 @@ func TestStaleConnectionOfTheLastEndpointIsReplaced(t *testing.T) {
 		}
 	})
 }
+
+func TestHeadersNamedBesideCloseAreDropped(t *testing.T) {
+	for _, filler := range []int{1, 10_000} {
+		inLab(t, func(l *lab) {
+			l.serve(gateway.Route{Name: "all", Backends: to(l.startWireBackend("a", answerEach("HTTP/1.1 103 \r\n\r\nHTTP/1.1 200 OK\r\nKept: "+
+				strings.Repeat("x", filler)+"\r\nConnection: close, X-Hop\r\nX-Hop: 1\r\nContent-Length: 2\r\n\r\nok")))})
+			got := l.get("/")
+			expect(l, "response", fmt.Sprint(got.text, got.Header["X-Hop"], len(got.Header.Get("Kept"))), fmt.Sprint("ok[] ", filler))
+		})
+	}
+}

@@ -28,23 +28,27 @@ type http2Pool struct {
 	transport *http.Transport
 	ctx       context.Context // ends the dials and closes the sockets
 	cancel    context.CancelFunc
+	expires   time.Time    // from then on it gets no new request; zero: never
+	users     atomic.Int64 // its requests, and the connPool while it is the current one
 
 	protocolErrors atomic.Uint64 // streams that the endpoint has reset with that code
 }
 
 func newHTTP2Pool(e *endpoint) *http2Pool {
-	p := &http2Pool{endpoint: e}
+	p := &http2Pool{endpoint: e, expires: e.conns.expiryOfNewConn()}
+	p.users.Store(1)
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	var protocols http.Protocols
 	protocols.SetUnencryptedHTTP2(true) // dialSocket adds TLS where it is wanted
 	p.transport = &http.Transport{
 		Protocols: &protocols, DialContext: p.dialSocket, DisableCompression: true, ExpectContinueTimeout: continueTimeout,
 		MaxResponseHeaderBytes: int64(e.upstream.gateway.limits.HeaderBytes),
+		HTTP2:                  &http.HTTP2Config{MaxReceiveBufferPerStream: e.upstream.gateway.limits.StreamWindow},
 	}
 	// The transport does not stop these timers, so they keep a closed connection in memory until they run out.
 	if !e.conns.isProbe {
 		p.transport.IdleConnTimeout = 90 * time.Second
-		p.transport.HTTP2 = &http.HTTP2Config{SendPingTimeout: 6 * time.Minute} // gRPC servers hang up on more than one in 5 minutes
+		p.transport.HTTP2.SendPingTimeout = 6 * time.Minute // gRPC servers hang up on more than one in 5 minutes
 	}
 	return p
 }
@@ -115,23 +119,28 @@ func (s *http2Socket) Close() error {
 	return s.socket.Close()
 }
 
-func (p *http2Pool) closeSockets() {
-	p.transport.CloseIdleConnections()
-	p.cancel()
+// release closes the sockets after the last user.
+func (p *http2Pool) release() {
+	if p.users.Add(-1) == 0 {
+		p.transport.CloseIdleConnections()
+		p.cancel()
+	}
 }
 
 // errNotRepeated stops the transport from sending a request again by itself.
 var errNotRepeated = errors.New("the endpoint has refused or reset the stream")
 
 func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
-	t := &http2Try{pool: p, protocolErrors: p.protocolErrors.Load(), interim: req.interim}
+	t := &http2Try{pool: p, protocolErrors: p.protocolErrors.Load(), interim: req.interim, watchdog: req.watchdog}
 	response, err := p.transport.RoundTrip(p.newRequest(t.traceRequest(ctx), req))
 	if t.interims.closeAndWait(); err != nil {
 		if t.isStopped {
 			err = errNotRepeated
 		}
+		p.release()
 		return nil, t.deliveryAfter(ctx, err), err
 	}
+	response.Body = &http2ResponseBody{source: response.Body, pool: p}
 	switch status := response.StatusCode; {
 	case status < 200 || status > 999:
 		response.Body.Close()
@@ -171,10 +180,12 @@ type http2Try struct {
 	hasConn, isReused, isStopped bool
 	isSent                       atomic.Bool
 
-	interim      func(*http.Response)
-	interims     workGroup
-	interimCount int
-	lastInterim  chan struct{} // closed once it has been passed on
+	interim     func(*http.Response)
+	interims    workGroup
+	interimRate interimRate
+	waiting     atomic.Int32 // interim responses that the client has not taken
+	watchdog    *watchdog
+	lastInterim chan struct{} // closed once it has been passed on
 }
 
 // traceRequest returns a context that ends if the transport turns to a connection for a second time, as it does for a request
@@ -199,16 +210,21 @@ func (t *http2Try) traceRequest(ctx context.Context) context.Context {
 
 // queueInterim is called by the goroutine that reads the connection for all its streams, which must not wait for one client.
 func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
-	if t.interimCount++; t.interimCount >= maxInterimResponses {
+	if !t.interimRate.allowsAnother() || t.waiting.Load() >= interimBurst {
 		return errTooManyInterims
 	}
-	if t.interim == nil || status <= http.StatusSwitchingProtocols {
+	if status <= http.StatusSwitchingProtocols {
 		return nil
 	}
+	if t.watchdog.noteProgress(); t.interim == nil {
+		return nil
+	}
+	t.waiting.Add(1)
 	previous, done := t.lastInterim, make(chan struct{})
 	t.lastInterim = done
 	t.interims.tryGo(func() {
 		defer close(done)
+		defer t.waiting.Add(-1)
 		if previous != nil {
 			<-previous
 		}

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -36,6 +37,7 @@ type keySet struct {
 	keys               []jose.JSONWebKey
 	fetchedAt, triedAt time.Time
 	err                error         // of the last fetch
+	remarks            string        // on its keys, as they were last logged
 	fetching           chan struct{} // closed when the fetch ends; nil: none runs
 }
 
@@ -79,65 +81,103 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 }
 
 func (g *Gateway) renewKeySet(set *keySet, v *jwtVerifier) {
-	keys, err := g.downloadKeySet(v)
+	keys, remarks, err := g.downloadKeySet(v)
+	if err == nil && remarks != "" && remarks != set.remarks { // only the one fetch that runs uses the field
+		g.log.Warn("the issuer has faulty keys", "url", v.source.url, "reason", remarks)
+	}
 	if err != nil && g.ctx.Err() == nil {
 		g.log.Warn("fetching keys failed", "url", v.source.url, "error", err)
 	}
 	g.keySets.mu.Lock()
 	defer g.keySets.mu.Unlock()
 	if set.triedAt, set.err = time.Now(), err; err == nil {
-		set.keys, set.fetchedAt = keys, set.triedAt
+		set.keys, set.fetchedAt, set.remarks = keys, set.triedAt, remarks
 	}
 	close(set.fetching)
 	set.fetching = nil
 }
 
-func (g *Gateway) downloadKeySet(v *jwtVerifier) ([]jose.JSONWebKey, error) {
+func (g *Gateway) downloadKeySet(v *jwtVerifier) (keys []jose.JSONWebKey, remarks string, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, keySetTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, v.source.url, nil)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	// Redirects are not followed: the keys come from where the configuration says.
 	transport := &http.Transport{DialContext: g.network.DialContext, TLSClientConfig: &tls.Config{RootCAs: v.rootCAs}, DisableKeepAlives: true}
 	defer transport.CloseIdleConnections() // it also ends a dial
 	response, err := transport.RoundTrip(request)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	defer response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("status %d", response.StatusCode)
+		return nil, "", fmt.Errorf("status %d", response.StatusCode)
 	}
 	text, err := io.ReadAll(io.LimitReader(response.Body, keySetMaxBytes))
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	return parseKeySet(text, false)
 }
 
-// parseKeySet returns the keys that can verify a signature, and skips the others (RFC 7517 section 5).
-func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, err error) {
-	var set struct{ Keys []json.RawMessage }
-	if err := json.Unmarshal(text, &set); err != nil {
-		return nil, fmt.Errorf("not a JSON Web Key Set: %w", err)
+// maxKeyRemarks bounds what an issuer can put into the log.
+const maxKeyRemarks = 8
+
+// parseKeySet returns the keys that can verify a signature, and skips the others (RFC 7517 section 5). remarks says what is wrong
+// with which key.
+func parseKeySet(text []byte, withSecrets bool) (keys []jose.JSONWebKey, remarks string, err error) {
+	var set struct{ Keys []map[string]any }
+	if err := json.Unmarshal(text, &set); err != nil && len(set.Keys) == 0 { // a member that is no object is left nil
+		return nil, "", fmt.Errorf("not a JSON Web Key Set: %w", err)
 	}
-	for _, member := range set.Keys {
-		var key jose.JSONWebKey
-		if key.UnmarshalJSON(member) != nil || key.Use != "" && key.Use != "sig" {
+	var all []string
+	for i, members := range set.Keys {
+		remark := func(what string) {
+			if id, _ := members["kid"].(string); len(all) < maxKeyRemarks {
+				all = append(all, fmt.Sprintf("key %d (kid %.64q) %.200s", i, id, what))
+			}
+		}
+		if !isForVerifying(members) {
 			continue
 		}
-		if secret, isSecret := key.Key.([]byte); !isSecret {
+		if padded := trimPadding(members); padded != nil {
+			remark(`has "=" at the end of ` + strings.Join(padded, ", ") + ", which RFC 7515 forbids and is ignored")
+		}
+		var key jose.JSONWebKey
+		encoded, _ := json.Marshal(members) // it has been JSON
+		if err := key.UnmarshalJSON(encoded); err != nil {
+			remark("is skipped: " + err.Error())
+		} else if secret, isSecret := key.Key.([]byte); !isSecret {
 			keys = append(keys, key.Public())
-		} else if withSecrets && len(secret) < 32 {
-			return nil, errors.New("a secret must have at least 32 bytes")
-		} else if withSecrets {
+		} else if !withSecrets {
+			remark("is skipped: it is a secret, and published")
+		} else if len(secret) < 32 {
+			return nil, "", errors.New("a secret must have at least 32 bytes")
+		} else {
 			keys = append(keys, key)
 		}
 	}
 	if len(keys) == 0 {
-		return nil, errors.New("the set has no key for signatures")
+		return nil, "", errors.New(strings.Join(append([]string{"the set has no key for signatures"}, all...), "; "))
 	}
-	return keys, nil
+	return keys, strings.Join(all, "; "), nil
+}
+
+// isForVerifying follows RFC 7517 sections 4.2 and 4.3.
+func isForVerifying(key map[string]any) bool {
+	use, _ := key["use"].(string)
+	operations, _ := key["key_ops"].([]any)
+	return (use == "" || use == "sig") && (key["key_ops"] == nil || slices.Contains(operations, any("verify")))
+}
+
+// trimPadding mends the members of a key that are in base64url, and returns the names of those that needed it.
+func trimPadding(key map[string]any) (padded []string) {
+	for _, name := range [...]string{"n", "e", "x", "y", "k", "x5t", "x5t#S256"} {
+		if value, _ := key[name].(string); strings.HasSuffix(value, "=") {
+			key[name], padded = strings.TrimRight(value, "="), append(padded, name)
+		}
+	}
+	return padded
 }

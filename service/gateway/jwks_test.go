@@ -96,3 +96,26 @@ func TestPublishedSecretsAreNoKeys(t *testing.T) {
 		expect(l, "a secret that anybody can fetch", l.get("/", secret.bearer(nil)).verdict(), "401")
 	})
 }
+
+func TestFaultyKeysAreNamedAndPaddingIsForgiven(t *testing.T) {
+	inLab(t, func(l *lab) {
+		var log logBook
+		padded, broken, wrapping := newTokenKey("padded"), newTokenKey("broken"), newTokenKey("wrapping")
+		with := func(k tokenKey, members string) string {
+			return "{" + members + "," + string(must(k.Public().MarshalJSON()))[1:]
+		}
+		issuer := l.serveWithIssuer()
+		l.gateway.Close()
+		l.open(gateway.Config{Logger: log.newLogger()}, gateway.Spec{Routes: []gateway.Route{issuer.route}})
+		issuer.keys.Store(new([]byte(`{"keys": [7,` + with(broken, `"x5t": "?"`) + "," + with(wrapping, `"key_ops": ["wrapKey"]`) + "," +
+			with(padded, `"key_ops": ["verify"], "x5t": "`+strings.Repeat("A", 27)+`="`) + "]}")))
+		for _, key := range []tokenKey{padded, broken, wrapping} {
+			expect(l, "a token of "+key.KeyID, l.get("/", key.bearer(nil)).verdict() == "in", key.KeyID == "padded")
+			time.Sleep(time.Minute)
+		}
+		records := log.recordsOf("the issuer has faulty keys")
+		expect(l, "lines", len(records), 1)
+		expectSubstring(l, "log", records[0]["reason"].(string), `key 1 (kid "broken") is skipped: go-jose/go-jose: invalid JWK, x5t`)
+		expectSubstring(l, "log", records[0]["reason"].(string), `key 3 (kid "padded") has "=" at the end of x5t`)
+	})
+}

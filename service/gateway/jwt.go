@@ -92,7 +92,7 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	case (spec.KeysURL == "") == (len(spec.Keys) == 0):
 		c.Add("", "must have either KeysURL or Keys")
 	case spec.KeysURL == "":
-		if v.keys, err = parseKeySet(spec.Keys, true); err != nil {
+		if v.keys, _, err = parseKeySet(spec.Keys, true); err != nil {
 			c.Add("Keys", err.Error())
 		}
 	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "":

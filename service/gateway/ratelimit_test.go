@@ -293,3 +293,16 @@ func TestEqualLimitsWithoutANameCountApart(t *testing.T) {
 		}
 	})
 }
+
+func TestClientsBehindNAT64CountApart(t *testing.T) {
+	inLab(t, func(l *lab) {
+		route := saying("in")
+		route.RateLimits = []gateway.RateLimit{{By: gateway.RequestKey{Address: true}, Requests: 1, Per: time.Hour}}
+		l.open(l.trustClientAsProxy(), gateway.Spec{Routes: []gateway.Route{route}})
+		got := ""
+		for _, client := range []string{"64:ff9b::192.0.2.1", "64:ff9b::192.0.2.2", "192.0.2.1", "64:ff9b:1::1", "64:ff9b:1::2"} {
+			got += l.get("/", "X-Forwarded-For: "+client).verdict() + " "
+		}
+		expect(l, "verdicts", got, "in in 429 in in ")
+	})
+}

@@ -7,7 +7,7 @@ import (
 
 // RequestKey says which requests belong together, for limits and for hashing. At most one field is set.
 type RequestKey struct {
-	Address  bool   // of the client, behind trusted proxies; for IPv6 its /64, since one host has all of it
+	Address  bool   // of the client, behind trusted proxies; for IPv6 its /64, since one host has all of it, except behind NAT64
 	Consumer bool   // as Auth found it
 	Header   string // the first value of this header
 	Cookie   string // the value of this cookie
@@ -54,8 +54,15 @@ func (k RequestKey) valueIn(x *exchange) (value string) {
 	return value
 }
 
+// In these ranges one /64 has the addresses of many IPv4 hosts (RFC 6052, RFC 8215).
+var nat64, localNAT64 = netip.MustParsePrefix("64:ff9b::/96"), netip.MustParsePrefix("64:ff9b:1::/48")
+
 func addressKey(addr netip.Addr) string {
-	if addr.Is6() {
+	if nat64.Contains(addr) {
+		bytes := addr.As16()
+		addr = netip.AddrFrom4([4]byte(bytes[12:]))
+	}
+	if addr.Is6() && !localNAT64.Contains(addr) {
 		return netip.PrefixFrom(addr, 64).Masked().String()
 	}
 	return addr.String()

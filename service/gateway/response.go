@@ -68,6 +68,9 @@ func (w *responseWriter) WriteHeader(status int) {
 		if x := w.exchange; x.request.ProtoMajor == 1 && x.hasUnreadBody() {
 			h["Connection"] = []string{"close"}
 		}
+		if x := w.exchange; x.request.ProtoMajor == 1 && x.conn != nil {
+			x.gateway.spellings.respell(h)
+		}
 	}
 	w.ResponseWriter.WriteHeader(status)
 }

@@ -93,7 +93,6 @@ type call struct {
 	deadline  time.Time     // that a gRPC client has set; zero: none
 	key       uint64        // for ConsistentHash
 	preferred *endpoint     // as long as it has not failed; nil: any
-	watchdog  *watchdog     // nil: no client waits for just this call
 
 	tried    []*endpoint
 	stale    []*endpoint // where an old connection has failed

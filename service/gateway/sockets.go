@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"net/netip"
@@ -267,8 +268,13 @@ func (g *Gateway) newHTTPServer() *http.Server {
 			g.serveRequest(w, r, r.Context().Value(clientConnKey{}).(*clientConn))
 		}),
 		Protocols: &protocols, MaxHeaderBytes: g.limits.HeaderBytes, ReadHeaderTimeout: g.limits.Handshake, IdleTimeout: g.limits.KeepAlive,
-		// The default frame size would let each connection hold a buffer of 1 MiB.
-		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: g.limits.Streams, MaxReadFrameSize: 16 << 10, WriteByteTimeout: g.limits.Idle},
+		HTTP2: &http.HTTP2Config{
+			MaxConcurrentStreams: g.limits.Streams, WriteByteTimeout: g.limits.Idle,
+			MaxReadFrameSize: 16 << 10, // the default would let each connection hold a buffer of 1 MiB
+			// Streams that wait must not use up the window of the connection (RFC 9113 section 5.2).
+			MaxReceiveBufferPerStream:     g.limits.StreamWindow,
+			MaxReceiveBufferPerConnection: min(g.limits.Streams, math.MaxInt32/g.limits.StreamWindow) * g.limits.StreamWindow,
+		},
 		ErrorLog:    slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		BaseContext: func(net.Listener) context.Context { return g.ctx },
 		ConnContext: func(ctx context.Context, conn net.Conn) context.Context {

@@ -6,7 +6,7 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strconv"
+	"os"
 	"time"
 )
 
@@ -20,6 +20,10 @@ type outbound struct {
 	upgrade      string
 	isGRPC       bool
 	interim      func(*http.Response) // gets the responses 102 to 199; nil: they are dropped
+	watchdog     *watchdog            // nil: no client waits for just this request
+
+	login          *loginSlot // of the client's connection; nil: a connection that carries a login is closed
+	isClientShared bool       // the client's connection may be that of many
 }
 
 func (o *outbound) expectsContinue() bool {
@@ -71,17 +75,17 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	}
 	isUsualProtocol := c.upstream.usesHTTP2(&c.outbound) == c.upstream.usesHTTP2(&outbound{})
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
-	// A backend that dies early in a short response can still be replaced. A long one is not held back, and neither is one that
-	// may be waiting for more of the request.
+	// A backend that dies early in a short response can still be replaced. A long or slow one is not held back, and neither is
+	// one that may be waiting for more of the request.
 	if a.Response = response; err == nil && a.ContentLength > 0 && a.Body != http.NoBody && c.body.isComplete() {
-		err = a.readAheadInBody(c.watchdog)
+		err = a.readAheadInBody(c.watchdog, c.readAheadTime())
 	}
 	if err == nil {
 		if !isUsualProtocol && !e.speaksBoth.Load() { // a store would take the cache line from other cores each time
 			e.speaksBoth.Store(true)
 		}
 		if a.StatusCode >= http.StatusBadGateway && a.StatusCode <= http.StatusGatewayTimeout {
-			e.recordFailure("status " + strconv.Itoa(a.StatusCode))
+			e.recordBadStatus(a.StatusCode)
 		} else {
 			e.recordSuccess()
 		}
@@ -150,12 +154,33 @@ func isConnectionError(err error) bool {
 	return isNetError || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
 }
 
-func (a *answer) readAheadInBody(watchdog *watchdog) error {
+// readAheadTime is how long the beginning of a response is held back at most. It is short unless the route has asked that a slow try
+// be replaced.
+func (c *call) readAheadTime() time.Duration {
+	if c.isHedged() || c.timeout > 0 && c.isIdempotent() && c.body.canReplay() {
+		return longestTimeout
+	}
+	return 100 * time.Millisecond
+}
+
+// timedReader is a body whose read can end with os.ErrDeadlineExceeded, and lose nothing.
+type timedReader interface {
+	readBefore(p []byte, deadline time.Time) (int, error)
+}
+
+func (a *answer) readAheadInBody(watchdog *watchdog, patience time.Duration) error {
+	body, ok := a.Body.(timedReader)
+	if !ok {
+		return nil
+	}
 	a.buffer = borrowBuffer(a.ContentLength)
-	for int64(len(a.pending)) < min(a.ContentLength, int64(len(copyBuffer{}))) {
+	wanted, deadline := int(min(a.ContentLength, int64(len(copyBuffer{})))), time.Now().Add(patience)
+	for len(a.pending) < wanted {
 		watchdog.noteProgress()
-		n, err := io.ReadAtLeast(a.Body, a.buffer[len(a.pending):], 1)
-		if a.pending = a.buffer[:len(a.pending)+n]; err != nil {
+		n, err := body.readBefore(a.buffer[len(a.pending):], deadline)
+		if a.pending = a.buffer[:len(a.pending)+n]; errors.Is(err, os.ErrDeadlineExceeded) {
+			return nil
+		} else if err != nil && len(a.pending) < wanted {
 			return err
 		}
 	}

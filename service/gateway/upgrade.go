@@ -12,10 +12,9 @@ import (
 )
 
 // requestedUpgrade returns the protocols that a request asks for and may get. Not among them are those that would carry further
-// requests past the routes' checks: other versions of HTTP, and TLS. A request with a body is served as a plain one.
+// requests past the routes' checks: other versions of HTTP, and TLS.
 func requestedUpgrade(r *http.Request) string {
-	if r.Header["Upgrade"] == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 || r.ContentLength != 0 ||
-		!hasHeaderElement(r.Header["Connection"], "upgrade") {
+	if r.Header["Upgrade"] == nil || r.ProtoMajor != 1 || r.ProtoMinor == 0 || !hasHeaderElement(r.Header["Connection"], "upgrade") {
 		return ""
 	}
 	return strings.Join(slices.DeleteFunc(slices.Collect(headerElements(r.Header["Upgrade"])), func(protocol string) bool {
@@ -44,7 +43,7 @@ func (x *exchange) switchProtocols(a *answer) *refusal {
 	x.response.completeHeader(h)
 	h["Connection"], h["Upgrade"] = []string{"Upgrade"}, protocol
 	head := bytes.NewBufferString("HTTP/1.1 101 Switching Protocols\r\n")
-	h.Write(head) //nolint:errcheck // a buffer takes all
+	x.gateway.spellings.writeHeader(head, h)
 	head.WriteString("\r\n")
 	backend := a.Body.(*upgradedConn)
 	backend.unread = append(head.Bytes(), backend.unread...)

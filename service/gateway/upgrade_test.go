@@ -130,3 +130,26 @@ func TestIdleTunnelsHoldNoLargeBuffers(t *testing.T) {
 		}
 	})
 }
+
+func TestUpgradeMayHaveABody(t *testing.T) {
+	const head = "POST / HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n"
+	long := strings.Repeat("x", 70_000)
+	for _, c := range []struct{ first, later, body string }{
+		{"Content-Length: 2\r\n\r\n{", "}", "{}"},
+		{"Content-Length: 70000\r\n\r\n", long, long},
+		{"Transfer-Encoding: chunked\r\n\r\n1\r\n{\r\n", "1\r\n}\r\n0\r\n\r\n", "{}"},
+	} {
+		inLab(t, func(l *lab) {
+			l.serve(gateway.Route{Name: "all", Backends: to(l.startWireBackend("eager", func(w *wire) {
+				r := must(w.hearRequest())
+				w.say("HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: " + r.Header.Get("Upgrade") + "\r\n\r\n")
+				body, _ := io.ReadAll(r.Body)
+				echoWire(w.say(fmt.Sprint(string(body) == c.body)))
+			}))})
+			w := l.dialWire("80").say(head + c.first)
+			time.Sleep(time.Second)
+			expect(l, "status", w.say(c.later+" early").hearReply().StatusCode, http.StatusSwitchingProtocols)
+			expect(l, "bytes", w.say(" late").closeWrite().hearAll(), "true early late")
+		})
+	}
+}

@@ -89,6 +89,8 @@ func Example_letsEncrypt() {
 				Name: "challenges", Listeners: []string{"http"}, Matches: []gateway.Match{{Prefix: "/.well-known/acme-challenge"}},
 				Handler: issuer.HTTPChallengeHandler(http.NotFoundHandler()),
 			},
+			// Routes with Hosts are tried before those without, whatever their paths. If this one gets Hosts, "challenges" needs
+			// the same, or HTTP-01 is redirected and fails.
 			{Name: "to-https", Listeners: []string{"http"}, Redirect: &gateway.Redirect{Scheme: "https"}},
 			{Name: "shop", Listeners: []string{"https"}, Backends: []gateway.Backend{{Addrs: []string{"127.0.0.1:8080"}}}},
 		},
