@@ -259,9 +259,9 @@ func TestAutoscalerManifestScalesItsTarget(t *testing.T) {
 			expectPods(0)
 			s.applyText(n, deploymentText("web", 3, "web:1"))
 			s.within(time.Second, "it begins with spec.replicas", func() bool { return len(s.runs()) >= 3 })
-			s.applyText(n, web)
 			_, _, err := n.Delete(s.ctx, []byte(autoscaler))
 			check(t, err)
+			s.applyText(n, web)
 			expectPods(1)
 		})
 	}

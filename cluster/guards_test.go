@@ -48,7 +48,7 @@ func TestPodStoredWithoutItsGuardsRestartsWithAWarning(t *testing.T) {
 	onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
 		s.applyText(n, strings.Replace(guardedJob, "spec: {template", "spec: {backoffLimit: 100, template", 1))
 		p := guardedPod(s, n)
-		p.Security = workload.Security{} // as a release has stored it
+		p.Security, p.Backoff = workload.Security{}, 0 // as a release has stored it
 		must(n.Store.Put(s.ctx, "/cluster/pods/"+p.Key(), must(json.Marshal(p))(t)))(t)
 		check(t, n.Close())
 		n = must(s.Start("n1"))(t)

@@ -10,8 +10,8 @@ import (
 // Autoscale sets the number of a set's pods from numbers that the application reports ([Table.Report], [Pods.ReportMetric]),
 // by the algorithm of Kubernetes' HorizontalPodAutoscaler.
 type Autoscale struct {
-	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero, and comes back when a number
-	// for the whole set rises.
+	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero while it has a number for the
+	// whole set, and comes back when that rises. The pods' own numbers never lead below 1.
 	Min int `json:"min,omitempty"`
 	Max int `json:"max"`
 	// Targets has at least one target. The one that needs the most pods decides. While one of them has no reading, the set
@@ -85,15 +85,31 @@ func (a *Autoscale) effectiveRules() (up, down ScalingRules) {
 	return up, down
 }
 
-// wantedReplicas returns Set.Replicas, or what autoscaling makes of it.
+// presentReplicas returns how many pods the set has wanted so far or, if its status is lost, how many it has.
+func (r *plan) presentReplicas() int {
+	if len(r.in.Status.Templates) == 0 {
+		return max(r.set.Replicas, r.status.Active)
+	}
+	return r.in.Status.Replicas
+}
+
+// omitsReplicas reports whether Replicas is only the default of a manifest, which is no wish to scale.
+func (s *Set) omitsReplicas() bool {
+	return s.converted != nil && s.converted.omitsReplicas && s.Replicas == 1
+}
+
+// wantedReplicas returns Set.Replicas, or what autoscaling makes or has made of it.
 func (r *plan) wantedReplicas() int {
 	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
 	if a == nil {
 		m.Evaluated, m.Unscaled, m.Recommendations, m.Scalings = time.Time{}, "", nil, nil
+		if r.set.omitsReplicas() {
+			return max(r.presentReplicas(), 1)
+		}
 		return r.set.Replicas
 	}
-	current := r.in.Status.Replicas
-	if len(r.in.Status.Templates) == 0 || current == 0 && m.Evaluated.IsZero() {
+	current := r.presentReplicas()
+	if current == 0 && m.Evaluated.IsZero() {
 		current = r.set.Replicas
 	}
 	if m.Evaluated.IsZero() { // so that the set does not shrink before a whole window has agreed
@@ -117,18 +133,25 @@ func (r *plan) evaluateAutoscale(current int) int {
 	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
 	up, down := a.effectiveRules()
 	tolerated := func(ratio float64) bool { return 1-down.Tolerance <= ratio && ratio <= 1+up.Tolerance }
-	proposal := -1
+	proposal, fewest := -1, 1 // without pods, only a number for the whole set can bring them back
 	m.Unscaled = ""
 	for _, t := range a.Targets {
 		n, ok := r.proposeReplicas(t, current, tolerated)
 		if proposal = max(proposal, n); !ok {
 			m.Unscaled = "autoscaling has no reading of " + t.Metric
 		}
+		if r.in.Readings[t.Metric].Set != nil {
+			fewest = 0
+		}
+	}
+	if proposal < 0 && current == 0 {
+		m.Unscaled += ", and no pod to report one"
 	}
 	if proposal < 0 || m.Unscaled != "" && proposal < current {
 		return current
 	}
 
+	proposal = max(proposal, fewest)
 	lowest, highest := proposal, proposal
 	m.Recommendations = dropOlderThan(m.Recommendations, now.Add(-max(up.Window, down.Window)))
 	for _, earlier := range m.Recommendations {
@@ -176,15 +199,16 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 	return slices.Max(steps)
 }
 
-// proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading.
+// proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading. It compares with the pods that
+// are wanted, since those that exist come and go during a rollout.
 func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float64) bool) (int, bool) {
 	readings := r.in.Readings[t.Metric]
 	if readings.Set == nil {
 		return r.proposeFromPods(t, readings.Pods, current, tolerated)
 	}
 	switch total := *readings.Set; {
-	case t.PerPod > 0 && tolerated(total/(t.PerPod*float64(r.status.Active))):
-		return r.status.Active, true
+	case t.PerPod > 0 && tolerated(total/(t.PerPod*float64(current))):
+		return current, true
 	case t.PerPod > 0:
 		return ceilPods(total / t.PerPod), true
 	case current == 0:
@@ -192,8 +216,16 @@ func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float
 	case tolerated(total / t.Value):
 		return current, true
 	default:
-		return ceilPods(total / t.Value * float64(r.status.Ready)), true
+		return keepDirection(ceilPods(total/t.Value*float64(r.status.Ready)), current, total/t.Value), true
 	}
+}
+
+// keepDirection lets no set shrink for a metric above its target, or grow for one below.
+func keepDirection(wanted, current int, ratio float64) int {
+	if ratio < 1 {
+		return min(wanted, current)
+	}
+	return max(wanted, current)
 }
 
 // proposeFromPods assumes of pods without a reading whatever argues against the change, so that it errs on the side of none.
@@ -225,10 +257,10 @@ func (r *plan) proposeFromPods(t Target, readings map[string]float64, current in
 	ratio := t.usageRatio(sum, counted)
 	wanted := ceilPods(ratio*counted - 1e-9) // a rounding error must not add a pod
 	guessed := missing > 0 || starting > 0 && measured > 1
-	if tolerated(ratio) || guessed && ((measured < 1) != (ratio < 1) || (ratio < 1) != (wanted < current)) {
+	if tolerated(ratio) || tolerated(ratio*counted/float64(current)) || guessed && (measured < 1) != (ratio < 1) {
 		return current, true
 	}
-	return wanted, true
+	return keepDirection(wanted, current, ratio), true
 }
 
 // cpuStartup is how long a pod that is not ready may be busy with its own start, so that its "cpu" says nothing about the load.

@@ -17,7 +17,8 @@ import (
 var ErrBudget = errors.New("workload: the disruption budget is exhausted")
 
 // Budget limits how many of the selected pods drains and rolling updates take away at once (PodDisruptionBudget). Preemption
-// respects it if it can. It does not limit scaling, deletion, or the loss of a node.
+// respects it if it can. It does not limit scaling, deletion, or the loss of a node. One that allows nothing even while all its
+// pods are ready blocks drains, and lets an update take one pod at a time.
 type Budget struct {
 	Namespace string                 `json:"namespace,omitempty"` // default: from the row's key
 	Name      string                 `json:"name,omitempty"`      // default: from the row's key
@@ -44,7 +45,7 @@ func (b Budget) Validate() error {
 	v.checkAmount("minAvailable", b.MinAvailable, 100)
 	v.checkAmount("maxUnavailable", b.MaxUnavailable, 100)
 	if b.MinAvailable != 0 && b.MaxUnavailable != 0 {
-		v.Add("minAvailable", "and maxUnavailable exclude each other")
+		v.Add("minAvailable", "must be 0 in a budget that has maxUnavailable")
 	}
 	return v.Err()
 }
@@ -226,13 +227,7 @@ func (l *budgetLedger) observeStatus(owner string, s *Status) {
 
 // surplusOf returns how many healthy pods a budget has beyond its minimum. It is negative if the budget is not met.
 func (l *budgetLedger) surplusOf(b *budgetTally) int {
-	expected := 0
-	for owner, pods := range b.byOwner {
-		if replicas, ok := l.replicas[owner]; ok {
-			pods = replicas
-		}
-		expected += pods
-	}
+	expected := l.countExpected(b)
 	if percent, relative := b.MinAvailable.asPercent(); expected == 0 && (relative && percent > 0 || b.MinAvailable == 0) {
 		return 0 // as in Kubernetes, for sets that are scaled to zero
 	}
@@ -240,6 +235,17 @@ func (l *budgetLedger) surplusOf(b *budgetTally) int {
 		return b.healthy - b.MinAvailable.resolve(expected, true)
 	}
 	return b.healthy - max(expected-b.MaxUnavailable.resolve(expected, true), 0)
+}
+
+// countExpected returns how many pods a budget has when all is well.
+func (l *budgetLedger) countExpected(b *budgetTally) (expected int) {
+	for owner, pods := range b.byOwner {
+		if replicas, ok := l.replicas[owner]; ok {
+			pods = replicas
+		}
+		expected += pods
+	}
+	return expected
 }
 
 func (l *budgetLedger) publishAllowance(b *budgetTally) {
@@ -250,7 +256,7 @@ func (l *budgetLedger) publishAllowance(b *budgetTally) {
 }
 
 // spendOn counts a pod as disrupted, or returns the key of a budget that forbids it. Unless the pod is then stopped, call refundPod.
-func (l *budgetLedger) spendOn(asked *Pod) (exhausted string) {
+func (l *budgetLedger) spendOn(asked *Pod, forUpdate bool) (exhausted string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	key := asked.Key()
@@ -259,6 +265,9 @@ func (l *budgetLedger) spendOn(asked *Pod) (exhausted string) {
 		return ""
 	}
 	for _, b := range l.budgetsOf(p) {
+		if forUpdate && b.healthy >= l.countExpected(b) { // no wait would bring more
+			continue
+		}
 		if surplus := l.surplusOf(b); p.isHealthy() && surplus < 1 || !p.isHealthy() && surplus < 0 && !b.AlwaysEvictUnready {
 			return b.Key()
 		}

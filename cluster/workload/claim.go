@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -78,7 +79,7 @@ type Claims struct {
 	raw   *table.Table[Claim] // without Admit
 }
 
-func admitClaim(_ *raftstore.Tx, key string, old, c *Claim) error {
+func admitClaim(tx *raftstore.Tx, key string, old, c *Claim) error {
 	if c == nil {
 		return nil
 	}
@@ -91,6 +92,10 @@ func admitClaim(_ *raftstore.Tx, key string, old, c *Claim) error {
 		}
 		if c.Shared != old.Shared {
 			return fieldError("Claim", key, "shared", "cannot change")
+		}
+		v := newValidator("Claim", key)
+		if v.checkNewOwner(tx, old.asDependent(), c.asDependent()); len(v.Faults) > 0 {
+			return v.Err()
 		}
 	}
 	return c.Validate()
@@ -128,8 +133,20 @@ func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstor
 	}, opts...)
 }
 
+// missingClaimError is the key of a claim that a pod needs. Its text becomes the pod's message.
+type missingClaimError string
+
+func (e missingClaimError) Error() string {
+	return "it waits for the claim " + string(e) + ", which does not exist"
+}
+
+func (missingClaimError) Unwrap() error { return raftstore.ErrNotFound }
+
 // bindTx ties a claim to the node that one of its pods is being placed on.
 func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
+	if _, err := tx.Get(claimPrefix + key); errors.Is(err, raftstore.ErrNotFound) {
+		return missingClaimError(key)
+	}
 	return t.raw.UpdateTx(tx, key, func(c *Claim) error {
 		switch {
 		case c.Status.Deleting:

@@ -226,7 +226,7 @@ func (e *Env) Evict(ctx context.Context, key, why string) error {
 	if !ok || row.Value.Status.Node == "" {
 		return nil
 	}
-	if budget := cachesOf(e).ledger.spendOn(row.Value); budget != "" {
+	if budget := cachesOf(e).ledger.spendOn(row.Value, false); budget != "" {
 		return fmt.Errorf("%w: %s", ErrBudget, budget)
 	}
 	_, err := e.Pods.Evict(ctx, key, why, e.Fenced(), raftstore.If(row.Value.PlacementFence()))

@@ -2,32 +2,25 @@ package workload
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/robfig/cron/v3"
 )
 
-// parseSchedule reads a CronJob's schedule with the parser that Kubernetes uses.
-func parseSchedule(text string, zone *time.Location) (cron.Schedule, error) {
-	if strings.Contains(text, "TZ") { // the parser panics on some of these
-		return nil, errors.New("the time zone belongs in TimeZone")
-	}
-	schedule, err := cron.ParseStandard(text)
-	if spec, ok := schedule.(*cron.SpecSchedule); ok {
-		spec.Location = zone
-	}
-	return schedule, err
-}
+// maxClockSetBack is how long a CronJob waits for the time of its last job to come again, after the clock was set back. Beyond
+// that, the clock is taken to have been wrong.
+const maxClockSetBack = time.Hour
 
 func (r *plan) planCronJob() {
 	s := r.status
 	r.promoteTemplate()
 	running := r.sortOutJobs()
+	after := r.findScheduleStart()
 	if r.set.Paused {
 		s.State = Paused
 		return
@@ -42,9 +35,13 @@ func (r *plan) planCronJob() {
 		return
 	}
 	s.State = Complete
-	due, next := findScheduledTimes(schedule, cmp.Or(s.Scheduled, s.Started), r.in.Now)
+	due, next := findScheduledTimes(schedule, after, r.in.Now)
 	r.planAgainAt(next)
 	switch {
+	case next.IsZero():
+		s.State, s.Message = Stalled, fmt.Sprintf("the schedule %q never comes", r.set.Schedule)
+	case s.Scheduled.After(r.in.Now):
+		s.addMessage("its last job was for " + s.Scheduled.In(zone).Format(time.RFC3339) + ", which lies in the future; only later times count")
 	case due.IsZero():
 	case r.set.StartingDeadline > 0 && r.in.Now.Sub(due) >= r.set.StartingDeadline:
 		s.Message = "missed the start at " + due.In(zone).Format(time.RFC3339)
@@ -56,6 +53,18 @@ func (r *plan) planCronJob() {
 		}
 		r.createScheduledJob(due)
 	}
+}
+
+// findScheduleStart returns the time after which the times of the schedule count.
+func (r *plan) findScheduleStart() time.Time {
+	s, m, schedule := r.status, &r.status.Memory, r.set.Schedule+" in "+cmp.Or(r.set.TimeZone, "UTC")
+	if m.Schedule != schedule && m.Schedule != "" {
+		m.Since = r.in.Now
+	}
+	if m.Schedule = schedule; s.Scheduled.Sub(r.in.Now) > maxClockSetBack {
+		s.Scheduled, m.Since = time.Time{}, r.in.Now
+	}
+	return laterOf(cmp.Or(s.Scheduled, s.Started), m.Since)
 }
 
 // sortOutJobs counts the jobs, deletes the oldest finished ones, and returns the names of those that run.
@@ -112,11 +121,15 @@ func (r *plan) createScheduledJob(at time.Time) {
 	if stamp%60 == 0 {
 		stamp /= 60
 	}
-	name, set := fmt.Sprintf("%s-%d", r.ref.Name, stamp), r.set
 	r.status.Scheduled = at.UTC()
-	r.out.CreateJobs = map[string]Set{name: {
-		Kind: Job, Pod: set.Pod, Manifest: set.Manifest, Owner: r.in.Owner, OwnerCreated: r.in.Created,
-		Completions: set.Completions, Parallelism: set.Parallelism, Indexed: set.Indexed, Retries: set.Retries,
-		Backoff: set.Backoff, Deadline: set.Deadline, TTL: set.TTL,
-	}}
+	r.out.CreateJobs = map[string]Set{fmt.Sprintf("%s-%d", r.ref.Name, stamp): r.set.makeJob(r.in.Owner, r.in.Created)}
+}
+
+// makeJob returns a job of a CronJob, whose row is given.
+func (s *Set) makeJob(owner string, created raftstore.Revision) Set {
+	return Set{
+		Kind: Job, Pod: s.Pod, Manifest: s.Manifest, Owner: owner, OwnerCreated: created,
+		Completions: s.Completions, Parallelism: s.Parallelism, Indexed: s.Indexed, Retries: s.Retries,
+		Backoff: s.Backoff, Deadline: s.Deadline, TTL: s.TTL,
+	}
 }

@@ -18,6 +18,9 @@ type daemonIndex struct {
 	wanted    int               // nodes that are to have a pod
 	outdated  btree.Set[string] // wanted nodes that have just one active pod, available but of an earlier template
 	unsettled btree.Set[string] // nodes that are not as they should be, other than by being outdated
+
+	refusals map[string]scheduler.Refusal // why the other nodes are not wanted
+	refused  map[scheduler.Refusal]int    // how many nodes, by reason
 }
 
 type daemonNode struct {
@@ -28,7 +31,10 @@ type daemonNode struct {
 
 func newDaemonIndex(template Pod, hash string) *daemonIndex {
 	filter, _ := scheduler.New(scheduler.Config{}) // the zero Config is valid
-	return &daemonIndex{hash: hash, template: template.ForScheduler(), filter: filter, nodes: map[string]*daemonNode{}}
+	return &daemonIndex{
+		hash: hash, template: template.ForScheduler(), filter: filter, nodes: map[string]*daemonNode{},
+		refusals: map[string]scheduler.Refusal{}, refused: map[scheduler.Refusal]int{},
+	}
 }
 
 func (x *daemonIndex) templateFits(n scheduler.Node) bool {
@@ -40,15 +46,45 @@ func (x *daemonIndex) templateFits(n scheduler.Node) bool {
 	return len(x.filter.DaemonSetPods(x.template)) > 0
 }
 
+// findRefusal returns why the template does not fit a node.
+func (x *daemonIndex) findRefusal(n scheduler.Node) scheduler.Refusal {
+	p := x.template
+	p.Namespace, p.Name = "default", "pod"
+	p = scheduler.DaemonSetPod(p, n.Name)
+	p.Name = "pod"
+	defer func() { _, _ = x.filter.DeletePod(p.Key()), x.filter.DeleteNode(n.Name) }() // they never fail
+	if x.filter.SetNode(n) == nil && x.filter.SetPod(p) == nil {
+		if all := x.filter.ExplainNode(p.Ref(), n.Name); len(all) > 0 {
+			return all[0].Refusal
+		}
+	}
+	return scheduler.Refusal{Filter: scheduler.FilterSelector}
+}
+
 func (x *daemonIndex) setDaemonNode(name string, n *scheduler.Node) {
+	if why, ok := x.refusals[name]; ok {
+		delete(x.refusals, name)
+		if x.refused[why]--; x.refused[why] == 0 {
+			delete(x.refused, why)
+		}
+	}
 	x.changeDaemonNode(name, func(d *daemonNode) {
 		d.wanted = n != nil && x.templateFits(*n)
 		if d.tolerated = d.wanted; n != nil && !d.wanted {
+			x.refusals[name] = x.findRefusal(*n)
+			x.refused[x.refusals[name]]++
 			lenient := *n
 			lenient.Taints = slices.DeleteFunc(slices.Clone(n.Taints), func(t scheduler.Taint) bool { return t.Effect != scheduler.NoExecute })
 			d.tolerated = x.templateFits(lenient)
 		}
 	})
+}
+
+func (x *daemonIndex) describeRefusals() string {
+	if len(x.refusals) == 0 {
+		return "no node runs pods"
+	}
+	return "it fits " + scheduler.Diagnosis{Nodes: len(x.refusals), Refused: x.refused}.String()
 }
 
 func (x *daemonIndex) tallyDaemonPod(p *indexedPod, added bool) {
@@ -107,15 +143,23 @@ func (r *plan) planDaemonSet() {
 	surge := r.set.MaxSurge.resolve(x.wanted, true)
 	allowed := cmp.Or(surge, r.set.MaxUnavailable.resolve(x.wanted, true), 1)
 	settled := true
+	var young []*indexedPod // outdated, and alone on their nodes
 	x.unsettled.Scan(func(name string) bool {
 		d, deleted := x.nodes[name], len(r.out.Delete)
 		if r.settleDaemonNode(name, d, surge > 0) || surge > 0 && d.wanted && len(r.out.Delete) > deleted { // until the next plan
 			allowed--
 		}
-		settled = settled && !d.wanted && d.tolerated
+		if p := d.onlyActivePod(); surge == 0 && d.wanted && p != nil && p.isYoung() && p.Origin.Template != r.hash {
+			young = append(young, p)
+		}
+		settled = settled && !d.wanted && d.tolerated && !r.mayHaveBrokenNode(d)
 		return r.room > 0
 	})
 	if r.set.Strategy != OnDelete {
+		// They are not available, but they serve: they go only as far as the other unavailable nodes leave room.
+		for _, p := range young[:min(max(allowed+len(young), 0), len(young))] {
+			r.replacePod(p)
+		}
 		settled = settled && x.outdated.Len() == 0
 		x.outdated.Scan(func(name string) bool {
 			if allowed--; surge > 0 {
@@ -124,9 +168,20 @@ func (r *plan) planDaemonSet() {
 			return allowed >= 0 && r.replacePod(x.nodes[name].onlyActivePod())
 		})
 	}
+	if x.wanted == 0 {
+		s.addMessage(x.describeRefusals())
+		settled = settled && s.Available == s.Active
+	}
 	if settled && !r.changesPods() {
 		s.State = Complete
 	}
+	r.watchProgress()
+}
+
+// mayHaveBrokenNode reports whether a node has ceased to be wanted, as by going down, with a current pod that was never available.
+func (r *plan) mayHaveBrokenNode(d *daemonNode) bool {
+	p := d.onlyActivePod()
+	return !d.wanted && d.tolerated && p != nil && p.Origin.Template == r.hash && p.Status.Node != "" && (p.isYoung() || r.pods.isUnproven(p))
 }
 
 // settleDaemonNode does what a node needs, and reports whether it counts against the limit of the update: as one that
@@ -140,13 +195,16 @@ func (r *plan) settleDaemonNode(name string, d *daemonNode, surging bool) (count
 			r.replacePod(old)
 		}
 		return !current.available
-	case !d.wanted: // a node that is down must not hold up the update of the others
+	case r.mayHaveBrokenNode(d):
+		r.status.Message = "waits for node " + name + ", which has become unusable before its new pod was available"
+		return true
+	case !d.wanted: // a node that is down for another reason must not hold up the update of the others
 		return false
 	case len(d.pods) == 0, surging && current == nil && old == nil: // a surge need not wait for a pod to stop
 		r.createDaemonPod(name)
 	case old != nil && !old.available && updating && surging:
 		r.createDaemonPod(name)
-	case old != nil && !old.available && updating:
+	case old != nil && !old.isHealthy() && updating:
 		r.replacePod(old)
 	case old != nil && old.available, current != nil && current.available:
 		return false // another pod is still stopping there

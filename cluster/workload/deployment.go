@@ -2,7 +2,6 @@ package workload
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -167,6 +166,9 @@ func (r *plan) rollTemplates(surge, unavailable int) {
 	// New pods that are not available yet may never be, so they give no room to remove old ones, not even unavailable ones.
 	if room := r.sumTemplateReplicas() - floor - (newest.Replicas - r.countAvailable(*newest)); room > 0 {
 		spare := r.countAvailable(*newest) - floor
+		for _, t := range old { // those that do not serve go before the young ones of any template
+			room -= r.shrinkTemplate(t, min(room, t.Replicas-r.countReady(*t)))
+		}
 		for _, t := range old {
 			spare += r.countAvailable(*t)
 			room -= r.shrinkTemplate(t, min(room, t.Replicas-r.countAvailable(*t)))
@@ -182,6 +184,14 @@ func (r *plan) rollTemplates(surge, unavailable int) {
 func (r *plan) countAvailable(t TemplateStatus) int {
 	_, available := r.pods.countTemplate(t.Hash)
 	return min(available, t.Replicas)
+}
+
+// countReady is countAvailable for the pods that are ready.
+func (r *plan) countReady(t TemplateStatus) int {
+	if pods := r.pods.templates[t.Hash]; pods != nil {
+		return min(pods.ready, t.Replicas)
+	}
+	return 0
 }
 
 // shrinkTemplate takes up to n pods from a template, as far as the budgets allow, and returns how many.
@@ -273,35 +283,17 @@ func (r *plan) createMissingPods() {
 	}
 }
 
-// judgeRollout sets the state, and watches the progress deadline.
+// judgeRollout sets the state.
 func (r *plan) judgeRollout(before Status) {
-	s, deadline := r.status, cmp.Or(r.set.ProgressDeadline, 10*time.Minute)
-	rolledOut := s.Updated == s.Replicas && s.Active == s.Replicas && !r.changesPods()
-	switch {
-	case r.set.Paused:
+	s := r.status
+	if r.set.Paused {
 		if s.State = Paused; before.State != Stalled && before.State != Paused { // a pause does not undo a stall
 			s.Progressed = time.Time{}
 		}
 		return
-	case rolledOut && s.Available == s.Replicas:
-		s.State, s.Progressed = Complete, time.Time{}
-		return
-	case before.Progressed.IsZero() && before.State != Paused && s.Active == s.Updated && hasNewestTemplate(before, r.hash):
-		return // no rollout: a pod has failed, or the set was scaled
 	}
-	if s.Progressed.IsZero() || !hasNewestTemplate(before, r.hash) || s.Updated > before.Updated || s.Ready > before.Ready ||
-		s.Available > before.Available || s.Active-s.Updated < before.Active-before.Updated {
-		s.Progressed = r.in.Now
+	if s.Updated == s.Replicas && s.Active == s.Replicas && s.Available == s.Replicas && !r.changesPods() {
+		s.State = Complete
 	}
-	switch end := s.Progressed.Add(deadline); {
-	case deadline < 0:
-	case r.in.Now.Before(end):
-		r.planAgainAt(end)
-	default:
-		s.State, s.Message = Stalled, cmp.Or(s.Message, fmt.Sprintf("no progress for %v", deadline))
-	}
-}
-
-func hasNewestTemplate(s Status, hash string) bool {
-	return len(s.Templates) > 0 && s.Templates[len(s.Templates)-1].Hash == hash
+	r.watchProgress()
 }

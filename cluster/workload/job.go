@@ -45,6 +45,8 @@ func (r *plan) planJob() {
 	}
 	if s.State = Complete; s.Memory.Failure != "" {
 		s.State = JobFailed
+	} else if s.Succeeded < s.Replicas {
+		s.Message = fmt.Sprintf("it had ended before Completions became %d", s.Replicas)
 	}
 	if end := s.Finished.Add(r.set.TTL); r.set.TTL > 0 {
 		if r.out.Expired = !r.in.Now.Before(end); !r.out.Expired {
@@ -121,14 +123,14 @@ func (r *plan) findJobFailure() string {
 	s, set := r.status, r.set
 	switch end := s.Started.Add(set.Deadline); {
 	case s.Failed > set.Retries:
-		return fmt.Sprintf("%d pods have failed, and Retries is %d%s", s.Failed, set.Retries, r.describeLastFailure())
-	case set.Pod.Restart == OnFailure && r.pods.restarts >= max(set.Retries, 1):
-		return fmt.Sprintf("its pods were restarted %d times, and Retries is %d", r.pods.restarts, set.Retries)
+		return fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed, "pod"), set.Retries, r.describeLastFailure())
+	case set.Pod.Restart == OnFailure && s.Failed+r.pods.restarts > set.Retries:
+		return fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed+r.pods.restarts, "run"), set.Retries, r.describeLastRun())
 	case set.Deadline == 0 || set.Paused:
 	case r.in.Now.Before(end):
 		r.planAgainAt(end)
 	default:
-		return fmt.Sprintf("it ran longer than its Deadline of %v", set.Deadline)
+		return fmt.Sprintf("it ran longer than its Deadline of %v%s", set.Deadline, cmp.Or(r.describeLastRun(), r.describeLastFailure()))
 	}
 	return ""
 }
@@ -136,11 +138,34 @@ func (r *plan) findJobFailure() string {
 func (r *plan) describeLastFailure() (text string) {
 	r.pods.finished.Reverse(func(p *indexedPod) bool {
 		if p.Status.Phase == Failed && p.Status.Exit != nil {
-			text = "; " + p.Name + ": " + p.Status.Exit.Message
+			text = p.describeExit()
 		}
 		return p.Status.Phase != Failed
 	})
 	return text
+}
+
+// describeLastRun is describeLastFailure for the pods that are restarted. It visits them all, once in a Job's life.
+func (r *plan) describeLastRun() string {
+	var last *indexedPod
+	r.pods.active.Scan(func(number int) bool {
+		if p := r.pods.byNumber[number]; p.Status.Exit != nil && (last == nil || p.exitTime().After(last.exitTime())) {
+			last = p
+		}
+		return true
+	})
+	if last == nil {
+		return ""
+	}
+	return last.describeExit()
+}
+
+func (p *Pod) describeExit() string {
+	return "; pod " + p.Key() + ": " + p.Status.Exit.Message + " (Node.Logs has its output)"
+}
+
+func (s *Set) effectiveBackoff() time.Duration {
+	return cmp.Or(s.Backoff, s.Pod.Backoff, 10*time.Second)
 }
 
 // backsOff reports whether the wait after the latest failures still lasts.
@@ -152,7 +177,7 @@ func (r *plan) backsOff() bool {
 			return false
 		}
 		if wait *= 2; wait == 0 {
-			last, wait = p.exitTime(), cmp.Or(r.set.Backoff, 10*time.Second)
+			last, wait = p.exitTime(), r.set.effectiveBackoff()
 		}
 		return wait < maxJobBackoff
 	})
@@ -176,7 +201,10 @@ func (r *plan) createJobPods(n int) {
 		if p == nil {
 			return
 		}
-		if p.Restart = cmp.Or(p.Restart, Never); r.set.Indexed {
+		if p.Restart = cmp.Or(p.Restart, Never); p.Restart == OnFailure {
+			p.Backoff = r.set.effectiveBackoff()
+		}
+		if r.set.Indexed {
 			p.Origin.Index, p.Labels[LabelPodIndex] = index, strconv.Itoa(index)
 			p.Env = withEntry(p.Env, "JOB_COMPLETION_INDEX", strconv.Itoa(index))
 		}

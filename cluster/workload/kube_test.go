@@ -41,9 +41,10 @@ type kubeStep struct {
 // The default scale takes the first 80. The nightly run makes fresh ones, in the file that CLUSTERPARTS_KUBE names.
 //
 // The intended differences are kept out. No pod of a Job is moved or deleted, which is no failure here. A StatefulSet's pods count
-// as having been ready, or they would be replaced sooner. Plan gets no budgets, which updates obey here. A scenario ends when a
+// as having been available, or they would be replaced sooner. Plan gets no budgets, which updates obey here. A scenario ends when a
 // DaemonSet rolls around a node that is not to have a pod, such as one that is down. No pod has AtMostOne, every autoscaler has a
 // behavior, and pods are compared without their names. The generator's comments name the corners that it avoids besides.
+// A scenario also ends at a step that differs after noteIntended has seen the cause of one of the other differences.
 func TestAsKube(t *testing.T) {
 	name := os.Getenv("CLUSTERPARTS_KUBE")
 	f, err := os.Open(cmp.Or(name, "testdata/kube-1.37.0.jsonl.gz"))
@@ -57,7 +58,7 @@ func TestAsKube(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	steps, wrong := map[Kind]int{}, 0
+	steps, ended, wrong := map[Kind]int{}, map[string]int{}, 0
 	for lines, n := json.NewDecoder(in), 0; lines.More() && (name != "" || n < scale.N(800)); n++ {
 		var scenario struct {
 			Seed  uint64
@@ -71,14 +72,16 @@ func TestAsKube(t *testing.T) {
 			k.playStep(step)
 			steps[k.mainSet().Set.Kind]++
 			if pods, status := k.describePods(), k.describeStatus(); !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
-				if wrong++; wrong <= 20 {
+				if k.intended != "" {
+					ended[k.intended]++
+				} else if wrong++; wrong <= 20 {
 					t.Errorf("seed %d step %d, %s:\n%q\n%q\nin Kubernetes:\n%q\n%q", scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
 				}
 				break
 			}
 		}
 	}
-	if t.Logf("steps: %v; %d scenarios differ", steps, wrong); len(steps) == 0 {
+	if t.Logf("steps: %v; ended as intended: %v; %d scenarios differ", steps, ended, wrong); len(steps) == 0 {
 		t.Error("no scenario")
 	}
 }
@@ -94,6 +97,8 @@ type kubeReplay struct {
 	autoscaler *autoscaler
 	budget     *Budget
 	expected   []string // the pods after this step
+	intended   string   // why this step may differ
+	regained   bool     // the last pod that became ready was no progress
 }
 
 type replayedSet struct {
@@ -105,7 +110,9 @@ type replayedSet struct {
 func (k *kubeReplay) mainSet() *replayedSet { return k.sets["w"] }
 
 func (k *kubeReplay) playStep(step kubeStep) {
-	k.expected = step.Pods
+	if k.expected = step.Pods; k.autoscaler == nil { // an autoscaler's window remembers what it has proposed
+		k.intended = ""
+	}
 	k.passTimeUntil(time.Unix(step.At, 0))
 	for _, data := range step.Apply {
 		k.applyManifest(data)
@@ -201,6 +208,7 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 	if err != nil {
 		k.t.Fatal(err)
 	}
+	k.noteIntended(in, c)
 	changed = !reflect.DeepEqual(s.Status, c.Status) || len(c.Create)+len(c.Delete)+len(c.CreateJobs)+len(c.DeleteJobs) > 0
 	if s.Status, s.due = c.Status, (time.Time{}); c.Again > 0 {
 		s.due = k.now.Add(c.Again)
@@ -210,7 +218,7 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 	}
 	for _, p := range c.Create {
 		if p.Origin.Kind == StatefulSet {
-			p.Status.ReadySince = k.now
+			p.Status.ReadySince, p.Status.ReadyFor = k.now, time.Hour
 		}
 		p.Origin.Node = strings.TrimLeft(p.Origin.Node, "ab")
 		s.Pods = append(s.Pods, p)
@@ -232,6 +240,44 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 		}
 	}
 	return changed
+}
+
+// noteIntended looks in a plan for the causes of the intended differences that the generator does not keep out.
+func (k *kubeReplay) noteIntended(in Input, c Changes) {
+	set, s, restarts := in.Set, c.Status, 0
+	for _, p := range in.Pods {
+		young := p.isHealthy() && k.now.Before(p.Status.ReadySince.Add(set.MinReady))
+		kept := !slices.ContainsFunc(c.Delete, func(q Pod) bool { return q.Name == p.Name })
+		if young && p.Origin.Template != set.templateHash() && set.Strategy == RollingUpdate {
+			switch {
+			case kept && (set.Unordered || set.Kind == DaemonSet && set.MaxSurge.isNone()):
+				k.intended = "a young pod stays"
+			case kept && set.Kind == Deployment && slices.ContainsFunc(c.Delete, func(q Pod) bool { return !q.isHealthy() && q.Origin.Template != p.Origin.Template }):
+				k.intended = "an unready pod goes before a young one"
+			}
+		}
+		if p.isActive() {
+			restarts += p.Status.Restarts
+		}
+	}
+	if set.Kind == Job && restarts > 0 && restarts == set.Retries {
+		k.intended = "the last retry"
+	}
+	if s.Ready > in.Status.Ready || s.Available > in.Status.Available {
+		k.regained = !s.Progressed.Equal(k.now)
+	} else if !s.Progressed.Equal(in.Status.Progressed) {
+		k.regained = false
+	}
+	if k.regained && s.Kind == Deployment && s.State == Stalled {
+		k.intended = "ready once more"
+	}
+	if set.Autoscale.isDue(in.Status, k.now) {
+		for _, t := range set.Autoscale.Targets {
+			if total := in.Readings[t.Metric].Set; total != nil && t.Value > 0 && *total > t.Value && ceilPods(*total/t.Value*float64(s.Ready)) < in.Status.Replicas {
+				k.intended = "no shrinking above the target"
+			}
+		}
+	}
 }
 
 func (s *replayedSet) deletePod(name string) {

@@ -19,7 +19,8 @@ var workloadVersions = map[string][]string{
 }
 
 // FromManifest converts the JSON manifest of a Deployment, ReplicaSet, StatefulSet, DaemonSet, Job or CronJob, with the defaults
-// of Kubernetes' API server. A ReplicaSet becomes a Deployment, so a new template replaces its pods.
+// of Kubernetes' API server. A ReplicaSet becomes a Deployment, so a new template replaces its pods. A manifest without
+// replicas begins with one pod, and keeps the number that it has later.
 //
 // Set.Pod is the first container, with the placement and the requests of the whole pod. Its Command is command and args. A
 // variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE),
@@ -41,6 +42,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 		return Set{}, err
 	}
 	s, spec := Set{Kind: Kind(r.kind)}, r.root.takeObject("spec")
+	omitsReplicas := !spec.hasField("replicas")
 	switch r.kind {
 	case "Deployment":
 		r.readDeployment(spec, &s)
@@ -59,6 +61,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 	if s.converted != nil {
 		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
+		s.converted.omitsReplicas = omitsReplicas
 	}
 	if s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) }); err != nil {
 		return Set{}, err

@@ -22,7 +22,8 @@ type Owner[T any] struct {
 	// Set says what a row wants. It must be pure. If it fails, or its result is invalid, the row's state is Invalid and its
 	// pods stay. Required.
 	Set func(T) (Set, error)
-	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a whole.
+	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a whole,
+	// unless that would delete claims.
 	Rollback func(current, earlier T) (T, error)
 
 	checkKey func(rowKey string, row T) error // for the built-in tables
@@ -92,44 +93,65 @@ func (o Owner[T]) TableOn(store table.Store) *Table[T] {
 	rollBack := func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error) {
 		return rows.Update(ctx, key, func(row *T) error { return o.rollBackRow(key, row, history, number) })
 	}
-	return &Table[T]{Table: rows, owned: &ownedRows{store: store, prefix: o.Prefix, rollBackRow: rollBack}}
+	return &Table[T]{Table: rows, owned: &ownedRows{store: store, prefix: o.Prefix, decode: o.decodeRow, rollBackRow: rollBack}}
 }
 
-func (o Owner[T]) admitRow(_ *raftstore.Tx, key string, old, row *T) error {
-	if row == nil {
-		return nil
-	}
+func (o Owner[T]) admitRow(tx *raftstore.Tx, key string, old, row *T) error {
 	if isAutoscalerKey(o.Prefix + key) {
+		if row == nil {
+			return nil
+		}
 		return admitAutoscaler(key, *row)
+	}
+	var before *Set
+	if old != nil {
+		if s, err := o.convertRow(key, *old); err == nil {
+			before = &s
+		}
+	}
+	if row == nil {
+		return admitDeletion(tx, o.Prefix, key, before)
 	}
 	set, err := o.convertRow(key, *row)
 	if err != nil {
 		return err
 	}
+	return admitSet(tx, o.Prefix, key, before, &set, *row)
+}
+
+// admitSet checks the valid set of a row that is being written. before is nil unless a valid version is stored.
+func admitSet(tx *raftstore.Tx, prefix, key string, before, set *Set, row any) error {
 	v := newValidator(string(set.effectiveKind()), key)
-	v.checkSize("", *row, maxRowBytes)
-	var before Set
-	if old != nil {
-		if before, err = o.convertRow(key, *old); err == nil {
-			v.checkChange(&before, &set, o.Prefix == manifestPrefix)
+	v.checkSize("", row, maxRowBytes)
+	if before == nil {
+		before = &Set{}
+	} else {
+		v.checkChange(before, set, prefix == manifestPrefix, func() bool {
+			_, s := readStatusTx(tx, prefix+key)
+			return !s.Finished.IsZero() || s.Memory.Failure != ""
+		})
+		if set.DeleteClaimsWithSet {
+			v.checkNewOwner(tx, before.asDependent(), set.asDependent())
 		}
 	}
+	v.checkUnits(before.listDurations(), set.listDurations())
 	for _, f := range set.nearMisses() {
 		if !slices.Contains(before.nearMisses(), f) { // a stored row can still be scaled, or put again
 			v.Add(f.Path, f.Reason)
 		}
 	}
-	return v.Err()
+	if err := v.Err(); err != nil || !before.DeleteClaimsWithSet || set.DeleteClaimsWithSet {
+		return err
+	}
+	_, err := disownClaimsTx(tx, prefix, key) // the controller does the rest
+	return err
 }
 
-func (v *validator) checkChange(before, s *Set, isManifest bool) {
-	switch {
-	case before.effectiveKind() != s.effectiveKind():
-		v.Addf("kind", "cannot change from %s; delete the row first", before.effectiveKind())
-	case s.Kind != Job || before.templateHash() == s.templateHash() && before.Indexed == s.Indexed:
-	case isManifest:
-		v.Add("spec.template", "and spec.completionMode of a Job cannot change; delete the Job first")
-	default:
-		v.Add("pod", "and indexed of a Job cannot change; delete the row first")
+// readStatusTx returns a row and its status, which is zero if it has none yet.
+func readStatusTx(tx *raftstore.Tx, owner string) (row raftstore.KV, s Status) {
+	row, _ = tx.Get(owner) // an error of the store also fails the transaction
+	if kv, err := tx.Get(statusPrefix + owner); err != nil || json.Unmarshal(kv.Value, &s) != nil || s.Created != row.Create {
+		return row, Status{}
 	}
+	return row, s
 }

@@ -2,12 +2,15 @@ package workload
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 const digits = "0123456789"
@@ -15,7 +18,7 @@ const digits = "0123456789"
 // applyClaimRetention makes a StatefulSet the owner of its existing claims, or ends that, when DeleteClaimsWithSet has changed.
 func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet) error {
 	owns := m.set.DeleteClaimsWithSet
-	if m.set.Kind != StatefulSet || m.ownsClaims != nil && *m.ownsClaims == owns {
+	if m.set.Kind != StatefulSet || m.claimsAt == m.row.Mod {
 		return nil
 	}
 	from, to, find := dependent{m.owner, m.row.Create}, dependent{}, c.findOwnedClaims
@@ -32,9 +35,11 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 		}
 		return nil
 	}
-	m.ownsClaims = nil
 	for batch := range slices.Chunk(keys, maxPodsPerWrite) {
 		_, err := c.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
+			if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod { // a Put may have disowned them
+				return errOutdated
+			}
 			for _, key := range batch {
 				err = errors.Join(err, ignoreNotFound(c.Claims.raw.UpdateTx(tx, key, changeOwner)))
 			}
@@ -44,7 +49,7 @@ func (c *ownerController) applyClaimRetention(ctx context.Context, m *managedSet
 			return err
 		}
 	}
-	m.ownsClaims = &owns
+	m.claimsAt = m.row.Mod
 	return nil
 }
 
@@ -53,28 +58,88 @@ func (c *ownerController) findOwnedClaims(ctx context.Context, m *managedSet) (k
 	if err := c.claims.WaitRevision(ctx, c.Store.Revision()); err != nil {
 		return nil, err
 	}
-	infix := "-" + path.Base(m.key) + "-"
 	for _, row := range c.claims.By(ByOwner, m.owner) {
-		if strings.HasSuffix(strings.TrimRight(row.Key, digits), infix) {
+		if isClaimOfSet(row.Key, m.key) {
 			keys = append(keys, row.Key)
 		}
 	}
 	return keys, nil
 }
 
-// findClaimsByName finds them whoever owns them.
+// isClaimOfSet reports whether a claim is named like those that the set of a row makes.
+func isClaimOfSet(claimKey, rowKey string) bool {
+	return strings.HasSuffix(strings.TrimRight(claimKey, digits), "-"+path.Base(rowKey)+"-")
+}
+
+// findClaimsByName finds those that have no owner. It finds none if another set's pod uses one: that set has the same name in
+// another table, and the claims are its own.
 func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (keys []string, err error) {
 	namespace, name := path.Split(splitSetKey(m.key))
 	for _, template := range m.set.Claims {
 		prefix := namespace + template.Name + "-" + name + "-"
-		for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: claimPrefix + prefix, KeysOnly: true}, raftstore.Local()) {
+		for kv, err := range c.Store.Range(ctx, raftstore.Range{Prefix: claimPrefix + prefix}, raftstore.Local()) {
 			if err != nil {
 				return nil, err
 			}
-			if key := kv.Key[len(claimPrefix):]; strings.TrimRight(key, digits) == prefix {
+			var claim Claim
+			if key := kv.Key[len(claimPrefix):]; strings.TrimRight(key, digits) == prefix && json.Unmarshal(kv.Value, &claim) == nil && claim.Owner == "" {
 				keys = append(keys, key)
 			}
 		}
 	}
+	if slices.Sort(keys); len(keys) == 0 {
+		return nil, nil
+	}
+	for _, row := range c.PodCache.All() {
+		if p := row.Value; p.Origin.Kind == StatefulSet && p.Owner != m.owner {
+			for _, name := range p.Claims {
+				if _, used := slices.BinarySearch(keys, p.Namespace+"/"+name); used {
+					return nil, nil
+				}
+			}
+		}
+	}
 	return keys, nil
+}
+
+// disownClaimsTx takes a StatefulSet off its claims as their owner, as far as one transaction allows, and reports whether that
+// was all of them.
+func disownClaimsTx(tx *raftstore.Tx, prefix, key string) (all bool, err error) {
+	claims, done := table.NewOn[Claim](nil, claimPrefix), 0 // the transaction has the store
+	for kv := range tx.Range(raftstore.Range{Prefix: claimPrefix + path.Dir(splitSetKey(key)) + "/"}) {
+		var c Claim
+		if !isClaimOfSet(kv.Key, key) || json.Unmarshal(kv.Value, &c) != nil || c.Owner != prefix+key || c.OwnerCreated == 0 {
+			continue
+		}
+		if done++; done > maxPodsPerWrite {
+			return false, nil
+		}
+		disown := func(c *Claim) error { c.Owner, c.OwnerCreated = "", 0; return nil }
+		if err := claims.UpdateTx(tx, kv.Key[len(claimPrefix):], disown); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+// admitDeletion sees to it that a StatefulSet which is to leave its claims does, also if its controller is behind.
+func admitDeletion(tx *raftstore.Tx, prefix, key string, s *Set) error {
+	if s == nil || s.Kind != StatefulSet || s.DeleteClaimsWithSet {
+		return nil
+	}
+	if row, status := readStatusTx(tx, prefix+key); status.Observed == row.Mod {
+		return nil
+	}
+	all, err := disownClaimsTx(tx, prefix, key)
+	if err == nil && !all {
+		err = fmt.Errorf("workload: %s still owns claims that it is to leave; try again in a moment: %w", key, raftstore.ErrConflict)
+	}
+	return err
+}
+
+// checkNewOwner refuses to give a row with data to an owner that does not exist, since a slip in the key would delete the data.
+func (v *validator) checkNewOwner(tx *raftstore.Tx, before, d dependent) {
+	if d != before && d.owner != "" && d.isOrphaned(tx.Get(d.owner)) {
+		v.Addf("owner", "is %q, which does not exist; that would delete the data", d.owner)
+	}
 }

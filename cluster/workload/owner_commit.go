@@ -20,7 +20,7 @@ const (
 	perPodOverhead   = 2 << 10 // keys, name, status and conditions
 )
 
-// countsInterval is how often a status is written if only its numbers have changed. Otherwise each step of a pod would cost
+// countsInterval is how often a status is written if only its numbers or its message have changed. Otherwise each step of a pod would cost
 // a second write.
 const countsInterval = 500 * time.Millisecond
 
@@ -51,7 +51,7 @@ func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, chan
 		for _, key := range expiredReadings {
 			tx.Delete(key)
 		}
-		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes))
+		return errors.Join(c.writeStatusTx(tx, m, s), c.writePodsTx(tx, &changes), c.writeOtherRowsTx(tx, m, &changes), c.writeJobsTx(tx, m, &changes))
 	}, c.Fenced())
 	if err != nil {
 		return 0, err
@@ -86,12 +86,15 @@ func (c *ownerController) dropBlockedPods(ctx context.Context, m *managedSet, ch
 			reason = "the name " + p.Key() + " is taken by another pod"
 		}
 		for _, name := range p.Claims {
-			if row, err := c.Claims.Get(ctx, p.Namespace+"/"+name, raftstore.Local()); err == nil && row.Value.Status.Deleting {
+			row, err := c.Claims.Get(ctx, p.Namespace+"/"+name, raftstore.Local())
+			// That of an earlier row with this key is about to be, and what a pod wrote into it would be lost.
+			if d := row.Value.asDependent(); err == nil && (row.Value.Status.Deleting || d.owner == m.owner && d.isOrphaned(m.row, nil)) {
 				reason = "the claim " + row.Key + " is being deleted"
 			}
 		}
 		if reason != "" {
 			changes.Status.Message, changes.Again = reason, soonerOf(changes.Again, blockedRetry)
+			changes.CreateClaims = slices.DeleteFunc(changes.CreateClaims, func(c Claim) bool { return slices.Contains(p.Claims, c.Name) })
 		}
 		return reason != ""
 	})
@@ -114,6 +117,7 @@ func (c *ownerController) findPredecessor(m *managedSet) string {
 // withoutCounts leaves out what a later plan can do without, and what changes all the time.
 func withoutCounts(s Status) Status {
 	s.PodCounts, s.Progressed, s.Memory.Evaluated, s.Memory.Recommendations = PodCounts{}, time.Time{}, time.Time{}, nil
+	s.Message, s.Memory.Peak = "", [2]int{}
 	return s
 }
 
@@ -155,7 +159,12 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
 			return errOutdated
 		}
-		if err := c.Pods.discardTx(tx, p.Key()); err != nil {
+		if s := row.Value.Status; changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && s.Stop != Delete {
+			err = c.Pods.failTx(tx, p.Key(), "its Job has failed")
+		} else {
+			err = c.Pods.discardTx(tx, p.Key())
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -171,14 +180,6 @@ func (c *ownerController) writeOtherRowsTx(tx *raftstore.Tx, m *managedSet, chan
 	}
 	for _, name := range changes.DeleteClaims {
 		err = errors.Join(err, c.Claims.DeleteTx(tx, namespace+name))
-	}
-	for _, name := range changes.DeleteJobs {
-		err = errors.Join(err, c.Sets.DeleteTx(tx, namespace+name))
-	}
-	for name, job := range changes.CreateJobs {
-		if _, missing := tx.Get(setPrefix + namespace + name); missing != nil {
-			err = errors.Join(err, c.Sets.PutTx(tx, namespace+name, job))
-		}
 	}
 	if changes.Expired {
 		tx.Delete(m.owner)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -42,8 +43,8 @@ type managedSet struct {
 	planner    *planner // nil until there is a valid version
 	podBytes   int      // the size of the largest template seen
 	history    map[string]Pod
-	alone      bool  // no pod of an earlier row with the same key is left
-	ownsClaims *bool // what the owners of the stored claims say; nil: unknown
+	alone      bool               // no pod of an earlier row with the same key is left
+	claimsAt   raftstore.Revision // the version of the row that the owners of the stored claims are known to follow
 
 	status    Status // of the last plan
 	stored    Status // as in the store
@@ -76,7 +77,7 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 			return err
 		}
 		defer c.autoscalers.Close()
-		sources = append(sources, c.autoscalers.watchTargets)
+		sources = append(sources, c.autoscalers.watchTargets, c.watchScaledRows(rows))
 	}
 	return table.Reconcile(ctx, rows, c.reconcileRow, table.ReconcileConfig{
 		Held: env.Held, Workers: 32, MaxBackoff: 2 * time.Second, Logger: env.Logger, Also: sources,
@@ -157,7 +158,7 @@ func (c *ownerController) forgetSet(key string) {
 
 func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Duration, error) {
 	if isAutoscalerKey(c.prefix + key) {
-		return 0, nil
+		return 0, c.reconcileAutoscaler(ctx, key)
 	}
 	kv, err := c.Store.Get(ctx, c.prefix+key, raftstore.Local())
 	if err != nil {
@@ -173,7 +174,7 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		return retryIfOutdated(after, err)
 	}
 	if err := c.applyClaimRetention(ctx, m); err != nil {
-		return 0, err
+		return retryIfOutdated(0, err)
 	}
 	if !c.updatePlanner(m) {
 		return 0, nil
@@ -189,13 +190,16 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 				return "that cannot be read"
 			}
 		}
-		if exhausted = c.ledger.spendOn(p); exhausted == "" {
+		if exhausted = c.ledger.spendOn(p, true); exhausted == "" {
 			spent = append(spent, p.Key())
 		}
 		return exhausted
 	})
 	if changes.waitsForBudget { // the pods of other sets may be what frees it
 		changes.Again = soonerOf(changes.Again, blockedRetry)
+	}
+	if m.set.Kind == CronJob && changes.Again > 0 { // a timer does not notice that the clock is set forward
+		changes.Again = min(changes.Again, 5*time.Minute)
 	}
 	after := time.Duration(0)
 	if err == nil {
@@ -266,6 +270,8 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 		return err
 	case m.status.Kind != "" && m.status.Kind != set.effectiveKind():
 		return fieldError(string(set.effectiveKind()), m.key, "kind", fmt.Sprintf("cannot change from %s; delete the row first", m.status.Kind))
+	case m.status.Memory.Claims != nil && !slices.Equal(m.status.Memory.Claims, listClaimNames(set.Claims)):
+		return fieldError(string(StatefulSet), m.key, "claims", claimsCannotChange)
 	case len(data) > maxRowBytes:
 		return fieldError(string(set.effectiveKind()), m.key, "", fmt.Sprintf("has %d bytes; must have at most %d", len(data), maxRowBytes))
 	}
@@ -310,12 +316,36 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 	}
 	for key := range pods {
 		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
-			m.planner.pods.putPod(row.Value)
+			m.planner.pods.putPod(boundTimes(row.Value, time.Now().UTC()))
 		} else {
 			m.planner.pods.dropPod(path.Base(key))
 		}
 	}
 	return synced || m.set.Kind != DaemonSet
+}
+
+// boundTimes returns the pod, or a copy in which the times from its node's clock lie between its creation and now. So a node whose
+// clock is wrong neither holds up a rollout or a Job, nor makes a pod available at once.
+func boundTimes(p *Pod, now time.Time) *Pod {
+	bound := func(t time.Time) time.Time {
+		if t.IsZero() {
+			return t
+		}
+		if t = laterOf(t, p.Status.Created); t.After(now) {
+			return now
+		}
+		return t
+	}
+	readySince, ended := bound(p.Status.ReadySince), p.exitTime()
+	if readySince.Equal(p.Status.ReadySince) && bound(ended).Equal(ended) {
+		return p
+	}
+	q := *p
+	if q.Status.ReadySince = readySince; p.Status.Exit != nil {
+		exit := *p.Status.Exit
+		exit.Time, q.Status.Exit = bound(ended), &exit
+	}
+	return &q
 }
 
 func (m *managedSet) ownsPod(p *Pod) bool {
@@ -334,6 +364,7 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, m.key, m.row.Mod, m.set); err != nil {
 			return in, nil, err
 		}
+		in.Set = m.keepScaledReplicas(in.Set)
 	}
 	room := maxBytesPerWrite
 	if m.stored.Observed != m.row.Mod {

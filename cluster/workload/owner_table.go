@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -13,7 +12,8 @@ import (
 )
 
 // Table is the table of an [Owner]'s rows, with what its controller knows of them. Put and Update refuse a row that gives no valid
-// [Set], one of another Kind than the stored row, or another template for a Job. All methods work on every node.
+// [Set], one of another Kind than the stored row, another template for a Job, or other claims for a StatefulSet. All methods work
+// on every node.
 type Table[T any] struct {
 	*table.Table[T]
 	owned *ownedRows
@@ -23,6 +23,7 @@ type Table[T any] struct {
 type ownedRows struct {
 	store       table.Store
 	prefix      string
+	decode      func(rowKey string, data []byte) (Set, error)
 	rollBackRow func(ctx context.Context, key string, history []Revision, number int) (raftstore.Revision, error)
 }
 
@@ -71,7 +72,19 @@ func (t *Table[T]) Rollback(ctx context.Context, key string, number int) (raftst
 	return t.owned.rollBack(ctx, key, number)
 }
 
-// Statuses returns the table of the statuses of all sets, by the store keys of their rows. Only the controllers may write it.
+// RunNow starts a job of a CronJob at once, also during a pause, and returns the job's key in [Tables.Sets]. The job is like a
+// scheduled one: it obeys Concurrency, and counts for KeepSucceeded and KeepFailed. The schedule goes on unchanged.
+//
+// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid CronJob; raftstore.ErrConflict
+// if Concurrency is Forbid and a job runs; those of the store.
+//
+//go:noinline
+func (t *Table[T]) RunNow(ctx context.Context, key string) (job string, err error) {
+	return t.owned.runNow(ctx, key)
+}
+
+// Statuses returns the table of the statuses of all sets, by the store keys of their rows. An autoscaler has one while
+// its target is missing. Only the controllers may write it.
 func Statuses(store *raftstore.Store) *table.Table[Status] {
 	return table.New[Status](store, statusPrefix)
 }
@@ -81,8 +94,9 @@ func (t *ownedRows) readRowAndStatus(ctx context.Context, key string) (raftstore
 	if err != nil {
 		return kv, Status{}, err
 	}
-	if isAutoscalerKey(kv.Key) { // its target has the status
-		return kv, Status{Created: kv.Create, Observed: kv.Mod, State: Complete}, nil
+	if isAutoscalerKey(kv.Key) {
+		s, err := judgeAutoscaler(ctx, t.store, kv)
+		return kv, s, err
 	}
 	row, err := table.NewOn[Status](t.store, statusPrefix).Get(ctx, kv.Key, raftstore.Local())
 	if err != nil || row.Value.Created != kv.Create {
@@ -93,14 +107,19 @@ func (t *ownedRows) readRowAndStatus(ctx context.Context, key string) (raftstore
 
 func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, error) {
 	kv, s, err := t.readRowAndStatus(ctx, key)
-	if err != nil || isAutoscalerKey(kv.Key) {
+	switch {
+	case err != nil:
 		return s, err
+	case isAutoscalerKey(kv.Key) && s.State != Complete:
+		return s, &StateError{key, s}
+	case isAutoscalerKey(kv.Key):
+		return s, nil
 	}
 	statusKey := statusPrefix + kv.Key
 	for ev, err := range t.store.Watch(ctx, raftstore.Range{From: statusKey, To: statusKey + "\x00"}, raftstore.Local()) {
 		switch {
 		case err != nil:
-			return s, fmt.Errorf("workload: waiting for %s (%s%s): %w", kv.Key, s.describeProgress(), t.describeTroubledPod(ctx, key), err)
+			return s, fmt.Errorf("workload: waiting for %s (%s): %w", kv.Key, s.describeProgress(), err)
 		case ev.Op == clusterparts.Put:
 			var next Status
 			if json.Unmarshal(ev.Value.Value, &next) != nil || next.Observed < kv.Mod {
@@ -109,10 +128,7 @@ func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, erro
 			switch s = next; s.State {
 			case Complete:
 				return s, nil
-			case Stalled:
-				s.Message += t.describeTroubledPod(ctx, key)
-				return s, &StateError{key, s}
-			case JobFailed, Invalid:
+			case Stalled, JobFailed, Invalid:
 				return s, &StateError{key, s}
 			}
 		default: // the row may go before it has a status
@@ -135,23 +151,8 @@ func (s Status) describeProgress() string {
 	return text
 }
 
-// describeTroubledPod returns the message of one pod that is not ready, as a further clause. It works after ctx has ended.
-func (t *ownedRows) describeTroubledPod(ctx context.Context, key string) string {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 250*time.Millisecond)
-	defer cancel()
-	pods, _ := t.readPods(ctx, key, raftstore.Local()) // the caller has an error already
-	for _, p := range pods {
-		if s := p.Status; !s.Ready && s.Message != "" {
-			return "; pod " + p.Name + ": " + s.Message
-		} else if s.Phase == Failed && s.Exit != nil {
-			return "; pod " + p.Name + " has failed: " + s.Exit.Message
-		}
-	}
-	return ""
-}
-
-func (t *ownedRows) readPods(ctx context.Context, key string, opts ...raftstore.ReadOption) (pods []Pod, err error) {
-	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + splitSetKey(key) + "-"}, opts...) {
+func (t *ownedRows) readPods(ctx context.Context, key string) (pods []Pod, err error) {
+	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + splitSetKey(key) + "-"}) {
 		if err != nil {
 			return nil, err
 		}

@@ -40,7 +40,7 @@ type Input struct {
 // Changes bring a set closer to what is wanted. Apply them, with Status, all or not at all.
 type Changes struct {
 	Create []Pod
-	Delete []Pod // to be stopped; the rows of finished pods are to be removed
+	Delete []Pod // to be stopped, those of a failed Job with [Fail]; the rows of finished pods are to be removed
 
 	CreateClaims []Claim  // unless they exist
 	DeleteClaims []string // names in the set's namespace, like those of the jobs
@@ -150,6 +150,7 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 		room: cmp.Or(max(in.Limit, 0), math.MaxInt), deleted: map[*indexedPod]bool{},
 	}
 	r.set, r.status = &r.in.Set, &r.out.Status
+	r.status.rewindTo(in.Now)
 	r.planAgainAt(p.pods.matureUntil(in.Now))
 	r.beginStatus()
 	switch r.status.Kind {
@@ -164,6 +165,7 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	case CronJob:
 		r.planCronJob()
 	}
+	r.explainTrouble()
 	r.trimTemplates()
 	if i := slices.IndexFunc(r.status.Templates, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
 		r.status.Templates[i].Written = r.written

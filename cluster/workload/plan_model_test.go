@@ -259,7 +259,7 @@ func eachModel(t *testing.T, kind Kind, test func(*modelCluster)) {
 	}
 }
 
-// checkUpdateKeeps fails if a plan takes available pods away so that fewer than floor are left, or breaks the budget.
+// checkUpdateKeeps fails if a plan takes available or ready pods away so that fewer than floor are left, or breaks the budget.
 func (m *modelCluster) checkUpdateKeeps(c Changes, floor int) {
 	available, healthy := 0, 0
 	for _, p := range c.Delete {
@@ -273,8 +273,8 @@ func (m *modelCluster) checkUpdateKeeps(c Changes, floor int) {
 	if left := m.countPods(m.isAvailable) - available; available > 0 && left < floor {
 		m.failf("%d pods stay available, want %d", left, floor)
 	}
-	if left := m.countPods((*Pod).isHealthy) - healthy; healthy > 0 && left < m.minHealthy {
-		m.failf("%d pods stay healthy, and the budget wants %d", left, m.minHealthy)
+	if left := m.countPods((*Pod).isHealthy) - healthy; healthy > 0 && left < max(floor, m.minHealthy) {
+		m.failf("%d pods stay healthy; the strategy wants %d, and the budget %d", left, floor, m.minHealthy)
 	}
 }
 

@@ -50,6 +50,9 @@ type Pod struct {
 
 	// Restart says when the pod is run again on its node. Default: Always, and in a Job Never.
 	Restart Restart `json:"restart,omitempty"`
+	// Backoff is the wait before the first restart. It doubles up to 10 min. Default: 100 ms, doubling up to 5 min; in a Job,
+	// Set.Backoff.
+	Backoff time.Duration `json:"backoff,omitempty"`
 	// Grace is how long the pod may take to stop. Default 30 s.
 	Grace time.Duration `json:"grace,omitempty"`
 	// StopDelay is how long the pod keeps running after every node has stopped sending to it, for load balancers outside the
@@ -127,6 +130,9 @@ type PodStatus struct {
 	// These two stay when the pod moves, until it has run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"` // how often a node has evicted it for lack of room; each doubles the delay of its start
 	Unfit     []string `json:"unfit,omitempty"`     // the last nodes that could not start it; others are preferred
+
+	// ReadyFor is the longest time that it was ready at a stretch, not counting the present one. [Pods.Report] keeps it.
+	ReadyFor time.Duration `json:"readyFor,omitempty"`
 }
 
 // Exit is how a run of a pod ended.
@@ -136,7 +142,7 @@ type Exit struct {
 	Time    time.Time `json:"time"`
 }
 
-// Restart says after which ends a pod is run again on the same node. The delay doubles from 100 ms to 5 min.
+// Restart says after which ends a pod is run again on the same node, after Pod.Backoff.
 type Restart string
 
 // The restart policies.
@@ -153,6 +159,7 @@ type Stop string
 const (
 	Delete Stop = "Delete" // its row is removed
 	Move   Stop = "Move"   // it is rescheduled
+	Fail   Stop = "Fail"   // its Job has failed: it stays as Failed, with its log, if it has run
 )
 
 // Phase is how far a pod has come.
@@ -210,7 +217,9 @@ func (p Pod) PlacementFence() raftstore.Cond {
 }
 
 // isActive reports whether the pod counts as one of its set's copies. One that moves does.
-func (p *Pod) isActive() bool { return p.Status.Stop != Delete && !p.Finished() }
+func (p *Pod) isActive() bool {
+	return p.Status.Stop != Delete && p.Status.Stop != Fail && !p.Finished()
+}
 
 // isHealthy reports whether the pod serves and is not about to stop.
 func (p *Pod) isHealthy() bool { return p.Status.Ready && p.Status.Stop == "" && !p.Finished() }

@@ -34,10 +34,28 @@ type indexedPod struct {
 	available bool
 }
 
+// isTroubled reports whether an active pod is not available for a reason that it can give.
+func (p *indexedPod) isTroubled() bool {
+	s := &p.Status
+	return !p.available && s.Stop == "" && (!s.Ready && s.Message != "" || s.Restarts > 0 && s.Exit != nil)
+}
+
+// isYoung reports whether the pod serves, but has not yet done so for MinReady.
+func (p *indexedPod) isYoung() bool { return !p.available && p.isHealthy() }
+
+func (p *Pod) hasBeenReady() bool { return p.Status.Ready || !p.Status.ReadySince.IsZero() }
+
+// isUnproven reports whether a pod does not serve, and has never been available.
+func (x *podIndex) isUnproven(p *indexedPod) bool {
+	return !p.Status.Ready && (!p.hasBeenReady() || p.Status.ReadyFor < x.minReady)
+}
+
 // templatePods are the active pods of one template.
 type templatePods struct {
 	byValue   *btree.BTreeG[*indexedPod] // the first is the cheapest to lose
 	numbers   intSet
+	troubled  intSet // their numbers
+	ready     int
 	available int
 }
 
@@ -163,6 +181,14 @@ func (x *podIndex) tallyActivePod(p *indexedPod, add bool) {
 	x.restarts += sign * p.Status.Restarts
 	if p.isHealthy() {
 		x.counts.Ready += sign
+		t.ready += sign
+	}
+	if p.Status.Node == "" {
+		x.counts.Pending += sign
+	}
+	if p.isTroubled() {
+		t.troubled.setMember(p.Origin.Number, add)
+		x.counts.Troubled += sign
 	}
 	if p.available {
 		x.available.setMember(p.Origin.Number, add)

@@ -50,7 +50,7 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC()}); old != nil {
 		p.Origin, p.Status = old.Origin, old.Status
 	}
-	if err := p.Validate(); err != nil || old == nil {
+	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil || old == nil {
 		return err
 	}
 	before := *old
@@ -113,6 +113,11 @@ func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool)
 	return ignoreNotFound(err)
 }
 
+// failTx tells a pod that has a node to stop and stay as Failed.
+func (t *Pods) failTx(tx *raftstore.Tx, key, why string) error {
+	return t.raw.UpdateTx(tx, key, func(p *Pod) error { p.Status.Stop, p.Status.Message = Fail, why; return nil })
+}
+
 func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
 	tx.Delete(placementPrefix + key)
 	return t.raw.DeleteTx(tx, key)
@@ -167,7 +172,9 @@ func (t *Pods) Report(ctx context.Context, p *Pod, change func(*PodStatus), opts
 			if stored.Status.Placement != p.Status.Placement {
 				return ErrMoved
 			}
+			before := stored.Status
 			change(&stored.Status)
+			stored.Status.noteEndOfReadiness(before)
 			return nil
 		})
 	}, opts...)
@@ -175,6 +182,18 @@ func (t *Pods) Report(ctx context.Context, p *Pod, change func(*PodStatus), opts
 		err = ErrMoved
 	}
 	return rev, err
+}
+
+// noteEndOfReadiness brings ReadyFor up to date after a change.
+func (s *PodStatus) noteEndOfReadiness(before PodStatus) {
+	if !before.Ready || s.Ready && s.ReadySince.Equal(before.ReadySince) {
+		return
+	}
+	end := time.Now()
+	if s.Exit != nil && s.Exit.Time.After(before.ReadySince) { // the report may be late
+		end = s.Exit.Time
+	}
+	s.ReadyFor = max(before.ReadyFor, end.Sub(before.ReadySince))
 }
 
 // Release ends the placement of p, whose pod no longer runs: a pod that is being deleted is removed, and another one is placed
@@ -187,7 +206,7 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
 			return ignoreNotFound(err)
 		}
-		if s.Stop == Delete {
+		if s.Stop == Delete || s.Stop == Fail && !row.Value.Finished() {
 			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool { return !p.Finished() || p.Origin.Kind != Job })
 		}
 		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
@@ -202,6 +221,8 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 			tx.Delete(placementPrefix + p.Key())
 			stored.Status = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: s.Message}
 			stored.Status.Evictions, stored.Status.Unfit = s.Evictions, s.Unfit
+			stored.Status.ReadyFor = s.ReadyFor
+			stored.Status.noteEndOfReadiness(s)
 			return nil
 		})
 	}, opts...)

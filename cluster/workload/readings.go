@@ -60,7 +60,7 @@ func loadReadings(ctx context.Context, store *raftstore.Store, owner string, a *
 			return nil, nil, err
 		}
 		var r reading
-		if json.Unmarshal(kv.Value, &r) != nil || now.Sub(r.Time) > cmp.Or(a.MaxAge, 2*time.Minute) {
+		if json.Unmarshal(kv.Value, &r) != nil || now.Sub(r.Time).Abs() > cmp.Or(a.MaxAge, 2*time.Minute) {
 			if len(expired) < maxPodsPerWrite {
 				expired = append(expired, kv.Key)
 			}

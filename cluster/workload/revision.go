@@ -64,8 +64,9 @@ func (t *ownedRows) rollBack(ctx context.Context, key string, number int) (rafts
 
 func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int) error {
 	var content, written string
-	if set, err := o.convertRow(key, *row); err == nil {
-		content, written = set.templateHash(), set.writtenHash()
+	current, err := o.convertRow(key, *row)
+	if err == nil {
+		content, written = current.templateHash(), current.writtenHash()
 	}
 	isCurrent := func(r Revision) bool {
 		if r.Hash == content || written == "" {
@@ -75,9 +76,15 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 		return err == nil && earlier.writtenHash() == written
 	}
 	for _, r := range slices.Backward(history) {
-		if number == 0 && !isCurrent(r) || number != 0 && r.Number == number {
-			return o.restoreRow(row, r)
+		if number == 0 && isCurrent(r) || number != 0 && r.Number != number {
+			continue
 		}
+		if earlier, err := o.decodeRow(key, r.Row); err == nil && o.Rollback == nil && content != "" {
+			if err := checkRollback(key, &current, &earlier); err != nil {
+				return err
+			}
+		}
+		return o.restoreRow(row, r)
 	}
 	return fmt.Errorf("workload: %s has no such revision to roll back to: %w", key, raftstore.ErrNotFound)
 }

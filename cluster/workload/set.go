@@ -41,7 +41,8 @@ const (
 )
 
 // Set is a number of pods made from one template. Each field names the kinds that it applies to; on another kind it is refused.
-// Its JSON form has at most 256 KiB, and durations in it are nanoseconds.
+// Its JSON form has at most 256 KiB, and durations in it are nanoseconds. A [Table] refuses a new duration below a millisecond, which
+// has most likely lost its unit.
 type Set struct {
 	// Kind cannot change while the row exists. Default Deployment.
 	Kind Kind `json:"kind,omitempty"`
@@ -56,7 +57,7 @@ type Set struct {
 	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
 	Autoscale *Autoscale `json:"autoscale,omitempty"`
 
-	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next four fields. Default RollingUpdate.
+	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next five fields. Default RollingUpdate.
 	Strategy Strategy `json:"strategy,omitempty"`
 	// MaxSurge is how many extra pods a rolling update may have, and MaxUnavailable how many may be unavailable. If both are
 	// zero, a Deployment has 25 % of each, and the other kinds have one unavailable pod. A StatefulSet and a set of AtMostOne
@@ -67,8 +68,8 @@ type Set struct {
 	MinReady time.Duration `json:"minReady,omitempty"`
 	// History is how many earlier templates are stored for a rollback. Default 10; negative: none.
 	History int `json:"history,omitempty"`
-	// ProgressDeadline is how long a Deployment's rollout may stall before its state is Stalled. The rollout goes on all the
-	// same. Default 10 min; negative: no limit.
+	// ProgressDeadline is how long a rollout may make no progress before its state is Stalled. It goes on all the same. A pod
+	// that becomes ready once more is no progress. Default 10 min, or twice MinReady if that is longer; negative: no limit.
 	ProgressDeadline time.Duration `json:"progressDeadline,omitempty"`
 
 	// Unordered lets a StatefulSet start and remove its pods all at once. Updates still go from the last to the first.
@@ -77,31 +78,36 @@ type Set struct {
 	Partition int `json:"partition,omitempty"`
 	// FirstOrdinal is the number of a StatefulSet's first pod. Default 0.
 	FirstOrdinal int `json:"firstOrdinal,omitempty"`
-	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0".
+	// Claims are templates: for the claim "data", the pod db-0 of a StatefulSet gets the claim "data-db-0". They cannot
+	// change while the row exists.
 	Claims []Claim `json:"claims,omitempty"`
 	// DeleteClaimsWithSet and DeleteClaimsOnScaleDown delete those claims, with their data. By default they stay. A change
-	// applies to existing claims too, by the time that Wait returns.
+	// applies to existing claims too, by the time that Wait returns. Once DeleteClaimsWithSet is off, [Table]'s Delete leaves them.
 	DeleteClaimsWithSet     bool `json:"deleteClaimsWithSet,omitempty"`
 	DeleteClaimsOnScaleDown bool `json:"deleteClaimsOnScaleDown,omitempty"`
 
 	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first success, and
-	// the Job is complete when the others have ended too. Negative: none, so it is complete at once. This and the next six
-	// fields also describe a CronJob's jobs.
+	// the Job is complete when the others have ended too. Negative: none, so it is complete at once. It cannot change once
+	// the Job has ended, nor shrink with Indexed. This and the next six fields also describe a CronJob's jobs.
 	Completions int `json:"completions,omitempty"`
 	// Parallelism is how many pods run at once. Default 1; negative: none.
 	Parallelism int `json:"parallelism,omitempty"`
 	// Indexed gives each completion an index from 0, in Origin.Index and in the variable JOB_COMPLETION_INDEX.
 	Indexed bool `json:"indexed,omitempty"`
-	// Retries is how many failures the Job survives (backoffLimit). Default 0. A pod that moves has not failed.
+	// Retries is how many failures the Job survives (backoffLimit): failed pods and, with OnFailure, failed runs of the pods
+	// that have not finished. Default 0. A pod that moves has not failed.
 	Retries int `json:"retries,omitempty"`
-	// Backoff is the wait after a failed pod. It doubles with each failure in a row, up to 10 min. Default 10 s.
+	// Backoff is the wait after a failed pod or run. It doubles with each failure in a row, up to 10 min. Default 10 s.
 	Backoff time.Duration `json:"backoff,omitempty"`
-	// Deadline is how long the Job may run before it fails. It starts again after a pause. Default: no limit.
+	// Deadline is how long the Job may run before it fails. It starts again after a pause. The pods that a failed Job
+	// stops stay as Failed, with their logs. Default: no limit.
 	Deadline time.Duration `json:"deadline,omitempty"`
 	// TTL is how long the Job's row stays once it is complete or has failed. Default: until it is deleted.
 	TTL time.Duration `json:"ttl,omitempty"`
 
 	// Schedule is when a CronJob starts a job: five fields as in a crontab, "@hourly" and the like, or "@every 90s". Required.
+	// Sunday is 0 or 7. After a change of it or of TimeZone, only later times count. Unless it names every hour, a time that summer
+	// time skips comes right after the gap; one that comes twice counts once, unless it names every hour or its minutes begin with *.
 	Schedule string `json:"schedule,omitempty"`
 	// TimeZone is the IANA name of the zone that Schedule is in. If a node may lack the zone database, import time/tzdata.
 	// Default UTC.

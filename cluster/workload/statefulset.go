@@ -14,13 +14,20 @@ func (r *plan) planStatefulSet() {
 	s := r.status
 	s.Replicas = r.wantedReplicas()
 	r.promoteTemplate()
-	s.Memory.Settled = cmp.Or(s.Memory.Settled, r.hash)
+	s.Memory.Settled, s.Memory.Claims = cmp.Or(s.Memory.Settled, r.hash), listClaimNames(r.set.Claims)
 	first, end := r.set.FirstOrdinal, r.set.FirstOrdinal+s.Replicas
 	r.removeDiscardedPods()
 	if r.startOrdinals(first, end) && r.removeOrdinalsOutside(first, end) && r.set.Strategy != OnDelete {
 		r.updateOrdinals(first, end)
 	}
 	r.deleteClaimsOutside(first, end)
+	r.judgeOrdinals(first, end)
+	r.watchProgress()
+}
+
+// judgeOrdinals notes a template that is rolled out, and sets the state.
+func (r *plan) judgeOrdinals(first, end int) {
+	s := r.status
 	if s.Active != s.Replicas || s.Stopping > 0 || r.changesPods() {
 		return
 	}
@@ -35,13 +42,20 @@ func (r *plan) planStatefulSet() {
 	}
 }
 
+func listClaimNames(claims []Claim) (names []string) {
+	for _, c := range sortClaims(claims) {
+		names = append(names, c.Name)
+	}
+	return names
+}
+
 // startOrdinals creates the missing pods, and reports whether the plan may go on to remove and update others.
 func (r *plan) startOrdinals(first, end int) bool {
 	if r.set.Unordered {
 		for n := r.pods.numbers.firstMissing(first); n < end && r.createOrdinal(n); {
 			n = r.pods.numbers.firstMissing(n + 1)
 		}
-		r.replaceUnavailableOutdated(first+r.set.Partition, end)
+		r.replaceUnavailableOutdated(first, end)
 		return true
 	}
 	n := r.pods.available.firstMissing(first)
@@ -51,38 +65,58 @@ func (r *plan) startOrdinals(first, end int) bool {
 	if p := r.pods.byNumber[n]; p == nil {
 		r.createOrdinal(n)
 	} else if r.status.Message = "waits for " + p.Name; n >= first+r.set.Partition {
-		r.replaceIfNeverReady(p)
+		r.replaceIfBroken(p)
 	}
 	return false
 }
 
-// replaceUnavailableOutdated deletes the outdated pods that are not available anyway. It needs no order and no room.
-func (r *plan) replaceUnavailableOutdated(from, end int) {
+// replaceUnavailableOutdated deletes the outdated pods that do not serve, which needs no order and no room. The young ones do serve:
+// they go, the last first, only as far as the other unavailable pods leave room.
+func (r *plan) replaceUnavailableOutdated(first, end int) {
 	if r.set.Strategy == OnDelete {
 		return
 	}
+	var young []int
 	for _, hash := range slices.Sorted(maps.Keys(r.pods.templates)) {
 		if hash == r.hash {
 			continue
 		}
 		r.pods.templates[hash].byValue.Scan(func(p *indexedPod) bool { // the available ones come last
-			if n := p.Origin.Number; !p.available && from <= n && n < end {
+			switch n := p.Origin.Number; {
+			case p.available || n < first+r.set.Partition || n >= end:
+			case p.isYoung():
+				young = append(young, n)
+			default:
 				r.replacePod(p)
 			}
 			return !p.available && r.room > 0
 		})
 	}
+	slices.Sort(young)
+	allowed := min(max(r.countSpareOrdinals(first, end)+len(young), 0), len(young))
+	for _, n := range slices.Backward(young[len(young)-allowed:]) {
+		if !r.replacePod(r.pods.byNumber[n]) {
+			return
+		}
+	}
 }
 
-// replaceIfNeverReady deletes an outdated pod that has never been ready. Otherwise a bad template would block the update
-// that fixes it, and somebody would have to delete the pod.
-func (r *plan) replaceIfNeverReady(p *indexedPod) {
-	if p != nil && p.isActive() && p.Origin.Template != r.hash && !p.hasBeenReady() && r.set.Strategy != OnDelete {
+// replaceIfBroken deletes an outdated pod that has never been available, or that crashes again and again while the current template
+// is under no suspicion. Otherwise a bad template would block the update that fixes it, and somebody would have to delete the pod.
+func (r *plan) replaceIfBroken(p *indexedPod) {
+	if !p.isActive() || p.Origin.Template == r.hash || r.set.Strategy == OnDelete {
+		return
+	}
+	if updated, available := r.pods.countTemplate(r.hash); r.pods.isUnproven(p) || p.keepsCrashing() && updated == available {
 		r.deletePod(p)
 	}
 }
 
-func (p *Pod) hasBeenReady() bool { return p.Status.Ready || !p.Status.ReadySince.IsZero() }
+// keepsCrashing reports whether a pod has not been ready since its last run ended, which was not the first to end.
+func (p *Pod) keepsCrashing() bool {
+	s := &p.Status
+	return !s.Ready && s.Restarts > 1 && s.Exit != nil && !s.Exit.Time.Before(s.ReadySince)
+}
 
 func (r *plan) createOrdinal(n int) bool {
 	hash := r.hash
@@ -117,7 +151,7 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 			continue
 		}
 		p := r.pods.byNumber[n]
-		if !r.set.Unordered && (!p.isActive() || !p.available && p.hasBeenReady() && n != r.firstUnavailableOrdinal()) {
+		if !r.set.Unordered && (!p.isActive() || !p.available && !r.pods.isUnproven(p) && n != r.firstUnavailableOrdinal()) {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
@@ -172,9 +206,14 @@ func (r *plan) firstUnavailableOrdinal() int {
 	}
 }
 
+// countSpareOrdinals returns how many more pods may be unavailable. It is negative if too many are.
+func (r *plan) countSpareOrdinals(first, end int) int {
+	return max(r.set.MaxUnavailable.resolve(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
+}
+
 // updateOrdinals deletes outdated pods, the last first. They come back with the new template.
 func (r *plan) updateOrdinals(first, end int) {
-	allowed := max(r.set.MaxUnavailable.resolve(end-first, false), 1) - (end - first - r.pods.available.countRange(first, end))
+	allowed := r.countSpareOrdinals(first, end)
 	for n := r.lastOutdatedBelow(end); allowed > 0 && n >= first+r.set.Partition; n = r.lastOutdatedBelow(n) {
 		p := r.pods.byNumber[n]
 		if !r.replacePod(p) {

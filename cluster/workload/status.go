@@ -16,27 +16,27 @@ const (
 	Progressing State = "Progressing" // pods are being started, replaced or removed
 	Complete    State = "Complete"    // all pods are updated and available; a Job has succeeded; a CronJob is scheduled
 	Paused      State = "Paused"
-	Stalled     State = "Stalled"   // a Deployment has made no progress for its ProgressDeadline
+	Stalled     State = "Stalled"   // a rollout is past its ProgressDeadline; a schedule never comes; an autoscaler has no target
 	JobFailed   State = "JobFailed" // a Job has run out of retries or time, for good
 	Invalid     State = "Invalid"   // the row does not describe a valid set; its last valid version stays in effect
 )
 
-// Status is what the controller knows of a set. It is also [Plan]'s memory. The stored numbers of pods lag by up to half a
-// second, except when State changes.
+// Status is what the controller knows of a set. It is also [Plan]'s memory. The stored numbers of pods and Message lag by up to
+// half a second, except when State changes.
 type Status struct {
 	Kind     Kind               `json:"kind"`
 	Created  raftstore.Revision `json:"created,omitempty"`  // of the set's row
 	Observed raftstore.Revision `json:"observed,omitempty"` // the version of the row that this describes
 	Owner    string             `json:"owner,omitempty"`    // Set.Owner
 	State    State              `json:"state"`
-	Message  string             `json:"message,omitempty"` // what it waits for, or why it failed
+	Message  string             `json:"message,omitempty"` // what it waits for or why it failed, and the reason of a pod in trouble
 	Unread   []string           `json:"unread,omitempty"`  // Set.Unread
 
 	Replicas int `json:"replicas"` // wanted: after autoscaling; the nodes of a DaemonSet; the completions of a Job
 	PodCounts
 
 	Started    time.Time `json:"started,omitzero"`    // when it was first seen; for a Job, last resumed
-	Progressed time.Time `json:"progressed,omitzero"` // the last progress of a Deployment's rollout; zero when there is none
+	Progressed time.Time `json:"progressed,omitzero"` // the last progress of a rollout; zero when there is none
 	Finished   time.Time `json:"finished,omitzero"`   // when a Job ended
 	Scheduled  time.Time `json:"scheduled,omitzero"`  // the time that a CronJob last started a job for
 
@@ -53,6 +53,8 @@ type PodCounts struct {
 	Stopping  int `json:"stopping,omitempty"`
 	Succeeded int `json:"succeeded,omitempty"`
 	Failed    int `json:"failed,omitempty"`
+	Pending   int `json:"pending,omitempty"`  // active, without a node
+	Troubled  int `json:"troubled,omitempty"` // active and not available, with a reason or after a restart; Message names one
 }
 
 // TemplateStatus is one version of a set's template. For a Deployment it is what Kubernetes has a ReplicaSet for.
@@ -71,6 +73,13 @@ type Memory struct {
 	Ceiling int    `json:"ceiling,omitempty"` // Deployment: the replicas and the surge that Templates were sized for
 	Settled string `json:"settled,omitempty"` // StatefulSet: the template that was last rolled out completely
 	Claimed [2]int `json:"claimed,omitzero"`  // with DeleteClaimsOnScaleDown: the ordinals from the first to before the second may have claims
+
+	Claims []string `json:"claims,omitempty"` // StatefulSet: the names of Set.Claims, sorted
+	Peak   [2]int   `json:"peak,omitzero"`    // the most pods that were ready, and available, since the rollout's last step
+
+	// CronJob: its schedule and zone, and since when their times count.
+	Schedule string    `json:"schedule,omitempty"`
+	Since    time.Time `json:"since,omitzero"`
 
 	// A Job's finished pods whose rows have been deleted, and why it is failing.
 	Succeeded int      `json:"succeeded,omitempty"`
@@ -96,6 +105,32 @@ func (s Status) clone() Status {
 	m := &s.Memory
 	m.Indexes, m.Recommendations, m.Scalings = slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)
 	return s
+}
+
+// rewindTo takes the times that lie in the future for now. They are from a clock that was ahead, and nothing is to wait for them.
+func (s *Status) rewindTo(now time.Time) {
+	m := &s.Memory
+	rewind := func(t *time.Time) {
+		if t.After(now) {
+			*t = now
+		}
+	}
+	for _, t := range [...]*time.Time{&s.Started, &s.Progressed, &s.Finished, &m.Since, &m.Evaluated} {
+		rewind(t)
+	}
+	for _, counts := range [...][]TimedCount{m.Recommendations, m.Scalings} {
+		for i := range counts {
+			rewind(&counts[i].Time)
+		}
+	}
+}
+
+// addMessage adds a clause to Message.
+func (s *Status) addMessage(clause string) {
+	if s.Message != "" && clause != "" {
+		s.Message += "; "
+	}
+	s.Message += clause
 }
 
 // StateError is returned by [Table.Wait] for a set that is Stalled, JobFailed or Invalid.

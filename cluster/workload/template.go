@@ -20,6 +20,7 @@ import (
 type conversion struct {
 	template, pod []byte           // as JSON
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
+	omitsReplicas bool
 }
 
 func (s *Set) nearMisses() []manifest.Fault {

@@ -94,6 +94,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	placed.Namespace, placed.Name, placed.Node, placed.Share.Device = "default", "pod", "", 0
 	v.AddErrors(prefix, placed.Validate())
 	checkOneOf(v, prefix+"restart", p.Restart, Always, OnFailure, Never)
+	v.checkDuration(prefix+"backoff", p.Backoff)
 	v.checkDuration(prefix+"grace", p.Grace)
 	v.checkDuration(prefix+"stopDelay", p.StopDelay)
 	if p.Service != "" {
@@ -254,12 +255,12 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 			}
 		}
 	}
-	onlyFor([]Kind{Deployment}, map[string]bool{"progressDeadline": s.ProgressDeadline != 0})
 	onlyFor([]Kind{Deployment, Job, CronJob}, map[string]bool{"paused": s.Paused})
 	onlyFor([]Kind{Deployment, StatefulSet}, map[string]bool{"replicas": s.Replicas != 0, "autoscale": s.Autoscale != nil})
 	onlyFor([]Kind{Deployment, DaemonSet}, map[string]bool{"maxSurge": s.MaxSurge != 0})
 	onlyFor([]Kind{Deployment, StatefulSet, DaemonSet}, map[string]bool{
 		"strategy": s.Strategy != "", "maxUnavailable": s.MaxUnavailable != 0, "minReady": s.MinReady != 0, "history": s.History != 0,
+		"progressDeadline": s.ProgressDeadline != 0,
 	})
 	onlyFor([]Kind{StatefulSet}, map[string]bool{
 		"unordered": s.Unordered, "partition": s.Partition != 0, "firstOrdinal": s.FirstOrdinal != 0, "claims": len(s.Claims) > 0,
@@ -291,7 +292,7 @@ func (v *validator) checkUpdate(s *Set) {
 	case surges && s.Pod.AtMostOne:
 		v.Add("maxSurge", "must be 0 for pods with atMostOne")
 	case surges && lacks && s.Kind == DaemonSet:
-		v.Add("maxSurge", "and maxUnavailable exclude each other in a DaemonSet")
+		v.Add("maxSurge", "must be 0 in a DaemonSet that has maxUnavailable")
 	}
 }
 

@@ -1,0 +1,81 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// keepScaledReplicas returns a manifest's set with the number that an autoscaler has left, until its row is written again. So an
+// autoscaler that is deleted, or loses its target by a slip, removes no pods and no claims.
+func (m *managedSet) keepScaledReplicas(s Set) Set {
+	unchanged := m.invalid != nil || m.status.Observed == m.row.Mod && m.status.State != Invalid
+	scales := s.Kind == Deployment || s.Kind == StatefulSet
+	if !scales || s.Autoscale != nil || s.omitsReplicas() || !unchanged || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
+		return s
+	}
+	s.Replicas = m.status.Replicas
+	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay until the manifest is applied again", s.Replicas))
+	return s
+}
+
+// judgeAutoscaler returns the status of an autoscaler's row. Its target has the numbers.
+func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (Status, error) {
+	s := Status{Kind: autoscalerKind, Created: row.Create, Observed: row.Mod, State: Complete}
+	a, invalid := decodeAutoscaler(row.Value)
+	if invalid != nil {
+		s.State, s.Message = Invalid, invalid.Error()
+		return s, nil //nolint:nilerr // the status has it
+	}
+	_, err := store.Get(ctx, manifestPrefix+a.target, raftstore.Local())
+	if errors.Is(err, raftstore.ErrNotFound) {
+		s.State, s.Message, err = Stalled, "its target "+a.target+" does not exist", nil
+	}
+	return s, err
+}
+
+// reconcileAutoscaler stores the status of an autoscaler while it is in trouble, for those who list all statuses.
+func (c *ownerController) reconcileAutoscaler(ctx context.Context, key string) error {
+	row, err := c.Store.Get(ctx, c.prefix+key, raftstore.Local())
+	if err != nil {
+		return ignoreNotFound(err) // the garbage collector deletes the status
+	}
+	s, err := judgeAutoscaler(ctx, c.Store, row)
+	if err != nil {
+		return err
+	}
+	statuses := Statuses(c.Store)
+	switch stored, missing := statuses.Get(ctx, row.Key, raftstore.Local()); {
+	case s.State != Complete && !sameStatus(s, stored.Value):
+		_, err = statuses.Put(ctx, row.Key, s, c.Fenced())
+	case s.State == Complete && missing == nil:
+		_, err = statuses.Delete(ctx, row.Key, c.Fenced())
+	}
+	return err
+}
+
+// watchScaledRows queues the autoscalers of each row that changes.
+func (c *ownerController) watchScaledRows(rows *table.Cache[struct{}]) func(context.Context, func(string)) error {
+	return func(ctx context.Context, due func(string)) error {
+		for ev, err := range rows.Watch(ctx) {
+			if err != nil {
+				return err
+			}
+			if ev.Op != clusterparts.Put && ev.Op != clusterparts.Delete {
+				continue
+			}
+			if err := c.autoscalers.WaitRevision(ctx, c.Store.Revision()); err != nil {
+				return err
+			}
+			for _, a := range c.autoscalers.By("target", ev.Key) {
+				due(a.Value.key)
+			}
+		}
+		return clusterparts.ErrWatchEnded
+	}
+}

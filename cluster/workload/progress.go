@@ -1,0 +1,75 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+)
+
+// watchProgress makes a set that is not Complete Stalled, once its rollout has made no progress for its deadline.
+func (r *plan) watchProgress() {
+	s, before, peak := r.status, r.in.Status, &r.status.Memory.Peak
+	updated := !hasNewestTemplate(before, r.hash)
+	switch {
+	case s.State == Complete:
+		s.Progressed, *peak = time.Time{}, [2]int{}
+		return
+	case s.Progressed.IsZero() && before.State != Paused && s.Active == s.Updated && !updated:
+		return // no rollout: a pod has failed, or the set was scaled
+	case s.Progressed.IsZero() || updated || s.Updated > before.Updated || s.Active-s.Updated < before.Active-before.Updated:
+		s.Progressed, *peak = r.in.Now, [2]int{s.Ready, s.Available}
+	case s.Ready > peak[0] || s.Available > peak[1]: // a pod that crashes again and again reaches no new peak
+		s.Progressed, *peak = r.in.Now, [2]int{max(s.Ready, peak[0]), max(s.Available, peak[1])}
+	}
+	deadline := cmp.Or(r.set.ProgressDeadline, max(10*time.Minute, 2*r.set.MinReady))
+	switch end := s.Progressed.Add(deadline); {
+	case deadline < 0:
+	case r.in.Now.Before(end):
+		r.planAgainAt(end)
+	default:
+		reason := s.Message
+		s.State, s.Message = Stalled, fmt.Sprintf("no progress for %v", deadline)
+		s.addMessage(reason)
+	}
+}
+
+func hasNewestTemplate(s Status, hash string) bool {
+	return len(s.Templates) > 0 && s.Templates[len(s.Templates)-1].Hash == hash
+}
+
+// explainTrouble adds the reason of one pod to the message, of the current template if there is one.
+func (r *plan) explainTrouble() {
+	if p, ok := r.pods.maturing.Max(); ok && p.Status.ReadySince.After(r.in.Now.Add(time.Second)) {
+		r.status.addMessage(fmt.Sprintf("pod %s is ready since %s, which lies in the future", p.Name, p.Status.ReadySince.Format(time.RFC3339)))
+	}
+	if r.status.Troubled == 0 || r.status.Memory.Failure != "" {
+		return
+	}
+	for _, hash := range append([]string{r.hash}, slices.Sorted(maps.Keys(r.pods.templates))...) {
+		if pods := r.pods.templates[hash]; pods != nil && pods.troubled.Len() > 0 {
+			r.status.addMessage(r.pods.byNumber[pods.troubled.memberAt(0)].describeTrouble())
+			return
+		}
+	}
+}
+
+func (p *Pod) describeTrouble() string {
+	s := &p.Status
+	switch {
+	case s.Restarts == 0 || s.Exit == nil:
+		return "pod " + p.Name + ": " + s.Message
+	case s.Message == "":
+		return fmt.Sprintf("pod %s, after %s: its last run ended: %s", p.Name, pluralize(s.Restarts, "restart"), s.Exit.Message)
+	}
+	return fmt.Sprintf("pod %s, after %s: %s", p.Name, pluralize(s.Restarts, "restart"), s.Message)
+}
+
+// pluralize returns "1 pod" or "2 pods".
+func pluralize(n int, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}

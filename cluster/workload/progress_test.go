@@ -1,0 +1,248 @@
+package workload
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// newRunningModel returns a set with four available pods.
+func newRunningModel(t *testing.T, set Set) *modelCluster {
+	if set.Kind != DaemonSet {
+		set.Replicas = 4
+	}
+	m := newModelCluster(t, 1, set)
+	for i := range 4 {
+		m.setNode(scheduler.Node{Name: fmt.Sprint("n", i)})
+	}
+	m.settle()
+	return m
+}
+
+func (m *modelCluster) setNode(n scheduler.Node) {
+	m.nodes[n.Name] = n
+	m.planner.setNode(n.Name, &n)
+}
+
+// runAtOnce lets plans and pods take their course without time passing.
+func (m *modelCluster) runAtOnce() {
+	for moved := true; moved; {
+		moved = m.planOnce()
+		for _, p := range m.listPods(anyPod) {
+			moved = m.advancePod(p) || moved
+		}
+	}
+}
+
+// crashPods lets the pods of an image be ready for a time, and then end.
+func (m *modelCluster) crashPods(image string, after time.Duration) {
+	m.runAtOnce()
+	m.in.Now = m.in.Now.Add(after)
+	for _, p := range m.listPods(func(p *Pod) bool { return p.Image == image && p.isActive() }) {
+		before, s := p.Status, &p.Status
+		s.Ready, s.Restarts, s.Exit, s.Message = false, s.Restarts+1, &Exit{Code: 1, Message: "crashed", Time: m.in.Now}, "it has ended: crashed"
+		s.noteEndOfReadiness(before)
+		m.storePod(p)
+	}
+	m.planOnce()
+}
+
+var updatedKinds = map[string]Set{
+	"Deployment": {}, "StatefulSet": {Kind: StatefulSet}, "unordered": {Kind: StatefulSet, Unordered: true}, "DaemonSet": {Kind: DaemonSet},
+}
+
+func TestUpdatesWithinMinReadyKeepThePodsThatServe(t *testing.T) {
+	for name, set := range updatedKinds {
+		m := newRunningModel(t, set)
+		m.changeSet(func(s *Set) { s.MinReady, s.MaxUnavailable = time.Minute, 1 }) // they are young again
+		if name == "Deployment" {
+			m.changeSet(func(s *Set) { s.MaxSurge = 1 })
+		}
+		for _, version := range []string{"2", "3", "4"} {
+			m.changeSet(func(s *Set) { s.Pod.Image, s.Pod.WorkDir = "bad", version })
+			if m.runAtOnce(); m.in.Status.Ready < 3 {
+				m.failf("%s: %d pods are ready after the update to %s", name, m.in.Status.Ready, version)
+			}
+		}
+		m.changeSet(func(s *Set) { s.Pod.Image = "good" })
+		m.settle()
+		m.expectRolledOut(4)
+	}
+}
+
+func TestRolloutThatCrashesStallsAndSaysWhy(t *testing.T) {
+	for name, set := range updatedKinds {
+		set.MinReady, set.ProgressDeadline = 5*time.Second, 30*time.Second
+		m := newRunningModel(t, set)
+		m.changeSet(func(s *Set) { s.Pod.Image = "crashes" })
+		for i := 1; i <= 35; i++ {
+			m.crashPods("crashes", time.Second)
+			if s := m.in.Status; i < 30 && s.State != Progressing || i > 30 && s.State != Stalled {
+				m.failf("%s after %d s", name, i)
+			}
+		}
+		if s := m.in.Status; s.Troubled == 0 || !strings.HasSuffix(s.Message, "after 35 restarts: it has ended: crashed") {
+			m.failf("%s gives no reason", name)
+		}
+	}
+}
+
+func TestStatefulSetGetsOverAVersionThatCrashes(t *testing.T) {
+	for _, c := range []struct {
+		minReady time.Duration
+		crashes  int
+	}{{5 * time.Second, 1}, {0, 2}} {
+		m := newRunningModel(t, Set{Kind: StatefulSet, MinReady: c.minReady})
+		m.changeSet(func(s *Set) { s.Pod.Image = "crashes" })
+		for range c.crashes {
+			m.crashPods("crashes", 2*time.Second)
+		}
+		m.changeSet(func(s *Set) { s.Pod.Image = "" })
+		if m.planOnce(); len(m.last.Delete) != 1 || m.last.Delete[0].Image != "crashes" {
+			m.failf("with MinReady %v it deletes %v", c.minReady, namesOf(m.last.Delete))
+		}
+		m.settle()
+		m.expectRolledOut(4)
+	}
+}
+
+func TestStatefulSetKeepsAProvenPodFromASuspectVersion(t *testing.T) {
+	m := newRunningModel(t, Set{Kind: StatefulSet, MinReady: 5 * time.Second, Pod: Pod{Image: "old"}})
+	m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
+	for range 3 {
+		if m.crashPods("old", time.Minute); len(m.last.Delete) > 0 {
+			m.failf("it deletes %v", namesOf(m.last.Delete))
+		}
+	}
+}
+
+func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
+	for _, surge := range []Amount{0, 1} {
+		m := newRunningModel(t, Set{Kind: DaemonSet, MinReady: 20 * time.Second, MaxSurge: surge})
+		takeDown := func(node string) {
+			m.setNode(scheduler.Node{Name: node, Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoSchedule}}})
+		}
+		takeDown("n0") // for another reason
+		m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
+		for range 4 {
+			m.runAtOnce()
+			for _, p := range m.listPods(m.isCurrent) {
+				takeDown(p.Origin.Node)
+				for _, old := range m.listPods(func(o *Pod) bool { return o.Origin.Node == p.Origin.Node }) {
+					old.Status.Ready = false
+					m.storePod(old)
+				}
+			}
+		}
+		if m.settle(); m.in.Status.Updated != 1 || m.in.Status.State != Stalled || !strings.Contains(m.in.Status.Message, "node n1") {
+			m.failf("with a surge of %v", surge)
+		}
+		m.changeSet(func(s *Set) { s.Pod.Image = "good" })
+		if m.settle(); m.in.Status.Updated != 2 || m.in.Status.State != Complete {
+			m.failf("the mended version is held up")
+		}
+	}
+}
+
+func TestDaemonSetThatFitsNoNodeSaysWhy(t *testing.T) {
+	m := newModelCluster(t, 1, Set{Kind: DaemonSet, Pod: Pod{NodeSelector: clusterparts.Labels{"os": "plan9"}}})
+	expect := func(want string) {
+		t.Helper()
+		if m.settle(); m.in.Status.Message != want {
+			m.failf("want %q", want)
+		}
+	}
+	expect("no node runs pods")
+	m.setNode(scheduler.Node{Name: "a"})
+	m.setNode(scheduler.Node{Name: "b", Unschedulable: true})
+	m.setNode(scheduler.Node{Name: "c", Labels: m.in.Set.Pod.NodeSelector, Taints: []scheduler.Taint{{Key: "gpu", Effect: scheduler.NoSchedule}}})
+	expect("it fits 0/3 nodes: 2 without label os=plan9, 1 taint gpu:NoSchedule")
+	m.setNode(scheduler.Node{Name: "c", Labels: m.in.Set.Pod.NodeSelector})
+	expect("")
+}
+
+func TestStatusGivesThePendingPodsReason(t *testing.T) {
+	m := newModelCluster(t, 1, Set{Kind: Job})
+	m.planOnce()
+	p := m.last.Create[0]
+	p.Status.Message = "0/1 nodes: 1 too small in memory"
+	m.storePod(p)
+	if m.planOnce(); m.in.Status.Pending != 1 || m.in.Status.Troubled != 1 || m.in.Status.Message != "pod "+p.Name+": "+p.Status.Message {
+		m.failf("no reason")
+	}
+}
+
+func TestTimesInTheFutureHoldUpNothing(t *testing.T) {
+	const day = 24 * time.Hour
+	m := newModelCluster(t, 1, Set{Replicas: 1, MinReady: time.Second})
+	m.runAtOnce()
+	m.in.Now = m.in.Now.Add(-day)
+	if m.planOnce(); !strings.Contains(m.in.Status.Message, "lies in the future") {
+		m.failf("no reason")
+	}
+
+	m = newModelCluster(t, 1, Set{Kind: Job, Deadline: time.Minute})
+	m.planOnce()
+	m.in.Now = m.in.Now.Add(-day)
+	if m.planOnce(); m.last.Again != time.Minute {
+		m.failf("the deadline is in %v", m.last.Again)
+	}
+
+	for _, skew := range []time.Duration{day, -day} {
+		inUpgradeLab(t, fmt.Sprint("a node's clock is off by ", skew), manifestPrefix, func(l *upgradeLab) {
+			l.leadWith(FromManifest)
+			l.check(l.Sets.Put(l.Context(), "default/a", Set{Replicas: 1, MinReady: 5 * time.Second}))
+			time.Sleep(time.Second)
+			pods, err := l.Sets.Pods(l.Context(), "default/a")
+			l.check(nil, err)
+			began := time.Now()
+			l.check(l.Pods.Report(l.Context(), &pods[0], func(s *PodStatus) { s.Ready, s.ReadySince = true, began.Add(skew) }))
+			time.Sleep(3 * time.Second)
+			early := l.status("default/a")
+			if time.Sleep(3 * time.Second); early.State != Progressing || l.status("default/a").State != Complete {
+				l.Errorf("%s, and then %s", early.State, l.status("default/a").State)
+			}
+		})
+	}
+}
+
+func (l *upgradeLab) status(key string) Status {
+	l.Helper()
+	read := l.Sets.Status
+	if strings.Count(key, "/") == 2 {
+		read = l.Manifests.Status
+	}
+	s, err := read(l.Context(), key)
+	l.check(nil, err)
+	return s
+}
+
+func TestBudgetThatAllowsNothingLetsAnUpdateTakeOnePod(t *testing.T) {
+	all, _ := clusterparts.NewSelector(nil)
+	for name, c := range map[string]struct {
+		set    Set
+		budget Budget
+	}{
+		"one pod":    {Set{Kind: StatefulSet, Replicas: 1}, Budget{MinAvailable: 1}},
+		"daemon set": {Set{Kind: DaemonSet, MaxUnavailable: 2}, Budget{}},
+		"no surge":   {Set{Replicas: 3, MaxUnavailable: 3}, Budget{MinAvailable: Percent(100)}},
+	} {
+		inUpgradeLab(t, name, manifestPrefix, func(l *upgradeLab) {
+			l.leadWith(FromManifest)
+			c.budget.Selector = all
+			l.check(l.Budgets.Put(l.Context(), "default/b", c.budget))
+			l.check(l.Sets.Put(l.Context(), "default/a", c.set))
+			old := l.settle()
+			c.set.Pod.Image = "2"
+			l.check(l.Sets.Put(l.Context(), "default/a", c.set))
+			if time.Sleep(2 * time.Second); l.status("default/a").Stopping != 1 {
+				l.Errorf("%+v", l.status("default/a"))
+			}
+			l.expectReplaced("the update", old)
+		})
+	}
+}

@@ -1,0 +1,115 @@
+package workload
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The rules in this file hold for writes only. A stored row that breaks them stays valid, and can be put again.
+
+// checkChange checks a set against its stored version. ended reports whether that is a Job that has ended or is failing.
+func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bool) {
+	refuse := func(field, inManifest, reason string) {
+		if isManifest {
+			field = inManifest
+		}
+		v.Add(field, reason)
+	}
+	if before.effectiveKind() != s.effectiveKind() {
+		v.Addf("kind", "cannot change from %s; delete the row first", before.effectiveKind())
+		return
+	}
+	if !slices.Equal(sortClaims(before.Claims), sortClaims(s.Claims)) {
+		refuse("claims", "spec.volumeClaimTemplates", claimsCannotChange)
+	}
+	if before.Autoscale != nil && s.Autoscale == nil && s.Replicas == 0 && s.DeleteClaimsOnScaleDown {
+		v.Add("replicas", "is required when autoscale is removed: with 0, deleteClaimsOnScaleDown would delete all claims")
+	}
+	if s.Kind != Job {
+		return
+	}
+	if before.templateHash() != s.templateHash() {
+		refuse("pod", "spec.template", "cannot change in a Job; delete the Job first")
+	}
+	switch {
+	case before.Indexed != s.Indexed:
+		refuse("indexed", "spec.completionMode", "cannot change in a Job; delete the Job first")
+	case s.Indexed && s.Completions < before.Completions: // successes of the indexes that go would count for others
+		refuse("completions", "spec.completions", "cannot shrink in an indexed Job; delete the Job first")
+	case s.Completions != before.Completions && ended():
+		refuse("completions", "spec.completions", "cannot change in a Job that has ended; delete the Job first")
+	}
+}
+
+const claimsCannotChange = "cannot change; delete the set first, which leaves its claims unless it is set to delete them"
+
+func sortClaims(claims []Claim) []Claim {
+	return slices.SortedFunc(slices.Values(claims), func(a, b Claim) int { return strings.Compare(a.Name, b.Name) })
+}
+
+// durations are the durations of an object, by path.
+type durations map[string]time.Duration
+
+// checkUnits refuses the new durations below a millisecond: in Go, "Grace: 30" is 30 ns.
+func (v *validator) checkUnits(before, all durations) {
+	for _, path := range slices.Sorted(maps.Keys(all)) {
+		if d := all[path]; 0 < d && d < time.Millisecond && d != before[path] {
+			v.Addf(path, "is %v; must be at least 1ms (did you mean %d * time.Second?)", d, int64(d))
+		}
+	}
+}
+
+// atOnce is what a manifest's 0 becomes in a field whose zero value is its default.
+const atOnce = time.Nanosecond
+
+func checkPodUnits(old, p *Pod) error {
+	var before durations
+	if old != nil {
+		before = old.listDurations("")
+	}
+	v, all := newValidator("Pod", p.Key()), p.listDurations("")
+	if p.Grace == atOnce {
+		delete(all, "grace")
+	}
+	v.checkUnits(before, all)
+	return v.Err()
+}
+
+func (p *Pod) listDurations(prefix string) durations {
+	all := durations{prefix + "backoff": p.Backoff, prefix + "grace": p.Grace, prefix + "stopDelay": p.StopDelay}
+	for name, probe := range map[string]*Probe{"readiness": p.Readiness, "liveness": p.Liveness, "startup": p.Startup} {
+		if path := prefix + name; probe != nil {
+			all[path+".delay"], all[path+".period"], all[path+".timeout"] = probe.Delay, probe.Period, probe.Timeout
+		}
+	}
+	return all
+}
+
+func (s *Set) listDurations() durations {
+	all := s.Pod.listDurations("pod.")
+	maps.Copy(all, durations{
+		"minReady": s.MinReady, "progressDeadline": s.ProgressDeadline, "backoff": s.Backoff, "deadline": s.Deadline, "ttl": s.TTL,
+		"startingDeadline": s.StartingDeadline,
+	})
+	if a := s.Autoscale; a != nil {
+		all["autoscale.maxAge"], all["autoscale.up.window"], all["autoscale.down.window"] = a.MaxAge, a.Up.Window, a.Down.Window
+	}
+	if s.Manifest != nil {
+		maps.DeleteFunc(all, func(_ string, d time.Duration) bool { return d == atOnce })
+	}
+	return all
+}
+
+// checkRollback refuses an earlier row that would delete data although only its template was asked for.
+func checkRollback(key string, current, earlier *Set) error {
+	shrinks := earlier.Replicas < current.Replicas || earlier.FirstOrdinal != current.FirstOrdinal ||
+		current.Autoscale != nil && (earlier.Autoscale == nil || earlier.Autoscale.Max < current.Autoscale.Max)
+	if earlier.DeleteClaimsOnScaleDown && (shrinks || !current.DeleteClaimsOnScaleDown) || earlier.DeleteClaimsWithSet && !current.DeleteClaimsWithSet {
+		return fieldError(string(StatefulSet), key, "", fmt.Sprintf(
+			"would lose claims with its earlier row, which has %d replicas; put the row that you want, or set Owner.Rollback", earlier.Replicas))
+	}
+	return nil
+}
