@@ -14,3 +14,8 @@ func blockSize(info fs.FileInfo) int64 { return max(int64(info.Sys().(*syscall.S
 func collapseHead(f *os.File, size int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_COLLAPSE_RANGE, 0, size)
 }
+
+// punchHead frees a file's first blocks, and keeps its offsets. tmpfs, btrfs and ZFS can do this too.
+func punchHead(f *os.File, size int64) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, size)
+}

@@ -11,3 +11,5 @@ import (
 func blockSize(fs.FileInfo) int64 { return 1 }
 
 func collapseHead(*os.File, int64) error { return errors.ErrUnsupported }
+
+func punchHead(*os.File, int64) error { return errors.ErrUnsupported }

@@ -2,7 +2,8 @@
 //
 // A pod's log is one stream of bytes. Its end is in the file "log", and what came before is in segments named "log.OFFSET", after
 // their place in the stream. A process writes to "log" itself, so that it does not depend on the node process. It cannot be made
-// to reopen the file, so rotation copies the file's beginning to a segment and then cuts it out.
+// to reopen the file, so rotation copies the file's beginning to a segment and then cuts it out. Where the file system
+// cannot, it leaves a hole there, and "log-origin" has the offset in the stream at which the file begins.
 package podlog
 
 import (
@@ -20,10 +21,11 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
-const logFile = "log"
+const logFile, originFile = "log", "log-origin"
 
 // Logs has the logs that are in use, so that a log's writers and readers share one podLog. It is safe for concurrent use.
 type Logs struct {
@@ -51,6 +53,7 @@ type podLog struct {
 	file     *os.File   // nil until it is needed; readers keep it when the pod's directory is removed
 	segments []segment  // the oldest first
 	base     int64      // the offset in the stream at which file begins
+	hole     int64      // the length of the file's beginning that has gone to segments
 }
 
 type segment struct{ start, end int64 }
@@ -162,7 +165,43 @@ func (l *podLog) loadFiles(flag int) error {
 		}
 	}
 	sorting.Func(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
+	text, _ := os.ReadFile(filepath.Join(l.dir, originFile)) // without it there is no hole
+	if origin, err := strconv.ParseUint(string(text), 10, 62); err == nil && int64(origin) < l.base {
+		l.base, l.hole = int64(origin), l.base-int64(origin)
+	}
 	l.file, err = os.OpenFile(filepath.Join(l.dir, logFile), os.O_RDWR|os.O_APPEND|flag, 0o600)
+	return err
+}
+
+// statFile also notices that a process has truncated the file, and its hole with it.
+func (l *podLog) statFile() (fs.FileInfo, error) {
+	info, err := l.file.Stat()
+	if err == nil && info.Size() < l.hole {
+		l.base, l.hole = l.base+l.hole, 0
+		l.forgetOrigin()
+	}
+	return info, err
+}
+
+func (l *podLog) forgetOrigin() {
+	_ = os.Remove(filepath.Join(l.dir, originFile)) // there may be none
+}
+
+// cutHead frees the bytes that follow the hole, without losing any that a process appends meanwhile.
+func (l *podLog) cutHead(size int64) error {
+	if l.hole == 0 {
+		if collapseHead(l.file, size) == nil {
+			l.base += size
+			return nil
+		}
+		if err := atomicfile.Write(filepath.Join(l.dir, originFile), strconv.AppendInt(nil, l.base, 10)); err != nil {
+			return err
+		}
+	}
+	err := punchHead(l.file, l.hole+size)
+	if err == nil {
+		l.hole += size
+	}
 	return err
 }
 
@@ -186,28 +225,28 @@ func (l *podLog) Rotate() error {
 // cut, the log has those bytes twice.
 func (l *podLog) rotateLocked() error {
 	limit, keep := l.logs.FileSize, l.logs.Files-1
-	info, err := l.file.Stat()
-	if err != nil || info.Size() <= limit {
+	info, err := l.statFile()
+	if err != nil || info.Size()-l.hole <= limit {
 		return err
 	}
-	size := limit
-	if block := blockSize(info); block <= limit { // the kernel cuts only whole blocks, and never the last byte
+	size, block, start := limit, blockSize(info), l.base+l.hole
+	if block <= limit { // the kernel frees only whole blocks, and never the last byte
 		size -= limit % block
 	}
-	count := (info.Size() - 1) / size // many, if the node process was away
+	count := (info.Size() - l.hole - 1) / size // many, if the node process was away
 	var added []segment
 	for i := max(count-int64(keep), 0); i < count && err == nil; i++ {
-		added = append(added, segment{l.base + i*size, l.base + (i+1)*size})
+		added = append(added, segment{start + i*size, start + (i+1)*size})
 		err = l.copySegment(added[len(added)-1])
 	}
-	if err == nil && collapseHead(l.file, count*size) != nil {
+	if err == nil && (block > limit || l.cutHead(count*size) != nil) {
 		err = l.moveRestToSegment(&added[len(added)-1])
 	}
 	if err != nil {
 		l.removeSegments(added)
 		return err
 	}
-	l.segments, l.base = append(l.segments, added...), added[len(added)-1].end
+	l.segments = append(l.segments, added...)
 	surplus := max(len(l.segments)-keep, 0)
 	l.removeSegments(l.segments[:surplus])
 	l.segments = slices.Delete(l.segments, 0, surplus)
@@ -233,7 +272,7 @@ func (l *podLog) copySegment(s segment) error {
 	return os.Rename(temporary, l.segmentPath(s))
 }
 
-// moveRestToSegment empties the file where its beginning cannot be cut out. What a process writes between the last read and the
+// moveRestToSegment empties the file where its beginning can neither be cut out nor become a hole. What a process writes between the last read and the
 // truncation is lost.
 func (l *podLog) moveRestToSegment(s *segment) error {
 	f, err := os.OpenFile(l.segmentPath(*s), os.O_WRONLY|os.O_APPEND, 0)
@@ -246,7 +285,12 @@ func (l *podLog) moveRestToSegment(s *segment) error {
 	if s.end += copied; err != nil {
 		return err
 	}
-	return os.Truncate(l.file.Name(), 0) // by name, since Windows does not truncate through a handle that appends
+	if err := os.Truncate(l.file.Name(), 0); err != nil { // by name, since Windows does not truncate through a handle that appends
+		return err
+	}
+	l.base, l.hole = s.end, 0
+	l.forgetOrigin()
+	return nil
 }
 
 // bounds returns the part of the stream that is kept.
@@ -261,11 +305,11 @@ func (l *podLog) bounds() (start, end int64, err error) {
 	} else if err != nil {
 		return 0, 0, err
 	}
-	info, err := l.file.Stat()
+	info, err := l.statFile()
 	if err != nil {
 		return 0, 0, err
 	}
-	if start = l.base; len(l.segments) > 0 {
+	if start = l.base + l.hole; len(l.segments) > 0 {
 		start = l.segments[0].start
 	}
 	return start, l.base + info.Size(), nil
@@ -294,7 +338,7 @@ func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, e
 			return data, at, err
 		}
 	}
-	at = max(offset, l.base)
+	at = max(offset, l.base+l.hole)
 	data, err = readSome(l.file, buffer, at-l.base)
 	return data, at, err
 }

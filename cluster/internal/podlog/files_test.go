@@ -36,14 +36,25 @@ func readWholeLog(t *testing.T, log *Handle) (all []byte) {
 
 // The writer has a descriptor of its own and takes no lock, like a process.
 func TestRotationUnderAWriterLosesNothing(t *testing.T) {
+	t.Run("here", checkRotationUnderAWriter)
+	t.Run("tmpfs", func(t *testing.T) {
+		if info, err := os.Stat("/dev/shm"); err != nil || info.Mode().Perm() != 0o777 {
+			t.Skip("there is no /dev/shm")
+		}
+		t.Setenv("GOTMPDIR", "/dev/shm")
+		checkRotationUnderAWriter(t)
+	})
+}
+
+func checkRotationUnderAWriter(t *testing.T) {
 	log := openTestLog(t, 8<<10, 1000)
 	out, err := log.OpenFile()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer out.Close()
-	if out.Write(make([]byte, 8<<10)); collapseHead(out, 4<<10) != nil {
-		t.Skip("the file system cannot collapse a range")
+	if out.Write(make([]byte, 8<<10)); collapseHead(out, 4<<10) != nil && punchHead(out, 4<<10) != nil {
+		t.Skip("the file system cannot free a range")
 	}
 	out.Truncate(0)
 	var want bytes.Buffer
@@ -63,6 +74,20 @@ func TestRotationUnderAWriterLosesNothing(t *testing.T) {
 	}
 	if got := readWholeLog(t, log); !bytes.Equal(got, want.Bytes()) || len(log.segments) != want.Len()/(8<<10) {
 		t.Errorf("%d of %d bytes are in %d segments", len(got), want.Len(), len(log.segments))
+	}
+	log.Close() // as the next node process finds it
+	log = log.logs.openLog(log.ref, true)
+	defer log.Close()
+	for range 2 {
+		more := bytes.Repeat([]byte("again\n"), 2000)
+		want.Write(more)
+		if log.Write(more); !bytes.Equal(readWholeLog(t, log), want.Bytes()) {
+			t.Errorf("opened again, it has %d of %d bytes", len(readWholeLog(t, log)), want.Len())
+		}
+	}
+	out.Truncate(0)
+	if log.Write([]byte("truncated\n")); !bytes.HasSuffix(readWholeLog(t, log), []byte("truncated\n")) {
+		t.Error("what follows a truncation is not read")
 	}
 }
 
