@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -17,44 +18,93 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// cgroup is the directory of a cgroup that was made for one run of a pod, or empty. The shim stays outside it, so that the pod's
-// limits cannot kill it or hold up its watchdog.
+// cgroup is the directory of a cgroup, or empty. The shim stays outside one that can have limits, so that they cannot kill it or
+// hold up its watchdog.
 type cgroup string
 
-const (
-	defaultCgroup = "/sys/fs/cgroup/clusterparts"
-	cgroupLink    = "cgroup" // in the pod's directory; it is made before the cgroup, so that no crash can lose one
-)
+const cgroupLink = "cgroup" // in the pod's directory; it is made before the cgroup, so that no crash can lose one
 
-// createCgroup makes the cgroup for a run, if the pod is to have one, and names the limits that are not enforced.
-func (s *processRun) createCgroup() (cgroup, error) {
-	link := filepath.Join(s.pod.StateDir, cgroupLink)
-	if s.Cgroup == "" && len(s.pod.Limits) == 0 {
-		return "", nil
+// createCgroup makes the cgroup for a run where the machine allows it, and returns the limits that it enforces.
+func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
+	own := ownCgroup()
+	parent := cmp.Or(s.Cgroup, own.podsUnit())
+	if parent == "" && len(s.pod.Limits) > 0 {
+		parent = defaultCgroup
 	}
-	parent := cmp.Or(s.Cgroup, defaultCgroup)
-	// The name is new each time, so that it is no other node's and no earlier run's.
-	name := s.pod.Namespace + "_" + s.pod.Name
-	group := cgroup(filepath.Join(parent, name[:min(len(name), 200)]+"_"+rand.Text()[:10]))
-	controllers, err := prepareParentCgroup(parent)
-	if err == nil {
-		err = cmp.Or(ignoreNotExist(os.Remove(link)), os.Symlink(string(group), link))
+	if parent == "" {
+		return s.makePlainCgroup(own), nil, nil
 	}
-	if err == nil {
-		err = os.Mkdir(string(group), 0o755)
+	if limits, err = prepareParentCgroup(parent, own); err == nil {
+		group, err = s.makeCgroup(parent, "")
 	}
 	if err != nil && s.Cgroup != "" {
-		return "", &clusterparts.FieldError{Object: "cluster.Processes", Path: "Cgroup", Reason: "cannot be used: " + err.Error()}
+		return "", nil, &clusterparts.FieldError{Object: "cluster.Processes", Path: "Cgroup", Reason: "cannot be used: " + err.Error()}
 	}
 	if err != nil {
 		s.warnUnenforced(nil, err.Error())
-		return "", nil
+		return s.makePlainCgroup(own), nil, nil
 	}
-	s.warnUnenforced(controllers, "the cgroup "+parent+" has no controller for it")
-	if err := group.applyLimits(s.pod.Limits, s.pod.Requests, controllers); err != nil {
-		return "", errors.Join(fmt.Errorf("cluster: setting the pod's limits: %w", err), group.remove())
+	s.warnUnenforced(limits, "the cgroup "+parent+" has no controller for it")
+	if err := group.applyLimits(s.pod.Limits, s.pod.Requests, limits); err != nil {
+		return "", nil, errors.Join(fmt.Errorf("cluster: setting the pod's limits: %w", err), group.remove())
 	}
-	return group, nil
+	return group, limits, nil
+}
+
+// makePlainCgroup makes one that only holds the pod's processes together. Being within the node's, it changes nothing for whoever
+// has started the node.
+func (s *processRun) makePlainCgroup(own cgroup) cgroup {
+	if own == "" {
+		return ""
+	}
+	sweepOwnCgroup()
+	group, _ := s.makeCgroup(string(own), plainPrefix) // an ordinary user gets none
+	return group
+}
+
+func (c cgroup) isPlain() bool { return strings.HasPrefix(filepath.Base(string(c)), plainPrefix) }
+
+func (s *processRun) makeCgroup(parent, prefix string) (cgroup, error) {
+	// The name is new each time, so that it is no other node's and no earlier run's.
+	name, link := s.pod.Namespace+"_"+s.pod.Name, filepath.Join(s.pod.StateDir, cgroupLink)
+	dir := filepath.Join(parent, prefix+name[:min(len(name), 200)]+"_"+rand.Text()[:10])
+	if err := cmp.Or(ignoreNotExist(os.Remove(link)), os.Symlink(dir, link)); err != nil {
+		return "", err
+	}
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return "", errors.Join(err, os.Remove(link))
+	}
+	return cgroup(dir), nil
+}
+
+// enforcedLimits is for the cgroup of a pod that was found again.
+func (c cgroup) enforcedLimits() (limits []string) {
+	for _, name := range []string{"cpu", "memory", "pids"} {
+		if words := c.readWords(name + ".max"); len(words) > 0 && words[0] != "max" {
+			limits = append(limits, name)
+		}
+	}
+	return limits
+}
+
+// startWithin starts cmd in the cgroup, which saves the milliseconds of a move. Before Linux 5.7 it starts it outside.
+func (c cgroup) startWithin(cmd *exec.Cmd) (within bool, err error) {
+	if c != "" && !cmd.SysProcAttr.UseCgroupFD {
+		if dir, err := os.Open(string(c)); err == nil {
+			defer dir.Close()
+			attributes := *cmd.SysProcAttr
+			attributes.UseCgroupFD, attributes.CgroupFD = true, int(dir.Fd())
+			attempt := &exec.Cmd{ // a Cmd cannot be started twice
+				Path: cmd.Path, Args: cmd.Args, Env: cmd.Env, Dir: cmd.Dir, Stdout: cmd.Stdout, Stderr: cmd.Stderr,
+				ExtraFiles: cmd.ExtraFiles, SysProcAttr: &attributes,
+			}
+			if attempt.Start() == nil {
+				cmd.Process = attempt.Process
+				return true, nil
+			}
+		}
+	}
+	return false, startCommand(cmd)
 }
 
 // lastCgroup returns the cgroup that was last made for the pod in that directory. It may be gone.
@@ -66,30 +116,6 @@ func lastCgroup(dir string) cgroup {
 func isCgroup2(dir string) bool {
 	var info unix.Statfs_t
 	return unix.Statfs(dir, &info) == nil && info.Type == unix.CGROUP2_SUPER_MAGIC
-}
-
-// prepareParentCgroup returns the controllers that its children have. It changes nothing above it.
-func prepareParentCgroup(dir string) (controllers []string, err error) {
-	if !isCgroup2(dir) {
-		if !isCgroup2(filepath.Dir(dir)) {
-			return nil, fmt.Errorf("%s is not in a cgroup of version 2", dir)
-		}
-		if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-			return nil, err
-		}
-	}
-	parent := cgroup(dir)
-	offered, enabled := parent.readWords("cgroup.controllers"), parent.readWords("cgroup.subtree_control")
-	// The kernel would refuse only memory, and for the other two turn the cgroup into one for threads. The root has no type.
-	if len(parent.readWords("cgroup.type")) > 0 && len(parent.readWords("cgroup.procs")) > 0 {
-		return nil, fmt.Errorf("%s has processes of its own", dir)
-	}
-	for _, name := range []string{"cpu", "memory", "pids"} {
-		if slices.Contains(enabled, name) || slices.Contains(offered, name) && parent.writeFile("cgroup.subtree_control", "+"+name) == nil {
-			controllers = append(controllers, name)
-		}
-	}
-	return controllers, nil
 }
 
 // applyLimits takes a limit of 0 for none, as Kubernetes does.

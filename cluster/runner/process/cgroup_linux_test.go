@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
 )
 
@@ -51,6 +52,16 @@ func TestCgroupCatchesDaemons(t *testing.T) {
 	h.deletePod("adopted")
 	if h.awaitRemoval("adopted"); isProcessAlive(pid) {
 		t.Error("the daemon of an adopted pod lives on")
+	}
+}
+
+func TestCgroupCatchesDaemonsByDefault(t *testing.T) {
+	t.Parallel()
+	makeTestCgroup(t)
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	h.putPod("ends", shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' >/dev/null 2>&1 & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
+	if h.awaitExit("ends"); isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
+		t.Error("its daemon lives on")
 	}
 }
 
@@ -111,8 +122,9 @@ func TestUnenforcedLimitsAreNamedOnce(t *testing.T) {
 		job := shellJob("true")
 		job.Limits = map[string]int64{"tokens": 1}
 		h.putPod(fmt.Sprint("job", i), job)
-		if exit := h.awaitExit(fmt.Sprint("job", i)); exit.Code != 0 {
-			t.Errorf("it ended with %+v", exit)
+		s := h.awaitPod(fmt.Sprint("job", i), "finishes", workload.Pod.Finished).Status
+		if s.Exit.Code != 0 || !slices.Equal(s.Unenforced, []string{"limits.tokens"}) {
+			t.Errorf("it ended with %+v, and ran without %q", s.Exit, s.Unenforced)
 		}
 	}
 	named := slices.DeleteFunc(h.n.Events(), func(e cluster.Event) bool { return !strings.Contains(e.Message, "not enforced") })

@@ -3,9 +3,7 @@
 package process
 
 import (
-	"bytes"
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -15,7 +13,6 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -33,6 +30,7 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 		return nil, err
 	}
 	cmd := &exec.Cmd{Path: args[0], Args: args, Env: env.entries(), Dir: r.WorkDir, SysProcAttr: &syscall.SysProcAttr{}}
+	cmd.SysProcAttr.Credential = credentialOf(r.Security)
 	if !filepath.IsAbs(cmd.Dir) {
 		cmd.Dir = filepath.Join(r.Dir, r.WorkDir)
 	}
@@ -52,8 +50,35 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 			path = value
 		}
 	}
-	cmd.Path, err = findProgram(cmd.Path, path, cmd.Dir)
-	return cmd, err
+	name, written := cmd.Path, command[0]
+	if name != args[0] { // Configure has named another
+		written = name
+	}
+	if cmd.Path, err = findProgram(name, path, cmd.Dir); err != nil {
+		return nil, describeMissingProgram(err, written, name, path, cmd.Dir)
+	}
+	return cmd, nil
+}
+
+// describeMissingProgram names a program as it was written, and a PATH only if it is the default: both may have values of Env.
+func describeMissingProgram(err error, written, name, path, dir string) error {
+	if errors.Is(err, fs.ErrPermission) {
+		return &exitError{126, fmt.Errorf("cluster: %s cannot be executed: %w", written, fs.ErrPermission)}
+	}
+	where := ""
+	switch {
+	case filepath.IsAbs(name):
+	case strings.Contains(name, "/"):
+		where = " in the pod's directory, " + dir
+	case path == defaultPath:
+		where = " in " + path
+	default:
+		where = " in the pod's PATH"
+	}
+	if strings.Contains(written, " ") {
+		where += " (each argument is an element of Command)"
+	}
+	return &exitError{127, fmt.Errorf("cluster: there is no program %q%s: %w", written, where, fs.ErrNotExist)}
 }
 
 func (p *Runner) configureCommand(cmd *exec.Cmd, r runner.Running) error {
@@ -113,34 +138,3 @@ type exitError struct {
 
 func (e *exitError) ExitCode() int { return e.code }
 func (e *exitError) Unwrap() error { return e.error }
-
-// runProbe runs a probe's command beside the pod's process. The error has the beginning of its output.
-func (p *Runner) runProbe(ctx context.Context, r runner.Running, group cgroup, command []string) error {
-	cmd, err := p.buildCommand(r, command)
-	if err != nil {
-		return err
-	}
-	output := &outputHead{}
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = output, output, 100*time.Millisecond // its children may hold the pipe
-	if err := startInPod(cmd, r); err != nil {
-		return err
-	}
-	_ = group.addProcess(cmd.Process.Pid) // it may have ended already
-	kill := func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	defer kill()
-	defer context.AfterFunc(ctx, kill)()
-	if err = cmd.Wait(); err == nil || errors.Is(err, exec.ErrWaitDelay) {
-		return nil
-	}
-	if text := bytes.TrimSpace(output.head); len(text) > 0 {
-		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text)
-	}
-	return fmt.Errorf("%s: %w", command[0], cmp.Or(ctx.Err(), err))
-}
-
-type outputHead struct{ head []byte }
-
-func (o *outputHead) Write(b []byte) (int, error) {
-	o.head = append(o.head, b[:min(len(b), 512-len(o.head))]...)
-	return len(b), nil
-}

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"golang.org/x/sys/unix"
 )
 
 // nodeProgram describes a node that is a process of its own.
@@ -26,7 +28,7 @@ type nodeProgram struct {
 	Name, Dir, Shared, Listen, Join string
 	Failover                        time.Duration
 	Network                         cluster.PodNetwork
-	EndWithNode                     bool
+	EndWithNode, Subreaper          bool
 }
 
 func (p nodeProgram) config() cluster.Config {
@@ -48,6 +50,11 @@ func serveAsNode(args []string) error {
 	var program nodeProgram
 	if err := json.Unmarshal([]byte(args[0]), &program); err != nil {
 		return err
+	}
+	if program.Subreaper {
+		if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
+			return err
+		}
 	}
 	cfg := program.config()
 	cfg.Run = func(ctx context.Context, r cluster.Running) error {
@@ -353,5 +360,33 @@ func TestProcessesShareTheirNodesAddress(t *testing.T) {
 			unseen = slices.DeleteFunc(unseen, func(p string) bool { return p == page })
 			return len(unseen) == 0
 		})
+	}
+}
+
+// A subreaper gets orphans as process 1 does.
+func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
+	t.Parallel()
+	h := startCrashTest(t, nodeProgram{Failover: noFailover, Subreaper: true})
+	defer h.removeAllPods()
+	children := func() (pids []int) {
+		stats, _ := filepath.Glob("/proc/[0-9]*")
+		for _, dir := range stats {
+			pid, _ := strconv.Atoi(filepath.Base(dir))
+			if stat := processStat(pid); len(stat) > 1 && stat[1] == strconv.Itoa(h.victim.Process.Pid) {
+				pids = append(pids, pid)
+			}
+		}
+		return pids
+	}
+	p := shellJob(`(sh -c 'echo $$ >>$SHARED/orphan' &); setsid sleep 600 & exec sleep 600`)
+	p.AtMostOne = true
+	p.Readiness = &workload.Probe{Command: shellPod(`sleep 600 & echo $! >>$SHARED/probes; wait`).Command, Timeout: 200 * time.Millisecond}
+	h.putPod("p", p)
+	for _, pid := range []int{h.awaitPIDs("orphan", 1)[0], h.awaitPIDs("probes", 1)[0]} {
+		h.eventually("an orphan of a running pod is reaped", func() bool { return len(processStat(pid)) == 0 })
+	}
+	h.deletePod("p")
+	if h.awaitRemoval("p"); len(children()) > 0 {
+		t.Errorf("the node still has the children %v", children())
 	}
 }

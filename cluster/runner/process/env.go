@@ -3,6 +3,7 @@
 package process
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,7 +12,6 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 const (
@@ -28,6 +28,9 @@ func (p *Runner) buildEnvironment(r runner.Running) (environment, error) {
 	for _, entry := range p.Env {
 		name, value, _ := strings.Cut(entry, "=")
 		env[name] = value
+	}
+	if name := hostnameOf(r); name != "" {
+		env["HOSTNAME"] = name
 	}
 	env.describePod(r)
 	for _, name := range []string{"POD_NAME", "POD_NAMESPACE", "NODE_NAME", "POD_IP"} {
@@ -57,11 +60,7 @@ func (env environment) describePod(r runner.Running) {
 		}
 	}
 	for _, claim := range slices.Sorted(maps.Keys(r.Volumes)) {
-		name := claim
-		if r.Origin.Kind == workload.StatefulSet {
-			name = strings.TrimSuffix(claim, "-"+r.Name)
-		}
-		env[variableName("VOLUME_", name)] = r.Volumes[claim]
+		env[variableName("VOLUME_", templateName(r, claim))] = r.Volumes[claim]
 	}
 }
 
@@ -99,6 +98,25 @@ func (env environment) expandCommand(command []string) ([]string, error) {
 		args = append(args, arg)
 	}
 	return args, nil
+}
+
+// hideValues puts $(NAME) for each value that the pod or the runner has given to a variable, since a pod's status is shown to more
+// people than they are. Very short ones would match anywhere, and are no secrets.
+func (p *Runner) hideValues(text string, r runner.Running) string {
+	env, _ := p.buildEnvironment(r) // a command has been built with it
+	names := slices.Collect(maps.Keys(r.Env))
+	for _, entry := range p.Env {
+		name, _, _ := strings.Cut(entry, "=")
+		names = append(names, name)
+	}
+	slices.SortFunc(names, func(a, b string) int { return cmp.Or(len(env[b])-len(env[a]), strings.Compare(a, b)) })
+	var pairs []string
+	for _, name := range names {
+		if value := strings.TrimSpace(env[name]); len(value) >= 4 {
+			pairs = append(pairs, value, "$("+name+")")
+		}
+	}
+	return strings.NewReplacer(pairs...).Replace(text)
 }
 
 func (env environment) entries() (entries []string) {

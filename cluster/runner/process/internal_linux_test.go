@@ -4,9 +4,13 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 )
 
 func TestExpandReferences(t *testing.T) {
@@ -33,6 +37,39 @@ func TestEnvValuesReferToEachOther(t *testing.T) {
 	}
 	if name := (environment{}).addExpanded(doubling); name != "V18" {
 		t.Errorf("%q is too long, want V18", name)
+	}
+}
+
+// Each shell runs the shim with its watchdog, whose first line comes later than bash would wait with TMOUT.
+func TestVariablesDoNotSteerTheShell(t *testing.T) {
+	want := []string{"A=a b  'c' $d \\", "GROUPS=g", "IFS=:", "RANDOM=yes", "SECONDS=90", "SHLVL=x", "TMOUT=0.01", "UID=7", "a.b=1", "shim_go=kept"}
+	for _, shell := range []string{"/bin/sh", "/bin/bash", "/bin/busybox"} {
+		link := filepath.Join(t.TempDir(), "sh")
+		if _, err := os.Stat(shell); err != nil || os.Symlink(shell, link) != nil {
+			continue
+		}
+		for _, byEnv := range []bool{false, envExpands()} {
+			cmd := &exec.Cmd{Path: envProgram, Args: []string{"env"}, Env: slices.Clone(want), SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
+			if err := wrapInShim(cmd, true, "", byEnv); err != nil {
+				t.Fatal(err)
+			}
+			cmd.Path, cmd.Args[0], cmd.Args[2] = link, "sh", strings.ReplaceAll(cmd.Args[2], "/bin/sh", link)
+			gate, opener, _ := os.Pipe()
+			lifeline, holder, _ := os.Pipe()
+			null, _ := os.OpenFile(os.DevNull, os.O_WRONLY, 0)
+			cmd.ExtraFiles = []*os.File{gate, null, null, null, lifeline}
+			time.AfterFunc(100*time.Millisecond, func() { opener.WriteString("\n") })
+			out, _ := cmd.Output() // it kills itself
+			for _, f := range []*os.File{gate, opener, lifeline, holder, null} {
+				f.Close()
+			}
+			got := slices.DeleteFunc(strings.Split(string(out), "\n"), func(entry string) bool {
+				return entry == "" || strings.HasPrefix(entry, "PWD=") || strings.HasPrefix(entry, "PATH=") || strings.HasPrefix(entry, "_=")
+			})
+			if slices.Sort(got); !slices.Equal(got, want) {
+				t.Errorf("%s, by env %v: %q", shell, byEnv, got)
+			}
+		}
 	}
 }
 

@@ -102,7 +102,8 @@ func TestProcessesAsOrdinaryUser(t *testing.T) {
 	binary := filepath.Join(dir, "cluster.test")
 	check(t, os.Chmod(dir, 0o777|os.ModeSticky))
 	check(t, exec.Command("install", "-m", "755", testBinary(t), binary).Run())
-	tests := []string{"TestProcessesSurviveKillOfTheirNode", "TestWholePodDiesWithItsNode", "TestUnenforcedLimitsAreNamedOnce"}
+	tests := []string{"TestProcessesSurviveKillOfTheirNode", "TestWholePodDiesWithItsNode", "TestUnenforcedLimitsAreNamedOnce",
+		"TestGuardsOfAnOrdinaryUser", "TestDaemonThatKeepsItsOutputIsKilled"}
 	cmd := exec.CommandContext(t.Context(), binary, "-test.v", "-test.run", "^("+strings.Join(tests, "|")+")$")
 	cmd.Dir, cmd.Env = dir, []string{"TMPDIR=" + dir, "PATH=/usr/bin:/bin"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}

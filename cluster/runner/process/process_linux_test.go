@@ -30,13 +30,14 @@ func TestProcessExitStatus(t *testing.T) {
 		message string
 	}{
 		"success":    {shellPod("true"), 0, "success"},
-		"failure":    {shellPod("exit 42"), 42, "exit status 42"},
+		"failure":    {shellPod("exit 42"), 42, "exit status 42; Node.Logs has its output"},
 		"signal":     {shellPod("kill -s SEGV $$"), 139, "exit status 139 (SIGSEGV)"},
 		"interrupt":  {shellPod("kill -s INT $$; exit 1"), 130, "SIGINT"},
 		"own-group":  {shellPod("trap '' TERM; kill 0; exit 7"), 7, "exit status 7"},
 		"no-shim":    {shellPod("kill -s KILL $PPID; exec sleep 600"), 137, "SIGKILL"},
 		"missing":    {workload.Pod{Command: []string{"no-such-program"}}, 127, `there is no program "no-such-program" in /usr/local/sbin:`},
 		"text":       {workload.Pod{Command: []string{"$(SHARED)/text"}}, 126, "text cannot be executed"},
+		"relative":   {workload.Pod{Command: []string{"./go.mod"}}, 127, `there is no program "./go.mod" in the pod's directory, /`},
 		"no-command": {workload.Pod{}, 1, "command"},
 		"no-dir":     {workload.Pod{Command: []string{"true"}, WorkDir: "nowhere"}, 1, "workDir"},
 	} {
@@ -237,9 +238,9 @@ func TestConfigureChangesTheCommand(t *testing.T) {
 		return nil
 	}
 	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run}})
-	cases := map[string]string{"wrapped": "exit status 3: 19 yes", "refused": "Configure: not here", "piped": "only files as output"}
+	cases := map[string]string{"wrapped": "exit status 3*: 19 yes", "refused": "Configure: not here", "piped": "only files as output"}
 	if canChangeUser() {
-		cases["user"] = "exit status 3: * 65534"
+		cases["user"] = "exit status 3* 65534"
 	}
 	for name, want := range cases {
 		h.putPod(name, shellJob(`echo $(nice) $ADDED $(id -u); exit 3`))
@@ -275,5 +276,66 @@ func TestProcessesRefuseBadFields(t *testing.T) {
 	}
 	if made := must(os.ReadDir(plain))(t); len(made) > 0 {
 		t.Errorf("it has made %v in a plain directory", made)
+	}
+}
+
+func TestOutputCanBeOpenedAgain(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	h.putPod("p", shellJob(`echo one; echo two >/dev/stderr; echo three | tee /dev/stderr >/dev/null; seq 100000 >/dev/stdout`))
+	h.awaitExit("p")
+	rest, found := strings.CutPrefix(h.readLog("p"), "one\ntwo\nthree\n")
+	if first, last := expectSequence(t, rest); !found || first != 1 || last != 100000 {
+		t.Errorf("its log begins with %.30q, and has the numbers %d to %d", h.readLog("p"), first, last)
+	}
+}
+
+// TestProcessesAsOrdinaryUser runs this without a cgroup.
+func TestDaemonThatKeepsItsOutputIsKilled(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	h.putPod("p", shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
+	if h.awaitExit("p"); isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
+		t.Error("it lives on")
+	}
+}
+
+func TestStatusHasNoValueOfEnv(t *testing.T) {
+	t.Parallel()
+	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Env: []string{"KEY=hunter3"}}.Run}})
+	for name, c := range map[string]struct {
+		command, probe []string
+		path, want     string
+	}{
+		"one-word": {command: []string{"mysql -p$(PW)"}, want: `"mysql -p$(PW)"`},
+		"path":     {command: []string{"mysql"}, path: "/$(PW)", want: "in the pod's PATH"},
+		"probe":    {probe: []string{"mysql -p$(PW)"}, want: `"mysql -p$(PW)"`},
+		"output":   {probe: []string{"sh", "-c", "printf %500s | tr ' ' x; echo $PW $KEY; exit 1"}, want: "x$(PW) $(KEY)"},
+	} {
+		p := workload.Pod{Command: c.command, Restart: workload.Never, Env: map[string]string{"PW": "hunter2-and-a-long-rest"}}
+		if c.path != "" {
+			p.Env["PATH"] = c.path
+		}
+		if c.probe != nil {
+			p.Command, p.Liveness = []string{"sleep", "600"}, &workload.Probe{Command: c.probe, Period: time.Millisecond, Timeout: patience, Failures: 1}
+		}
+		h.putPod(name, p)
+		if got := h.awaitExit(name).Message; strings.Contains(got, "hunter") || !strings.Contains(got, c.want) {
+			t.Errorf("%s: %q; want %q", name, got, c.want)
+		}
+	}
+}
+
+func TestPodsAreKilledBeforeTheNode(t *testing.T) {
+	t.Parallel()
+	own := must(strconv.Atoi(strings.TrimSpace(string(must(os.ReadFile("/proc/self/oom_score_adj"))(t)))))(t)
+	h := startLocalProcesses(t, cluster.LocalConfig{})
+	for memory, want := range map[int64]int{0: 1000, 1 << 20: min(max(own, 0)+900, 1000)} {
+		p, name := shellJob("cat /proc/self/oom_score_adj"), fmt.Sprint("p", memory)
+		p.Requests = map[string]int64{"memory": memory}
+		h.putPod(name, p)
+		if h.awaitExit(name); h.readLog(name) != fmt.Sprintln(want) {
+			t.Errorf("with a request of %d its score is %q, want %d", memory, h.readLog(name), want)
+		}
 	}
 }

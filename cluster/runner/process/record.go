@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -40,6 +41,20 @@ func (id processID) sendSignal(signal syscall.Signal) {
 	}
 }
 
+// reap does nothing unless the process has ended and is a child of this program, as it also is after a Close and an Open.
+func (id processID) reap() {
+	if id.Start != "" && inspectProcess(id.PID).start == id.Start {
+		_, _ = syscall.Wait4(id.PID, nil, syscall.WNOHANG, nil)
+	}
+}
+
+// releaseProcess lets go of a command that has started. Wait would hold a thread, and could not be given up when the pod detaches.
+func releaseProcess(cmd *exec.Cmd) processID {
+	id := processID{cmd.Process.Pid, inspectProcess(cmd.Process.Pid).start}
+	_ = cmd.Process.Release() // it fails only after Wait
+	return id
+}
+
 // processRecord is the file by which the next node process finds a pod's process. It is written before the gate opens, and stays
 // after a process has ended by itself, because the node process may die before it has recorded the end of the pod. It is not synced:
 // a crash of the machine ends the process too.
@@ -47,6 +62,7 @@ type processRecord struct {
 	Version  int       `json:"version"`
 	Shim     processID `json:"shim"`
 	Main     processID `json:"main"`
+	Copier   processID `json:"copier,omitzero"`    // none: the process writes to the log itself
 	Restarts int       `json:"restarts"`           // of the pod, at this start
 	Tethered bool      `json:"tethered,omitempty"` // it ends with the program that started it
 }
@@ -73,7 +89,7 @@ func readProcessRecord(dir string) (*processRecord, error) {
 	case record.Version > recordVersion:
 		return nil, fmt.Errorf("cluster: %s in %s has format version %d, and this program reads %d: %w",
 			processRecordFile, dir, record.Version, recordVersion, raftstore.ErrVersion)
-	case err != nil || record.Shim.PID <= 1 || record.Main.PID <= 1:
+	case err != nil || record.Shim.PID <= 1 || record.Main.PID <= 1 || record.Copier.Start != "" && record.Copier.PID <= 1:
 		return nil, nil
 	}
 	return &record, nil

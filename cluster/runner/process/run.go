@@ -29,11 +29,15 @@ type processRun struct {
 // process is a pod's process with its shim. The files are nil if an earlier run has started it.
 type process struct {
 	processRecord
-	cgroup     cgroup
-	fromShim   *os.File
-	lifeline   *os.File
-	armedUntil time.Time // when the watchdog kills it
-	signalled  bool      // it has not ended by itself
+	cgroup       cgroup
+	fromShim     *os.File
+	lifeline     *os.File
+	armedUntil   time.Time // when the watchdog kills it
+	signalled    bool      // it has not ended by itself
+	shimInCgroup bool
+
+	probesMu sync.Mutex
+	probes   map[int]bool // the pids of those that run
 }
 
 func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
@@ -89,14 +93,16 @@ func (s *processRun) resumeProcess(ctx context.Context) (done bool, err error) {
 	p.processRecord = *record
 	switch shimAlive := p.Shim.isAlive(); {
 	case shimAlive && !p.Tethered:
+		if len(s.pod.Security.Guards()) == 0 { // an earlier version of the program may have started it, and said nothing
+			_ = s.pod.Agent.Enforces(nil, p.cgroup.enforcedLimits()) // there is nothing to refuse
+		}
 		if err := s.superviseProcess(ctx, p); err != nil {
 			return true, err
 		}
 	case shimAlive || p.Main.isAlive(): // its watchdog is about to kill it, or nobody could learn how it ends
 		s.clearProcess(p)
 	default: // the session's number may be another's by now, but the cgroup is still the pod's
-		s.clearCgroup(p)
-		p.reapShim()
+		s.clearRemains(p, nil)
 	}
 	status := readProcessStatus(s.pod.StateDir)
 	reported := p.Restarts < s.pod.Status.Restarts || p.Restarts > s.pod.Status.Restarts && !s.pod.Resumed
@@ -131,13 +137,16 @@ func (s *processRun) startAndSupervise(ctx context.Context) error {
 
 // superviseProcess returns nil when nothing is left of the process, or ErrDetached.
 func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
-	s.pod.Agent.Started(func(ctx context.Context, e runner.Exec) error { return s.runProbe(ctx, s.pod, p.cgroup, e.Command) })
+	s.pod.Agent.Started(func(ctx context.Context, e runner.Exec) error { return s.runProbe(ctx, p, e.Command) })
 	var helpers sync.WaitGroup
 	defer helpers.Wait()
 	helping, stopHelpers := context.WithCancel(context.Background())
 	defer stopHelpers()
 	ended := make(chan struct{})
 	helpers.Go(func() { p.awaitShim(helping); close(ended) })
+	if adoptsOrphans() {
+		helpers.Go(func() { p.keepReaping(helping) })
+	}
 
 	var feed <-chan time.Time
 	if s.pod.AtMostOne && p.lifeline != nil {
@@ -169,6 +178,15 @@ func (s *processRun) superviseProcess(ctx context.Context, p *process) error {
 	}
 	s.clearProcess(p)
 	return nil
+}
+
+// keepReaping does for a running pod what the machine's init would.
+func (p *process) keepReaping(ctx context.Context) {
+	for retry.Sleep(ctx, time.Second) {
+		if hasEndedChild() && p.Shim.isAlive() {
+			p.reapOrphans([]int{p.Shim.PID})
+		}
+	}
 }
 
 // awaitShim returns when the shim has ended, or ctx has.
@@ -210,8 +228,17 @@ func (s *processRun) clearProcess(p *process) {
 	if !repeatUntilGone(func() bool { return killSessions(leaders) || p.Main.isAlive() || p.Shim.isAlive() }) {
 		s.pod.Logger.Warn("processes of a pod do not end after SIGKILL", "pod", s.pod.Key(), "session", p.Shim.PID)
 	}
+	s.clearRemains(p, leaders)
+}
+
+// clearRemains follows the end of the pod's sessions, whose leaders it gets if their numbers are sure to be the pod's.
+func (s *processRun) clearRemains(p *process, leaders []int) {
 	s.clearCgroup(p)
-	p.reapShim()
+	p.awaitCopier()
+	if adoptsOrphans() {
+		repeatUntilGone(func() bool { return p.reapOrphans(leaders) })
+	}
+	p.Shim.reap()
 }
 
 func repeatUntilGone(killSome func() (found bool)) (gone bool) {
@@ -234,13 +261,6 @@ func (s *processRun) clearCgroup(p *process) {
 	}
 }
 
-// reapShim does nothing unless the shim is a child of this program, as it also is after a Close and an Open.
-func (p *process) reapShim() {
-	if inspectProcess(p.Shim.PID).start == p.Shim.Start {
-		_, _ = syscall.Wait4(p.Shim.PID, nil, syscall.WNOHANG, nil)
-	}
-}
-
 // concludeProcess returns Run's result. The end of a process that the node has stopped is not the pod's, so a later run must not find it.
 func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	var err error
@@ -251,6 +271,8 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	switch signal := unix.SignalName(syscall.Signal(status.code - 128)); {
 	case status.exited && status.code == 0:
 		return err
+	case status.oomKilled && s.pod.Limits["memory"] == 0:
+		return &exitError{cmp.Or(status.code, killed), errors.New("OOMKilled: its machine ran out of memory")}
 	case status.oomKilled:
 		return &exitError{cmp.Or(status.code, killed), fmt.Errorf("OOMKilled: it ran out of memory, with a limit of %d bytes", s.pod.Limits["memory"])}
 	case !status.exited:
@@ -258,5 +280,6 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	case status.code > 128 && signal != "":
 		return &exitError{status.code, fmt.Errorf("exit status %d (%s)", status.code, signal)}
 	}
-	return &exitError{status.code, fmt.Errorf("exit status %d", status.code)}
+	// The log itself is not quoted, since the status is shown to more people.
+	return &exitError{status.code, fmt.Errorf("exit status %d; Node.Logs has its output", status.code)}
 }

@@ -3,11 +3,12 @@
 package process
 
 import (
+	"errors"
 	"fmt"
 	"os/exec"
-	"regexp"
 	"slices"
 	"strings"
+	"sync"
 )
 
 // A pod's process needs a parent that outlives the node process, to learn its exit status. A library cannot run its own program
@@ -19,7 +20,7 @@ import (
 //	6  cgroup.kill of the pod's cgroup, or the null device
 //	7  the lifeline, if the pod ends with the node process: the pid, then lines with the seconds that it has left to live
 //
-// Its variables begin with shim_, because assigning to one of the pod's would change that for the pod.
+// The pod's variables travel through it under other names, since a shell drops some, changes others, and obeys yet others.
 
 // shimScript runs $1 in the foreground, since a shell makes what it runs in the background ignore SIGINT and SIGQUIT. The traps
 // keep it alive when the pod signals its own process group. The process may have left that group, so it has its own killed too.
@@ -34,7 +35,7 @@ kill -s KILL 0`
 
 // gateScript is the pod's process before it becomes the program. So the node can record its pid before anything has run.
 const gateScript = `echo $$; exec >&8 2>&9 6>&- 7<&- 8>&- 9>&-; echo $$ >&4 && read -r shim_go <&3 && echo started >&5 && ` +
-	`exec %s"$@" 3<&- 4>&- 5>&-`
+	`%s "$@" 3<&- 4>&- 5>&-`
 
 // watchdogScript kills the pod when the lifeline is closed, or when its last line has run out. It kills the shim first, so that no
 // exit status is recorded and the pod counts as not having run to its end. A shell cannot read with a timeout, so each line starts a
@@ -53,33 +54,68 @@ done
 shim_kill
 ) <&7 3<&- 4>&- 5>&- 7<&- 8>&- 9>&- &`
 
-// A shell drops the variables whose names it cannot use, and resets or interprets some others.
-var (
-	shellVariableName = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
-	shellOwnVariables = []string{"IFS", "OPTIND", "PPID", "PS1", "PS2", "PS4", "PWD", "OLDPWD", "LINENO", "SHELLOPTS", "BASHOPTS"}
-)
+const envProgram = "/usr/bin/env"
 
-// wrapInShim makes cmd start a shim for what it would have started. sleep is the program for the watchdog's timers.
-func wrapInShim(cmd *exec.Cmd, withWatchdog bool, sleep string) error {
-	// Variables that the shells would spoil travel under other names, and env(1) restores them. Arguments are public, so their
-	// values are not among those of the shim.
-	var unset, set string
-	for i, entry := range cmd.Env {
+// envExpands reports whether env(1) can take values from its own environment, as those of GNU and FreeBSD can.
+var envExpands = sync.OnceValue(func() bool {
+	cmd := exec.Command(envProgram, "-S", "-i -- ${shim_env0}", envProgram)
+	cmd.Env = []string{"shim_env0=a=b c"}
+	out, err := cmd.Output()
+	return err == nil && string(out) == "a=b c\n"
+})
+
+// restoreByEnv returns the shell's command that runs its further words with exactly these variables. Their values are in no
+// process's arguments, which are public.
+func restoreByEnv(entries []string) string {
+	var command strings.Builder
+	command.WriteString("exec " + envProgram + " -S '-i --")
+	for i := range entries {
+		fmt.Fprintf(&command, " ${shim_env%d}", i)
+	}
+	return command.String() + "'"
+}
+
+// shellOwnVariables are those that some shell does not let a script set, or sets again when it runs a program.
+const shellOwnVariables = " IFS OPTIND PPID PS1 PS2 PS4 PWD OLDPWD LINENO SHLVL _ SHELLOPTS UID EUID FUNCNEST "
+
+// restoreByShell is restoreByEnv for a system with a simpler env(1), or none. The shell has nothing else left to do by then, and
+// what it could not pass on is for a moment among the arguments of env.
+func restoreByShell(entries []string) (command string, needsEnv bool) {
+	const first, rest = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz_", "0123456789"
+	var exported, unset, passed strings.Builder
+	for i, entry := range entries {
 		name, _, _ := strings.Cut(entry, "=")
-		if !shellVariableName.MatchString(name) || slices.Contains(shellOwnVariables, name) || strings.HasPrefix(name, "shim_") {
-			cmd.Env[i] = fmt.Sprintf("shim_env%d=%s", i, entry)
-			unset, set = unset+fmt.Sprintf("-u shim_env%d ", i), set+fmt.Sprintf(`"$shim_env%d" `, i)
+		if name != "" && strings.Trim(name, first+rest) == "" && !strings.Contains(rest, name[:1]) &&
+			!strings.Contains(shellOwnVariables, " "+name+" ") && !strings.HasPrefix(name, "shim_") && !strings.HasPrefix(name, "BASH") {
+			fmt.Fprintf(&exported, `unset %s && export "$shim_env%d" && unset shim_env%[2]d && `, name, i)
+		} else {
+			fmt.Fprintf(&unset, " -u shim_env%d", i)
+			fmt.Fprintf(&passed, ` "$shim_env%d"`, i)
 		}
 	}
-	if set != "" {
-		if set = "/usr/bin/env " + unset + "-- " + set; strings.Contains(cmd.Path, "=") {
-			return fmt.Errorf("cluster: a program with '=' in its path, %s, can only have variables that a shell passes on", cmd.Path)
-		}
+	if passed.Len() == 0 {
+		return exported.String() + "exec", false
+	}
+	return exported.String() + "exec " + envProgram + unset.String() + " --" + passed.String(), true
+}
+
+// wrapInShim makes cmd start a shim for what it would have started. sleep is the program for the watchdog's timers.
+func wrapInShim(cmd *exec.Cmd, withWatchdog bool, sleep string, byEnv bool) error {
+	run, needsEnv := restoreByShell(cmd.Env)
+	switch ambiguous := strings.Contains(cmd.Path, "="); { // env would take it for a variable
+	case ambiguous && needsEnv:
+		return errors.New("cluster: a program with '=' in its path can only have variables that a shell passes on")
+	case !ambiguous && byEnv:
+		cmd.Env = append([]string{"PWD=" + cmd.Dir}, cmd.Env...) // as a shell sets it; a later entry wins
+		run = restoreByEnv(cmd.Env)
+	}
+	for i, entry := range cmd.Env {
+		cmd.Env[i] = fmt.Sprintf("shim_env%d=%s", i, entry)
 	}
 	args := []string{"/bin/sh", "-c", fmt.Sprintf(shimScript, ""), "shim"}
 	if withWatchdog {
 		args = []string{"/bin/sh", "-c", fmt.Sprintf(shimScript, watchdogScript), "shim", sleep}
 	}
-	cmd.Path, cmd.Args = args[0], slices.Concat(args, []string{fmt.Sprintf(gateScript, set), "sh", cmd.Path}, cmd.Args[1:])
+	cmd.Path, cmd.Args = args[0], slices.Concat(args, []string{fmt.Sprintf(gateScript, run), "sh", cmd.Path}, cmd.Args[1:])
 	return nil
 }

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -29,15 +30,31 @@ func (s *processRun) startProcess() (_ *process, err error) {
 		return nil, err
 	}
 	p := &process{processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()}}
-	if p.cgroup, err = s.createCgroup(); err != nil {
+	cmd, err := s.buildCommand(s.pod, s.pod.Command)
+	if err != nil {
+		return nil, err
+	}
+	var limits []string
+	if p.cgroup, limits, err = s.createCgroup(); err != nil {
+		return nil, err
+	}
+	if err = declareGuards(cmd, s.pod, limits); err == nil {
+		err = giveDirectories(s.pod, machineUser(cmd))
+	}
+	if err != nil {
+		_ = p.cgroup.remove() // it is empty
 		return nil, err
 	}
 	s.reachStep("prepared")
-	gate, err := s.startShim(p)
+	gate, output, err := s.startShim(p, cmd)
 	if err != nil {
 		return nil, err
 	}
 	defer gate.Close()
+	err = s.startCopier(p, output)
+	if output.Close(); err != nil {
+		return p, err
+	}
 	s.reachStep("forked")
 	if err := p.learnMainPID(); err != nil {
 		return p, err
@@ -47,9 +64,12 @@ func (s *processRun) startProcess() (_ *process, err error) {
 		return p, err
 	}
 	s.reachStep("recorded")
-	if err := p.cgroup.addProcess(p.Main.PID); err != nil {
-		return p, err
+	if !p.shimInCgroup {
+		if err := p.cgroup.addProcess(p.Main.PID); err != nil && !p.cgroup.isPlain() {
+			return p, err
+		}
 	}
+	raiseOOMScore(p.Main.PID, s.pod)
 	if p.Tethered {
 		if _, err := fmt.Fprintln(p.lifeline, p.Main.PID); err != nil {
 			return p, fmt.Errorf("cluster: starting the watchdog: %w", err)
@@ -83,32 +103,29 @@ func (p *Runner) validateStart(r runner.Running) error {
 	return errs.Err()
 }
 
-// startShim returns the gate. On error nothing is left, not even p's cgroup.
-func (s *processRun) startShim(p *process) (gate *os.File, err error) {
+// startShim returns the gate, and the pipe with the pod's output. On error nothing is left, not even p's cgroup.
+func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File, err error) {
 	var given []*os.File // the shim has its own copies
 	defer func() {
 		if err != nil {
-			given = append(given, gate, p.fromShim, p.lifeline)
+			given = append(given, gate, output, p.fromShim, p.lifeline)
 			_ = p.cgroup.remove() // it is empty
 		}
 		for _, f := range given {
 			f.Close()
 		}
 	}()
-	cmd, err := s.buildCommand(s.pod, s.pod.Command)
-	if err != nil {
-		return nil, err
-	}
 	sleep := ""
 	if s.pod.AtMostOne {
 		if sleep, err = findProgram("sleep", defaultPath, "/"); err != nil {
-			return nil, err
+			return nil, nil, err
 		}
 	}
-	if err := wrapInShim(cmd, p.Tethered, sleep); err != nil {
-		return nil, err
+	if err := wrapInShim(cmd, p.Tethered, sleep, envExpands() && cmd.SysProcAttr.Chroot == ""); err != nil {
+		return nil, nil, err
 	}
-	given = make([]*os.File, 6) // descriptors 3 to 7, and the log
+	cmd.Env = append(cmd.Env, "NODE_NAME="+s.pod.Status.Node) // by which a shim without a record is known
+	given = make([]*os.File, 6)                               // descriptors 3 to 7, and the output
 	var errs [6]error
 	given[0], gate, errs[0] = os.Pipe()
 	p.fromShim, given[1], errs[1] = os.Pipe()
@@ -117,17 +134,20 @@ func (s *processRun) startShim(p *process) (gate *os.File, err error) {
 	if p.Tethered {
 		given[4], p.lifeline, errs[4] = os.Pipe()
 	}
-	given[5], errs[5] = s.pod.Agent.OpenLog()
+	output, given[5], errs[5] = openOutput(machineUser(cmd))
 	if err := errors.Join(errs[:]...); err != nil {
-		return gate, fmt.Errorf("cluster: starting a process: %w", err)
+		return gate, output, fmt.Errorf("cluster: starting a process: %w", err)
 	}
 	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr = given[:5], cmp.Or[io.Writer](cmd.Stdout, given[5]), cmp.Or[io.Writer](cmd.Stderr, given[5])
-	if err := startInPod(cmd, s.pod); err != nil {
-		return gate, err
+	var group cgroup
+	if p.cgroup.isPlain() {
+		group = p.cgroup
 	}
-	p.Shim = processID{cmd.Process.Pid, inspectProcess(cmd.Process.Pid).start}
-	_ = cmd.Process.Release() // Wait would hold a thread, and could not be given up when the pod detaches
-	return gate, nil
+	if p.shimInCgroup, err = startInPod(cmd, s.pod, group, processID{}); err != nil {
+		return gate, output, err
+	}
+	p.Shim = releaseProcess(cmd)
+	return gate, output, nil
 }
 
 func (p *process) learnMainPID() error {

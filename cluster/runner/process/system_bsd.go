@@ -5,7 +5,6 @@ package process
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // inspectProcess asks ps, as these systems have no common interface for it. The start is a date, so it covers the boot too.
@@ -42,25 +42,36 @@ func killSessions(leaders []int) (found bool) {
 
 func awaitForeignProcess(ctx context.Context, id processID) { pollProcess(ctx, id, time.Second) }
 
-func startInPod(cmd *exec.Cmd, _ runner.Running) error {
-	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("cluster: starting a process in %s: %w", cmd.Dir, err)
-	}
-	return nil
+func startInPod(cmd *exec.Cmd, _ runner.Running, _ cgroup, _ processID) (inCgroup bool, err error) {
+	return false, startCommand(cmd)
 }
+
+func machineUser(cmd *exec.Cmd) *syscall.Credential { return cmd.SysProcAttr.Credential }
+
+func mayChangeUser() bool                                            { return os.Geteuid() == 0 }
+func judgeConfinement(workload.Security, func(string, bool, string)) {}
+func hostnameOf(runner.Running) string                               { return "" }
+func hasACL(string) bool                                             { return false }
+func raiseOOMScore(int, runner.Running)                              {}
+func killWriters(processID)                                          {}
+func adoptsOrphans() bool                                            { return false }
+func hasEndedChild() bool                                            { return false }
+func (*process) reapOrphans([]int) (more bool)                       { return false }
 
 // cgroup is always empty here.
 type cgroup string
 
-func (s *processRun) createCgroup() (cgroup, error) {
+func (s *processRun) createCgroup() (cgroup, []string, error) {
 	if s.Cgroup != "" {
-		return "", &clusterparts.FieldError{Object: "cluster.Processes", Path: "Cgroup", Reason: "needs Linux"}
+		return "", nil, &clusterparts.FieldError{Object: "cluster.Processes", Path: "Cgroup", Reason: "needs Linux"}
 	}
 	s.warnUnenforced(nil, "cgroups need Linux")
-	return "", nil
+	return "", nil, nil
 }
 
 func lastCgroup(string) cgroup                 { return "" }
+func (cgroup) isPlain() bool                   { return false }
+func (cgroup) enforcedLimits() []string        { return nil }
 func (cgroup) addProcess(int) error            { return nil }
 func (cgroup) openKillFile() (*os.File, error) { return os.OpenFile(os.DevNull, os.O_WRONLY, 0) }
 func (cgroup) killMembers() (exists bool)      { return false }

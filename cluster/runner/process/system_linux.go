@@ -3,10 +3,7 @@ package process
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -14,7 +11,6 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/internal/netns"
 	"golang.org/x/sys/unix"
 )
 
@@ -40,22 +36,27 @@ func killSessions(leaders []int) (found bool) {
 	for _, leader := range leaders {
 		_ = unix.Kill(-leader, unix.SIGKILL) // at one stroke, which no fork escapes
 	}
-	proc, err := os.Open("/proc")
-	if err != nil {
-		return false
-	}
-	defer proc.Close()
-	names, _ := proc.Readdirnames(0)
-	for _, name := range names {
-		pid, err := strconv.Atoi(name)
-		if err != nil {
-			continue
-		}
+	for _, pid := range listProcesses() {
 		if session, err := unix.Getsid(pid); err == nil && slices.Contains(leaders, session) && !inspectProcess(pid).ended {
 			found = unix.Kill(pid, unix.SIGKILL) == nil || found
 		}
 	}
 	return found
+}
+
+func listProcesses() (pids []int) {
+	proc, err := os.Open("/proc")
+	if err != nil {
+		return nil
+	}
+	defer proc.Close()
+	names, _ := proc.Readdirnames(0)
+	for _, name := range names {
+		if pid, err := strconv.Atoi(name); err == nil {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }
 
 // awaitForeignProcess returns when a process that need not be a child has ended, or ctx has.
@@ -74,74 +75,15 @@ func awaitForeignProcess(ctx context.Context, id processID) {
 	}
 }
 
-// startInPod starts cmd in the pod's network namespace, if it has one, and there with the pod's resolv.conf. A child gets the
-// namespaces of the thread that forks it.
-func startInPod(cmd *exec.Cmd, r runner.Running) error {
-	start := func() error {
-		if err := cmd.Start(); err != nil {
-			return fmt.Errorf("cluster: starting a process in %s: %w", cmd.Dir, err)
-		}
-		return nil
+// raiseOOMScore has the kernel kill the pod before the node, and as Kubernetes does, first those that have requested no memory.
+func raiseOOMScore(pid int, r runner.Running) {
+	score := 1000
+	if r.Requests["memory"] > 0 {
+		text, _ := os.ReadFile("/proc/self/oom_score_adj")
+		own, _ := strconv.Atoi(string(bytes.TrimSpace(text)))
+		score = min(max(own, 0)+900, 1000)
 	}
-	if r.NetNS == "" {
-		return start()
+	if err := os.WriteFile("/proc/"+strconv.Itoa(pid)+"/oom_score_adj", []byte(strconv.Itoa(score)), 0); err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
+		r.Agent.WarnOnce("OOM score", "pods have the OOM score of the node", "pod", r.Key(), "error", err)
 	}
-	resolvConf, err := writePodResolvConf(r)
-	if err != nil {
-		return fmt.Errorf("cluster: writing the pod's resolv.conf: %w", err)
-	}
-	target, err := os.Open(r.NetNS)
-	if err != nil {
-		return fmt.Errorf("cluster: opening the pod's namespace: %w", err)
-	}
-	defer target.Close()
-	own, err := netns.Self()
-	if err != nil {
-		return err
-	}
-	defer own.Close()
-	return own.Do(func() error { // on a thread that is thrown away
-		if err := unix.Setns(int(target.Fd()), unix.CLONE_NEWNET); err != nil {
-			return fmt.Errorf("cluster: entering the pod's namespace: %w", err)
-		}
-		if resolvConf != "" {
-			if err := mountResolvConf(resolvConf); err != nil {
-				return fmt.Errorf("cluster: mounting the pod's %s: %w", systemResolvConf, err)
-			}
-		}
-		return start()
-	})
-}
-
-const systemResolvConf = "/etc/resolv.conf"
-
-// mountResolvConf gives the calling thread a mount namespace that still receives the machine's mounts, but passes none back.
-func mountResolvConf(file string) error {
-	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
-		return os.NewSyscallError("unshare", err)
-	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return os.NewSyscallError("mount", err)
-	}
-	return os.NewSyscallError("mount", unix.Mount(file, systemResolvConf, "", unix.MS_BIND, ""))
-}
-
-// writePodResolvConf returns the path of the pod's resolv.conf, or "" if it is to use the machine's.
-func writePodResolvConf(r runner.Running) (string, error) {
-	text := r.DNS.ResolvConf()
-	if text == nil {
-		return "", nil
-	}
-	if _, err := os.Stat(systemResolvConf); err != nil {
-		r.Agent.WarnOnce(systemResolvConf, "processes get no resolv.conf, since there is none to mount it on", "error", err)
-		return "", nil
-	}
-	path := filepath.Join(r.StateDir, "resolv.conf")
-	if old, _ := os.ReadFile(path); bytes.Equal(old, text) { // a probe must not empty the file under the pod
-		return path, nil
-	}
-	if err := os.WriteFile(path, text, 0o644); err != nil {
-		return "", err
-	}
-	return path, os.Chmod(path, 0o644) // whatever the umask, since the pod may be another user's
 }

@@ -168,6 +168,7 @@ func checkDetachAgain(p *pod) {
 	}
 	p.awaitAlive("a detached pod runs on")
 	p.expectStarts(1)
+	p.prepare(true).begin() // the test's end stops it, so that the runner clears up
 }
 
 // The node process dies before it has noted the end, and the next one calls once before it has a lease.

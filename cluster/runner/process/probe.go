@@ -1,0 +1,95 @@
+//go:build unix
+
+package process
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// runProbe runs a probe's command beside the pod's process. The error has the beginning of its output.
+func (s *processRun) runProbe(ctx context.Context, p *process, command []string) error {
+	cmd, err := s.buildCommand(s.pod, command)
+	if err != nil {
+		return err
+	}
+	output, input, err := openOutput(machineUser(cmd))
+	if err != nil {
+		return err
+	}
+	defer output.Close()
+	cmd.Stdout, cmd.Stderr = input, input
+	err = s.startProbe(p, cmd)
+	if input.Close(); err != nil {
+		return errors.New(s.hideValues(err.Error(), s.pod))
+	}
+	head := make(chan string, 1)
+	go func() { head <- readHead(output) }()
+	pid := cmd.Process.Pid
+	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-pid, syscall.SIGKILL) })
+	state, err := cmd.Process.Wait()
+	stop()
+	killGroup(pid)
+	p.probesMu.Lock()
+	delete(p.probes, pid)
+	p.probesMu.Unlock()
+	if err == nil && !state.Success() {
+		err = &exec.ExitError{ProcessState: state}
+		_ = output.SetReadDeadline(time.Now().Add(time.Second)) // a child in another group may hold the pipe
+	} else {
+		output.Close()
+	}
+	text := strings.TrimSpace(<-head)
+	if err == nil {
+		return nil
+	}
+	if text = s.hideValues(text, s.pod); text != "" {
+		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text[:min(len(text), 512)])
+	}
+	return fmt.Errorf("%s: %w", command[0], cmp.Or(ctx.Err(), err))
+}
+
+// startProbe holds the lock across the start, so that the probe is never taken for an orphan.
+func (s *processRun) startProbe(p *process, cmd *exec.Cmd) error {
+	p.probesMu.Lock()
+	defer p.probesMu.Unlock()
+	inCgroup, err := startInPod(cmd, s.pod, p.cgroup, p.Shim)
+	if err != nil {
+		return err
+	}
+	if p.probes == nil {
+		p.probes = map[int]bool{}
+	}
+	if p.probes[cmd.Process.Pid] = true; !inCgroup {
+		_ = p.cgroup.addProcess(cmd.Process.Pid) // it may have ended already
+	}
+	raiseOOMScore(cmd.Process.Pid, s.pod)
+	return nil
+}
+
+// readHead keeps more than is shown, so that a value of Env is not cut before it is hidden.
+func readHead(output *os.File) string {
+	head, _ := io.ReadAll(io.LimitReader(output, maxExpandedBytes+512)) // what came before an error counts
+	_, _ = io.Copy(io.Discard, output)
+	return string(head)
+}
+
+// killGroup kills a process group, and waits for those in it that are, or thereby become, children of this process.
+func killGroup(leader int) {
+	_ = syscall.Kill(-leader, syscall.SIGKILL) // it may be empty
+	repeatUntilGone(func() bool {
+		for {
+			if pid, err := syscall.Wait4(-leader, nil, syscall.WNOHANG, nil); pid <= 0 {
+				return err == nil
+			}
+		}
+	})
+}
