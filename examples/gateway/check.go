@@ -12,7 +12,7 @@ import (
 
 var errNothingToServe = errors.New("nothing to serve: no Gateway has a usable listener, and there is none for Ingresses")
 
-// checkManifests prints the conditions on standard output, and the problems on standard error.
+// checkManifests prints the conditions and notes on standard output, and the problems on standard error.
 func checkManifests(ctx context.Context, in *input, opt options, stdout io.Writer) error {
 	translation, r, err := in.translateManifests(ctx, opt)
 	if err != nil {
@@ -61,10 +61,19 @@ func printConditions(stdout io.Writer, r report) error {
 		case len(groups) > 0: // the others have no conditions, such as an Ingress
 		case len(o.Faults) > 0:
 			fmt.Fprintf(table, "%s\t\tinvalid\n", o.Object)
+		case o.Status == nil && strings.Contains(strings.Fields(o.Object)[0], "."): // the kind of a foreign policy has its group
+			fmt.Fprintf(table, "%s\t\tnot enforced\n", o.Object)
 		case len(o.Problems) > 0:
 			fmt.Fprintf(table, "%s\t\tnot served as written\n", o.Object)
 		default:
 			fmt.Fprintf(table, "%s\t\tserved\n", o.Object)
+		}
+	}
+	heading := "\nWhat differs from ingress-nginx:\n"
+	for _, o := range r.Objects {
+		for _, note := range o.Notes {
+			fmt.Fprintf(table, "%s%s: %s\n", heading, o.Object, note)
+			heading = ""
 		}
 	}
 	return table.Flush()

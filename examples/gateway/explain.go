@@ -16,6 +16,8 @@ type explanationJSON struct {
 	Listener string         `json:"listener,omitempty"`
 	Route    string         `json:"route,omitempty"`
 	Backends []string       `json:"backends,omitempty"`
+	Target   string         `json:"target,omitempty"`
+	Checks   []string       `json:"checks,omitempty"`
 	Status   int            `json:"status,omitempty"`
 	Reason   string         `json:"reason,omitempty"`
 	Others   []mismatchJSON `json:"others"`
@@ -53,7 +55,10 @@ func explainRequest(ctx context.Context, in *input, opt options, stdout io.Write
 	}
 	e := routes.Explain(opt.request)
 	if opt.json {
-		out := explanationJSON{Listener: e.Listener, Route: e.Route, Backends: e.Backends, Status: e.Status, Reason: e.Reason, Others: []mismatchJSON{}}
+		out := explanationJSON{
+			Listener: e.Listener, Route: e.Route, Backends: e.Backends, Target: e.Target, Checks: e.Checks, Status: e.Status, Reason: e.Reason,
+			Others: []mismatchJSON{},
+		}
 		for _, other := range e.Others {
 			out.Others = append(out.Others, mismatchJSON(other))
 		}

@@ -1,12 +1,15 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"net/http"
 	"net/netip"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,7 +44,8 @@ Reads files, folders, or standard input as - (the default), and again when files
 `,
 	"check": `usage: gateway check [flags] [manifest…]
 
-Prints the conditions of each object, without listening. The exit status is 1 if anything would not be served as it is written.
+Prints the conditions of each object, and what differs from ingress-nginx, without listening.
+The exit status is 1 if anything would not be served as it is written.
 `,
 	"explain": `usage: gateway explain [flags] URL [manifest…]
 
@@ -114,6 +118,26 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 		ports[uint16(from)] = uint16(to)
 		return nil
 	})
+	f.Func("waive", "`name` of an annotation, or Kind.group of a policy, to ignore although it may be a guard; "+
+		"may end in * and in @namespace/name, and be given several times", func(s string) error {
+		o.Waive = append(o.Waive, s)
+		return nil
+	})
+	o.DefaultAnnotations = map[string]string{}
+	f.Func("annotation", "an annotation of ingress-nginx for each Ingress that lacks it, as `ssl-redirect=true`; may be given several times",
+		func(s string) error {
+			name, value, ok := strings.Cut(s, "=")
+			if !ok {
+				return errors.New("must be name=value")
+			}
+			o.DefaultAnnotations[name] = value
+			return nil
+		})
+	f.Func("external-host", "`host` that an ExternalName or auth-url may lead to, such as *.example.com or *; may be given several times",
+		func(s string) error {
+			o.ExternalHosts = append(o.ExternalHosts, s)
+			return nil
+		})
 	hasIngress := f.Bool("ingress", false, "serve Ingresses, on the ports 80 and 443 (see -port)")
 
 	return func() {
@@ -145,6 +169,16 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 	f.StringVar(&opt.accessLog, "access-log", "-", "`file` to append the access log to; - is standard output, and off is none")
 	f.StringVar(&opt.metrics, "metrics", "", "`address` for metrics, endpoints, status and health, such as 127.0.0.1:9090 (default: none)")
 	f.DurationVar(&opt.grace, "grace", 10*time.Second, "`time` for requests to finish after an interrupt")
+	declareTimeout(f, &opt.gateway.Limits.Idle, "idle-timeout", "a request may make no progress (default 1m)")
+	declareTimeout(f, &opt.gateway.Limits.TunnelIdle, "tunnel-timeout", "a WebSocket, gRPC call or TCP connection may be silent (default 1h)")
+	f.Func("cookie-key-file", "`file` with at least 16 secret bytes, the same for all instances, that keep sticky sessions (default: random)",
+		func(path string) error {
+			key, err := os.ReadFile(path)
+			if opt.gateway.CookieKey = bytes.TrimSpace(key); err == nil && len(opt.gateway.CookieKey) < 16 {
+				return errors.New("must hold at least 16 bytes")
+			}
+			return err
+		})
 	f.StringVar(&opt.gateway.Node, "node", "", "`name` of this node, for topology hints")
 	f.StringVar(&opt.gateway.Zone, "zone", "", "`name` of this node's zone")
 	f.Func("trusted-proxy", "`prefix` of proxies whose X-Forwarded-* headers are believed; may be given several times", func(s string) error {
@@ -153,6 +187,17 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 		return err
 	})
 	f.BoolVar(&opt.verbose, "v", false, "log more to standard error")
+}
+
+func declareTimeout(f *flag.FlagSet, limit *time.Duration, name, usage string) {
+	f.Func(name, "`time` for which "+usage+"; 0 for no limit", func(s string) error {
+		d, err := time.ParseDuration(s)
+		if err != nil || d < 0 {
+			return errors.New("must be a time such as 5m, or 0")
+		}
+		*limit = cmp.Or(d, gateway.NoTimeout)
+		return nil
+	})
 }
 
 func newRequest(method, url string, header http.Header) (*http.Request, error) {

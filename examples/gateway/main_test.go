@@ -71,12 +71,38 @@ func TestCheckNamesWhatIsWrong(t *testing.T) {
 			"foreign annotation", readSample(t, "ingress.yaml", "shop}", "shop, annotations: {nginx.ingress.kubernetes.io/auth-type: basic}}"),
 			"-ingress", "not served as written", "auth-type",
 		},
+		{"foreign policy", edit() + foreignPolicy, "", "not enforced", "SecurityPolicy.gateway.envoyproxy.io shop/login: spec: is not enforced"},
 		{"only services", "", "", "OBJECT", "nothing to serve"},
 	} {
 		args := append([]string{"check", "-", "testdata/shop/services.yaml"}, strings.Fields(c.flags)...)
 		code, stdout, stderr := runCommand(t, c.manifests, args...)
 		if code != 1 || !strings.Contains(stdout, c.stdout) || !strings.Contains(stderr, c.stderr) {
 			t.Errorf("%s: status %d, want 1 with %q and %q:\n%s%s", c.name, code, c.stdout, c.stderr, stdout, stderr)
+		}
+	}
+}
+
+const foreignPolicy = `
+---
+{apiVersion: gateway.envoyproxy.io/v1alpha1, kind: SecurityPolicy, metadata: {name: login, namespace: shop},
+ spec: {targetRefs: [{kind: HTTPRoute, name: web}], basicAuth: {}}}
+`
+
+func TestCheckAndExplainTellWhatAnnotationsDo(t *testing.T) {
+	const prefix = "nginx.ingress.kubernetes.io/"
+	ingress := readSample(t, "ingress.yaml", "shop}", "shop, annotations: {"+prefix+"rewrite-target: /v2, "+prefix+"limit-rps: '1', "+
+		prefix+"auth-url: 'https://sso.example.com', "+prefix+"server-alias: x}}")
+	for _, c := range []struct{ manifests, args, want string }{
+		{ingress, "check -ingress -external-host *.example.com", "Ingress shop/web: metadata.annotations." + prefix + "limit-rps: a request beyond"},
+		{
+			ingress, "explain http://x/?a -ingress -external-host * -annotation force-ssl-redirect=true",
+			"to shop/web:80 as /v2?a, but asks for HTTPS (308), the consent of sso.example.com:443",
+		},
+		{readSample(t, "shop/gateway.yaml") + foreignPolicy, "check -waive SecurityPolicy.gateway.envoyproxy.io", "Accepted"},
+	} {
+		code, stdout, stderr := runCommand(t, c.manifests, append(strings.Fields(c.args), "-", "testdata/shop/services.yaml")...)
+		if code != 0 || !strings.Contains(stdout, c.want) {
+			t.Errorf("%s: status %d, want 0 with %q:\n%s%s", c.args, code, c.want, stdout, stderr)
 		}
 	}
 }
@@ -132,6 +158,9 @@ func TestCommandLine(t *testing.T) {
 		{"-port 80=70000", 2, "80=8080"},
 		{"-address localhost", 2, "-address"},
 		{"-class A_B", 2, "ClassName"},
+		{"-idle-timeout 5", 2, "such as 5m"},
+		{"-annotation nonsense=1", 2, "DefaultAnnotations[nonsense]"},
+		{"-cookie-key-file testdata/none", 2, "testdata/none"},
 		{"-grace -1s", 2, "negative"},
 		{"check -metrics :0", 2, "not defined"},
 		{"check testdata/none", 1, "testdata/none"},

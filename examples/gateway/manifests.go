@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 	"github.com/clusterparts/clusterparts/service"
+	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
@@ -35,8 +36,18 @@ func newInput(paths []string, stdin io.Reader, stderr io.Writer) (in *input, err
 	for _, kind := range kube.Kinds() {
 		kinds[kind] = in.decodeObject
 	}
-	in.Input, err = manifests.NewInput("gateway", paths, kinds, stdin, stderr)
+	if in.Input, err = manifests.NewInput("gateway", paths, kinds, stdin, stderr); err == nil {
+		in.OtherKinds = decodeForeignPolicy
+	}
 	return in, err
+}
+
+// decodeForeignPolicy finds the objects of other controllers that attach to a route, and may be all that guards it.
+func decodeForeignPolicy(m manifests.Object) clusterparts.Keyed {
+	if o, err := kube.DecodeAs(m.APIVersion, m.Kind, m.Data); err == nil {
+		return namedObject{o}
+	}
+	return nil
 }
 
 // decodeObject also keeps invalid objects. Package kube needs them to fail closed: without its BackendTLSPolicy, a backend would get
@@ -98,5 +109,20 @@ func (in *input) translateManifests(ctx context.Context, opt options) (*kube.Tra
 		s, ok := t.Statuses[key]
 		return s, ok
 	}
-	return t, newReport(snapshot.Objects, findStatus, t.Warnings, opt.kube), nil
+	routes, err := gateway.NewRoutes(t.Spec)
+	if err != nil {
+		return nil, report{}, err
+	}
+	r := newReport(snapshot.Objects, findStatus, slices.Concat(t.Warnings, warningsOfRoutes(routes)), opt.kube)
+	r.addNotes(t.Notes)
+	return t, r, nil
+}
+
+// warningsOfRoutes gives each warning to the object that its route's name begins with.
+func warningsOfRoutes(routes *gateway.Routes) (warnings []clusterparts.FieldError) {
+	for _, w := range routes.Warnings() {
+		parts := strings.SplitN(w.Route, "/", 4)
+		warnings = append(warnings, clusterparts.FieldError{Object: parts[0] + " " + parts[1] + "/" + parts[2], Reason: w.String()})
+	}
+	return warnings
 }

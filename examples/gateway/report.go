@@ -21,6 +21,7 @@ type objectReport struct {
 	Status   *kube.Status `json:"status,omitempty"`
 	Faults   []string     `json:"faults,omitempty"`   // of its latest version, which is therefore not used
 	Problems []string     `json:"problems,omitempty"` // why it is not served as it is written
+	Notes    []string     `json:"notes,omitempty"`    // where it still behaves otherwise than with ingress-nginx
 }
 
 func describeObject(o kube.Object) string { return o.Kind() + " " + namedObject{o}.Key() }
@@ -58,6 +59,16 @@ func newReport(objects []kube.Object, findStatus func(string) (kube.Status, bool
 		r.Objects = append(r.Objects, *byName[name])
 	}
 	return r
+}
+
+func (r report) addNotes(notes []clusterparts.FieldError) {
+	for _, n := range notes {
+		if i, found := slices.BinarySearchFunc(r.Objects, n.Object, func(o objectReport, name string) int {
+			return strings.Compare(o.Object, name)
+		}); found {
+			r.Objects[i].Notes = append(r.Objects[i].Notes, strings.TrimPrefix(n.Error(), n.Object+": "))
+		}
+	}
 }
 
 // findProblems also names the objects that a controller in a cluster would silently leave to another: here there is no other.

@@ -32,8 +32,9 @@ type server struct {
 	gateway    *gateway.Gateway
 	controller *kube.Controller
 
-	served    kube.Snapshot
-	listeners map[string]netip.AddrPort // as last printed
+	served      kube.Snapshot
+	listeners   map[string]netip.AddrPort // as last printed
+	hasSessions bool                      // some route has had sticky sessions
 
 	// The metrics page reads these.
 	report atomic.Pointer[report]
@@ -70,6 +71,9 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 		return err
 	}
 	defer s.gateway.Close()
+	if opt.gateway.CookieKey == nil {
+		opt.kube.ExtendSpec = s.warnOfSessions
+	}
 	if s.controller, err = kube.NewController(kube.Config{Gateway: s.gateway, Options: opt.kube}); err != nil {
 		return err
 	}
@@ -91,6 +95,14 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 	defer cancel()
 	if s.gateway.Shutdown(grace) != nil && opt.grace > 0 {
 		in.Say("connections that were still busy after %v have been closed", opt.grace)
+	}
+	return nil
+}
+
+func (s *server) warnOfSessions(spec *gateway.Spec) error {
+	if !s.hasSessions && slices.ContainsFunc(spec.Routes, func(r gateway.Route) bool { return r.Sticky != nil }) {
+		s.hasSessions = true
+		s.in.Say("without -cookie-key-file, sticky sessions hold only on this instance and until it ends")
 	}
 	return nil
 }

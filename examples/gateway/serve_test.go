@@ -272,3 +272,29 @@ func TestTakenPortIsNamed(t *testing.T) {
 		t.Errorf("status %d: %s", code, stderr)
 	}
 }
+
+func TestInstancesWithOneKeyShareSessions(t *testing.T) {
+	files, key := readShop(t), filepath.Join(t.TempDir(), "key")
+	files["gateway.yaml"] = strings.Replace(files["gateway.yaml"], "- name: pages", "- name: pages\n    sessionPersistence: {}", 1)
+	if err := os.WriteFile(key, []byte("sixteen bytes or more\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cookieOf := func(flags ...string) (cookie string, hasWarned bool) {
+		g := startGateway(t, files, flags...)
+		r, _ := http.NewRequest(http.MethodGet, "http://"+waitForMatch(t, g.stderr.String, `listens on (\S+)`), nil)
+		r.Host = "localhost"
+		response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer response.Body.Close()
+		return response.Header.Get("Set-Cookie"), strings.Contains(g.stderr.String(), "-cookie-key-file")
+	}
+	first, hasWarned := cookieOf("-cookie-key-file", key)
+	if second, _ := cookieOf("-cookie-key-file", key, "-idle-timeout", "0"); first == "" || first != second || hasWarned {
+		t.Errorf("with one key: %q and %q; a warning: %t", first, second, hasWarned)
+	}
+	if other, hasWarned := cookieOf(); other == first || !hasWarned {
+		t.Errorf("without a key: %q; a warning: %t", other, hasWarned)
+	}
+}

@@ -16,6 +16,8 @@ type Explanation struct {
 	Listener string
 	Route    string   // empty: none takes it
 	Backends []string // of that route
+	Target   string   // the path and query that its Rewrite.Target makes of the request; empty: there is none
+	Checks   []string // what its Access asks of the request, in words
 
 	// Status and Reason are the gateway's answer if no route takes the request.
 	Status int
@@ -34,6 +36,12 @@ func (e Explanation) String() string {
 		fmt.Fprintf(&text, "%d %s: %s", e.Status, http.StatusText(e.Status), e.Reason)
 	} else if fmt.Fprintf(&text, "route %s takes it", e.Route); len(e.Backends) > 0 {
 		fmt.Fprintf(&text, " to %s", strings.Join(e.Backends, ", "))
+	}
+	if e.Target != "" {
+		fmt.Fprintf(&text, " as %s", e.Target)
+	}
+	if len(e.Checks) > 0 {
+		fmt.Fprintf(&text, ", but asks for %s", strings.Join(e.Checks, ", "))
 	}
 	if e.Listener != "" {
 		fmt.Fprintf(&text, " (listener %s)", e.Listener)
@@ -94,6 +102,13 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 		for _, b := range rs.routeOf(winner).backends {
 			e.Backends = append(e.Backends, rs.upstreams[b.upstream].name)
 		}
+		if x.matcher = winner; l.protocol == HTTPS {
+			x.scheme = "https"
+		}
+		e.Checks = rs.describeAccess(rs.routeOf(winner).access, x.scheme)
+		if rewrite := rs.routeOf(winner).changes.rewrite; rewrite != nil && rewrite.target != "" {
+			e.Target = rewrite.target.expandURL(x)
+		}
 	} else if e.Status, e.Reason = refused.status, refused.reason; refused != errNoRoute {
 		return e
 	}
@@ -102,6 +117,35 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	}
 	e.Others = rs.explainOthers(l, r, x.host, normalizePath(x.path), e.Route)
 	return e
+}
+
+func (rs *Routes) describeAccess(a *access, scheme string) (checks []string) {
+	if a == nil {
+		return nil
+	}
+	var proofs []string
+	if a.HTTPSOnly && scheme != "https" {
+		checks = append(checks, "HTTPS (308)")
+	}
+	if a.Certificate != nil && (!a.Certificate.Optional || a.subject != nil) {
+		checks = append(checks, "a client certificate")
+	}
+	if len(a.Deny) > 0 {
+		checks = append(checks, fmt.Sprint("an address outside ", a.Deny))
+	}
+	if len(a.Allow) > 0 {
+		proofs = append(proofs, fmt.Sprint("an address in ", a.Allow))
+	}
+	if a.Passwords != nil {
+		proofs = append(proofs, "a password")
+	}
+	if a.external != nil {
+		proofs = append(proofs, "the consent of "+rs.upstreams[a.external.backend.upstream].name)
+	}
+	if a.SatisfyAny && len(proofs) > 0 {
+		return append(checks, strings.Join(proofs, " or "))
+	}
+	return append(checks, proofs...)
 }
 
 // findListenerOfURL chooses the socket before the host: a host that the socket lacks is not served by another.

@@ -28,6 +28,9 @@ func As[T clusterparts.Keyed](obj Object) (clusterparts.Keyed, error) {
 // missing object is retained while some input is unreadable, because it may be in there. Problems are printed on standard
 // error.
 type Input struct {
+	// OtherKinds decodes the objects that Kinds has no decoder for, and returns nil for one that is not used. Default: none is.
+	OtherKinds func(Object) clusterparts.Keyed
+
 	program string
 	paths   []string
 	kinds   Kinds
@@ -136,6 +139,11 @@ func (in *Input) readObjects() *reading {
 		}
 		if r.count++; in.kinds[obj.Kind] != nil && !obj.isForeignKind() {
 			in.decodeObject(r, obj)
+		} else if in.OtherKinds != nil {
+			group, _, _ := strings.Cut(obj.APIVersion, "/")
+			if v := in.OtherKinds(obj); v != nil {
+				r.addVersion(obj.Kind+"."+group+" "+v.Key(), v, obj.Source)
+			}
 		}
 	}
 	return r

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"cmp"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -38,7 +39,13 @@ func (b *ruleBuilder) resolveService(id objectID, number uint16, name string) (g
 	if p != nil {
 		return gateway.Backend{}, p
 	}
+	if p := b.checkServiceGuards(id, port.Name); p != nil {
+		return gateway.Backend{}, p
+	}
 	backend := gateway.Backend{Service: id.qualifiedName(), Port: port.Port}
+	if host := externalHostOf(b.services[id]); host != "" {
+		backend = gateway.Backend{Addrs: []string{net.JoinHostPort(host, strconv.Itoa(int(port.Port)))}}
+	}
 	if !b.usesTLS {
 		return backend, nil
 	}
@@ -68,8 +75,8 @@ func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (
 	if service == nil {
 		return nil, problemf("BackendNotFound", "%v does not exist", id)
 	}
-	if service.ExternalName != "" {
-		return nil, problemf("BackendNotFound", "%v has an ExternalName, which is not followed", id)
+	if service.ExternalName != "" && !b.mayCall(externalHostOf(service)) {
+		return nil, problemf("BackendNotFound", "%v has an ExternalName that is not among the external hosts that the operator allows", id)
 	}
 	reason := "BackendNotFound"
 	for i := range service.Ports {
@@ -80,5 +87,18 @@ func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (
 			reason = "UnsupportedProtocol"
 		}
 	}
+	if service.ExternalName != "" && number != 0 { // it need not list its ports
+		return &clusterparts.ServicePort{Port: number}, nil
+	}
 	return nil, problemf(reason, "%v has no %s port %s", id, b.protocol, cmp.Or(name, strconv.Itoa(int(number))))
+}
+
+func externalHostOf(s *clusterparts.Service) string { return strings.TrimSuffix(s.ExternalName, ".") }
+
+// mayCall reports whether Options.ExternalHosts has a host.
+func (t *translator) mayCall(host string) bool {
+	isHost := checkNotIP(host) != "" && !strings.Contains(host, "%") || checkHostname(host) == "" && !isWildcard(host)
+	return isHost && slices.ContainsFunc(t.options.ExternalHosts, func(pattern string) bool {
+		return coversHost(hostname(pattern), hostname(host))
+	})
 }

@@ -122,8 +122,9 @@ func (c *Controller) DeleteObject(key string) error {
 	return nil
 }
 
-// SetService hands a service on to the gateway, which uses its endpoints at once. Only a new service, or a change of its ports or
-// ExternalName, makes the next Sync build the routes again. Errors are those of [gateway.Gateway.SetService].
+// SetService hands a service on to the gateway, which uses its endpoints at once. Only a new service, or a change of its ports,
+// its ExternalName or an annotation that guards it, makes the next Sync build the routes again.
+// Errors are those of [gateway.Gateway.SetService].
 func (c *Controller) SetService(s clusterparts.Service) error {
 	if c.isClosed() {
 		return errClosed
@@ -133,9 +134,11 @@ func (c *Controller) SetService(s clusterparts.Service) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if old, had := c.services[s.Key()]; !had || old.ExternalName != s.ExternalName || !slices.Equal(old.Ports, s.Ports) {
+	old, had := c.services[s.Key()]
+	guards := guardsOfService(&s)
+	if !had || old.ExternalName != s.ExternalName || !slices.Equal(old.Ports, s.Ports) || !maps.Equal(old.Annotations, guards) {
 		c.services[s.Key()] = clusterparts.Service{
-			Namespace: s.Namespace, Name: s.Name, ExternalName: s.ExternalName, Ports: slices.Clone(s.Ports),
+			Namespace: s.Namespace, Name: s.Name, ExternalName: s.ExternalName, Ports: slices.Clone(s.Ports), Annotations: guards,
 		}
 		c.markStale()
 	}

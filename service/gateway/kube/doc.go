@@ -24,23 +24,24 @@
 //
 //   - A rule with an ExtensionRef or ExternalAuth filter answers 500, and its route's status says so. The same holds for the share
 //     of a backendRef with any filter but those for headers and URLRewrite. Use Options.ExtendRoute for authentication.
-//   - Annotations of other ingress controllers, TLS options, the labels and annotations in spec.infrastructure, and
-//     sessionPersistence by header are named in [Controller.Warnings], and the object is served without them.
-//   - An Ingress answers 500 if the name of such an annotation shows that it restricts access, as "auth-url" does. Snippets, plugins
-//     and middlewares are not recognized, so look at the warnings before moving Ingresses that have them.
+//   - TLS options, the labels and annotations in spec.infrastructure, and sessionPersistence by header are named in
+//     [Controller.Warnings], and the object is served without them.
+//   - No request that another controller would have checked reaches a backend unchecked. Most annotations of ingress-nginx are
+//     honoured; docs/ingress-nginx.md lists them. Any other annotation of a controller, on an Ingress or a route, and any attached
+//     policy of an unknown kind makes its routes answer 500, unless it is known to be harmless, named in Options.Waive, or [Handled].
 //
 // # Where the specifications leave a choice
 //
 //   - An object without a creationTimestamp is younger than all that have one. Objects of the same age go by namespace/name.
 //   - Regular expressions are RE2, must match the whole value, and come after all prefixes but "/".
 //   - Filters run in the order that [gateway.Route] gives, whatever their order in the manifest.
-//   - A timeout of more than a minute also replaces the gateway's limits on silence for that rule. A timeout of 0s leaves them.
+//   - A timeout of more than a minute also replaces the gateway's limits on silence for that rule. A timeout of 0s lifts them.
 //   - retry.attempts defaults to 2. POST and PATCH are not sent again once they may have arrived.
 //   - A BackendTLSPolicy applies to HTTPRoutes, GRPCRoutes, Ingresses, mirrors, and TLSRoutes on listeners that terminate TLS. A port
 //     with the appProtocol https or kubernetes.io/wss gets no HTTP requests without one. Authorities come from the key ca.crt of a
 //     ConfigMap or Secret.
-//   - A Service with an ExternalName is not followed.
-//   - The Ingresses of a host are merged, and the oldest wins a tie. ImplementationSpecific means Prefix. A defaultBackend takes
-//     what is left of the hosts that its Ingress names, and one of them takes all other hosts. Certificates are chosen by the
-//     names in them.
+//   - A Service with an ExternalName is followed only to Options.ExternalHosts.
+//   - The Ingresses of a host are merged, and the oldest wins a tie. ImplementationSpecific means Prefix, but is a prefix of
+//     characters in an Ingress that is guarded or written for ingress-nginx. A defaultBackend takes what is left of the hosts that
+//     its Ingress names, and one of them takes all other hosts. A host gets the certificate that its Ingress names.
 package kube

@@ -276,7 +276,8 @@ func (b *testbed) apply(text string) {
 	}
 }
 
-// send takes "[METHOD] URL [Name:value ...]". The answer is the service's name, or else the status code or "error".
+// send takes "[METHOD] URL [Name:value ...]", with "+" for a space in a value. The answer is the service's name, or else the status
+// code or "error".
 func (b *testbed) send(line string) (answer string, response *http.Response) {
 	fields := strings.Fields(line)
 	if strings.Contains(fields[0], "://") {
@@ -285,7 +286,7 @@ func (b *testbed) send(line string) (answer string, response *http.Response) {
 	request := must(http.NewRequestWithContext(b.t.Context(), fields[0], fields[1], nil))
 	for _, header := range fields[2:] {
 		name, value, _ := strings.Cut(header, ":")
-		if request.Header.Add(name, value); name == "Host" {
+		if request.Header.Add(name, strings.ReplaceAll(value, "+", " ")); name == "Host" {
 			request.Host = value
 		}
 	}

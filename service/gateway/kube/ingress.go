@@ -2,9 +2,6 @@ package kube
 
 import (
 	"cmp"
-	"crypto/tls"
-	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -15,11 +12,34 @@ import (
 const (
 	annotationClass        = "kubernetes.io/ingress.class"
 	annotationDefaultClass = "ingressclass.kubernetes.io/is-default-class"
+
+	nginxController = "k8s.io/ingress-nginx"
 )
+
+// ingress is an Ingress with what its annotations say.
+type ingress struct {
+	*object
+	spec        *ingressSpec
+	annotations *annotationSet
+	isNginx     bool // it was written for ingress-nginx, whose defaults hold
+
+	settings gateway.Route   // what all its routes have
+	backend  gateway.Backend // what all its backends have
+	access   gateway.Access
+	external map[string]*gateway.ExternalAuth // by the rule's host
+
+	isRegex, isPassthrough        bool
+	forcesHTTPS, redirectsToHTTPS bool // always; if the host has TLS
+
+	rewrite                            *gateway.Rewrite
+	rewriteRedirect, redirect, appRoot *gateway.Redirect
+	clients                            *clientAuth
+	canary                             *canaryRule
+}
 
 func (t *translator) translateIngresses() {
 	ingresses := t.selectIngresses()
-	names, addresses := t.addIngressListeners(t.collectIngressCertificates(ingresses))
+	listeners, addresses := t.addIngressListeners(ingresses)
 	status := &LoadBalancer{}
 	for _, a := range t.advertisedAddresses(addresses) {
 		if a.Type == addressIP {
@@ -28,22 +48,30 @@ func (t *translator) translateIngresses() {
 			status.Ingress = append(status.Ingress, LoadBalancerIngress{Hostname: a.Value})
 		}
 	}
-	for _, o := range ingresses {
-		t.setStatus(o, Status{LoadBalancer: status})
-		t.warnOfAnnotations(o)
-		if len(names) == 0 {
-			t.warn(o, "", "is not served: there is no listener for Ingresses")
-		} else {
-			t.addIngressPaths(o, names)
+	for _, in := range ingresses {
+		if in.err != nil {
+			continue
+		}
+		if t.setStatus(in.object, Status{LoadBalancer: status}); len(listeners) == 0 {
+			t.warn(in.object, "", "is not served: there is no listener for Ingresses")
 		}
 	}
-	if len(names) > 0 {
-		t.addDefaultBackends(ingresses, names)
+	if len(listeners) == 0 {
+		return
 	}
+	hosts := t.groupByHost(ingresses, listeners)
+	for _, h := range hosts.inOrder {
+		t.addHostListeners(h)
+	}
+	for _, h := range hosts.inOrder {
+		t.addHostRoutes(h, hosts)
+	}
+	t.addCatchAll(ingresses, hosts)
 }
 
-// selectIngresses returns the valid Ingresses of this controller, from the oldest.
-func (t *translator) selectIngresses() (ours []*object) {
+// selectIngresses returns the Ingresses of this controller, from the oldest. An invalid one is among them if it guards anything,
+// since its requests would otherwise go to an open one.
+func (t *translator) selectIngresses() (ours []*ingress) {
 	isOurs := map[string]bool{t.options.ClassName: t.options.ClassName != ""}
 	defaultClass := t.options.ClassName
 	for _, o := range t.byKind[kindIngressClass] {
@@ -58,9 +86,12 @@ func (t *translator) selectIngresses() (ours []*object) {
 	for _, o := range t.byKind[kindIngress] {
 		class := cmp.Or(o.annotations[annotationClass], string(o.body.(*ingressSpec).IngressClassName), defaultClass)
 		switch served, isKnown := isOurs[class]; {
-		case o.err != nil:
 		case served:
-			ours = append(ours, o)
+			in := t.readIngress(o, strings.Contains(class, "nginx") || t.options.ControllerName == nginxController)
+			if o.err == nil || in.canary == nil && (in.isGuarded() || in.clients != nil) {
+				ours = append(ours, in)
+			}
+		case o.err != nil:
 		case class == "":
 			t.warn(o, "spec.ingressClassName", "is missing, and there is no default IngressClass")
 		case !isKnown:
@@ -70,146 +101,56 @@ func (t *translator) selectIngresses() (ours []*object) {
 	return ours
 }
 
-func (t *translator) collectIngressCertificates(ingresses []*object) (certificates []tls.Certificate) {
-	collected := map[objectID]bool{}
-	hasHTTPS := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS != nil })
-	for _, o := range ingresses {
-		for i, entry := range o.body.(*ingressSpec).TLS {
-			path, secret := indexPath("spec.tls", i), objectID{kindSecret, o.namespace, entry.SecretName}
-			if !hasHTTPS {
-				t.warn(o, path, "is not honoured: there is no HTTPS listener for Ingresses")
-				continue
-			}
-			if entry.SecretName == "" {
-				continue // it asks for the default certificate
-			}
-			pair, err := t.findKeyPair(secret)
-			if err != nil {
-				t.warn(o, path+".secretName", "%v", err)
-				continue
-			}
-			for j, host := range entry.Hosts {
-				if !slices.Contains(pair.Leaf.DNSNames, string(host)) && pair.Leaf.VerifyHostname(string(host)) != nil {
-					t.warn(o, indexPath(path+".hosts", j), "is not among the names in the certificate, by which it is chosen")
-				}
-			}
-			if !collected[secret] {
-				collected[secret], certificates = true, append(certificates, pair)
-			}
+func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
+	a := t.readAnnotations(o)
+	a.refusals = append(a.refusals, t.policiesOn(o.objectID, o.labels, "")...)
+	in := &ingress{object: o, spec: o.body.(*ingressSpec), annotations: a, isNginx: hasNginxClass || a.hasNginx}
+	if in.canary = a.readCanary(); in.canary != nil {
+		t.noteCanaryGuards(in)
+		return in
+	}
+	a.addDefaults()
+	in.settings, in.backend, in.access = a.readRouteSettings(in.isNginx), a.readBackendSettings(), a.readAccess()
+	in.isRegex, in.isPassthrough = a.flag("use-regex", false), a.flag("ssl-passthrough", false)
+	in.forcesHTTPS, in.redirectsToHTTPS = a.flag("force-ssl-redirect", false), a.flag("ssl-redirect", in.isNginx)
+	in.redirect, in.appRoot, in.clients = a.readRedirect(), a.readAppRoot(), a.readClientAuth()
+	in.rewrite, in.rewriteRedirect = a.readRewrite()
+	if a.text("auth-url") != "" {
+		in.external = map[string]*gateway.ExternalAuth{}
+		for _, host := range in.spec.servedHosts() {
+			in.external[host] = a.readExternalAuth(host)
 		}
 	}
-	return certificates
-}
-
-// addIngressListeners returns the names and addresses of those that are served.
-func (t *translator) addIngressListeners(certificates []tls.Certificate) (names []string, addresses []netip.Addr) {
-	t.ingressListeners = map[string]bool{}
-	for i, l := range t.options.IngressListeners {
-		t.ingressListeners[l.Name] = true
-		address := t.claimIngressPort(l, hostname(strings.ToLower(l.Host)))
-		if l.TLS != nil {
-			l.TLS = new(*l.TLS)
-			l.TLS.Certificates = slices.Concat(l.TLS.Certificates, certificates)
-			if len(l.TLS.Certificates) == 0 && !t.options.CertificatesOnDemand {
-				continue
-			}
-		}
-		if err := t.listenErrors[l.Name]; err != nil {
-			warning := clusterparts.FieldError{Object: "kube.Options", Path: indexPath("IngressListeners", i), Reason: err.Error()}
-			t.result.Warnings = append(t.result.Warnings, warning)
-			continue
-		}
-		names, addresses = append(names, l.Name), append(addresses, address)
-		t.result.Spec.Listeners = append(t.result.Spec.Listeners, l)
+	if in.isNginx && a.text("proxy-body-size") == "" {
+		t.note(o, "", "a body may have any size, where ingress-nginx allows 1 MiB by default")
 	}
-	return names, addresses
+	hasPlain := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS == nil })
+	if len(in.spec.TLS) > 0 && hasPlain && !in.isNginx && !in.forcesHTTPS && a.text("ssl-redirect") == "" {
+		t.warn(o, "spec.tls", "its hosts are served in plain text too, which ingress-nginx redirects; set ssl-redirect, here or as a default")
+	}
+	return in
 }
 
-// otherControllers are parts of the prefixes of annotations that tell some ingress controller what to do.
-var otherControllers = []string{"ingress", "nginx", "haproxy", "traefik", "konghq", "contour", "apisix", "gke.io", "zalando", "cilium"}
-
-// accessRules are parts of the names of those that say who may send requests.
-var accessRules = []string{"auth", "source-range", "whitelist", "allowlist", "allow-list", "denylist", "deny-list"}
-
-func containsOneOf(s string, parts []string) bool {
-	return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(s, part) })
-}
-
-// classifyAnnotation reports whether an annotation is for another controller, and whether it restricts access there.
-func classifyAnnotation(key string) (isForeign, restrictsAccess bool) {
-	prefix, name, _ := strings.Cut(key, "/")
-	isForeign = containsOneOf(prefix, otherControllers) || strings.HasPrefix(key, "kubernetes.io/ingress.") && key != annotationClass
-	return isForeign, isForeign && containsOneOf(name, accessRules)
-}
-
-func (t *translator) warnOfAnnotations(o *object) {
-	for _, key := range slices.Sorted(maps.Keys(o.annotations)) {
-		if isForeign, restrictsAccess := classifyAnnotation(key); restrictsAccess {
-			t.warn(o, "metadata.annotations."+key, "restricts access in another controller, so the Ingress answers 500 until it is removed")
-		} else if isForeign {
-			t.warn(o, "metadata.annotations."+key, "is meant for another controller, and is not honoured")
+// noteCanaryGuards tells of a belief that ingress-nginx does not share either.
+func (t *translator) noteCanaryGuards(in *ingress) {
+	for _, name := range [...]string{"auth-type", "auth-url", "auth-tls-secret", "allowlist-source-range", "whitelist-source-range"} {
+		if v, has := in.annotations.values[name]; has {
+			t.note(in.object, "metadata.annotations."+v.key, "a canary has the guards of the main Ingress and not its own, as in ingress-nginx")
 		}
 	}
 }
 
-func (t *translator) addIngressPaths(o *object, listeners []string) {
-	for i, rule := range o.body.(*ingressSpec).Rules {
-		if rule.HTTP == nil {
-			if o.body.(*ingressSpec).DefaultBackend == nil { // as a dash too many before http leaves it
-				t.warn(o, indexPath("spec.rules", i), "has no paths, and the Ingress has no defaultBackend")
-			}
-			continue
-		}
-		for j, p := range rule.HTTP.Paths {
-			path := indexPath(indexPath("spec.rules", i)+".http.paths", j)
-			match := gateway.Match{Prefix: p.Path}
-			if p.PathType == matchExact {
-				match = gateway.Match{Path: p.Path}
-			} else if p.PathType == pathImplementationSpecific && strings.ContainsAny(p.Path, `*([|^$\`) {
-				t.warn(o, path+".path", "is taken as a prefix, not as a pattern")
-			}
-			route := gateway.Route{
-				Name: indexPath(indexPath(o.key+"/", i), j), Listeners: slices.Clone(listeners), Matches: []gateway.Match{match},
-				Backends: []gateway.Backend{t.buildIngressBackend(o, path+".backend", &p.Backend)},
-			}
-			if rule.Host != "" {
-				route.Hosts, route.OneLabelWildcards = []string{rule.Host}, true
-			}
-			t.addRoute(o, "", route)
-		}
-	}
+// isGuarded reports whether the Ingress lets some request not pass to its backend, for other reasons than its scheme.
+func (in *ingress) isGuarded() bool {
+	return len(in.annotations.refusals) > 0 || hasChecks(&in.access) || in.external != nil || in.settings.RateLimits != nil ||
+		in.redirect != nil
 }
 
-// addDefaultBackends comes after all paths, so that a path "/" wins the tie. A default backend takes what is left of its Ingress's
-// hosts. One also takes all other hosts: that of the oldest Ingress that names no host, or else that of the oldest.
-func (t *translator) addDefaultBackends(ingresses []*object, listeners []string) {
-	var catchAll *object
-	var catchAllBackend gateway.Backend
-	isCatchAllFinal := false
-	addDefault := func(o *object, name string, hosts []string, backend gateway.Backend) {
-		t.addRoute(o, "", gateway.Route{
-			Name: o.key + name, Listeners: slices.Clone(listeners), Hosts: hosts, OneLabelWildcards: true,
-			Backends: []gateway.Backend{backend},
-		})
-	}
-	for _, o := range ingresses {
-		spec := o.body.(*ingressSpec)
-		if spec.DefaultBackend == nil {
-			continue
-		}
-		backend, hosts := t.buildIngressBackend(o, "spec.defaultBackend", spec.DefaultBackend), spec.namedHosts()
-		if len(hosts) > 0 {
-			addDefault(o, "/default", hosts, backend)
-		} else if isCatchAllFinal {
-			t.warn(o, "spec.defaultBackend", "is not honoured: that of an older Ingress takes all requests")
-		}
-		if catchAll == nil || len(hosts) == 0 && !isCatchAllFinal {
-			catchAll, catchAllBackend, isCatchAllFinal = o, backend, len(hosts) == 0
-		}
-	}
-	if catchAll != nil {
-		addDefault(catchAll, "/other-hosts", nil, catchAllBackend)
-	}
+// isOpen reports whether the Ingress asks nothing of a request, not even HTTPS.
+func (in *ingress) isOpen() bool { return !in.isGuarded() && !in.forcesHTTPS }
+
+func hasChecks(a *gateway.Access) bool {
+	return a.HTTPSOnly || a.Certificate != nil || len(a.Allow)+len(a.Deny) > 0 || a.InFlight > 0 || a.Passwords != nil || a.External != nil
 }
 
 func (s *ingressSpec) namedHosts() (hosts []string) {
@@ -222,24 +163,43 @@ func (s *ingressSpec) namedHosts() (hosts []string) {
 	return slices.Compact(hosts)
 }
 
-func (t *translator) buildIngressBackend(o *object, path string, spec *ingressBackend) gateway.Backend {
+// servedHosts also has "" if the Ingress takes requests for any host.
+func (s *ingressSpec) servedHosts() []string {
+	hosts := s.namedHosts()
+	if len(hosts) == 0 || slices.ContainsFunc(s.Rules, func(r ingressRule) bool { return r.Host == "" }) {
+		return append(hosts, "")
+	}
+	return hosts
+}
+
+// newIngressBuilder returns what resolves the services of an Ingress. needsPolicy: a port for HTTPS needs a BackendTLSPolicy.
+func (t *translator) newIngressBuilder(o *object, needsPolicy bool) *ruleBuilder {
+	return &ruleBuilder{
+		translator: t, route: &routeState{object: o}, gateway: &gatewayState{}, protocol: clusterparts.TCP, isHTTP: needsPolicy, usesTLS: true,
+	}
+}
+
+// buildIngressBackend returns the backend of a location with the settings of an Ingress, which for a canary is the main one.
+func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) gateway.Backend {
 	backend := gateway.Backend{Invalid: "a resource as backend is not supported"}
-	if s := spec.Service; s != nil {
-		b := ruleBuilder{
-			translator: t, route: &routeState{object: o}, gateway: &gatewayState{},
-			protocol: clusterparts.TCP, isHTTP: true, usesTLS: true,
-		}
+	if l.ingress.err != nil {
+		return gateway.Backend{Invalid: "the Ingress is invalid"}
+	}
+	if s := l.backend.Service; s != nil {
 		var p *problem
-		if backend, p = b.resolveService(objectID{kindService, o.namespace, s.Name}, uint16(s.Port.Number), s.Port.Name); p != nil {
+		b := t.newIngressBuilder(l.ingress.object, settings.TLS == nil)
+		if backend, p = b.resolveService(objectID{kindService, l.ingress.namespace, s.Name}, uint16(s.Port.Number), s.Port.Name); p != nil {
 			backend = gateway.Backend{Invalid: p.message}
 		}
 	}
 	if backend.Invalid != "" {
-		t.warn(o, path, "answers 500: %s", backend.Invalid)
+		t.warn(l.ingress.object, l.backendField, "answers 500: %s", backend.Invalid)
+		return backend
 	}
-	for key := range o.annotations {
-		if _, restrictsAccess := classifyAnnotation(key); restrictsAccess {
-			return gateway.Backend{Invalid: "an annotation of another controller restricts access"}
+	backend.Protocol, backend.Balance = settings.Protocol, settings.Balance
+	if backend.TLS == nil && settings.TLS != nil { // a BackendTLSPolicy goes first
+		if backend.TLS = new(*settings.TLS); backend.TLS.ServerName == "" && !backend.TLS.InsecureSkipVerify && backend.Service != "" {
+			backend.TLS.ServerName = l.backend.Service.Name + "." + l.ingress.namespace + ".svc"
 		}
 	}
 	return backend

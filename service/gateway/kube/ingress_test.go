@@ -53,7 +53,7 @@ func TestIngressHosts(t *testing.T) {
 	b.expectAnswers("https://shop.example.org/ => b", "http://shop.example.org/ => b", "http://other.example.org/ => 404",
 		"http://one.example.com/ => a", "http://two.one.example.com/ => 404", "http://example.com/ => 404",
 		"https://shop.example.org/ Host:one.example.com => a")
-	b.expectFacts("!warning")
+	b.expectFacts("warning Ingress default/i spec.tls", "!warning Ingress default/i spec.tls[")
 }
 
 func TestIngressPaths(t *testing.T) {

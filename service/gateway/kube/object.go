@@ -15,8 +15,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// Object is one decoded manifest of a kind that [Kinds] lists. It is immutable and cheap to copy. Its JSON form is the manifest
-// as it was given, which for a Secret includes the private key.
+// Object is one decoded manifest of a kind that [Kinds] lists, or a foreign policy. It is immutable and cheap to copy. Its JSON
+// form is the manifest as it was given, which for a Secret includes the private key.
 type Object struct{ decoded *object }
 
 // object is the content of an Object.
@@ -171,6 +171,9 @@ func Kinds() []string { return slices.Sorted(maps.Keys(schemas)) }
 // Decode strictly decodes one JSON manifest, and applies the defaults and the validation of the API server. It reads every API
 // version that Gateway API 1.6 serves, with the fields of the experimental channel. The manifest's status is not read.
 //
+// An object of another kind is taken as a foreign policy if its spec.targetRef, targetRefs or targetSelectors lead to a Gateway, a
+// route, an Ingress or a Service. Its Kind then includes its group: "SecurityPolicy.gateway.envoyproxy.io".
+//
 // The error joins a [*clusterparts.FieldError] for each invalid field. If the kind is known, Decode still returns an Object. Pass it to
 // [Controller.SetObject] like any other, so that the error shows in the status while the last valid value is served.
 func Decode(data []byte) (Object, error) { return DecodeAs("", "", data) }
@@ -182,6 +185,9 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	typ := cmp.Or(given, manifest.TypeMeta{APIVersion: apiVersion, Kind: kind})
 	schema, known := schemas[typ.Kind]
 	if len(faults) == 0 && !known {
+		if policy := decodeForeignPolicy(data, given, typ); policy != nil {
+			return Object{policy}, nil
+		}
 		errs.Addf("kind", "is %q; must be one of %s", typ.Kind, strings.Join(Kinds(), ", "))
 	}
 	if len(errs.Faults) > 0 {

@@ -2,8 +2,10 @@ package kube
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -38,14 +40,29 @@ type Options struct {
 	ListenPort func(port uint16) uint16
 
 	// IngressListeners are the HTTP and HTTPS listeners that serve all Ingresses. They win conflicts with Gateways. The Ingresses'
-	// certificates are added after those of each HTTPS listener, whose first is therefore the default. Default: no Ingress is served.
+	// certificates are added after those of each HTTPS listener, whose first is therefore the default. A host that asks for client
+	// certificates or is passed through gets a copy of each, called "name@host". Default: no Ingress is served.
 	IngressListeners []gateway.Listener
 
 	// CertificatesOnDemand says that gateway.Config.GetCertificate is set, so that listeners need no certificates of their own.
 	CertificatesOnDemand bool
 
+	// Waive names the annotations, and the kinds of foreign policies, that are to be ignored although they may be guards:
+	// "konghq.com/plugins", "SecurityPolicy.gateway.envoyproxy.io". A final "*" stands for any end, and "@namespace/name" after it
+	// limits a waiver to one object. An annotation that would be honoured is ignored too. Default: none.
+	Waive []string
+
+	// DefaultAnnotations are annotations of ingress-nginx, by their names without the prefix, that each Ingress has unless it has its
+	// own. They take the place of that controller's ConfigMap: {"ssl-redirect": "true", "proxy-body-size": "1m"}. Default: none.
+	DefaultAnnotations map[string]string
+
+	// ExternalHosts are the hosts beyond the Services' endpoints that manifests may make the gateway call, by an ExternalName or by a
+	// URL in an annotation: names, IP addresses, "*.example.com" for one or more labels, or "*" for any. Default: none.
+	ExternalHosts []string
+
 	// ExtendRoute adds what a manifest cannot say, such as Auth or RateLimits, to each route that is made from an HTTPRoute, a
-	// GRPCRoute or an Ingress. rule is the rule's name, if it has one. After an error the route answers 500. Default: none.
+	// GRPCRoute or an Ingress. rule is the rule's name, if it has one. After an error the route answers 500. To take over an
+	// annotation that would make it answer 500, return [Handled]. Default: none.
 	ExtendRoute func(source Object, rule string, route *gateway.Route) error
 
 	// ExtendSpec changes the finished Spec, for example to add Consumers. An error fails the translation. Default: none.
@@ -69,6 +86,22 @@ func checkOptions(o Options) (Options, error) {
 	for i, address := range o.Advertise {
 		if checkNotIP(address) == "" && manifest.DNSSubdomain(address) != "" {
 			errs.Addf(indexPath("Advertise", i), "is %q; must be an IP address or a host name", address)
+		}
+	}
+	o.Waive, o.ExternalHosts, o.DefaultAnnotations = slices.Clone(o.Waive), slices.Clone(o.ExternalHosts), maps.Clone(o.DefaultAnnotations)
+	for i, waiver := range o.Waive {
+		if name, only, isLimited := strings.Cut(waiver, "@"); !strings.ContainsAny(name, "./") || isLimited && !strings.Contains(only, "/") {
+			errs.Addf(indexPath("Waive", i), "is %q; must be a whole annotation or Kind.group, which @namespace/name may follow", waiver)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(o.DefaultAnnotations)) {
+		if treatment := annotationRows()[name].treatment; treatment != guard && treatment != honoured || strings.HasPrefix(name, "canary") {
+			errs.Add("DefaultAnnotations["+name+"]", "must be the name, without its prefix, of an annotation that is honoured")
+		}
+	}
+	for i, host := range o.ExternalHosts {
+		if host != "*" && checkNotIP(host) == "" && checkHostname(host) != "" {
+			errs.Addf(indexPath("ExternalHosts", i), `is %q; must be a host name, an IP address or "*"`, host)
 		}
 	}
 	o.IngressListeners = slices.Clone(o.IngressListeners)

@@ -17,7 +17,7 @@ type routeState struct {
 
 	unresolved   *problem // the first reference that cannot be followed
 	unsupported  []string // what makes rules or backends fail closed
-	failingRules int
+	failingRules []int
 	policies     []*tlsPolicy // of the services that it leads to
 }
 
@@ -158,7 +158,7 @@ func (l *listenerState) claimHosts(kind string, hosts []hostname) bool {
 func (t *translator) reportRoute(r *routeState, attachments []attachment) {
 	var unsupported, partly *problem
 	switch newer := t.refused[r.objectID]; {
-	case r.failingRules > 0 && r.failingRules == r.rules:
+	case len(r.failingRules) > 0 && len(r.failingRules) == r.rules:
 		unsupported = problemf("UnsupportedValue", "all requests get 500: %s", strings.Join(r.unsupported, "; "))
 	case newer != nil:
 		partly = problemf("UnsupportedValue", "Fall Back to the last valid value: %v", newer.err)

@@ -19,6 +19,7 @@ func (t *translator) translateRules(r *routeState) {
 	if len(r.policies) > 0 {
 		groups = r.groupListenersByTLS()
 	}
+	annotations := t.readAnnotations(r.object)
 	for i, group := range groups {
 		var names []string
 		for _, l := range group.listeners {
@@ -28,22 +29,44 @@ func (t *translator) translateRules(r *routeState) {
 			continue // a route that names no listener would be served by all
 		}
 		if group.gateway != nil {
-			again, warnings := &routeState{object: r.object, hostnames: r.hostnames}, len(t.result.Warnings)
-			routes, streams = t.buildRules(again, group.gateway, !group.isPassthrough)
-			t.result.Warnings = t.result.Warnings[:warnings]
+			routes, streams = t.buildRules(&routeState{object: r.object, hostnames: r.hostnames}, group.gateway, !group.isPassthrough)
 		}
 		suffix := ""
 		if i > 0 {
 			suffix = "@" + names[0]
 		}
-		for _, rule := range routes {
+		refusalsOf := func(rule string) []*refusal {
+			return slices.Concat(annotations.refusals, t.policiesOn(r.objectID, r.labels, rule), t.policiesAbove(group.listeners))
+		}
+		for j, rule := range routes {
 			rule.route.Name, rule.route.Listeners = rule.route.Name+suffix, slices.Clone(names)
-			t.addRoute(r.object, string(rule.name), rule.route)
+			rule.route.GRPCWeb = annotations.wantsGRPCWeb()
+			if why := t.addRoute(r.object, string(rule.name), rule.route, refusalsOf(string(rule.name))); why != nil {
+				r.noteRefusal(j, why)
+			}
 		}
 		for _, stream := range streams {
+			rule := strings.TrimPrefix(stream.Name, r.key+"/")
+			if why := t.firstStanding(refusalsOf(rule), nil, nil, nil); why != nil {
+				stream.Backends = []gateway.Backend{{Invalid: "failing closed: " + why.String()}}
+				r.noteRefusal(0, why)
+			}
 			stream.Name, stream.Listeners = stream.Name+suffix, names
 			t.result.Spec.Streams = append(t.result.Spec.Streams, stream)
 		}
+	}
+}
+
+// noteRefusal makes the route's status tell of a rule that fails closed.
+func (r *routeState) noteRefusal(rule int, why *refusal) {
+	if r.markFailing(rule); !slices.Contains(r.unsupported, why.String()) {
+		r.unsupported = append(r.unsupported, why.String())
+	}
+}
+
+func (r *routeState) markFailing(rule int) {
+	if !slices.Contains(r.failingRules, rule) {
+		r.failingRules = append(r.failingRules, rule)
 	}
 }
 
@@ -172,10 +195,13 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 	return b.applyActions(route, index, &rule.ruleActions)
 }
 
-// silenceAllowedBy returns 0, for the gateway's default, unless a timeout is longer than a minute.
+// silenceAllowedBy returns 0, for the gateway's default, unless a timeout is longer than a minute or is turned off by 0s.
 func silenceAllowedBy(timeouts *timeoutsSpec) time.Duration {
-	if longest := cmp.Or(timeouts.BackendRequest.orZero(), timeouts.Request.orZero()); longest > time.Minute {
+	switch longest := cmp.Or(timeouts.BackendRequest.orZero(), timeouts.Request.orZero()); {
+	case longest > time.Minute:
 		return longest
+	case longest == 0 && cmp.Or(timeouts.BackendRequest, timeouts.Request) != nil:
+		return gateway.NoTimeout
 	}
 	return 0
 }
@@ -238,7 +264,7 @@ func (b *ruleBuilder) applyActions(route gateway.Route, index int, rule *ruleAct
 		route.Sticky = b.buildStickyCookie(route.Name, path+".sessionPersistence", rule.SessionPersistence)
 	}
 	if unsupported != "" {
-		b.route.failingRules++
+		b.route.markFailing(index)
 		return failingRoute(route, unsupported)
 	}
 	return route

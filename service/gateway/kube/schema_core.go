@@ -20,6 +20,7 @@ import (
 type keyMaterial struct {
 	keyPair     func() (tls.Certificate, error)
 	authorities func() ([]byte, error) // as PEM
+	data        map[string][]byte
 }
 
 func newKeyMaterial(data map[string][]byte) *keyMaterial {
@@ -27,6 +28,7 @@ func newKeyMaterial(data map[string][]byte) *keyMaterial {
 	return &keyMaterial{
 		keyPair:     sync.OnceValues(func() (tls.Certificate, error) { return parseKeyPair(certificate, key) }),
 		authorities: sync.OnceValues(func() ([]byte, error) { return parseAuthorities(authorities) }),
+		data:        data,
 	}
 }
 

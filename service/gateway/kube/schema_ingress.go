@@ -3,6 +3,7 @@ package kube
 import (
 	"cmp"
 	"math"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
@@ -78,7 +79,10 @@ func (r *ingressRule) validate(f field) {
 	}
 }
 
-const pathImplementationSpecific = "ImplementationSpecific"
+const (
+	pathPrefix                 = "Prefix"
+	pathImplementationSpecific = "ImplementationSpecific"
+)
 
 type ingressPath struct {
 	Path     string         `json:"path"`
@@ -87,11 +91,15 @@ type ingressPath struct {
 }
 
 func (p *ingressPath) validate(f field) {
-	requireOneOf(f.child("pathType"), p.PathType, matchExact, "Prefix", pathImplementationSpecific)
+	requireOneOf(f.child("pathType"), p.PathType, matchExact, pathPrefix, pathImplementationSpecific)
 	if p.PathType == pathImplementationSpecific {
 		p.Path = cmp.Or(p.Path, "/")
 	}
-	f.child("path").check(checkPath(p.Path))
+	// Whether a path is a pattern depends on the other Ingresses of its host, so the translation checks the rest.
+	mayBePattern := p.PathType == pathImplementationSpecific || p.PathType == pathPrefix && strings.ContainsAny(p.Path, patternMarks)
+	if !mayBePattern || !strings.HasPrefix(p.Path, "/") {
+		f.child("path").check(checkPath(p.Path))
+	}
 	p.Backend.validate(f.child("backend"))
 }
 

@@ -17,7 +17,7 @@ type Snapshot struct {
 	// Objects may include invalid ones. A valid object with the same key is then taken as the last good value, and served.
 	Objects []Object
 
-	// Services are the backends. Only their ports and types are read.
+	// Services are the backends. Only their ports, types and annotations are read.
 	Services []clusterparts.Service
 
 	// ListenErrors holds, by name, the listeners of an earlier translation whose addresses could not be bound. They are left out.
@@ -32,7 +32,8 @@ type Translation struct {
 	// Spec has a listener "Gateway/namespace/name/listener", or "ListenerSet/...", for each listener that can be served. If that has
 	// several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for each rule, where rule is the
 	// name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in
-	// "@listener", only if its listeners must connect to a backend with different TLS settings.
+	// "@listener", only if its listeners must connect to a backend with different TLS settings. A path has further routes for a
+	// canary and for nginx's order of expressions, whose names begin with its own.
 	Spec gateway.Spec
 
 	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways, ListenerSets and
@@ -41,6 +42,9 @@ type Translation struct {
 
 	// Warnings name the errors of invalid objects, the fields that are not honoured, and problems for which no status has room.
 	Warnings []clusterparts.FieldError
+
+	// Notes say where an Ingress that is served as written still behaves otherwise than with ingress-nginx.
+	Notes []clusterparts.FieldError
 }
 
 // Translate turns a snapshot into what a gateway serves, and into the status that the objects have once it does. It depends on
@@ -54,11 +58,12 @@ func Translate(snapshot Snapshot, options Options) (*Translation, error) {
 	t := &translator{
 		options: options, now: snapshot.Time.UTC().Truncate(time.Second), listenErrors: snapshot.ListenErrors,
 		result:  &Translation{Statuses: make(map[string]Status, len(snapshot.Objects))},
-		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{},
+		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{}, warned: map[clusterparts.FieldError]bool{},
 	}
 	t.indexSnapshot(snapshot)
 	t.indexGrants()
 	t.indexPolicies()
+	t.indexForeignPolicies()
 	t.translateIngresses()
 	t.translateGateways()
 	t.translateRoutes()
@@ -85,14 +90,17 @@ type translator struct {
 	services map[objectID]*clusterparts.Service
 	grants   map[grant]bool
 
-	policies        []*tlsPolicy
-	policyByTarget  map[policyKey]*tlsPolicy  // the winners
-	servicePolicies map[objectID][]*tlsPolicy // also the losers
+	policies         []*tlsPolicy
+	policyByTarget   map[policyKey]*tlsPolicy      // the winners
+	servicePolicies  map[objectID][]*tlsPolicy     // also the losers
+	attachedPolicies map[objectID][]attachedPolicy // of foreign kinds, by target; selectors are under the empty name
 
 	gateways         []*gatewayState
 	parents          map[objectID]*parent
 	ports            map[portKey]*sharedPort
-	ingressListeners map[string]bool // by name
+	ingressListeners map[string]bool    // by name
+	httpsListeners   []gateway.Listener // for Ingresses, with their certificates; also those that are not served
+	warned           map[clusterparts.FieldError]bool
 }
 
 func (t *translator) indexSnapshot(snapshot Snapshot) {
@@ -142,7 +150,13 @@ func problemIfInvalid(o *object, reason string) *problem {
 
 func (t *translator) warn(o *object, path, format string, args ...any) {
 	warning := clusterparts.FieldError{Object: o.String(), Path: path, Reason: fmt.Sprintf(format, args...)}
-	t.result.Warnings = append(t.result.Warnings, warning)
+	if !t.warned[warning] { // one field may lead to several routes
+		t.warned[warning], t.result.Warnings = true, append(t.result.Warnings, warning)
+	}
+}
+
+func (t *translator) note(o *object, path, text string) {
+	t.result.Notes = append(t.result.Notes, clusterparts.FieldError{Object: o.String(), Path: path, Reason: text})
 }
 
 // warnOfKeys names each key of a map of options.
@@ -161,18 +175,29 @@ func appendFieldErrors(list []clusterparts.FieldError, object string, err error)
 	return list
 }
 
-// addRoute passes a route through the application's hook into the Spec.
-func (t *translator) addRoute(source *object, rule string, route gateway.Route) {
+// addRoute passes a route through the application's hook into the Spec. It returns the refusal that makes it answer 500, or nil.
+func (t *translator) addRoute(source *object, rule string, route gateway.Route, refusals []*refusal) *refusal {
 	routes := &t.result.Spec.Routes
 	*routes = append(*routes, route)
-	if t.options.ExtendRoute == nil {
-		return
-	}
 	added := &(*routes)[len(*routes)-1]
-	if err := t.options.ExtendRoute(Object{source}, rule, added); err != nil {
-		t.warn(source, "", "route %s answers 500: %v", route.Name, err)
-		*added = failingRoute(route, err.Error())
+	if source.err != nil {
+		*added = failingRoute(route, source.String()+" is invalid")
+		return nil
 	}
+	var handled Handled
+	if t.options.ExtendRoute != nil {
+		err := t.options.ExtendRoute(Object{source}, rule, added)
+		var isHandled bool
+		if handled, isHandled = err.(Handled); err != nil && !isHandled { //nolint:errorlint // joined with a failure, it is a failure
+			t.warn(source, "", "route %s answers 500: %v", route.Name, err)
+			*added = failingRoute(route, err.Error())
+		}
+	}
+	r := t.firstStanding(refusals, source, handled, added)
+	if r != nil {
+		*added = failingRoute(route, r.String())
+	}
+	return r
 }
 
 // failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less specific one,

@@ -1,0 +1,167 @@
+package kube
+
+import (
+	"crypto/tls"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// collectIngressCertificates returns each certificate once, and by host those that its Ingresses name.
+func (t *translator) collectIngressCertificates(ingresses []*ingress) (all []tls.Certificate, byHost map[string][]tls.Certificate) {
+	collected, byHost := map[objectID]bool{}, map[string][]tls.Certificate{}
+	hasHTTPS := slices.ContainsFunc(t.options.IngressListeners, func(l gateway.Listener) bool { return l.TLS != nil })
+	for _, in := range ingresses {
+		if in.err != nil {
+			continue
+		}
+		for i, entry := range in.spec.TLS {
+			path, secret := indexPath("spec.tls", i), objectID{kindSecret, in.namespace, entry.SecretName}
+			if !hasHTTPS {
+				t.warn(in.object, path, "is not honoured: there is no HTTPS listener for Ingresses")
+				continue
+			}
+			if entry.SecretName == "" {
+				continue // it asks for the default certificate
+			}
+			pair, err := t.findKeyPair(secret)
+			if err != nil {
+				if !in.isPassthrough { // charts name a Secret that only the backend has
+					t.warn(in.object, path+".secretName", "%v", err)
+				}
+				continue
+			}
+			hosts := toStrings(entry.Hosts)
+			if hosts == nil {
+				hosts = in.spec.namedHosts()
+			}
+			for j, host := range hosts {
+				if slices.Contains(pair.Leaf.DNSNames, host) || pair.Leaf.VerifyHostname(host) == nil {
+					byHost[host] = append(byHost[host], pair)
+				} else if len(entry.Hosts) > 0 {
+					t.warn(in.object, indexPath(path+".hosts", j), "is not among the names in the certificate")
+				}
+			}
+			if !collected[secret] {
+				collected[secret], all = true, append(all, pair)
+			}
+		}
+	}
+	return all, byHost
+}
+
+// addIngressListeners returns those that are served, and their addresses.
+func (t *translator) addIngressListeners(ingresses []*ingress) (served []gateway.Listener, addresses []netip.Addr) {
+	certificates, byHost := t.collectIngressCertificates(ingresses)
+	t.ingressListeners = map[string]bool{}
+	for i, l := range t.options.IngressListeners {
+		t.ingressListeners[l.Name] = true
+		address := t.claimIngressPort(l, hostname(strings.ToLower(l.Host)))
+		if l.TLS != nil {
+			l.TLS = new(*l.TLS)
+			l.TLS.Certificates = slices.Concat(l.TLS.Certificates, certificates)
+			if own := l.TLS.HostCertificates; len(byHost) > 0 {
+				l.TLS.HostCertificates = maps.Clone(byHost)
+				maps.Copy(l.TLS.HostCertificates, own)
+			}
+			if t.httpsListeners = append(t.httpsListeners, l); !t.hasCertificates(l) {
+				continue
+			}
+		}
+		if err := t.listenErrors[l.Name]; err != nil {
+			warning := clusterparts.FieldError{Object: "kube.Options", Path: indexPath("IngressListeners", i), Reason: err.Error()}
+			t.result.Warnings = append(t.result.Warnings, warning)
+			continue
+		}
+		served, addresses = append(served, l), append(addresses, address)
+		t.result.Spec.Listeners = append(t.result.Spec.Listeners, l)
+	}
+	return served, addresses
+}
+
+func (t *translator) hasCertificates(l gateway.Listener) bool {
+	return len(l.TLS.Certificates)+len(l.TLS.HostCertificates) > 0 || t.options.CertificatesOnDemand
+}
+
+// addHostListeners gives a host that asks for client certificates, or that is passed through, a listener of its own beside each one
+// for HTTPS. The gateway then takes its requests only on connections that were made for it.
+func (t *translator) addHostListeners(h *virtualHost) {
+	var a *annotationSet
+	var annotation string
+	switch {
+	case h.clients != nil && h.clients.authorities != nil:
+		a, annotation = h.clients.source, "auth-tls-secret"
+	case h.passthrough != nil:
+		a, annotation = h.passthrough.ingress.annotations, "ssl-passthrough"
+	default:
+		return
+	}
+	refuse := func(reason string) {
+		r := a.refuseKey(a.values[annotation].key, reason)
+		if h.passthrough = nil; r.isHostWide {
+			h.refusals = append(h.refusals, r)
+		}
+	}
+	if h.name == "" {
+		refuse("needs a host in each rule")
+		return
+	}
+	if len(t.httpsListeners) == 0 {
+		refuse("needs an HTTPS listener for Ingresses")
+		return
+	}
+	for _, l := range t.httpsListeners {
+		own := hostname(strings.ToLower(l.Host))
+		isInTheWay := func(name string) bool { return coversHost(own, hostname(name)) || coversHost(hostname(name), own) }
+		if (own != "" || len(l.TLS.ClientCAs) > 0) && slices.ContainsFunc(h.names(), isInTheWay) {
+			refuse("cannot be combined with the Host or ClientCAs of listener " + l.Name)
+			return
+		}
+	}
+	for _, base := range t.httpsListeners {
+		for _, name := range h.names() {
+			l := base
+			l.Name, l.Host = base.Name+"@"+name, name
+			if base.Host != "" || t.ingressListeners[l.Name] {
+				continue
+			}
+			t.ingressListeners[l.Name] = true
+			t.claimIngressPort(l, hostname(name))
+			if err := t.listenErrors[l.Name]; err != nil {
+				t.warn(a.object, "metadata.annotations."+a.values[annotation].key, "is not served: %v", err)
+				continue
+			}
+			if h.passthrough != nil {
+				l.Protocol, l.TLS = gateway.TLS, nil
+			} else if l.TLS = new(*l.TLS); t.hasCertificates(l) {
+				l.TLS.ClientCAs, l.TLS.ClientOptional = h.clients.authorities, true // the routes refuse, with a status
+			} else {
+				continue
+			}
+			h.ownListeners, t.result.Spec.Listeners = append(h.ownListeners, l.Name), append(t.result.Spec.Listeners, l)
+		}
+	}
+}
+
+// listenersOf returns the names of the listeners for the routes of a host.
+func (hosts *virtualHosts) listenersOf(h *virtualHost) (names []string) {
+	hasOwn := len(h.ownListeners) > 0
+	for _, l := range hosts.listeners {
+		if l.TLS == nil || !hasOwn {
+			names = append(names, l.Name)
+		}
+	}
+	if hasOwn && h.passthrough == nil {
+		names = append(names, h.ownListeners...)
+	}
+	for _, other := range hosts.wildcardsWithClients { // such a listener gets the connections for more hosts than its Ingresses take
+		if !hasOwn && other != h {
+			names = append(names, other.ownListeners...)
+		}
+	}
+	return names
+}

@@ -1,0 +1,138 @@
+package kube
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// placement is one way in which requests get to a location.
+type placement struct {
+	*location
+	suffix string // of the route's name
+	match  gateway.Match
+	text   string // by which nginx orders it
+}
+
+// patternMarks are the characters that show that a path is meant as a pattern.
+const patternMarks = `*([|^$\`
+
+// isByCharacters reports whether the controller that the path was written for takes it as a prefix of characters.
+func (l *location) isByCharacters() bool {
+	in := l.ingress
+	return l.pathType == pathImplementationSpecific && (in.isNginx || !in.isOpen()) || l.pathType == pathPrefix && in.annotations.hasTraefik
+}
+
+// placePatterns is for a host with use-regex or rewrite-target. ingress-nginx makes each of its paths an expression that ignores
+// case, whatever its type and Ingress, and tries the longest first.
+func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
+	for _, l := range h.locations {
+		p := placement{location: l, match: gateway.Match{Pattern: "(?i)^" + l.path}, text: l.path}
+		if reason := checkServableMatch(p.match); reason != "" {
+			if l.ingress.isOpen() {
+				t.warn(l.ingress.object, l.pathField, "gets no requests: %s", reason)
+				continue
+			}
+			l.refuseWidely(reason)
+			p.match.Pattern = "(?i)^" + regexp.QuoteMeta(literalStart(l.path))
+		} else if l.pathType == pathPrefix && !l.ingress.isRegex && !l.isRewritten() && !strings.HasSuffix(l.path, "/") {
+			placements = append(placements, placement{l, "/", gateway.Match{Pattern: p.match.Pattern + "/"}, l.path + "/"})
+		}
+		placements = append(placements, p)
+	}
+	slices.SortStableFunc(placements, func(a, b placement) int {
+		return cmp.Or(cmp.Compare(len(b.text), len(a.text)), strings.Compare(b.text, a.text))
+	})
+	return placements
+}
+
+// refuseWidely is for a guarded path of which it is not known which requests it takes.
+func (l *location) refuseWidely(reason string) *refusal {
+	r := &refusal{source: l.ingress.object, path: l.pathField, reason: reason + ", so it stands for all that begins with " + literalStart(l.path)}
+	l.refusals = append(l.refusals, r)
+	return r
+}
+
+// literalStart returns what all paths begin with that a pattern can match, be it an expression or a glob.
+func literalStart(pattern string) string {
+	pattern = strings.TrimPrefix(pattern, "/~") // Kong's mark
+	depth, isInClass := 0, false
+	for i := 0; i < len(pattern); i++ {
+		switch c := pattern[i]; {
+		case c == '\\':
+			i++
+		case isInClass || c == '[':
+			isInClass = c != ']'
+		case c == '(':
+			depth++
+		case c == ')':
+			depth--
+		case c == '|' && depth <= 0:
+			return "/"
+		}
+	}
+	end := strings.IndexFunc(pattern+"$", func(r rune) bool { return r > '~' || r <= ' ' || strings.ContainsRune(patternMarks+".+?{%;#", r) })
+	if end > 0 && end < len(pattern) && strings.IndexByte("*?{", pattern[end]) >= 0 {
+		end-- // what stands before it may be missing
+	}
+	if !strings.HasPrefix(pattern[:end], "/") {
+		return "/"
+	}
+	return pattern[:end]
+}
+
+var delimiterEscapes = strings.NewReplacer("?", "%3F", "#", "%23")
+
+// placeLiterals is for any other host.
+func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
+	for _, l := range h.locations {
+		in, path := l.ingress, delimiterEscapes.Replace(l.path)
+		isPattern, reason := strings.ContainsAny(l.path, patternMarks) && l.pathType != matchExact, checkServablePath(path)
+		if strings.Contains(path, "/.") {
+			reason = checkServableMatch(gateway.Match{Path: path})
+		}
+		match := gateway.Match{Prefix: path}
+		switch {
+		case !in.isOpen() && (reason != "" || isPattern && (l.pathType != pathPrefix || len(in.annotations.refusals) > 0)):
+			match = gateway.Match{Start: literalStart(l.path)}
+			h.refuseBelow(l, l.refuseWidely(cmp.Or(reason, "may be a pattern of another controller")))
+		case reason != "":
+			t.warn(in.object, l.pathField, "gets no requests: %s", reason)
+			continue
+		case l.pathType == matchExact:
+			match = gateway.Match{Path: path}
+		case l.isByCharacters() && path != "/":
+			match = gateway.Match{Start: path}
+		}
+		if isPattern && in.isOpen() && (l.pathType == pathImplementationSpecific || path != l.path) {
+			t.warn(in.object, l.pathField, "is taken as a prefix, not as a pattern")
+		}
+		placements = append(placements, placement{location: l, match: match})
+		if !in.isOpen() && reason == "" && l.pathType != matchExact && h.hasPath(l.path+"/", pathPrefix) && !h.hasPath(l.path, matchExact) {
+			// "/a/" would take "/a" too, as the longer prefix. In nginx it does not.
+			placements = append(placements, placement{location: l, suffix: "=", match: gateway.Match{Path: path}})
+		}
+	}
+	return placements
+}
+
+func (h *virtualHost) hasPath(path, pathType string) bool {
+	return slices.ContainsFunc(h.locations, func(l *location) bool { return l.path == path && l.pathType == pathType })
+}
+
+// refuseBelow closes the paths that would win against a pattern here, and may lose against it in its own controller. A pattern that
+// only ends in a wildcard is a prefix everywhere.
+func (h *virtualHost) refuseBelow(pattern *location, r *refusal) {
+	start := literalStart(pattern.path)
+	if rest, _ := strings.CutPrefix(pattern.path, start); strings.Trim(rest, "/.*()") == "" {
+		return
+	}
+	for _, l := range h.locations {
+		if l != pattern && strings.HasPrefix(l.path, start) && !strings.HasPrefix(l.path, acmePath) {
+			l.refusals = append(l.refusals, r)
+		}
+	}
+}

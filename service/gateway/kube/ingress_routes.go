@@ -1,0 +1,224 @@
+package kube
+
+import (
+	"cmp"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+// acmePath is where an authority fetches the answer to a challenge, in plain text and without credentials.
+const acmePath = "/.well-known/acme-challenge"
+
+// hostBuilder adds the routes of one host.
+type hostBuilder struct {
+	*translator
+	host      *virtualHost
+	listeners []string
+}
+
+func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
+	if l := h.passthrough; l != nil && len(h.ownListeners) > 0 {
+		backend := t.buildIngressBackend(l, gateway.Backend{TLS: &gateway.BackendTLS{}})
+		backend.TLS = nil // the client's own goes through
+		stream := gateway.StreamRoute{Name: l.name + "/passthrough", Listeners: h.ownListeners, Backends: []gateway.Backend{backend}}
+		t.result.Spec.Streams = append(t.result.Spec.Streams, stream)
+	}
+	listeners := hosts.listenersOf(h)
+	if len(listeners) == 0 {
+		return // a route that names no listener would be served by all
+	}
+	b := hostBuilder{t, h, listeners}
+	if i := slices.IndexFunc(h.ingresses, func(in *ingress) bool { return in.appRoot != nil }); i >= 0 {
+		route := b.newRoute(h.ingresses[i].key + "/app-root@" + h.name)
+		route.Matches, route.Redirect = []gateway.Match{{Path: "/"}}, h.ingresses[i].appRoot
+		t.addRoute(h.ingresses[i].object, "", route, nil)
+	}
+	place := t.placeLiterals
+	if h.isRegex {
+		place = t.placePatterns
+	}
+	for _, p := range place(h) {
+		b.addPlacement(p)
+	}
+	switch {
+	case h.fallback != nil: // after all paths, so that "/" wins the tie
+		b.addPlacement(placement{location: h.fallback})
+	case h.isGuarded() && h.name != "": // or the rest would go to the routes of a wildcard or of any host, without the checks
+		route := b.newRoute(h.ingresses[0].key + "/not-found@" + h.name)
+		route.Handler = notFound{}
+		t.addRoute(h.ingresses[0].object, "", route, h.refusals)
+	}
+	b.addWWWRedirect(hosts)
+}
+
+// notFound is http.NotFoundHandler as a value that can be compared.
+type notFound struct{}
+
+func (notFound) ServeHTTP(w http.ResponseWriter, _ *http.Request) {
+	http.Error(w, http.StatusText(http.StatusNotFound), http.StatusNotFound)
+}
+
+func (b hostBuilder) newRoute(name string) gateway.Route {
+	route := gateway.Route{Name: name, Listeners: slices.Clone(b.listeners)}
+	if b.host.name != "" {
+		route.Hosts, route.OneLabelWildcards = b.host.names(), true
+	}
+	return route
+}
+
+func (b hostBuilder) addWWWRedirect(hosts *virtualHosts) {
+	for _, in := range b.host.ingresses {
+		if !in.annotations.flag("from-to-www-redirect", false) || b.host.name == "" || isWildcard(b.host.name) {
+			continue
+		}
+		other, hasWWW := strings.CutPrefix(b.host.name, "www.")
+		if !hasWWW {
+			other = "www." + other
+		}
+		if hosts.byName[other] == nil && checkHostname(other) == "" {
+			hosts.byName[other] = b.host
+			b.addRoute(in.object, "", gateway.Route{
+				Name: in.key + "/from@" + other, Listeners: hosts.listenersOf(&virtualHost{}), Hosts: []string{other},
+				Redirect: &gateway.Redirect{Status: http.StatusPermanentRedirect, Host: b.host.name},
+			}, nil)
+		}
+	}
+}
+
+// addPlacement adds a route, and before it those by which a request asks for the canary or for none. All belong to the main
+// Ingress, so that ExtendRoute guards them alike.
+func (b hostBuilder) addPlacement(p placement) {
+	in := p.ingress
+	refusals := slices.Concat(in.annotations.refusals, b.host.refusals, p.refusals)
+	add := func(suffix string, match gateway.Match, backends ...gateway.Backend) {
+		route := b.buildRoute(p)
+		route.Name += suffix
+		if p.path != "" {
+			route.Matches = []gateway.Match{match}
+		}
+		if route.Redirect == nil {
+			route.Backends = backends
+		}
+		b.addRoute(in.object, "", route, refusals)
+	}
+	var main gateway.Backend
+	if p.findRedirect() == nil { // its Service need not exist
+		main = b.buildIngressBackend(p.location, in.backend)
+	}
+	if p.canary == nil || p.findRedirect() != nil {
+		add("", p.match, main)
+		return
+	}
+	rule, canary := p.canary.ingress.canary, b.buildIngressBackend(p.canary, in.backend)
+	if r := b.firstStanding(foreignRefusals(p.canary.ingress, in), nil, nil, nil); r != nil {
+		canary = gateway.Backend{Invalid: "failing closed: " + r.String()}
+	}
+	for _, choice := range rule.choices {
+		match, backend := p.match, main
+		if match.Headers, match.Cookies = choice.match.Headers, choice.match.Cookies; choice.isCanary {
+			backend = canary
+		}
+		add("/canary-"+choice.name, match, backend)
+	}
+	if main.Weight, canary.Weight = rule.total-rule.weight, rule.weight; canary.Weight == 0 {
+		add("", p.match, main)
+	} else {
+		add("", p.match, main, canary)
+	}
+}
+
+// foreignRefusals returns those refusals of a canary that count. ingress-nginx ignores its own annotations there.
+func foreignRefusals(canary, main *ingress) []*refusal {
+	return slices.DeleteFunc(slices.Clone(canary.annotations.refusals), func(r *refusal) bool {
+		value, isShared := main.object.annotations[r.annotation] // then it is settled with the route
+		return strings.HasPrefix(r.annotation, nginxPrefix) || isShared && value == canary.object.annotations[r.annotation]
+	})
+}
+
+func (l *location) findRedirect() *gateway.Redirect {
+	if l.isRewritten() {
+		return cmp.Or(l.ingress.redirect, l.ingress.rewriteRedirect)
+	}
+	return l.ingress.redirect
+}
+
+// buildRoute returns a route without matches and backends.
+func (b hostBuilder) buildRoute(p placement) gateway.Route {
+	in, where := p.ingress, b.newRoute(p.name+p.suffix)
+	route := in.settings
+	route.Name, route.Listeners, route.Hosts, route.OneLabelWildcards = where.Name, where.Listeners, where.Hosts, where.OneLabelWildcards
+	route.Access = b.buildAccess(p.location)
+	if route.Redirect = p.findRedirect(); route.Redirect != nil {
+		route.Sticky, route.Retry, route.Mirrors, route.BufferRequestBody = nil, nil, nil, 0
+		return route
+	}
+	if p.isRewritten() && in.rewrite != nil {
+		route.Rewrite = new(*in.rewrite)
+	}
+	if host := in.annotations.readUpstreamHost(p.backend.Service); host != "" {
+		route.Rewrite = cmp.Or(route.Rewrite, &gateway.Rewrite{})
+		route.Rewrite.Host = host
+	}
+	if s := route.Sticky; s != nil && s.Path == "" && p.path != "" { // so that the sessions of two paths do not replace each other
+		route.Sticky = new(*s)
+		if route.Sticky.Path = literalStart(p.path); route.Sticky.Path != p.path {
+			route.Sticky.Path = route.Sticky.Path[:strings.LastIndexByte(route.Sticky.Path, '/')+1]
+		}
+	}
+	return route
+}
+
+// buildAccess returns nil if nothing is checked.
+func (b hostBuilder) buildAccess(l *location) *gateway.Access {
+	in, h := l.ingress, b.host
+	access := in.access
+	access.HTTPSOnly, access.External = in.forcesHTTPS || in.redirectsToHTTPS && h.hasTLS, in.external[h.name]
+	if h.clients != nil {
+		access.Certificate = new(h.clients.check)
+	}
+	if strings.HasPrefix(l.path, acmePath) && !strings.ContainsAny(l.path, patternMarks+"?{") { // as in ingress-nginx
+		access.HTTPSOnly, access.Passwords, access.External = false, nil, nil
+		if c := access.Certificate; c != nil {
+			c.Optional, c.Unverified, c.Subject = true, true, ""
+		}
+	}
+	if !hasChecks(&access) && access.Unlimited == nil {
+		return nil
+	}
+	return &access
+}
+
+// addCatchAll gives all other hosts to a defaultBackend: that of the oldest Ingress that names no host, or else that of the oldest
+// that has nothing to lose by it. ingress-nginx has only the first kind.
+func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
+	var catchAll *ingress
+	isFinal := false
+	for _, in := range ingresses {
+		if in.spec.DefaultBackend == nil || in.canary != nil {
+			continue
+		}
+		names := in.spec.namedHosts()
+		isOpen := !in.isNginx && in.isOpen() && in.clients == nil &&
+			!slices.ContainsFunc(names, func(name string) bool { return hosts.byName[name].isGuarded() })
+		switch {
+		case len(names) == 0 && isFinal:
+			t.warn(in.object, "spec.defaultBackend", "is not honoured: that of an older Ingress takes all requests")
+		case len(names) == 0:
+			catchAll, isFinal = in, true
+		case catchAll == nil && isOpen:
+			catchAll = in
+		}
+	}
+	if catchAll == nil {
+		return
+	}
+	anyHost := new(*cmp.Or(hosts.byName[""], &virtualHost{}))
+	if catchAll.clients != nil && anyHost.clients == nil {
+		catchAll.annotations.reject("auth-tls-secret", "needs a rule with a host")
+	}
+	anyHost.hasTLS = anyHost.hasTLS || isFinal && len(catchAll.spec.TLS) > 0
+	hostBuilder{t, anyHost, hosts.listenersOf(anyHost)}.addPlacement(placement{location: defaultLocation(catchAll, "/other-hosts")})
+}
