@@ -74,6 +74,8 @@ type Filter struct {
 	Reply    Tuple          // the same for the reply direction; its Proto is ignored
 	Mark     uint32         // flows whose mark has these bits ...
 	MarkMask uint32         // ... under this mask; 0: any mark
+
+	Status, StatusMask uint32 // the same for the bits of Flow.Status; the kernel filters by them since Linux 5.15
 }
 
 func (f *Filter) filterFlags() (orig, reply uint32) {
@@ -118,7 +120,8 @@ func (f *Filter) matchesFlow(fl *Flow) bool {
 		return (!want.Addr().IsValid() || want.Addr() == have.Addr()) && (want.Port() == 0 || want.Port() == have.Port())
 	}
 	return (f.Proto == 0 || f.Proto == fl.Orig.Proto) && one(f.Src, fl.Orig.Src) && one(f.Dst, fl.Orig.Dst) &&
-		one(f.Reply.Src, fl.Reply.Src) && one(f.Reply.Dst, fl.Reply.Dst) && fl.Mark&f.MarkMask == f.Mark&f.MarkMask
+		one(f.Reply.Src, fl.Reply.Src) && one(f.Reply.Dst, fl.Reply.Dst) && fl.Mark&f.MarkMask == f.Mark&f.MarkMask &&
+		fl.Status&f.StatusMask == f.Status&f.StatusMask
 }
 
 // Flows lists the flows that match f. A filter on ports needs a Proto. The kernel filters (since Linux 5.8; IPv6 only by
@@ -159,6 +162,10 @@ func (c *Conn) Flows(ctx context.Context, f Filter) ([]Flow, error) {
 	if f.MarkMask != 0 {
 		e.Uint32(ctaMark, f.Mark)
 		e.Uint32(ctaMarkMask, f.MarkMask)
+	}
+	if f.StatusMask != 0 {
+		e.Uint32(ctaStatus, f.Status&f.StatusMask)
+		e.Uint32(ctaStatusMask, f.StatusMask)
 	}
 	msgs, err := c.executeRequest(msgGet, netlink.Request|netlink.Dump, f.addressFamily(), e)
 	if err != nil {

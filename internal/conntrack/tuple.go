@@ -61,6 +61,7 @@ const (
 	ctaID         = 12
 	ctaMarkMask   = 21
 	ctaFilter     = 25
+	ctaStatusMask = 26
 
 	ctaTupleIP    = 1
 	ctaTupleProto = 2

@@ -33,9 +33,19 @@ type HostNeeds struct {
 	BridgeFilter bool          // packets between pods on one bridge pass the IP hooks
 	Hairpin      bool          // a bridge sends a packet back to the pod that sent it
 
+	// Input, if set, is traffic to the machine itself that no other table may drop.
+	Input *InputNeed
+
 	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If it is
 	// nil, or the bridge has no address, any veth or tap port counts as a pod.
 	HasPodIn func(netip.Prefix) bool
+}
+
+// InputNeed describes traffic to the machine. Other programs' rules are not evaluated: a table is taken to let it in if one of
+// its rules has one of the marks.
+type InputNeed struct {
+	Marks  []string // bytes that such a rule compares, as an address or the start of an interface's name
+	Advice string   // what is dropped, and what to do
 }
 
 // hostFacts is the state of a network namespace. Arrays are indexed by IPFamily.Index.
@@ -43,7 +53,7 @@ type hostFacts struct {
 	release                      string // of the kernel
 	forwardingOff                [2]bool
 	bridges                      []bridgeFacts
-	drops                        []droppingChain
+	drops, inputDrops            []droppingChain
 	conntrackCount, conntrackMax int
 	unread                       error // why some of these are missing
 }
@@ -56,7 +66,7 @@ type bridgeFacts struct {
 	withoutHairpin bool // at least one of these ports
 }
 
-// droppingChain is another program's chain on the forward hook that drops all that it does not accept.
+// droppingChain is another program's base chain that drops all that it does not accept.
 type droppingChain struct {
 	name     string // as nft takes it: "ip filter FORWARD"
 	families [2]bool
@@ -92,6 +102,11 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	for _, c := range h.drops {
 		if n.Forwarding && (used[0] && c.families[0] || used[1] && c.families[1]) {
 			addf("forward chain", "%s drops what it does not accept itself, whatever other tables allow; accept the traffic there too", c.name)
+		}
+	}
+	for _, c := range h.inputDrops {
+		if used[0] && c.families[0] || used[1] && c.families[1] {
+			addf("input chain", "%s drops what it does not accept itself, %s", c.name, n.Input.Advice)
 		}
 	}
 	for _, b := range h.bridges {

@@ -14,10 +14,12 @@ import (
 )
 
 // readHostFacts reads as much as it can of the network namespace, which is that of c.
-func (c *Conn) readHostFacts(ctx context.Context, netns *os.File) *hostFacts {
+func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, input *InputNeed) *hostFacts {
 	h := &hostFacts{release: kernelRelease()}
 	var err error
-	h.drops, err = c.findDroppingChains(ctx)
+	if h.drops, err = c.findDroppingChains(ctx, Forward, nil); err == nil && input != nil {
+		h.inputDrops, err = c.findDroppingChains(ctx, Input, input.Marks)
+	}
 	h.unread = errors.Join(err, runInNetNS(netns, h.readSettings))
 	return h
 }
@@ -101,16 +103,20 @@ var tableFamilies = [...]tableFamily{
 	{"inet", unix.NFPROTO_INET, [2]bool{true, true}},
 }
 
-func (c *Conn) findDroppingChains(ctx context.Context) (found []droppingChain, err error) {
+// findDroppingChains leaves out the tables in which a rule has one of the marks.
+func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string) (found []droppingChain, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, f := range tableFamilies {
-		chains, err := dumpUntilStable(ctx, false, slices.Equal, func() ([]forwardChain, bool, error) { return c.listForwardChains(f) })
+		chains, err := dumpUntilStable(ctx, false, slices.Equal, func() ([]baseChain, bool, error) { return c.listBaseChains(f, hook) })
 		if err != nil {
 			return found, err
 		}
 		for _, ch := range chains {
 			drops, err := c.dropsUnmatched(f, ch)
+			if drops && err == nil && len(marks) > 0 {
+				drops, err = c.lacksMarks(f, ch.table, marks)
+			}
 			if err != nil {
 				return found, err
 			}
@@ -122,13 +128,23 @@ func (c *Conn) findDroppingChains(ctx context.Context) (found []droppingChain, e
 	return found, nil
 }
 
-// forwardChain is a base chain on the forward hook, in a table that is not dormant.
-type forwardChain struct {
+func (c *Conn) lacksMarks(f tableFamily, table string, marks []string) (bool, error) {
+	lacks := true
+	_, err := c.requestFamilyDump(f.number, msgGetRule, appendString(nil, unix.NFTA_RULE_TABLE, table), func(b []byte) error {
+		exprs := string(findAttr(b, unix.NFTA_RULE_EXPRESSIONS))
+		lacks = lacks && !slices.ContainsFunc(marks, func(mark string) bool { return strings.Contains(exprs, mark) })
+		return nil
+	})
+	return lacks, err
+}
+
+// baseChain is a base chain in a table that is not dormant.
+type baseChain struct {
 	table, name string
 	policyDrops bool
 }
 
-func (c *Conn) listForwardChains(f tableFamily) (chains []forwardChain, interrupted bool, err error) {
+func (c *Conn) listBaseChains(f tableFamily, hook Hook) (chains []baseChain, interrupted bool, err error) {
 	dormant := map[string]bool{}
 	if _, err := c.requestFamilyDump(f.number, subsysNFTables|unix.NFT_MSG_GETTABLE, nil, func(b []byte) error {
 		dormant[decodeString(findAttr(b, unix.NFTA_TABLE_NAME))] = decodeU32(findAttr(b, unix.NFTA_TABLE_FLAGS))&unix.NFT_TABLE_F_DORMANT != 0
@@ -139,8 +155,8 @@ func (c *Conn) listForwardChains(f tableFamily) (chains []forwardChain, interrup
 	interrupted, err = c.requestFamilyDump(f.number, msgGetChain, nil, func(b []byte) error {
 		table, ch, err := decodeChain(b)
 		own := f.number == unix.NFPROTO_INET && table == c.cfg.Table
-		if ch.isBase() && ch.Hook == Forward && !dormant[table] && !own {
-			chains = append(chains, forwardChain{table, ch.Name, ch.DropByDefault})
+		if ch.isBase() && ch.Hook == hook && !dormant[table] && !own {
+			chains = append(chains, baseChain{table, ch.Name, ch.DropByDefault})
 		}
 		return err
 	})
@@ -149,7 +165,7 @@ func (c *Conn) listForwardChains(f tableFamily) (chains []forwardChain, interrup
 
 // dropsUnmatched reports whether a chain drops the packets that match none of its conditions: by its policy, as Docker's does,
 // or by a last rule, as firewalld's does. Chains that this package wrote do not count: they drop what their user asked for.
-func (c *Conn) dropsUnmatched(f tableFamily, ch forwardChain) (bool, error) {
+func (c *Conn) dropsUnmatched(f tableFamily, ch baseChain) (bool, error) {
 	drops, decided := ch.policyDrops, false
 	request := appendString(appendString(nil, unix.NFTA_RULE_TABLE, ch.table), unix.NFTA_RULE_CHAIN, ch.name)
 	_, err := c.requestFamilyDump(f.number, msgGetRule, request, func(b []byte) error {

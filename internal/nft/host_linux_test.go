@@ -78,6 +78,19 @@ table ip local { chain c { type filter hook input priority 0; policy drop; }; }
 	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, &HostNeeds{Forwarding: true}), "ip filter FORWARD", "inet firewalld last")
 }
 
+func TestHostInputChains(t *testing.T) {
+	t.Parallel()
+	h := nstest.New(t).Router("node")
+	h.Ruleset() // skips without nft
+	h.Nft(strings.ReplaceAll(`
+table ip closed { chain in { HOOK policy drop; tcp dport 22 accept; }; }
+table inet opened { chain user { iifname "cpod*" accept; }; chain in { HOOK policy drop; jump user; }; }
+table inet open { chain in { HOOK tcp dport 23 drop; }; }
+`, "HOOK", "type filter hook input priority 0;"))
+	needs := &HostNeeds{Input: &InputNeed{Marks: []string{"cpod"}, Advice: "so beware"}}
+	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, needs), "input chain: ip closed in drops what it does not accept itself, so beware")
+}
+
 func TestHostBridges(t *testing.T) {
 	t.Parallel()
 	n := nstest.New(t)

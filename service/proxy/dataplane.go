@@ -10,7 +10,8 @@ import (
 )
 
 // dataPlane forwards traffic, by nftables or in userspace. It knows only frontends, whose endpoints are already chosen, and
-// no two services share a frontend. Proxy calls its methods one at a time, except readCounters and addStats.
+// no two services share a frontend. Proxy calls its methods one at a time, except readCounters, addStats and
+// listProblems.
 type dataPlane interface {
 	// applyChange returns when c is in effect for new connections. After an error nothing has changed, and the change may be
 	// retried.
@@ -35,6 +36,9 @@ type dataPlane interface {
 
 	// addStats fills in the plane's own counters.
 	addStats(*Stats)
+
+	// listProblems returns the frontends that the plane has accepted and does not serve.
+	listProblems() []Problem
 
 	// close joins the plane's goroutines and closes its sockets. Config.OnClose decides about its rules.
 	close() error

@@ -196,7 +196,7 @@ func (d *Dialer) unindexVIPs(key string, old *serviceVersion) {
 // DialContext connects to an endpoint of a service. The networks are tcp and udp, also with 4 or 6 for one family.
 // The address is a service and the number or name of a port. A service is named as in DNS:
 //
-//	web.shop:80   web.shop.svc:http   web.shop.svc.cluster.local:80   10.96.0.10:80 (a VIP)   web-0.web.shop.svc:80 (one endpoint)
+//	web.shop:80   web.shop.svc:http   web.shop.svc.cluster.local:80   10.96.0.10:80 (a VIP)   web-0.web.shop:80 (one endpoint)
 //
 // For a service of type ExternalName, the name that it points to is dialled, whether or not that is a service. Any other
 // address is dialled directly, so one Dialer can serve a whole program; but a name that ends in .svc or in the cluster's
@@ -300,11 +300,19 @@ func (d *Dialer) parseServiceName(host string) (key, hostname string, certain bo
 	short, certain := strings.CutSuffix(host, "."+d.cfg.Domain)
 	short, svc := strings.CutSuffix(short, ".svc")
 	name, namespace, _ := strings.Cut(short, ".")
-	if svc && strings.Contains(namespace, ".") {
-		hostname = name
-		name, namespace, _ = strings.Cut(namespace, ".")
+	if service, rest, ok := strings.Cut(namespace, "."); ok && (svc || !certain && d.hasHostname(rest+"/"+service, name)) {
+		return rest + "/" + service, name, svc
 	}
-	return namespace + "/" + name, hostname, certain || svc
+	return namespace + "/" + name, "", certain || svc
+}
+
+// hasHostname reports whether a service has an endpoint of that name. Otherwise three labels are left to the resolver, as a
+// pod's search domains would leave them. It requires d.mu, at least for reading.
+func (d *Dialer) hasHostname(key, hostname string) bool {
+	s := d.services[key]
+	return s != nil && slices.ContainsFunc(s.service.Slices, func(sl *clusterparts.EndpointSlice) bool {
+		return sl != nil && slices.ContainsFunc(sl.Endpoints, func(e clusterparts.Endpoint) bool { return e.Hostname == hostname })
+	})
 }
 
 func findServicePort(s *clusterparts.Service, port string, proto clusterparts.Protocol) *clusterparts.ServicePort {

@@ -69,6 +69,7 @@ func TestDialerNames(t *testing.T) {
 			"in.default.svc:80":                   "plain",
 			"other.default:http":                  "backend",
 			"set-0.set.default.svc:80":            "first",
+			"set-0.set.default:80":                "first",
 		} {
 			c, err := d.DialContext(t.Context(), "tcp", addr)
 			if err != nil {

@@ -22,7 +22,8 @@
 // Without endpoints, connections are rejected (TCP reset, ICMP port unreachable), or dropped if InternalPolicy is Local and
 // other nodes have endpoints. Traffic to other ports of a VIP is rejected too. The proxy does not cut TCP connections when
 // their endpoint is removed. It does end UDP flows to an endpoint that stops serving, so that the client's next packet reaches
-// another.
+// another. Attempts to connect that a removed endpoint has not answered are forgotten within about a second, so that the next
+// connection from the same port does not follow them.
 //
 // Endpoints see the client's address, with three exceptions for VIPs: an endpoint that reaches itself (hairpin), the node's own
 // connections, and clients outside Config.Inside whose endpoint is on another node.

@@ -114,6 +114,8 @@ func wantApplied(t *testing.T, p *Proxy, f *fakePlane) {
 	}
 }
 
+func (f *fakePlane) listProblems() []Problem { return nil }
+
 func (f *fakePlane) addStats(s *Stats) { s.Slots = 7 }
 func (f *fakePlane) close() error {
 	keep := f.cfg.OnClose == Keep

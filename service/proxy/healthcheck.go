@@ -3,6 +3,7 @@ package proxy
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -202,11 +203,12 @@ func (c *healthCheck) serveConn(conn net.Conn) {
 	}
 }
 
-// countLocalEndpoints counts the ready endpoints on a node, or on all nodes if node is empty, by familyIndex.
+// countLocalEndpoints counts the ready endpoints that serve a port of the service, on a node or on all nodes if node is empty, by
+// familyIndex.
 func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) {
 	here := map[netip.Addr]bool{}
 	for _, sl := range s.Slices {
-		if sl == nil {
+		if sl == nil || !servesAnyPort(sl, s.Ports) {
 			continue
 		}
 		for i := range sl.Endpoints {
@@ -219,6 +221,17 @@ func countLocalEndpoints(s *clusterparts.Service, node string) (count [2]int64) 
 		count[familyIndex(a)]++
 	}
 	return count
+}
+
+func servesAnyPort(sl *clusterparts.EndpointSlice, ports []clusterparts.ServicePort) bool {
+	for _, have := range sl.Ports {
+		for _, want := range ports {
+			if have.Port != 0 && have.Name == want.Name && cmp.Or(have.Protocol, clusterparts.TCP) == cmp.Or(want.Protocol, clusterparts.TCP) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // answer is kube-proxy's, with the number of local endpoints in the family of the address that was asked: 200 if there are

@@ -58,3 +58,14 @@ func TestHealthCheckConnections(t *testing.T) {
 		})
 	}
 }
+
+func TestHealthCheckCountsEndpointsThatServeAPort(t *testing.T) {
+	s := web(endpoint("10.0.0.1"), endpoint("fd00::1"))
+	if got := countLocalEndpoints(&s, ""); got != [2]int64{1, 1} {
+		t.Errorf("with ports: %v", got)
+	}
+	s.Slices[0].Ports, s.Slices[1].Ports[0].Name, s.Slices[1].Ports[1].Protocol = nil, "other", ""
+	if got := countLocalEndpoints(&s, ""); got != [2]int64{} {
+		t.Errorf("without a port of the service: %v", got)
+	}
+}

@@ -76,3 +76,7 @@ func (w *loopbackPlane) addStats(s *Stats) {
 func (w *loopbackPlane) close() error {
 	return errors.Join(w.user.close(), w.dataPlane.close())
 }
+
+func (w *loopbackPlane) listProblems() []Problem {
+	return append(w.user.listProblems(), w.dataPlane.listProblems()...)
+}

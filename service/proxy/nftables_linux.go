@@ -23,6 +23,7 @@ type nftablesPlane struct {
 	otherLayout bool                             // the adopted table has another layout, so it cannot be changed incrementally
 	cleanup     udpCleanup
 
+	attempts              attemptCleanup
 	repairs, flowsDeleted atomic.Uint64
 	usedFamilies          [2]atomic.Bool // by familyIndex
 
@@ -111,6 +112,7 @@ func (p *nftablesPlane) applyChange(ctx context.Context, c change) error {
 	}
 	p.rules.commitUpdate(s)
 	p.cleanUpUDP(ctx, s.old, s.new)
+	p.scheduleAttemptCleanup(s.old, s.new)
 	p.publishSizes()
 	if result.Repaired {
 		p.repairs.Add(1)
@@ -189,6 +191,7 @@ func (p *nftablesPlane) syncTable(ctx context.Context, c change) error {
 	}
 	p.rules, p.adopted, p.otherLayout = next, nil, false
 	p.cleanUpUDP(ctx, was, is)
+	p.scheduleAttemptCleanup(was, is)
 	p.publishSizes()
 	if drifted {
 		p.repairs.Add(1)
@@ -302,3 +305,6 @@ func (p *nftablesPlane) addStats(s *Stats) {
 	s.Slots, s.Moduli, s.Imbalance, s.Forgotten = p.slots, p.moduli, p.imbalance, p.affinityOverflow
 	s.Repairs, s.FlowsDeleted = p.repairs.Load(), p.flowsDeleted.Load()
 }
+
+// listProblems has nothing to report: a change that the kernel refuses fails.
+func (p *nftablesPlane) listProblems() []Problem { return nil }

@@ -40,7 +40,7 @@ type Proxy struct {
 	changeLock chan struct{}          // holds a token while unlocked; see lockChanges
 	table      serviceTable           // guarded by changeLock
 	rejections *validation.Rejections // guarded by changeLock
-	withheld   map[string][]frontend  // frontends at local VIPs, by service; guarded by changeLock
+	withheld   map[string][]frontend  // frontends at local VIPs, by service; written under both changeLock and mu
 	deferring  bool                   // table has part of a snapshot, which must not be applied yet; guarded by changeLock
 
 	vipWatch  sync.WaitGroup

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // Stats holds the state of a Proxy, and its counters since Open.
@@ -26,7 +27,7 @@ type Stats struct {
 	Slots        int     // NFTables: elements that hold endpoints
 	Moduli       int     // NFTables: distinct total weights in use, each of which is a chain
 	Imbalance    float64 // NFTables: worst |share/ideal - 1| over all endpoints; 0 up to a total weight of 4,096
-	FlowsDeleted uint64  // NFTables: stale conntrack entries of UDP flows that were deleted
+	FlowsDeleted uint64  // NFTables: stale conntrack entries that were deleted: UDP flows, and unanswered ones of TCP and SCTP
 	Forgotten    uint64  // NFTables: connections that found the affinity map full, as of the last check or Counters
 	Connections  int     // Userspace: open
 	Accepted     uint64  // Userspace
@@ -34,7 +35,7 @@ type Stats struct {
 	Failed       uint64  // Userspace: reached no endpoint, or the client disconnected first
 	Retried      uint64  // Userspace: endpoints that did not answer, after which another was tried
 	Dropped      uint64  // Userspace: UDP packets over a limit (1,024 sessions per frontend, 64 packets or 128 KiB queued per session) or outside SourceRanges
-	Missing      int     // Userspace: frontends without a listener, which are being retried; Verify says why
+	Missing      int     // Userspace: frontends without a listener, which are being retried; Problems says why
 
 	Withheld     int    // NFTables: services with a VIP that is not served while it is a local address
 	HostProblems int    // NFTables: settings of the host that keep traffic from its endpoints, as of the last check
@@ -114,6 +115,35 @@ func (p *Proxy) Stats() Stats {
 	s.Mode, s.Revision, s.Synced = p.cfg.Mode, rev, synced
 	p.plane.addStats(&s)
 	return s
+}
+
+// Problem is a part of a service that the Proxy has accepted and does not serve.
+type Problem struct {
+	Service string // namespace/name
+	Reason  string // one line
+
+	// If an address cannot be listened on: which, and the network's error. Otherwise zero.
+	Protocol clusterparts.Protocol
+	Addr     netip.AddrPort
+	Err      error
+}
+
+// Problems lists the addresses that cannot be listened on, the withheld VIPs, and the fields that this Config does not serve,
+// sorted by service. It is cheap while there are none, and does not wait for changes.
+func (p *Proxy) Problems() []Problem {
+	all := p.plane.listProblems()
+	p.mu.Lock()
+	for key, withheld := range p.withheld {
+		all = append(all, Problem{Service: key, Reason: fmt.Sprintf("its VIP %v is an address of this machine", withheld[0].addr.Addr())})
+	}
+	for key, fields := range p.unserved {
+		all = append(all, Problem{Service: key, Reason: "the proxy is not set up for " + fields})
+	}
+	p.mu.Unlock()
+	sorting.Func(all, func(a, b Problem) int {
+		return cmp.Or(cmp.Compare(a.Service, b.Service), cmp.Compare(a.Reason, b.Reason))
+	})
+	return all
 }
 
 func (p *Proxy) updateStats(f func(*Stats)) {

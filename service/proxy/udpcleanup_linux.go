@@ -14,8 +14,8 @@ import (
 const conntrackTimeout = 10 * time.Second
 
 // udpCleanup is the set of frontend addresses that may have stale UDP flows. Conntrack sends all packets of a flow where the
-// first one went, so a client that keeps its source port would follow a stale entry forever. Flows of other protocols end by
-// themselves.
+// first one went, so a client that keeps its source port would follow a stale entry forever. For other protocols see
+// attemptCleanup.
 //
 // An address stays in the set until its flows have been checked. Its endpoints are not stored, because they may change
 // before then.

@@ -350,6 +350,33 @@ func (u *userspacePlane) findDrift(_ context.Context, all []frontend) ([]Drift, 
 	return l, nil
 }
 
+func (u *userspacePlane) listProblems() (all []Problem) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.missing == 0 {
+		return nil
+	}
+	for k, e := range u.listeners {
+		if e.listenErr != nil {
+			reason := fmt.Sprintf("cannot listen on %s: %s", k, explainListenError(e.listenErr))
+			all = append(all, Problem{e.state.Load().frontend.service, reason, k.proto, k.addr, e.listenErr})
+		}
+	}
+	return all
+}
+
+func explainListenError(err error) string {
+	switch {
+	case errors.Is(err, syscall.EADDRINUSE):
+		return "another program has the port, and gets the connections"
+	case errors.Is(err, syscall.EACCES):
+		return "the port needs root, or CAP_NET_BIND_SERVICE"
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		return "this machine does not have the address"
+	}
+	return err.Error()
+}
+
 // wasAdopted is always false: listeners do not outlive a process.
 func (u *userspacePlane) wasAdopted(*frontend) bool { return false }
 

@@ -481,8 +481,14 @@ func TestUserspaceListensLater(t *testing.T) {
 		if d, err := p.Verify(t.Context()); err != nil || len(d) != 1 || !strings.Contains(d[0].What, vip+":80") {
 			t.Errorf("drift %v, %v", d, err)
 		}
+		if got := p.Problems(); len(got) != 1 || got[0].Service != one.Key() || !strings.Contains(got[0].Reason, vip+":80: another program has the port") {
+			t.Errorf("problems %v", got)
+		}
 		taken.Close()
 		time.Sleep(2 * listenRetryInterval)
+		if got := p.Problems(); len(got) != 0 {
+			t.Errorf("problems %v", got)
+		}
 		if l, err := readGreeting(n.Host("client"), vip+":80"); err != nil {
 			t.Errorf("after the address was free: %q, %v", l, err)
 		}

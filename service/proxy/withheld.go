@@ -58,10 +58,12 @@ func (p *Proxy) setWithheld(key string, withheld []frontend) {
 	if len(withheld)+len(p.withheld) == 0 {
 		return
 	}
+	p.mu.Lock() // for Problems, which reads without the change lock
+	defer p.mu.Unlock()
 	if p.withheld[key] = withheld; len(withheld) == 0 {
 		delete(p.withheld, key)
 	}
-	p.updateStats(func(s *Stats) { s.Withheld = len(p.withheld) })
+	p.stats.Withheld = len(p.withheld)
 }
 
 // watchLocalVIPs withholds and serves VIPs as the machine gains and loses them, until Close.
