@@ -91,6 +91,9 @@ func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
 			if unread := strings.Join(l.status(databaseKey).Unread, " "); strings.Contains(unread, "spec.replicas") != (replicas != "") {
 				l.Errorf("unread: %s", unread)
 			}
+			if replicas != "" {
+				l.refusedAt("spec.replicas")(l.Manifests.Rollback(l.Context(), databaseKey, 1))
+			}
 			l.put("StatefulSet", spec, "web:1")
 			l.expectPodsAndClaims("a manifest without replicas", 4)
 			l.stepDown()

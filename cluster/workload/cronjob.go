@@ -44,9 +44,9 @@ func (r *plan) planCronJob() {
 		s.addMessage("its last job was for " + s.Scheduled.In(zone).Format(time.RFC3339) + ", which lies in the future; only later times count")
 	case due.IsZero():
 	case r.set.StartingDeadline > 0 && r.in.Now.Sub(due) >= r.set.StartingDeadline:
-		s.Message = "missed the start at " + due.In(zone).Format(time.RFC3339)
+		s.addMessage("missed the start at " + due.In(zone).Format(time.RFC3339))
 	case r.set.Concurrency == Forbid && len(running) > 0:
-		s.Message = "waits for " + running[0]
+		s.addMessage("waits for " + running[0])
 	default:
 		if r.set.Concurrency == Replace {
 			r.out.DeleteJobs = append(r.out.DeleteJobs, running...)
@@ -79,7 +79,7 @@ func (r *plan) sortOutJobs() (running []string) {
 			count, keep = &s.Failed, countOrDefault(r.set.KeepFailed, 1)
 		}
 		if jobs[name].Memory.Failure != "" && name == names[len(running)] {
-			s.Message = "its last job, " + name + ", has failed: " + jobs[name].Memory.Failure
+			s.Troubled, s.Message = 1, "its last job, "+name+", has failed: "+jobs[name].Memory.Failure
 		}
 		switch {
 		case jobs[name].Finished.IsZero():

@@ -98,6 +98,8 @@ func (r *plan) advanceJob() {
 		wanted = 0
 	case r.set.Paused:
 		s.State, wanted = Paused, 0
+	case wanted == 0 && s.Succeeded == 0:
+		s.Message = "its Parallelism allows no pod"
 	case r.set.Completions != 0:
 		wanted = max(min(wanted, r.set.Completions-s.Succeeded), 0)
 	case s.Succeeded > 0:
@@ -130,7 +132,11 @@ func (r *plan) findJobFailure() string {
 	case r.in.Now.Before(end):
 		r.planAgainAt(end)
 	default:
-		return fmt.Sprintf("it ran longer than its Deadline of %v%s", set.Deadline, cmp.Or(r.describeLastRun(), r.describeLastFailure()))
+		reason := r.describeLastRun()
+		if trouble := r.describeTroubledPod(); reason == "" && trouble != "" { // a pod that never ran goes, and its message with it
+			reason = "; " + trouble
+		}
+		return fmt.Sprintf("it ran longer than its Deadline of %v%s", set.Deadline, cmp.Or(reason, r.describeLastFailure()))
 	}
 	return ""
 }
@@ -161,7 +167,7 @@ func (r *plan) describeLastRun() string {
 }
 
 func (p *Pod) describeExit() string {
-	return "; pod " + p.Key() + ": " + p.Status.Exit.Message + " (Node.Logs has its output)"
+	return "; pod " + p.Key() + ": " + p.Status.Exit.Message
 }
 
 func (s *Set) effectiveBackoff() time.Duration {

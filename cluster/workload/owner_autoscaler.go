@@ -24,6 +24,19 @@ func (m *managedSet) keepScaledReplicas(s Set) Set {
 	return s
 }
 
+// checkScaledReplicas refuses a rollback that would end keepScaledReplicas and thereby delete claims.
+func (t *ownedRows) checkScaledReplicas(ctx context.Context, key string) error {
+	row, status, err := t.readRowAndStatus(ctx, key)
+	if err != nil || status.Observed != row.Mod || !status.Memory.Evaluated.IsZero() {
+		return err
+	}
+	if s, invalid := t.decode(key, row.Value); invalid == nil && s.DeleteClaimsOnScaleDown && !s.omitsReplicas() && s.Replicas < status.Replicas {
+		return fieldError(string(s.Kind), key, "spec.replicas", fmt.Sprintf(
+			"is %d, and an autoscaler has left %d; apply the number that you want first, or the rollback would delete claims", s.Replicas, status.Replicas))
+	}
+	return nil
+}
+
 // judgeAutoscaler returns the status of an autoscaler's row. Its target has the numbers.
 func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (Status, error) {
 	s := Status{Kind: autoscalerKind, Created: row.Create, Observed: row.Mod, State: Complete}

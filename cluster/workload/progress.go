@@ -39,20 +39,34 @@ func hasNewestTemplate(s Status, hash string) bool {
 	return len(s.Templates) > 0 && s.Templates[len(s.Templates)-1].Hash == hash
 }
 
-// explainTrouble adds the reason of one pod to the message, of the current template if there is one.
+// explainTrouble adds to the message what the pods have to say.
 func (r *plan) explainTrouble() {
+	s := r.status
 	if p, ok := r.pods.maturing.Max(); ok && p.Status.ReadySince.After(r.in.Now.Add(time.Second)) {
-		r.status.addMessage(fmt.Sprintf("pod %s is ready since %s, which lies in the future", p.Name, p.Status.ReadySince.Format(time.RFC3339)))
+		s.addMessage(fmt.Sprintf("pod %s is ready since %s, which lies in the future", p.Name, p.Status.ReadySince.Format(time.RFC3339)))
 	}
-	if r.status.Troubled == 0 || r.status.Memory.Failure != "" {
-		return
+	if s.Memory.Failure == "" {
+		s.addMessage(r.describeTroubledPod())
+	}
+	if s.State == Complete && s.Kind != Job && s.Kind != CronJob && s.Updated < s.Active { // Partition, OnDelete, a node that is down
+		s.addMessage("an earlier template is still in " + pluralize(s.Active-s.Updated, "pod"))
+	}
+	if s.State != Complete && s.Stopping > 0 && s.Troubled == 0 && s.Memory.Failure == "" {
+		s.addMessage(pluralize(s.Stopping, "pod") + " still to stop")
+	}
+}
+
+// describeTroubledPod returns the reason of one pod, of the current template if there is one, or "".
+func (r *plan) describeTroubledPod() string {
+	if r.pods.counts.Troubled == 0 {
+		return ""
 	}
 	for _, hash := range append([]string{r.hash}, slices.Sorted(maps.Keys(r.pods.templates))...) {
 		if pods := r.pods.templates[hash]; pods != nil && pods.troubled.Len() > 0 {
-			r.status.addMessage(r.pods.byNumber[pods.troubled.memberAt(0)].describeTrouble())
-			return
+			return r.pods.byNumber[pods.troubled.memberAt(0)].describeTrouble()
 		}
 	}
+	return ""
 }
 
 func (p *Pod) describeTrouble() string {

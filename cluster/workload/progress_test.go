@@ -176,6 +176,39 @@ func TestStatusGivesThePendingPodsReason(t *testing.T) {
 	}
 }
 
+func TestStatusSaysWhatASetWaitsForOrLeaves(t *testing.T) {
+	expect := func(m *modelCluster, want string) {
+		t.Helper()
+		if m.planOnce(); !strings.Contains(m.in.Status.Message, want) {
+			m.failf("want %q", want)
+		}
+	}
+	m := newRunningModel(t, Set{Strategy: Recreate})
+	m.changeSet(func(s *Set) { s.Pod.Image = "2" })
+	m.planOnce()
+	expect(m, "4 pods still to stop")
+
+	m = newRunningModel(t, Set{Kind: StatefulSet, Strategy: OnDelete})
+	m.changeSet(func(s *Set) { s.Pod.Image = "2" })
+	expect(m, "an earlier template is still in 4 pods")
+
+	expect(newModelCluster(t, 1, Set{Kind: Job, Parallelism: -1}), "Parallelism")
+
+	m = newModelCluster(t, 1, Set{Kind: Job, Deadline: time.Minute})
+	m.planOnce()
+	p := m.last.Create[0]
+	p.Status.Message, m.in.Now = "it waits for the claim", m.in.Now.Add(time.Minute)
+	m.storePod(p)
+	m.planOnce()
+	expect(m, "Deadline of 1m0s; pod "+p.Name+": it waits for the claim")
+
+	m = newModelCluster(t, 1, Set{Kind: CronJob, Schedule: "@daily"})
+	m.in.Jobs = map[string]Status{"a": {Finished: modelEpoch, Memory: Memory{Failure: "no database"}}}
+	if expect(m, "no database"); m.in.Status.Troubled != 1 {
+		m.failf("its failed job is no trouble")
+	}
+}
+
 func TestTimesInTheFutureHoldUpNothing(t *testing.T) {
 	const day = 24 * time.Hour
 	m := newModelCluster(t, 1, Set{Replicas: 1, MinReady: time.Second})

@@ -56,6 +56,9 @@ func (t *ownedRows) readHistory(ctx context.Context, key string) (all []Revision
 
 func (t *ownedRows) rollBack(ctx context.Context, key string, number int) (raftstore.Revision, error) {
 	history, err := t.readHistory(ctx, key)
+	if err == nil {
+		err = t.checkScaledReplicas(ctx, key)
+	}
 	if err != nil {
 		return 0, err
 	}

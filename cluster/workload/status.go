@@ -44,7 +44,7 @@ type Status struct {
 	Memory    Memory           `json:"memory,omitzero"`
 }
 
-// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead.
+// PodCounts are the numbers of a set's pods. A CronJob counts its jobs instead, and its last one as Troubled if that has failed.
 type PodCounts struct {
 	Active    int `json:"active"`    // neither finished nor being deleted
 	Updated   int `json:"updated"`   // active, with the current template
