@@ -72,6 +72,15 @@ func TestPageInChromium(t *testing.T) {
 	b.awaitText("#store", "3 voters", "Leader n", "Revision", "KiB", "n3")
 	b.evaluateScript(`window.neverReloaded = true`)
 
+	t.Log("trouble comes first with its reason, and what has succeeded is not counted as unready")
+	must(n.Sets.Put(ctx, "z/done", workload.Set{Kind: workload.Job, Pod: workload.Pod{Image: "finish"}}))(t)
+	must(n.Sets.Put(ctx, "z/huge", workload.Set{Kind: workload.Job, Pod: workload.Pod{Requests: map[string]int64{"memory": 1 << 40}}}))(t)
+	b.awaitText("#sets tbody tr", "z/huge Job 0/1 done · 1 pending", "memory", "In trouble")
+	b.awaitText("#summary", "4 of 6 ready", "1 succeeded")
+	for _, key := range []string{"z/done", "z/huge"} {
+		must(n.Sets.Delete(ctx, key))(t)
+	}
+
 	t.Log("hostile names and messages are text")
 	must(rooms.Table(n.Store).Put(ctx, hostile+"/games/lobby", "fail "+hostile))(t)
 	check(t, n.Members.Set(func(a *membership.Attributes) { a.Conditions = map[string]string{"Odd": hostile} }))
@@ -89,7 +98,7 @@ func TestPageInChromium(t *testing.T) {
 	web := shopSet("web", 3, 8080)
 	web.Pod.Image = "hang"
 	must(n.Sets.Put(ctx, "shop/web", web))(t)
-	b.awaitText("#sets", "revision 2 3/3 ready · 1 updated ◐ Progressing")
+	b.awaitText("#sets", "revision 2 3/3 ready · 1 updated")
 	web.Pod.Image = "v3"
 	must(n.Sets.Put(ctx, "shop/web", web))(t)
 	b.awaitText("#sets", "revision 3 3/3 ready ✓ Complete")

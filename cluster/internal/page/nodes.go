@@ -31,6 +31,7 @@ type pageNode struct {
 
 	Taints     []string               `json:"taints,omitempty"`
 	Conditions []string               `json:"conditions,omitempty"`
+	Warnings   []string               `json:"warnings,omitempty"`
 	Resources  pageList[pageResource] `json:"resources"`
 	Pods       pageList[pageTile]     `json:"pods"`
 
@@ -99,7 +100,7 @@ func (n *sources) describeNodes(v *view.View, peers []pagePeer, pods []listedPod
 
 func (node *pageNode) needsAttention() bool {
 	return node.State != state.Up && node.State != "" || node.Gossip != "" && node.Gossip != membership.Alive.String() ||
-		node.Cordoned || node.Draining || len(node.Conditions) > 0
+		node.Cordoned || node.Draining || len(node.Conditions)+len(node.Warnings) > 0
 }
 
 func (node *pageNode) addRow(i *state.NodeInfo) {
@@ -107,6 +108,7 @@ func (node *pageNode) addRow(i *state.NodeInfo) {
 	node.State, node.Since, node.Message, node.Zone = s.State, s.Since, clipText(s.Message), i.AllLabels()[clusterparts.LabelZone]
 	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.IsDraining(), s.Braked, s.RunsPods
 	node.Taints, node.Conditions = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String), formatConditions(s.Conditions)
+	node.Warnings = formatConditions(s.Warnings)
 	if node.offered = s.Resources; s.Addr.IsValid() {
 		node.Addr = s.Addr.String()
 	}

@@ -21,12 +21,15 @@ type pagePod struct {
 	Restarts int          `json:"restarts"`
 	Created  time.Time    `json:"created,omitzero"`
 	Message  string       `json:"message,omitempty"`
+
+	Unenforced []string `json:"unenforced,omitempty"`
 }
 
 type pageSet struct {
 	Name     string         `json:"name"`
 	Kind     workload.Kind  `json:"kind"`
 	State    workload.State `json:"state"`
+	Trouble  bool           `json:"trouble,omitempty"` // it does not get on, or some of its pods do not
 	Message  string         `json:"message,omitempty"`
 	Revision int            `json:"revision,omitempty"` // counts the changes of its template
 	Replicas int            `json:"replicas"`
@@ -83,6 +86,7 @@ func describePods(all []listedPod, filter string) pageList[pagePod] {
 			list.Items = append(list.Items, pagePod{
 				Key: p.key, Set: clipText(setNameOfPod(p.Pod)), State: p.state, Node: p.Status.Node, Addrs: p.Status.Addrs,
 				Restarts: p.Status.Restarts, Created: p.Status.Created, Message: p.explainState(),
+				Unenforced: clipDetails(p.Status.Unenforced, clipText),
 			})
 		}
 	}
@@ -130,12 +134,12 @@ func setNameOfOwner(storeKey string) string {
 	return storeKey
 }
 
-// describeSets reads the local replica, since only the node that leads has a cache of the statuses.
+// describeSets puts those in trouble first. It reads the local replica, since only the node that leads has a cache of the statuses.
 func (n *sources) describeSets() pageList[pageSet] {
 	if n.ctx.Err() != nil {
 		return unavailableList[pageSet]("This node has stopped.")
 	}
-	var all []pageSet
+	var troubled, others []pageSet
 	states := map[string]int{}
 	for row, err := range workload.Statuses(n.Store).All(n.ctx, raftstore.Local()) {
 		if err != nil {
@@ -145,14 +149,20 @@ func (n *sources) describeSets() pageList[pageSet] {
 		set := pageSet{
 			Name: clipText(setNameOfOwner(row.Key)), Kind: s.Kind, State: s.State, Message: clipText(s.Message), Replicas: s.Replicas,
 			PodCounts: s.PodCounts, Scheduled: s.Scheduled, Unread: clipDetails(s.Unread, clipText),
+			Trouble: s.Troubled > 0 || s.State == workload.Stalled || s.State == workload.JobFailed || s.State == workload.Invalid,
 		}
 		if len(s.Templates) > 0 {
 			set.Revision = s.Templates[len(s.Templates)-1].Number
 		}
-		all = append(all, set)
+		if set.Trouble {
+			troubled = append(troubled, set)
+		} else {
+			others = append(others, set)
+		}
 		states[string(s.State)]++
 	}
-	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool { return s.State != workload.Complete }))
+	all := slices.Concat(troubled, others)
+	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool { return s.Trouble || s.State != workload.Complete }))
 	list.States = states
 	return list
 }

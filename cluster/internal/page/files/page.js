@@ -114,8 +114,7 @@ function keyWithNamespace(key) {
   return [muted(key.slice(0, cut)), key.slice(cut)];
 }
 
-// troubleFirst reorders only a list that is too long to take in at a glance; in a short one, rows keep their places.
-const troubleFirst = (items, inTrouble) => items.length > 12 ? [...items.filter(inTrouble), ...items.filter((x) => !inTrouble(x))] : items;
+const troubleFirst = (items, inTrouble) => [...items.filter(inTrouble), ...items.filter((x) => !inTrouble(x))];
 
 function table(columns, rows) {
   return element("div.scroll", { tabindex: 0 }, element("table",
@@ -140,13 +139,14 @@ function drawHeader(state) {
 function drawSummary({ nodes, pods, sets, services, store, leader, node }) {
   const card = (title, figure, unit, ...rest) =>
     element("div.panel.card", element("h2", title), element("p.figure", figure, " ", muted(unit)), rest);
-  // The first of the states is the good one.
+  // The first of the states is the good one. What has succeeded is named, but is not expected to be in that state.
   const share = (title, list, states) => {
-    const counts = states.map((s) => list.states?.[s] ?? 0), total = counts.reduce((a, b) => a + b);
+    const counts = states.map((s) => s === "Succeeded" ? 0 : list.states?.[s] ?? 0), total = counts.reduce((a, b) => a + b);
     if (list.unavailable) return card(title, "–", "unknown");
-    if (!total) return card(title, formatCount(list.total), "");
+    const others = element("p.muted", formatStates(list.states ?? {}, states.slice(1)));
+    if (!total) return card(title, formatCount(list.total), "", others);
     return card(title, formatCount(counts[0]), `of ${formatCount(total)} ${states[0].toLowerCase()}`,
-      meter(...states.map((s, i) => [lookOf(s)[0], counts[i] / total])), element("p.muted", formatStates(list.states, states.slice(1))));
+      meter(...states.map((s, i) => [lookOf(s)[0], counts[i] / total])), others);
   };
   const leaderLine = (role, name) => element("p.leader", muted(role), element("b", name || "none"), name === node && tag("this node"));
   draw("summary",
@@ -160,7 +160,8 @@ function drawSummary({ nodes, pods, sets, services, store, leader, node }) {
 
 function nodeCard(state, node) {
   const { pods, resources } = node;
-  const tone = lookOf(node.state ?? node.gossip)[0];
+  const troubles = [...node.conditions ?? [], ...node.warnings ?? []];
+  const tone = node.state === "Up" && troubles.length ? "warn" : lookOf(node.state ?? node.gossip)[0];
   return element(`article.panel.node.edge-${tone}`, { "data-node": node.name },
     element("div.title", element("h3", filterButton(`node=${node.name}`, node.name)), node.name === state.node && muted("this node"),
       node.state ? badge(node.state, `${node.state} ${formatAge(state, node.since)}`) : badge(node.gossip ?? "", node.gossip ?? "not joined")),
@@ -171,7 +172,7 @@ function nodeCard(state, node) {
       node.state && node.gossip && tag(`gossip ${node.gossip}`, node.gossip === "alive" ? "quiet" : lookOf(node.gossip)[0]),
       node.draining ? tag("draining", "warn") : node.cordoned && tag("cordoned", "warn"),
       node.braked && tag("braked", "bad"),
-      node.conditions?.map((text) => tag(text, "warn")), node.taints?.map((text) => tag(text))),
+      troubles.map((text) => tag(text, "warn")), node.taints?.map((text) => tag(text))),
     node.runsPods && element("div.resources", resources.items.map((r) => [
       muted(r.name), meter([r.requested > 0.9 * r.offered ? "warn" : "busy", r.requested / r.offered]),
       element("span.number", formatResource(r))])),
@@ -188,7 +189,8 @@ function nodeCard(state, node) {
 
 function drawNodes(state) {
   const legend = podStates.map((s) => filterButton(`state=${s}`, element(`span.${tileClass(s)}`), spellState(s)));
-  const inTrouble = (node) => (node.state ?? "Up") !== "Up" || (node.gossip ?? "alive") !== "alive" || node.cordoned || node.draining;
+  const inTrouble = (node) => (node.state ?? "Up") !== "Up" || (node.gossip ?? "alive") !== "alive" || node.cordoned || node.draining ||
+    node.conditions || node.warnings;
   draw("nodes", heading("Nodes", muted(`${formatCount(state.nodes.total)} · network mode ${state.network}`), element("div.legend", legend)),
     listBody(state.nodes, "node", (nodes) =>
       element(nodes.length > 12 ? "div.grid.scroll" : "div.grid", troubleFirst(nodes, inTrouble).map((node) => nodeCard(state, node)))));
@@ -196,17 +198,18 @@ function drawNodes(state) {
 
 // setProgress returns a bar and its words.
 function setProgress(state, set) {
-  const { replicas, active, updated, ready, available, succeeded = 0, failed = 0 } = set;
+  const { replicas, active, updated, ready, available, succeeded = 0, failed = 0, pending = 0 } = set;
   const counts = (...pairs) => pairs.filter(([n]) => n > 0).map(([n, word]) => `${formatCount(n)} ${word}`);
+  if (set.kind === "HorizontalPodAutoscaler") return [false, []];
   if (set.kind === "CronJob") {
     return [false, [...counts([active, "running"]), set.scheduled ? `last run ${formatAge(state, set.scheduled)} ago` : "has not run"]];
   }
   if (set.kind === "Job") {
     const goal = Math.max(replicas, succeeded + active, 1);
-    return [meter(["good", succeeded / goal], ["busy", active / goal]),
-      [`${formatCount(succeeded)}/${formatCount(goal)} done`, ...counts([active, "running"], [failed, "failed"])]];
+    return [meter(["good", succeeded / goal], ["busy", (active - pending) / goal]),
+      [`${formatCount(succeeded)}/${formatCount(goal)} done`, ...counts([active - pending, "running"], [pending, "pending"], [failed, "failed"])]];
   }
-  const whole = Math.max(replicas, active, 1), words = [`${formatCount(ready)}/${formatCount(replicas)} ready`];
+  const whole = Math.max(replicas, active, 1), words = [`${formatCount(ready)}/${formatCount(replicas)} ready`, ...counts([pending, "pending"])];
   if (updated < active) {
     return [meter(["busy", updated / whole], ["old", (active - updated) / whole]), [...words, `${formatCount(updated)} updated`]];
   }
@@ -214,16 +217,21 @@ function setProgress(state, set) {
     available < ready ? [...words, `${formatCount(available)} available`] : words];
 }
 
+function setBadge({ kind, state, trouble }) {
+  if (trouble && (state === "Progressing" || state === "Complete")) return badge("NotReady", "In trouble");
+  return kind === "CronJob" && state === "Complete" ? badge("Complete", "Scheduled") : badge(state);
+}
+
 function drawSets(state) {
   draw("sets", heading("Sets", muted(formatCount(state.sets.total))), listBody(state.sets, "set", (sets) =>
-    table([["Set"], ["Rollout"], ["State"]], troubleFirst(sets, (set) => set.state !== "Complete").map((set) => {
+    table([["Set"], ["Rollout"], ["State"]], sets.map((set) => {
       const [bar, words] = setProgress(state, set);
       return element("tr",
         element("td.name", filterButton(/\s/.test(set.name) ? set.name : `set=${set.name}`, keyWithNamespace(set.name)),
           element("p.detail", set.kind, set.revision > 1 && ` · revision ${set.revision}`)),
         element("td.progress", bar, element("p.detail", words.join(" · ")), set.message && element("p.message", set.message),
           set.unread && element("p.detail", `Not read: ${set.unread.join(", ")}`)),
-        element("td", set.kind === "CronJob" && set.state === "Complete" ? badge("Complete", "Scheduled") : badge(set.state)));
+        element("td", setBadge(set)));
     }))));
 }
 
@@ -233,7 +241,8 @@ function drawPods(state) {
   draw("pod-list", listBody(pods, "pod", (items) =>
     table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
       element("tr",
-        element("td.name", keyWithNamespace(pod.key), pod.message && element("p.message", pod.message)),
+        element("td.name", keyWithNamespace(pod.key), pod.message && element("p.message", pod.message),
+          pod.unenforced && element("p.detail", `Not enforced: ${pod.unenforced.join(", ")}`)),
         element("td", badge(pod.state), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
         element("td", pod.node ?? muted("–")),
         element("td.address.wide", pod.addrs?.map((addr) => element("p", addr))),
