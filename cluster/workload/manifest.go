@@ -24,7 +24,8 @@ var workloadVersions = map[string][]string{
 //
 // Set.Pod is the first container, with the placement and the requests of the whole pod. Its Command is command and args. A
 // variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE),
-// $(POD_IP) or $(NODE_NAME), which cluster.Processes expands. Set.Manifest is the whole template, with sorted keys and without
+// $(POD_IP) or $(NODE_NAME), which cluster.Processes expands; or $(=NODE_NAME) and so on, if the container has its own
+// variable of that name. Set.Manifest is the whole template, with sorted keys and without
 // default values, so any change of its meaning replaces the pods and a change of its layout does not.
 //
 // Nor does a later version that reads more of the template, if this function is called by Owner.Set, as for Tables.Manifests,

@@ -255,8 +255,9 @@ function drawServices({ services }) {
     [badge(e.ready ? "Ready" : "NotReady", `${formatCount(e.ready)}/${formatCount(e.total)} ready`),
       element("p.address", { title: e.addrs?.join("\n") }, e.addrs?.join(", "))];
   draw("services", heading("Services", muted(formatCount(services.total))), listBody(services, "service", (items) =>
-    table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.endpoints?.ready === 0).map((s) => element("tr",
-      element("td.name", keyWithNamespace(s.key), element("p.detail", s.headless ? "Headless" : s.type)),
+    table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.problem || s.endpoints?.ready === 0).map((s) => element("tr",
+      element("td.name", keyWithNamespace(s.key), element("p.detail", s.headless ? "Headless" : s.type),
+        s.problem && element("p.message", s.problem)),
       element("td", (s.addrs ?? [s.externalName]).map((addr) => element("p.code", addr)), element("p.detail", s.ports?.join(", "))),
       element("td.endpoints", endpoints(s)))))));
 }
