@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
@@ -61,7 +62,8 @@ type Config struct {
 	// Waive names guards, such as "seccompProfile", without which a pod may start on this node if Run does not enforce them: see
 	// workload.Security. The pod's status then lists them. Default: such a pod does not start.
 	Waive []string
-	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine.
+	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine, and the disk of Dir as
+	// "ephemeral-storage" where [PressureConfig] can measure it.
 	Resources scheduler.Resources
 	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.Members.Set. The node
 	// also has the labels kubernetes.io/hostname, kubernetes.io/os and kubernetes.io/arch, the last two also with "beta." before them.
@@ -96,6 +98,9 @@ func (c *Config) defaultAndValidate() error {
 	}
 	if c.Resources == nil && c.Run != nil {
 		c.Resources = machineResources()
+		if disk := pressure.Measure(c.Dir).DiskBytes; disk > 0 {
+			c.Resources["ephemeral-storage"] = disk
+		}
 	}
 	if len(c.Join) == 0 && c.BootstrapExpect == 0 && !c.Learner {
 		c.BootstrapExpect = 1

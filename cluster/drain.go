@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -171,7 +172,7 @@ func (w *wiring) leave(ctx context.Context) error {
 		errs = append(errs, w.Members.Leave(ctx))
 	}
 	if errs = append(errs, w.Close()); w.network != nil {
-		errs = append(errs, w.network.Remove())
+		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir))
 	}
 	return errors.Join(errs...)
 }

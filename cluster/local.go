@@ -141,6 +141,12 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 	if c.cfg.Configure != nil {
 		c.cfg.Configure(&cfg)
 	}
+	own := cfg.Tune
+	cfg.Tune = func(p *Parts) {
+		if p.Pressure = nil; own != nil {
+			own(p)
+		}
+	}
 	if c.cfg.InMemory {
 		if c.disks[name] == nil {
 			c.disks[name] = disk.New()

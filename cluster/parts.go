@@ -65,6 +65,9 @@ type Parts struct {
 	// has reached a revision. Pods start and stop only when all nodes have.
 	WaitRevision func(ctx context.Context, rev uint64) error
 
+	// Pressure keeps room on the node's disk and in its memory. [Local] leaves it out, since its nodes share both.
+	Pressure *PressureConfig
+
 	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file of a process is
 	// looked at once a second, and not while the node process is away.
 	LogFileSize int64
@@ -96,7 +99,7 @@ func (w *wiring) deriveParts() Parts {
 		},
 		Policy: &netpolicy.TrackerConfig{Logger: log},
 
-		LogFileSize: 10 << 20, LogFiles: 5,
+		Pressure: &PressureConfig{}, LogFileSize: 10 << 20, LogFiles: 5,
 	}
 	if pods.Mode == Namespaces {
 		p.useKernelDataPlanes(c, log)
@@ -168,6 +171,12 @@ func (p *Parts) settle(c *Config) error {
 	}
 	if p.LogFileSize < 4<<10 || p.LogFileSize > 1<<40 {
 		errs.Addf("LogFileSize", "is %d; must be 4 KiB to 1 TiB", p.LogFileSize)
+	}
+	if c := p.Pressure; c != nil && c.Disk < 0 {
+		errs.Addf("Pressure.Disk", "is %d; must not be negative", c.Disk)
+	}
+	if c := p.Pressure; c != nil && c.Memory < 0 {
+		errs.Addf("Pressure.Memory", "is %d; must not be negative", c.Memory)
 	}
 	if p.LogFiles < 2 || p.LogFiles > 1000 {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"net/netip"
 	"path/filepath"
 	"slices"
 
@@ -13,8 +14,10 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
@@ -30,6 +33,13 @@ func (w *wiring) wirePods() (err error) {
 		}
 		return nil
 	}
+	for _, pod := range process.KillOrphans(w.name, string(dirs)) {
+		w.log.Warn("a pod whose record is gone was killed", "pod", pod)
+	}
+	var sharedAddrs func() []netip.Addr
+	if w.cfg.PodNetwork.Mode == SharedAddress {
+		sharedAddrs = w.machineAddrs
+	}
 	w.volumes = volume.New(volume.Config{
 		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "claims"), Logger: w.log,
 		Claims: ownShare(w, func(v *view.View) *table.Cache[workload.Claim] { return v.Claims }, func(c workload.Claim) string { return c.Status.Node }),
@@ -38,13 +48,15 @@ func (w *wiring) wirePods() (err error) {
 			_, err := w.Claims.Release(ctx, key, w.name)
 			return err
 		},
+		MarkProvisioned: w.markProvisioned,
 	})
 	w.agent, err = agent.New(agent.Config{
 		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store = w.Store },
 		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
 		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Volumes: w.volumes.Dirs, Logger: w.log,
-		Guards: podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
+		Guards:    podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
+		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods,
 	})
 	return err
 }
@@ -66,6 +78,26 @@ func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf f
 			return rev, cache(w.caches.Load()).WaitRevision(ctx, rev)
 		},
 	}
+}
+
+// markProvisioned does nothing if the row has changed, since the volumes then look at it again.
+func (w *wiring) markProvisioned(ctx context.Context, key string, rev uint64) error {
+	claims := table.New[workload.Claim](w.Store, schema.Claims) // without Admit
+	_, err := claims.Update(ctx, key, func(c *workload.Claim) error { c.Status.Provisioned = true; return nil },
+		raftstore.If(raftstore.Cond{Key: schema.Claims + key, Number: rev}))
+	if errors.Is(err, raftstore.ErrConflict) || errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+func (w *wiring) othersRunPods() bool {
+	for _, row := range w.caches.Load().Nodes.All() {
+		if i := row.Value; i.Name != w.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
+			return true
+		}
+	}
+	return false
 }
 
 // podReports writes what the agent reports straight to the table.

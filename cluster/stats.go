@@ -35,6 +35,10 @@ type Stats struct {
 	Events    uint64
 	Warnings  uint64 // events that are warnings
 
+	Restarts  uint64 // of pods on this node
+	Evictions uint64 // of pods from this node, for lack of room
+	Room      *Room  // as last measured; nil without Parts.Pressure
+
 	// Sets has all sets but Jobs and CronJobs, by their keys in Sets and Manifests, and the application's by their store keys.
 	Sets map[string]SetStats `prom:"label=set"`
 	// Troubles says, for each trouble that a node can find in itself, whether this one has it. Its row has the reasons.
@@ -64,6 +68,12 @@ func (w *wiring) stats() Stats {
 	s.Leading, s.Ready = s.Leader == s.Name, s.Waiting == ""
 	s.Draining, s.ShuttingDown = w.isDraining(), w.shuttingDown.Load()
 	s.Events, s.Warnings = w.events.Counts()
+	if w.agent != nil {
+		s.Restarts, s.Evictions = w.agent.Counts()
+	}
+	if w.pressure != nil {
+		s.Room = new(Room(w.pressure.Room()))
+	}
 	s.Troubles = map[string]bool{}
 	for _, t := range allTroubles {
 		s.Troubles[t.name] = w.troubles.reason(t) != ""

@@ -20,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
@@ -54,6 +55,7 @@ type wiring struct {
 	heartbeat *heartbeat.Heartbeat
 	election  *leader.Election
 	podLogs   *podlog.Logs
+	pressure  *pressure.Monitor // also without Parts.Pressure
 	// These are nil without Config.Run.
 	agent   *agent.Agent
 	volumes *volume.Volumes
@@ -101,7 +103,7 @@ func (w *wiring) open() (err error) {
 	if w.parts.Gossip == nil {
 		w.port.Refuse(peer.Gossip)
 	}
-	steps := []func() error{w.openGossip, w.openStore}
+	steps := []func() error{w.wirePressure, w.openGossip, w.openStore}
 	if w.parts.hasStore() {
 		steps = append(steps, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wirePods)
 	} else {
@@ -147,6 +149,7 @@ func (w *wiring) wireTables() error {
 		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
+				w.volumes.WarnOfStrays()
 				w.agent.Start(prefixes)
 			}
 			w.barrier.Reconnect()
@@ -183,7 +186,9 @@ func (w *wiring) startLoops() {
 	w.loops.Go(func() {
 		w.peers.Serve(w.ctx, map[string]peer.Handler{barrier.Request: w.hub.Accept, podlog.Request: logs.Accept})
 	})
-	w.keepRunning("caches", w.loadCaches)
+	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
+		w.keepRunning("pressure", w.pressure.Run)
+	}
 	if !w.parts.WatchOnly {
 		w.loops.Go(func() { w.heartbeat.Run(w.ctx) })
 	}

@@ -18,17 +18,18 @@ var rooms = map[string]string{
 	"runner/process":    "workload runner", // only what any other runner can use
 	"runner/runnertest": "workload runner internal/poddir internal/podlog internal/podrun",
 
-	"internal/timing":  "",
-	"internal/mirror":  "",
-	"internal/peer":    "",
-	"internal/barrier": "internal/peer",
-	"internal/events":  "workload state",
-	"internal/poddir":  "workload",
-	"internal/podlog":  "workload internal/events internal/peer internal/poddir",
-	"internal/podrun":  "workload runner internal/podlog",
-	"internal/podnet":  "workload state runner",
-	"internal/volume":  "workload internal/mirror internal/poddir",
-	"internal/agent": "workload runner internal/events internal/mirror internal/timing " +
+	"internal/timing":   "",
+	"internal/mirror":   "",
+	"internal/peer":     "",
+	"internal/barrier":  "internal/peer",
+	"internal/events":   "workload state",
+	"internal/poddir":   "workload",
+	"internal/podlog":   "workload internal/events internal/peer internal/poddir",
+	"internal/podrun":   "workload runner internal/podlog",
+	"internal/podnet":   "workload state runner",
+	"internal/volume":   "workload internal/mirror internal/poddir",
+	"internal/pressure": "workload runner",
+	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podlog internal/podnet internal/podrun",
 	"internal/dataplane": "workload state internal/events",
 

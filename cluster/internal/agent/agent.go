@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -46,6 +47,13 @@ type Config struct {
 	Logs    *podlog.Logs
 	Volumes func(*workload.Pod) map[string]string // as Running.Volumes
 	Logger  *slog.Logger
+
+	// Provision makes the directories of Volumes, or says which has been lost.
+	Provision func(*workload.Pod) (lost string, err error)
+	// SharedAddrs returns the machine's addresses. It is nil unless pods share them.
+	SharedAddrs func() []netip.Addr
+	// OthersRunPods reports whether a pod has another node to go to.
+	OthersRunPods func() bool
 }
 
 // Reports are all that the agent writes. Each concerns one placement, and is as the method of workload.Pods with its name.
@@ -70,6 +78,8 @@ type Agent struct {
 	open      context.Context // ends at Close
 	close     context.CancelFunc
 	wg        sync.WaitGroup // the workers, with what they start
+
+	restarts, evictions atomic.Uint64
 
 	mu      sync.Mutex
 	started bool

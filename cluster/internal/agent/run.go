@@ -98,6 +98,7 @@ func (a *Agent) callRun(ctx context.Context, r runner.Running) (err error) {
 }
 
 func (w *worker) setRun(run *podrun.Run) {
+	w.noteRun(run)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.run = run; !chans.IsClosed(w.resumed) {

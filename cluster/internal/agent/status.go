@@ -34,6 +34,7 @@ func copyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	if to.Ready, to.ReadySince = from.Ready, from.ReadySince; to.Stop == "" { // otherwise the message says why it stops
 		to.Message = from.Message
 	}
+	to.Evictions, to.Unfit = from.Evictions, from.Unfit
 }
 
 // rowLags reports whether there is something to write. The caller holds mu.

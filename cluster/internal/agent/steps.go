@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"os"
 	"slices"
+	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // step is one thing that is done for a pod before each run. What is done already is not repeated, so a pod that has run here needs no
@@ -31,6 +33,8 @@ const (
 // ownSteps are in the order of their preparation. They are undone in reverse.
 func ownSteps() []step {
 	return []step{
+		{prepare: (*worker).delayEvicted},
+		{prepare: (*worker).leaveOldAddress},
 		{prepare: (*worker).announceAddresses, undo: (*worker).freeAddresses, when: whenFinished},
 		// What follows the record is undone even if the node process dies. The directory has the log, so it stays with the row.
 		{prepare: (*worker).writeRecord, undo: (*worker).removeDirectory, when: whenGone},
@@ -42,7 +46,7 @@ func ownSteps() []step {
 // prepare takes all steps, and returns what the runner is to get.
 func (w *worker) prepare(ctx context.Context, p *workload.Pod) (runner.Running, error) {
 	r := w.describe(p)
-	w.undoneBefore = whenStopped
+	w.undoneBefore, w.attempts.run = whenStopped, nil
 	for _, s := range w.agent.steps {
 		if s.prepare == nil {
 			continue
@@ -134,9 +138,15 @@ func (w *worker) removeDirectory(*workload.Pod) error {
 	return nil
 }
 
-func (*worker) makeVolumes(_ context.Context, r *runner.Running) error {
-	for _, dir := range r.Volumes {
-		if err := os.MkdirAll(dir, 0o755); err != nil {
+// makeVolumes waits for a claim that has lost its directory, until an operator has made one.
+func (w *worker) makeVolumes(ctx context.Context, r *runner.Running) error {
+	for said := ""; len(r.Volumes) > 0; {
+		lost, err := w.agent.cfg.Provision(&r.Pod)
+		if lost != said {
+			said = lost
+			w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(lost) })
+		}
+		if lost == "" || !retry.Sleep(ctx, time.Second) {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
@@ -30,6 +31,9 @@ type worker struct {
 	mayRun       bool          // the recorded pod may be running without a call of Run
 	link         *netns.NS     // nil unless the pod has a namespace
 	undoneBefore undoTime      // the steps of this placement with an earlier time have been undone
+	attempts     attempts
+
+	eviction atomic.Pointer[eviction] // set under mu
 
 	mu        sync.Mutex
 	pod       *workload.Pod      // the placement that is being worked on; nil between two
@@ -59,6 +63,7 @@ const (
 	suspend             // it has AtMostOne and the node has no lease: it must not run, but stays placed here
 	stopInOrder         // its row says Stop
 	stopMoved           // the placement has ended in the store
+	evicted             // the node is short of room, and it is the cause
 )
 
 func (w *worker) judgePlacement(p *workload.Pod) verdict {
@@ -67,15 +72,17 @@ func (w *worker) judgePlacement(p *workload.Pod) verdict {
 		return stopMoved
 	case row.Value.Status.Stop != "":
 		return stopInOrder
+	case w.isEvicted(p):
+		return evicted
 	case p.AtMostOne && w.agent.cfg.LeaseEnd().IsZero():
 		return suspend
 	}
 	return keepRunning
 }
 
-// mustDieNow reports whether another copy of a pod with AtMostOne may be about to start.
+// mustDieNow reports whether another copy of a pod with AtMostOne may be about to start, or the node needs the pod's room.
 func (w *worker) mustDieNow(p *workload.Pod) bool {
-	return p.AtMostOne && (w.agent.cfg.LeaseEnd().IsZero() || w.judgePlacement(p) == stopMoved)
+	return w.isEvicted(p) || p.AtMostOne && (w.agent.cfg.LeaseEnd().IsZero() || w.judgePlacement(p) == stopMoved)
 }
 
 func (w *worker) reconsider() {
@@ -158,6 +165,8 @@ func (w *worker) work() {
 func (w *worker) beginPlacement(p *workload.Pod) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.forgetEviction()
+	w.attempts = attempts{}
 	if w.pod, w.leftover, w.interrupt = p, nil, nil; p != nil {
 		w.status, w.undoneBefore = p.Status, whenStopped
 	}
@@ -178,6 +187,9 @@ func (w *worker) followPlacement(p *workload.Pod) {
 			w.stopLeftover(p)
 			w.releasePlacement(p)
 			return
+		case v == evicted:
+			w.obeyEviction(p)
+			continue
 		case v == suspend:
 			w.stopLeftover(p)
 			ctx, cancel := w.whileVerdict(p, suspend)
@@ -191,7 +203,7 @@ func (w *worker) followPlacement(p *workload.Pod) {
 			if time.Since(began) > forgetAfter {
 				backoff.Reset()
 			}
-			retry.Sleep(ctx, backoff.Next())
+			w.pauseOrMove(ctx, p, backoff.Next())
 		}
 		cancel()
 	}
@@ -224,6 +236,7 @@ func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool)
 	case p.Restart == workload.Never:
 		phase = workload.Failed
 	default:
+		w.agent.restarts.Add(1)
 		w.changeStatus(func(s *workload.PodStatus) {
 			s.Phase, s.Ready, s.Exit, s.Restarts, s.Message = phase, false, exit, s.Restarts+1, "it has ended and is restarted: "+exit.Message
 		})

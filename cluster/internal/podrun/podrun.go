@@ -53,6 +53,7 @@ type Run struct {
 	probesHeld   bool
 	rotating     bool
 	exec         runner.ExecFunc
+	measure      func() runner.Usage
 }
 
 // Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run takes over the log.

@@ -24,6 +24,7 @@ const (
 	Nodes     = prefix + "nodes/"
 	Leases    = prefix + "leases/"    // by node: an empty key on its lease
 	Addresses = prefix + "addresses/" // by address, prefix or port: its owner
+	Claims    = prefix + "claims/"    // package workload's
 	Statuses  = prefix + "status/"    // package workload's, by the store key of a set's row
 	Objects   = prefix + "objects/"   // by the store key of a row
 )

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -24,13 +25,16 @@ type Config struct {
 	InUse func(context.Context, workload.Claim) bool
 	// Release says that the data of a deleted claim is gone.
 	Release func(ctx context.Context, key string) error
-	Logger  *slog.Logger
+	// MarkProvisioned sets Status.Provisioned, unless the row has changed since that revision.
+	MarkProvisioned func(ctx context.Context, key string, rev uint64) error
+	Logger          *slog.Logger
 }
 
 // Volumes is safe for concurrent use.
 type Volumes struct {
-	cfg    Config
-	claims *mirror.Mirror[workload.Claim]
+	cfg      Config
+	claims   *mirror.Mirror[workload.Claim]
+	unmarked chan struct{} // a claim may have a directory that its row does not know of
 
 	mu       sync.Mutex
 	removing map[string]bool
@@ -38,7 +42,7 @@ type Volumes struct {
 
 // New returns volumes that know no claim until Run is called.
 func New(cfg Config) *Volumes {
-	return &Volumes{cfg: cfg, claims: mirror.New(cfg.Claims), removing: map[string]bool{}}
+	return &Volumes{cfg: cfg, claims: mirror.New(cfg.Claims), unmarked: make(chan struct{}, 1), removing: map[string]bool{}}
 }
 
 // WaitRevision waits until the claims are known up to a revision.
@@ -70,7 +74,11 @@ func (v *Volumes) Run(ctx context.Context) error {
 	defer wg.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	wg.Go(func() { v.markProvisioned(ctx) })
 	return v.claims.Follow(ctx, func(key string) {
+		if row, here := v.claims.Get(key); here && !row.Value.Status.Provisioned {
+			chans.Signal(v.unmarked)
+		}
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		if row, _ := v.claims.Get(key); row.Value.Status.Deleting && !v.removing[key] {

@@ -1,0 +1,109 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+const (
+	// settledAfter is how long a pod has to run for its evictions and unfit nodes to be forgotten.
+	settledAfter = 10 * time.Minute
+	maxUnfit     = 8
+)
+
+// attempts is what the worker's own goroutine remembers of the starts of one placement.
+type attempts struct {
+	run          *podrun.Run // of the last one; nil if a step has failed
+	failingSince time.Time   // zero if the last one started the pod
+	settle       *time.Timer
+}
+
+// moveAway asks for the pod to be rescheduled, with a note in its status. It returns when ctx ends, which the answer brings about.
+func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note func(*workload.PodStatus)) {
+	why = events.Shorten(why)
+	w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, why; note(s) })
+	status, reports := w.currentStatus(), w.agent.cfg.Reports
+	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ctx.Err() == nil; {
+		err := reports.Report(ctx, p, func(s *workload.PodStatus) { copyNodeFields(s, status) })
+		if err == nil {
+			err = reports.Evict(ctx, p, why)
+		}
+		if err == nil {
+			<-ctx.Done()
+		} else if retry.Sleep(ctx, wait.Next()) {
+			w.log.Warn("the eviction of a pod is not stored", "pod", w.key, "error", err)
+		}
+	}
+}
+
+// pauseOrMove waits before the next attempt. A pod that has not got as far as to start for a whole Failover goes to another node, if it
+// can. One that is back on a node that it has left for that reason probably starts nowhere, so it stays longer.
+func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Duration) {
+	cfg, tried := &w.agent.cfg, &w.attempts
+	if tried.run != nil && !tried.run.NeverStarted() || w.mayRun || p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
+		tried.failingSince = time.Time{}
+		retry.Sleep(ctx, pause)
+		return
+	}
+	if tried.failingSince.IsZero() {
+		tried.failingSince = time.Now()
+	}
+	patience, status := cfg.Timings.Failover, w.currentStatus()
+	if slices.Contains(status.Unfit, cfg.Node) || len(status.Unfit) >= maxUnfit {
+		patience = max(patience, settledAfter)
+	}
+	switch left := patience - time.Since(tried.failingSince); {
+	case left > 0:
+		retry.Sleep(ctx, min(pause, left))
+	case cfg.LeaseEnd().IsZero() || cfg.OthersRunPods == nil || !cfg.OthersRunPods():
+		retry.Sleep(ctx, pause)
+	default:
+		w.moveAway(ctx, p, "it does not start on node "+cfg.Node+": "+status.Message, func(s *workload.PodStatus) {
+			if slices.Contains(s.Unfit, cfg.Node) || len(s.Unfit) >= maxUnfit { // a new round
+				s.Unfit = nil
+			}
+			s.Unfit = append(slices.Clip(s.Unfit), cfg.Node)
+		})
+	}
+}
+
+// noteRun is called when a run begins, and with nil when it has ended.
+func (w *worker) noteRun(run *podrun.Run) {
+	if w.attempts.settle != nil {
+		w.attempts.settle.Stop()
+	}
+	if run == nil {
+		return
+	}
+	w.attempts.run = run
+	if s := w.currentStatus(); s.Evictions > 0 || len(s.Unfit) > 0 {
+		w.attempts.settle = time.AfterFunc(settledAfter, func() {
+			w.changeStatus(func(s *workload.PodStatus) { s.Evictions, s.Unfit = 0, nil })
+		})
+	}
+}
+
+// leaveOldAddress is a step for pods that share the machine's addresses. A placement keeps the addresses that it has, so the pod needs a
+// new one if the machine has come back with others.
+func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
+	if w.agent.cfg.SharedAddrs == nil || len(r.Status.Addrs) == 0 {
+		return nil
+	}
+	now := w.agent.cfg.SharedAddrs()
+	for i, addr := range r.Status.Addrs {
+		knowsFamily := slices.ContainsFunc(now, func(a netip.Addr) bool { return a.Is4() == addr.Is4() })
+		if !slices.Contains(now, addr) && (i == 0 || knowsFamily) && ctx.Err() == nil {
+			w.moveAway(ctx, &r.Pod, fmt.Sprintf("node %s no longer has the address %v", w.agent.cfg.Node, addr), func(*workload.PodStatus) {})
+		}
+	}
+	return nil
+}

@@ -1,0 +1,57 @@
+package pressure
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Measure returns the room of this machine, with the disk that dir is on or will be made on.
+func Measure(dir string) Room {
+	room := measureMemory(func(path string) string {
+		text, _ := os.ReadFile(path) // only Linux has these
+		return string(text)
+	})
+	for dir, _ = filepath.Abs(dir); !measureDisk(dir, &room) && filepath.Dir(dir) != dir; {
+		dir = filepath.Dir(dir)
+	}
+	return room
+}
+
+// measureMemory takes the limit of a container if that is nearer than the machine's. Files that the kernel can drop count as free.
+func measureMemory(read func(path string) string) (room Room) {
+	meminfo := read("/proc/meminfo")
+	if free := numberAfter(meminfo, "MemAvailable:"); free >= 0 {
+		room.MemoryBytes, room.MemoryFreeBytes = numberAfter(meminfo, "MemTotal:")<<10, free<<10
+	}
+	for _, c := range []struct{ dir, limit, used, active, inactive string }{
+		{"/sys/fs/cgroup/", "memory.max", "memory.current", "active_file", "inactive_file"},
+		{"/sys/fs/cgroup/memory/", "memory.limit_in_bytes", "memory.usage_in_bytes", "total_active_file", "total_inactive_file"},
+	} {
+		if limit := parseNumber(read(c.dir + c.limit)); limit > 0 && limit < room.MemoryBytes {
+			stat := read(c.dir + "memory.stat")
+			used := parseNumber(read(c.dir+c.used)) - numberAfter(stat, c.active) - numberAfter(stat, c.inactive)
+			room.MemoryBytes, room.MemoryFreeBytes = limit, min(room.MemoryFreeBytes, max(limit-used, 0))
+		}
+	}
+	return room
+}
+
+// numberAfter returns -1 if there is none, as parseNumber does.
+func numberAfter(text, word string) int64 {
+	words := strings.Fields(text)
+	if i := slices.Index(words, word); i >= 0 && i+1 < len(words) {
+		return parseNumber(words[i+1])
+	}
+	return -1
+}
+
+func parseNumber(text string) int64 {
+	n, err := strconv.ParseInt(strings.TrimSpace(text), 10, 64)
+	if err != nil {
+		return -1
+	}
+	return n
+}

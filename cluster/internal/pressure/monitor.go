@@ -1,0 +1,167 @@
+// Package pressure keeps room for a node on its disk and in its memory. It says when there is too little (monitor.go), finds the pod
+// that is the cause (cause.go), and holds disk space back for the store (reserve.go).
+package pressure
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+)
+
+// Room is cluster.Room.
+type Room struct {
+	DiskBytes, DiskFreeBytes     int64
+	Inodes, InodesFree           int64
+	MemoryBytes, MemoryFreeBytes int64
+}
+
+// Config is what the monitor needs of its node.
+type Config struct {
+	Dir string
+	// These are as in cluster.PressureConfig, but Measure is required.
+	Disk, Memory, Reserve int64
+	Measure               func() Room
+	// Hold is how long a shortage counts after it has ended, so that the pod that caused it is not placed here again at once.
+	Hold time.Duration
+
+	Pods func() []Pod
+	// Evict returns when the pod's processes and files are gone, or ctx has ended.
+	Evict func(ctx context.Context, p *workload.Pod, why string)
+	// ReportDisk and ReportMemory get the reason for the node's condition, or "", after each measurement.
+	ReportDisk, ReportMemory func(reason string)
+	Logger                   *slog.Logger
+}
+
+// Monitor is safe for concurrent use.
+type Monitor struct {
+	cfg     Config
+	reserve reserve
+	full    chan struct{} // a write has found the disk full
+	room    atomic.Pointer[Room]
+
+	// Only Run uses these.
+	disk, inodes, memory shortage
+	claimsAtFirst        map[string]int64 // by pod: the bytes in its claims when this shortage of the disk was first looked into
+}
+
+// shortage is the state of one resource.
+type shortage struct {
+	free, least int64
+	reason      string // empty: there is none
+	seen        time.Time
+	nextSearch  time.Time
+}
+
+const (
+	period        = time.Second
+	evictPatience = 15 * time.Second
+)
+
+// New makes room for opening a node on a full disk, and does nothing more before Run.
+func New(cfg Config) *Monitor {
+	m := &Monitor{cfg: cfg, reserve: reserveIn(cfg.Dir), full: make(chan struct{}, 1)}
+	room := cfg.Measure()
+	if m.room.Store(&room); room.DiskBytes > 0 && room.DiskFreeBytes < releaseStep {
+		m.reserve.release(releaseStep)
+	}
+	return m
+}
+
+// Room returns the last measurement.
+func (m *Monitor) Room() Room { return *m.room.Load() }
+
+// Run watches the node until ctx ends. Calls must not overlap.
+func (m *Monitor) Run(ctx context.Context) error {
+	ticker := time.NewTicker(period)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		if m.measure(); m.evictCause(ctx) {
+			continue
+		}
+		select {
+		case <-ticker.C:
+		case <-m.full:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+func (m *Monitor) wake() { chans.Signal(m.full) }
+
+func (m *Monitor) measure() {
+	room := m.cfg.Measure()
+	m.room.Store(&room)
+	disk, inodes := cmp.Or(m.cfg.Disk, min(room.DiskBytes/10, 1<<30)), min(room.Inodes/20, 50_000)
+	memory := cmp.Or(m.cfg.Memory, min(room.MemoryBytes/20, 512<<20))
+	m.disk.observe(room.DiskBytes, room.DiskFreeBytes, disk, m.cfg.Hold, func() string { return formatBytes(disk) + " free on its disk" })
+	m.inodes.observe(room.Inodes, room.InodesFree, inodes, m.cfg.Hold, func() string { return fmt.Sprint(inodes, " inodes free on its disk") })
+	m.memory.observe(room.MemoryBytes, room.MemoryFreeBytes, memory, m.cfg.Hold, func() string { return formatBytes(memory) + " of memory free" })
+	m.cfg.ReportDisk(cmp.Or(m.disk.reason, m.inodes.reason))
+	m.cfg.ReportMemory(m.memory.reason)
+	if m.disk.reason == "" {
+		m.claimsAtFirst = nil
+	}
+	if size := cmp.Or(m.cfg.Reserve, min(room.DiskBytes/10, 128<<20)); !m.disk.isAcute() {
+		m.reserve.fill(size, room.DiskFreeBytes-2*disk) // so that it does not cause a shortage itself
+	}
+}
+
+// observe ends a shortage only well above the threshold, since each change is a write and moves the scheduler.
+func (s *shortage) observe(size, free, least int64, hold time.Duration, describe func() string) {
+	if size <= 0 { // it is unknown
+		least = 0
+	}
+	switch s.free, s.least = max(free, 0), least; {
+	case s.isAcute():
+		if s.seen = time.Now(); s.reason == "" {
+			s.reason = "it has had less than " + describe()
+		}
+	case s.free-least >= least/4 && time.Since(s.seen) >= hold:
+		s.reason = ""
+	}
+}
+
+func (s *shortage) isAcute() bool { return s.free < s.least }
+
+// evictCause evicts at most one pod, and reports whether it did.
+func (m *Monitor) evictCause(ctx context.Context) bool {
+	for _, r := range []struct {
+		*shortage
+		find func(context.Context, []Pod) *cause
+	}{{&m.memory, m.findMemoryCause}, {&m.disk, m.findDiskCause}, {&m.inodes, m.findInodeCause}} {
+		began := time.Now()
+		if !r.isAcute() || began.Before(r.nextSearch) {
+			continue
+		}
+		found := r.find(ctx, m.cfg.Pods())
+		if found == nil || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
+			r.nextSearch = time.Now().Add(10 * time.Since(began))
+			continue
+		}
+		m.cfg.Logger.Warn("pod is evicted", "pod", found.pod.Key(), "reason", found.why)
+		ctx, cancel := context.WithTimeout(ctx, evictPatience)
+		m.cfg.Evict(ctx, found.pod, found.why)
+		cancel()
+		// What has been freed may take a moment to show, and a second pod must not go for the same shortage.
+		r.nextSearch = time.Now().Add(period / 2)
+		return true
+	}
+	return false
+}
+
+func formatBytes(n int64) string {
+	switch {
+	case n >= 1<<30:
+		return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
+	case n >= 1<<20:
+		return fmt.Sprint(n>>20, " MiB")
+	}
+	return fmt.Sprint(n>>10, " KiB")
+}

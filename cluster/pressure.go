@@ -1,0 +1,70 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/wal"
+)
+
+// PressureConfig says how much room a node keeps for itself. With less it has the condition DiskPressure or MemoryPressure, which keeps
+// new pods away, and kills the pod that is furthest beyond its request for "ephemeral-storage" or "memory". The condition ends when
+// there is a quarter more than needed, and Config.Failover has passed. The zero value works.
+type PressureConfig struct {
+	// Disk is the bytes that are to stay free on the disk of Config.Dir. Default: a tenth of it, and at most 1 GiB. A twentieth of the
+	// inodes stay free too, and at most 50,000.
+	Disk int64
+	// Memory is the bytes of memory that are to stay available. Default: a twentieth of it, and at most 512 MiB.
+	Memory int64
+	// Reserve is the bytes that a node with Config.Run holds in the file Dir/reserve, and gives to its store when the disk is full.
+	// It needs Linux, and a Parts.Store without an FS. Negative: none. Default: a tenth of the disk, and at most 128 MiB.
+	Reserve int64
+	// Measure is called by Open, and then about once a second. Default: the system's numbers; for memory on Linux, where the limit of
+	// a container counts too, and for the disk also on macOS and FreeBSD.
+	Measure func() Room
+}
+
+// Room is the size of a node's disk and memory, and what is free of each. A size of 0 means that it is not known.
+type Room struct {
+	DiskBytes, DiskFreeBytes     int64
+	Inodes, InodesFree           int64
+	MemoryBytes, MemoryFreeBytes int64
+}
+
+// wirePressure comes first, since the other parts may need the reserve to open.
+func (w *wiring) wirePressure() error {
+	c := w.parts.Pressure
+	if c == nil || !w.parts.hasStore() {
+		return nil
+	}
+	cfg := pressure.Config{
+		Dir: w.cfg.Dir, Disk: c.Disk, Memory: c.Memory, Reserve: c.Reserve, Hold: w.cfg.Failover, Logger: w.log,
+		Measure:      func() pressure.Room { return pressure.Measure(w.cfg.Dir) },
+		ReportDisk:   func(reason string) { w.reportTrouble(diskPressure, reason) },
+		ReportMemory: func(reason string) { w.reportTrouble(memoryPressure, reason) },
+		Pods:         func() []pressure.Pod { return nil },
+	}
+	if measure := c.Measure; measure != nil {
+		cfg.Measure = func() pressure.Room { return pressure.Room(measure()) }
+	}
+	if w.cfg.Run != nil {
+		cfg.Pods = func() []pressure.Pod { return w.agent.Evictable() }
+		cfg.Evict = func(ctx context.Context, p *workload.Pod, why string) { w.agent.EvictForRoom(ctx, p, why) }
+	}
+	guarded := w.cfg.Run != nil && w.parts.Store != nil && w.parts.Store.FS == nil
+	if !guarded {
+		cfg.Reserve = -1
+	}
+	if err := retry.CatchPanic(func() error { w.pressure = pressure.New(cfg); return nil }); err != nil {
+		return fmt.Errorf("cluster: Parts.Pressure.Measure: %w", err)
+	}
+	if guarded {
+		store := *w.parts.Store
+		store.FS = w.pressure.Guard(w.ctx, wal.OS())
+		w.parts.Store = &store
+	}
+	return nil
+}

@@ -1,0 +1,68 @@
+package process
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+func killOrphans(node, dir string) (killed []string) {
+	ownNamespace, _ := os.Readlink("/proc/self/ns/pid")
+	for _, pid := range listPIDs() {
+		if session, _ := unix.Getsid(pid); session != pid {
+			continue
+		}
+		// A node in a container may have the same name and the same path.
+		if namespace, _ := os.Readlink(procPath(pid, "ns/pid")); namespace != ownNamespace {
+			continue
+		}
+		pod, group := identifyShim(pid, node, dir)
+		if pod == "" {
+			continue
+		}
+		if record, err := readProcessRecord(filepath.Join(dir, pod)); err != nil || record != nil && record.Shim.PID == pid {
+			continue
+		}
+		leaders := []int{pid}
+		children, _ := os.ReadFile(procPath(pid, "task/"+strconv.Itoa(pid)+"/children")) // the program may lead a session of its own
+		for _, word := range strings.Fields(string(children)) {
+			if child, _ := strconv.Atoi(word); child > 1 {
+				leaders = append(leaders, child)
+			}
+		}
+		repeatUntilGone(func() bool { return killSessions(leaders) })
+		repeatUntilGone(func() bool { return group.killMembers() && group.remove() != nil })
+		_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a Close and an Open it is this program's child
+		killed = append(killed, pod)
+	}
+	return killed
+}
+
+// identifyShim returns the name of the pod's directory if the process is the shim of one of the node's pods. A shim holds its status
+// file open. That shows where the directory is or was when it was deleted, and HOME where it was before it was moved.
+func identifyShim(pid int, node, dir string) (pod string, group cgroup) {
+	environ, _ := os.ReadFile(procPath(pid, "environ")) // another user's is none of the node's
+	env := strings.Split(string(environ), "\x00")
+	if !slices.Contains(env, "NODE_NAME="+node) {
+		return "", ""
+	}
+	parent, _ := filepath.EvalSymlinks(filepath.Dir(dir))
+	for _, target := range listOpenFiles(pid) {
+		switch in, name := filepath.Split(strings.TrimSuffix(target, deletedSuffix)); name {
+		case "cgroup.kill":
+			group = cgroup(filepath.Clean(in))
+		case processStatusFile:
+			name = filepath.Base(in)
+			home := "HOME=" + filepath.Join(dir, name) + "/"
+			if filepath.Clean(in) == filepath.Join(parent, filepath.Base(dir), name) ||
+				slices.ContainsFunc(env, func(entry string) bool { return strings.Contains(entry, home) }) { // it travels under another name
+				pod = name
+			}
+		}
+	}
+	return pod, group
+}
