@@ -116,7 +116,6 @@ type upstreamSettings struct {
 type upstreamSpec struct {
 	upstreamKey
 	*upstreamSettings
-	name string // for logs and statistics
 }
 
 func (s *upstreamSpec) describeBackend() string {
@@ -250,8 +249,8 @@ func (c *compiler) numberUpstream(target servicePort, settings *upstreamSettings
 	key, all := upstreamKey{target, settings.handle}, c.routes.upstreams
 	index, known := c.upstreamIndex[key]
 	if !known {
-		u := &upstreamSpec{upstreamKey: key, upstreamSettings: settings}
-		index, u.name = int32(len(all)), u.describeBackend()
+		u := &c.upstreamSlab.allocate(1)[0]
+		index, *u = int32(len(all)), upstreamSpec{key, settings}
 		c.upstreamIndex[key], c.routes.upstreams = index, append(all, u)
 	}
 	return index

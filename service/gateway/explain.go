@@ -100,7 +100,7 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	if refused == nil {
 		e.Route = rs.routeOf(winner).name
 		for _, b := range rs.routeOf(winner).backends {
-			e.Backends = append(e.Backends, rs.upstreams[b.upstream].name)
+			e.Backends = append(e.Backends, rs.upstreams[b.upstream].describeBackend())
 		}
 		if x.matcher = winner; l.protocol == HTTPS {
 			x.scheme = "https"
@@ -140,7 +140,7 @@ func (rs *Routes) describeAccess(a *access, scheme string) (checks []string) {
 		proofs = append(proofs, "a password")
 	}
 	if a.external != nil {
-		proofs = append(proofs, "the consent of "+rs.upstreams[a.external.backend.upstream].name)
+		proofs = append(proofs, "the consent of "+rs.upstreams[a.external.backend.upstream].describeBackend())
 	}
 	if a.SatisfyAny && len(proofs) > 0 {
 		return append(checks, strings.Join(proofs, " or "))

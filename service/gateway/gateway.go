@@ -37,7 +37,7 @@ type Gateway struct {
 
 	snapshot    atomic.Pointer[snapshot]
 	clients     clientSet
-	routeStates routeStates
+	handover    stateHandover
 	limitTables limitTables
 	keySets     keySets
 	passwords   *passwordChecker
@@ -72,6 +72,10 @@ type snapshot struct {
 	*Routes
 	upstreams []*upstream                  // parallel to Routes.upstreams
 	states    []atomic.Pointer[routeState] // parallel to Routes.routes; filled on first use
+}
+
+func newSnapshot(routes *Routes) *snapshot {
+	return &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.routes.length)}
 }
 
 var errClosed = fmt.Errorf("gateway: %w", clusterparts.ErrClosed)
@@ -136,16 +140,20 @@ func (g *Gateway) SetRoutes(routes *Routes) error {
 	if err != nil {
 		return err
 	}
-	next := &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.routes.length)}
-	unused := g.adoptUpstreams(next)
-	g.logNewWarnings(g.snapshot.Swap(next).Routes, routes)
+	pace := &pacer{resumed: time.Now()}
+	defer pace.stopPacing()
+	next := newSnapshot(routes)
+	unused := g.adoptUpstreams(next, pace)
+	previous := g.swapSnapshot(next)
 	g.switchSockets(next, opened)
 	for _, u := range unused {
+		pace.stepAndMaybePause()
 		u.retire()
 	}
-	g.routeStates.retainRoutes(routes)
+	g.handOverStates(previous, next, pace)
+	g.logNewWarnings(previous.Routes, routes)
 	g.keySets.retainSources(routes.keySets)
-	g.limitTables.dropUnused()
+	g.limitTables.dropUnused(pace)
 	g.counters.reloads.Add(1)
 	return nil
 }

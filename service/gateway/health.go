@@ -209,7 +209,7 @@ func (e *endpoint) checkHealth() error {
 		return err
 	}
 	if u.isUDP { // its check is over TCP all the same
-		probe.upstream = &upstream{upstreamSpec: &upstreamSpec{upstreamSettings: &upstreamSettings{}}, gateway: u.gateway}
+		probe.upstream = &upstream{upstreamSpec: upstreamSpec{upstreamSettings: &upstreamSettings{}}, gateway: u.gateway}
 	}
 	probe.conns.endpoint, probe.conns.isProbe = probe, true
 	defer probe.conns.closeUnused()

@@ -39,8 +39,9 @@ func (all *limitTables) tableOf(l *limit) *limitTable {
 	return table.(*limitTable)
 }
 
-func (all *limitTables) dropUnused() {
+func (all *limitTables) dropUnused(pace *pacer) {
 	for id, value := range all.byID.Range {
+		pace.stepAndMaybePause()
 		t := value.(*limitTable)
 		t.mu.Lock()
 		// A request that has found the table just now is forgotten with it. The margin spares the tables that are busy.

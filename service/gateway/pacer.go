@@ -10,23 +10,26 @@ import (
 type pacer struct {
 	steps   int
 	resumed time.Time
+	slice   time.Duration    // 0: the shortest
 	yielder *netpoll.Yielder // nil before the first pause, which small computations never reach
 }
 
-// timeSlice is about what a request takes when it waits for a few others. A shorter one would starve the computation on a
-// saturated core, where each pause can last 10 ms.
-const timeSlice = 500 * time.Microsecond
+// A time slice is a quarter of the last pause, within these bounds. The shortest is about what one request takes. It would starve the
+// computation on a saturated core, where each pause can last 10 ms, and where requests wait that long for each other.
+const shortestSlice, longestSlice = 100 * time.Microsecond, 500 * time.Microsecond
 
 // stepAndMaybePause is called once for each unit of work of up to a few microseconds.
 func (p *pacer) stepAndMaybePause() {
-	if p.steps++; p.steps%64 != 0 || time.Since(p.resumed) < timeSlice {
+	if p.steps++; p.steps%32 != 0 || time.Since(p.resumed) < max(p.slice, shortestSlice) {
 		return
 	}
 	if p.yielder == nil {
 		p.yielder = netpoll.NewYielder()
 	}
+	paused := time.Now()
 	p.yielder.Yield()
 	p.resumed = time.Now()
+	p.slice = min(p.resumed.Sub(paused)/4, longestSlice)
 }
 
 func (p *pacer) stopPacing() {

@@ -2,11 +2,13 @@ package gateway_test
 
 import (
 	"net/http"
+	"net/netip"
 	"net/url"
 	"path"
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -59,6 +61,39 @@ func FuzzPath(f *testing.F) {
 		for _, reading := range []string{u.Path, strings.ReplaceAll(u.Path, `\`, "/"), withoutParameters} {
 			if guarded.MatchString(path.Clean(reading+"x")) || !strings.HasSuffix(reading, "/") && guarded.MatchString(path.Clean(reading)) {
 				t.Errorf("%q is public, and some server reads it as %q", target, path.Clean(reading))
+			}
+		}
+	})
+}
+
+func TestPathsWithTwoReadingsPassWhereTheRouteMakesNoDifference(t *testing.T) {
+	inLab(t, func(l *lab) {
+		web, other := to(l.startNamed("web")...), to(l.startNamed("other")...)
+		anywhere := func() *gateway.Access {
+			return &gateway.Access{Allow: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}}
+		}
+		l.serve()
+		for _, c := range []struct {
+			what, want string
+			change     func(rest, api *gateway.Route)
+		}{
+			{"nothing", "web", func(_, _ *gateway.Route) {}},
+			{"timeouts", "web", func(_, api *gateway.Route) { api.Timeouts.Idle, api.Compression = time.Hour, &gateway.Compression{} }},
+			{"equal guards", "web", func(rest, api *gateway.Route) { rest.Access, api.Access = anywhere(), anywhere() }},
+			{"backend", "400", func(_, api *gateway.Route) { api.Backends = other }},
+			{"Auth", "400", func(_, api *gateway.Route) { api.Auth = &gateway.Auth{Basic: true} }},
+			{"Access", "400", func(_, api *gateway.Route) { api.Access = anywhere() }},
+			{"limit", "400", func(_, api *gateway.Route) { api.RateLimits = []gateway.RateLimit{{Requests: 9}} }},
+			{"size", "400", func(_, api *gateway.Route) { api.MaxRequestBody = 9 }},
+			{"headers", "400", func(_, api *gateway.Route) { api.RequestHeaders = &gateway.HeaderChanges{Remove: []string{"Role"}} }},
+			{"rewrite", "400", func(_, api *gateway.Route) { api.Rewrite = &gateway.Rewrite{Path: "/"} }},
+		} {
+			rest := gateway.Route{Name: "rest", Backends: web}
+			api := gateway.Route{Name: "api", Backends: web, Matches: []gateway.Match{{Regexp: "/projects/[^/]+/files"}, {Prefix: "/api"}}}
+			c.change(&rest, &api)
+			l.setSpec(gateway.Spec{Routes: []gateway.Route{rest, api}})
+			for _, target := range []string{"/projects/group%2Fapp/files", "//api/users", "/api;jsessionid=1"} {
+				expect(l, target+" with a difference in "+c.what, l.get(target).verdict(), c.want)
 			}
 		}
 	})

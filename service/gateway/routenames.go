@@ -17,8 +17,16 @@ func (rs *Routes) findName(name string, hash uint32) *nameSlot {
 	}
 }
 
-func (rs *Routes) hasRoute(name string) bool {
-	return rs.routes.length > 0 && rs.findName(name, hashForSlot(name)).hash != 0
+// findRoute returns the index of the route with that name. It is quick if that is guess.
+func (rs *Routes) findRoute(name string, guess int) (index int, ok bool) {
+	if uint(guess) < uint(rs.routes.length) && rs.routes.at(guess).name == name {
+		return guess, true
+	}
+	if rs.routes.length == 0 {
+		return 0, false
+	}
+	slot := rs.findName(name, hashForSlot(name))
+	return int(slot.route), slot.hash != 0
 }
 
 // indexRouteNames has a loop of its own, in which the table stays in the cache. The routes from firstStream on are streams.

@@ -133,7 +133,8 @@ type compiler struct {
 	lastRoute    *Route
 	lastPolicy   *policy
 
-	backendSlab slab[backend]
+	backendSlab  slab[backend]
+	upstreamSlab slab[upstreamSpec]
 }
 
 // slab hands out many small slices from few allocations.

@@ -5,6 +5,7 @@ import (
 	"iter"
 	"math/bits"
 	"net/http"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -19,6 +20,7 @@ type routeTable struct {
 	indexMask uint32
 	matchers  pagedList[matcher] // of all tables; the first is not used
 	longest   int                // length of the longest path
+	routes    *Routes
 }
 
 // pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
@@ -92,8 +94,9 @@ func (m *matcher) admits(r *http.Request, path string, severalLabels bool) bool 
 	return !(severalLabels && m.oneLabel) && m.conditions.holdFor(r, path)
 }
 
-// routeRequest is findRoute for the request's own path. It refuses a path whose meaning depends on the server that reads it, since a
-// route's checks could otherwise be bypassed through another route to the same server.
+// routeRequest is findRoute for the request's own path. It refuses a path whose route depends on the server that reads it, if the
+// routes differ in what they check or in who answers: a route's checks could otherwise be bypassed through another route to
+// the same server.
 func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refusal) {
 	path := r.URL.Path
 	isPlain := r.URL.RawPath == "" && path != "" && isPlainPath(path)
@@ -111,12 +114,32 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 	}
 	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has other readings
 		for _, rest := range lenientForms(path[len(m.path):]) {
-			if other := t.findRoute(r, host, m.path+rest); other != nil && other.route != m.route {
+			if other := t.findRoute(r, host, m.path+rest); other != nil && !t.routes.routeOf(m).isInterchangeable(t.routes.routeOf(other)) {
 				return nil, errAmbiguousPath
 			}
 		}
 	}
 	return m, nil
+}
+
+// isInterchangeable reports whether two routes check the same and pass a request on in the same way. What cannot be compared, and
+// each setting that is not named here as harmless, makes them differ.
+func (r *route) isInterchangeable(other *route) bool {
+	if r == other {
+		return true
+	}
+	var policies [2]policy
+	for i, r := range [...]*route{r, other} {
+		p := *r.policy
+		if len(r.backends) == 0 || p.changes.rewrite != nil || p.access != nil && p.access.InFlight > 0 && p.access.InFlightName == "" ||
+			slices.ContainsFunc(r.backends, func(b backend) bool { return b.changes != nil && b.changes.rewrite != nil }) {
+			return false // the outcome depends on the match, or on the route's name
+		}
+		p.timeouts, p.retry, p.sticky, p.bufferRequestBody = Timeouts{}, nil, nil, 0
+		p.changes.response, p.compression, p.deprecation, p.mirrors = nil, nil, nil, nil
+		policies[i] = p
+	}
+	return reflect.DeepEqual(r.backends, other.backends) && reflect.DeepEqual(policies[0], policies[1])
 }
 
 // buildRouteTables gives each listener its table. Listeners with the same routes share one.
@@ -130,7 +153,7 @@ func (c *compiler) buildRouteTables() {
 				key = binary.LittleEndian.AppendUint32(key, uint32(index))
 			}
 			if l.table = tables[string(key)]; l.table == nil {
-				l.table = c.buildRouteTable(slices.Concat(c.unattached[kind], c.attached[l]))
+				l.table = c.buildRouteTable(append(slices.Clip(c.unattached[kind]), c.attached[l]...))
 				tables[string(key)] = l.table
 			}
 		}
@@ -141,7 +164,7 @@ func (c *compiler) buildRouteTables() {
 }
 
 func (c *compiler) buildRouteTable(routes []int32) *routeTable {
-	t, byHost := &routeTable{matchers: c.matchers}, c.pathTables
+	t, byHost := &routeTable{matchers: c.matchers, routes: c.routes}, c.pathTables
 	usedHosts := c.sizePathTables(t, routes)
 	type place struct {
 		slot *uint32
@@ -165,14 +188,22 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 		}
 	}
 	for p, others := range rivals {
+		c.stepAndMaybePause()
 		first := c.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*p.slot))))
 		*p.slot = *p.slot&^t.indexMask | uint32(c.matchers.length-1)
 		c.warnOfHiddenGuards(c.hosts.patterns[p.host], first)
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
+	var copies strings.Builder // of the hosts, which then lie together in memory
 	for _, host := range usedHosts {
 		c.stepAndMaybePause()
-		t.byHost.put(strings.Clone(c.hosts.patterns[host]), byHost[host]) // the copies lie together in memory
+		pattern := c.hosts.patterns[host]
+		if copies.Cap()-copies.Len() < len(pattern) {
+			copies.Reset()
+			copies.Grow(max(len(pattern), min(32*len(usedHosts), 16<<10)))
+		}
+		copies.WriteString(pattern)
+		t.byHost.put(copies.String()[copies.Len()-len(pattern):], byHost[host])
 		byHost[host] = pathTable{}
 	}
 	return t
@@ -181,6 +212,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 // sizePathTables gives the hosts of the routes their slots, and returns their numbers.
 func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []int32) {
 	for _, route := range routes {
+		c.stepAndMaybePause()
 		for _, host := range c.hostsOf(route) {
 			if c.pathTables[host].to == 0 {
 				usedHosts = append(usedHosts, host)

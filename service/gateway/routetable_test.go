@@ -38,6 +38,24 @@ func TestMatchDoesNotAllocate(t *testing.T) {
 	}
 }
 
+func TestReloadAllocatesNoObjectForEachRouteHostOrBackend(t *testing.T) {
+	spec := tenantsSpec(1000)
+	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
+	defer g.Close()
+	var routes [2]*gateway.Routes
+	compiling := testing.AllocsPerRun(1, func() {
+		spec.Routes[5000].Name += "+"
+		routes[0], routes[1] = routes[1], must(gateway.NewRoutes(spec))
+	})
+	setting := testing.AllocsPerRun(2, func() {
+		routes[0], routes[1] = routes[1], routes[0]
+		g.SetRoutes(routes[0])
+	})
+	if compiling > 300 || setting > 30 {
+		t.Errorf("%v allocations to compile 10,000 routes of 1,000 hosts and backends, and %v to set them", compiling, setting)
+	}
+}
+
 // BenchmarkMatch asks for all routes of 10,000 hosts in random order, so that the tables are not in the nearest caches.
 func BenchmarkMatch(b *testing.B) {
 	spec := tenantsSpec(10_000)

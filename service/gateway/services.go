@@ -59,14 +59,18 @@ func (g *Gateway) Sync(uint64) error {
 }
 
 // adoptUpstreams fills next.upstreams, with those that exist where the settings are the same. It returns the ones left over.
-func (g *Gateway) adoptUpstreams(next *snapshot) (unused []*upstream) {
+func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstream) {
 	if g.upstreams == nil {
 		g.upstreams, g.byService = map[upstreamKey]*upstream{}, map[string][]*upstream{}
 	}
+	previous := g.snapshot.Load().upstreams
 	next.upstreams = make([]*upstream, len(next.Routes.upstreams))
 	for i, spec := range next.Routes.upstreams {
-		u := g.upstreams[spec.upstreamKey]
-		if u == nil {
+		pace.stepAndMaybePause()
+		var u *upstream
+		if i < len(previous) && previous[i].upstreamKey == spec.upstreamKey { // most keep their place
+			u = previous[i]
+		} else if u = g.upstreams[spec.upstreamKey]; u == nil {
 			u = g.newUpstream(spec)
 			if g.upstreams[spec.upstreamKey] = u; spec.service != "" && spec.invalid == "" {
 				g.byService[spec.service] = append(g.byService[spec.service], u)
@@ -74,8 +78,8 @@ func (g *Gateway) adoptUpstreams(next *snapshot) (unused []*upstream) {
 		}
 		next.upstreams[i], u.isAdopted = u, true
 	}
-	for _, u := range g.snapshot.Load().upstreams {
-		if !u.isAdopted {
+	for _, u := range previous {
+		if pace.stepAndMaybePause(); !u.isAdopted {
 			unused = append(unused, u)
 			g.forgetUpstream(u)
 		}

@@ -1,12 +1,9 @@
 package gateway
 
 import (
-	"context"
-	"maps"
 	"math"
 	"slices"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 )
@@ -74,12 +71,12 @@ func (g *Gateway) Stats() Stats {
 	}
 	g.mu.Lock()
 	s.Services, s.RefusedServices = len(g.services), g.rejected.Len()
+	states := g.snapshot.Load().states // under the lock, no reload is still handing them over
 	g.mu.Unlock()
-	g.routeStates.mu.Lock()
-	states := slices.Collect(maps.Values(g.routeStates.byName))
-	g.routeStates.mu.Unlock()
-	for _, state := range states {
-		s.Routes[state.name] = state.readStats()
+	for i := range states {
+		if state := states[i].Load(); state != nil {
+			s.Routes[state.name] = state.readStats()
+		}
 	}
 	return s
 }
@@ -94,59 +91,6 @@ type outcome struct {
 
 // durationBuckets are in milliseconds.
 var durationBuckets = [...]int64{1, 2, 5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000, 60_000}
-
-// routeState is what lasts as long as there is a route of its name.
-type routeState struct {
-	name   string
-	gone   context.Context
-	remove context.CancelFunc
-
-	clientErrors, serverErrors, received, sent atomic.Uint64
-	duration                                   atomic.Int64
-	buckets                                    [len(durationBuckets) + 1]atomic.Uint64
-}
-
-// routeStates makes a route's state when it is first used, which keeps a reload of very many routes quick.
-type routeStates struct {
-	mu     sync.Mutex
-	byName map[string]*routeState
-}
-
-// stateOfRoute returns the state for a route of the snapshot. If the route has been removed meanwhile, so is its state.
-func (g *Gateway) stateOfRoute(routes *snapshot, r *route) *routeState {
-	if state := routes.states[r.index].Load(); state != nil {
-		return state
-	}
-	all := &g.routeStates
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	state := all.byName[r.name]
-	if state == nil {
-		state = &routeState{name: r.name}
-		state.gone, state.remove = context.WithCancel(context.Background())
-		if !g.Routes().hasRoute(r.name) {
-			state.remove()
-			return state
-		}
-		if all.byName == nil {
-			all.byName = map[string]*routeState{}
-		}
-		all.byName[r.name] = state
-	}
-	routes.states[r.index].Store(state)
-	return state
-}
-
-func (all *routeStates) retainRoutes(current *Routes) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	for name, state := range all.byName {
-		if !current.hasRoute(name) {
-			state.remove()
-			delete(all.byName, name)
-		}
-	}
-}
 
 func (s *routeState) countOutcome(o outcome) {
 	bucket, _ := slices.BinarySearch(durationBuckets[:], int64((o.duration+time.Millisecond-1)/time.Millisecond))

@@ -14,7 +14,8 @@ type Timeouts struct {
 	Idle    time.Duration // without progress in either direction; default: Limits.Idle
 
 	// Tunnel takes the place of Idle for an upgraded connection and for a gRPC call, which may be a watch. Default: the longer of
-	// Idle and Limits.TunnelIdle, so that raising one limit lowers no other; but Idle if that is below Limits.Idle.
+	// Idle and Limits.TunnelIdle, so that raising one limit lowers no other; but Idle if that is below Limits.Idle. By default a
+	// gRPC call never has less time than another request.
 	Tunnel time.Duration
 }
 
@@ -44,8 +45,8 @@ func (g *Gateway) tunnelIdle(r *route) time.Duration {
 // applyTimeouts is called again when a request turns out to be gRPC.
 func (x *exchange) applyTimeouts() {
 	t := x.route.timeouts
-	if x.isGRPC {
-		t.Idle = x.gateway.tunnelIdle(x.route)
+	if g := x.gateway; x.isGRPC {
+		t.Idle = cmp.Or(t.Tunnel, max(g.tunnelIdle(x.route), cmp.Or(t.Idle, g.limits.Idle)))
 	}
 	x.watchdog.setTimeouts(t, &x.gateway.limits)
 }

@@ -16,15 +16,16 @@ import (
 // upstream is the live state of a backend: its endpoints with their load and health. It lasts as long as any route has a backend
 // with the same settings.
 type upstream struct {
-	*upstreamSpec
-	gateway    *Gateway
-	usable     atomic.Pointer[endpointSet]
-	whyEmpty   atomic.Pointer[refusal] // nil: the service and its port exist
-	wantsHTTP2 atomic.Bool             // by the service port's AppProtocol
-	inFlight   atomic.Int64            // over all endpoints
-	turn       atomic.Uint64
-	budget     retryBudget
-	isAdopted  bool // only within adoptUpstreams
+	upstreamSpec        // a copy, which keeps no Routes in memory
+	name         string // for logs and statistics
+	gateway      *Gateway
+	usable       atomic.Pointer[endpointSet]
+	whyEmpty     atomic.Pointer[refusal] // nil: the service and its port exist
+	wantsHTTP2   atomic.Bool             // by the service port's AppProtocol
+	inFlight     atomic.Int64            // over all endpoints
+	turn         atomic.Uint64
+	budget       retryBudget
+	isAdopted    bool // only within adoptUpstreams
 
 	mu        sync.Mutex // also guards the health of the endpoints
 	endpoints map[string]*endpoint
@@ -58,7 +59,7 @@ type endpointTarget struct {
 
 // newUpstream needs g.mu.
 func (g *Gateway) newUpstream(spec *upstreamSpec) *upstream {
-	u := &upstream{upstreamSpec: spec, gateway: g}
+	u := &upstream{upstreamSpec: *spec, name: spec.describeBackend(), gateway: g}
 	u.usable.Store(noEndpoints)
 	if spec.invalid != "" {
 		return u
