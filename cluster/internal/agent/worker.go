@@ -174,8 +174,8 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 
 // followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the agent stops.
 func (w *worker) followPlacement(p *workload.Pod) {
-	const firstBackoff, maxBackoff, forgetAfter = 100 * time.Millisecond, 5 * time.Minute, 10 * time.Minute
-	for backoff := (retry.Backoff{First: firstBackoff, Max: maxBackoff}); w.agent.ctx.Err() == nil; {
+	const forgetAfter = 10 * time.Minute
+	for backoff := restartBackoff(p); w.agent.ctx.Err() == nil; {
 		switch v := w.judgePlacement(p); {
 		case v == stopMoved:
 			w.clearPlacement(p)
@@ -184,7 +184,9 @@ func (w *worker) followPlacement(p *workload.Pod) {
 			w.finishPlacement(p)
 			return
 		case v == stopInOrder:
-			w.stopLeftover(p)
+			if w.stopLeftover(p); w.recordFailure() {
+				continue
+			}
 			w.releasePlacement(p)
 			return
 		case v == evicted:

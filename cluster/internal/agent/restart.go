@@ -1,0 +1,34 @@
+package agent
+
+import (
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// restartBackoff returns the waits between a pod's runs: see workload.Pod.Backoff.
+func restartBackoff(p *workload.Pod) retry.Backoff {
+	if p.Backoff > 0 {
+		return retry.Backoff{First: p.Backoff, Max: 10 * time.Minute}
+	}
+	return retry.Backoff{First: 100 * time.Millisecond, Max: 5 * time.Minute}
+}
+
+// recordFailure ends the runs of a pod that has stopped because its row says Fail, and reports whether it did.
+func (w *worker) recordFailure() bool {
+	row, here := w.agent.pods.Get(w.key)
+	if !here || row.Value.Status.Stop != workload.Fail || w.record == nil || w.mayRun {
+		return false
+	}
+	s, failed := w.currentStatus(), *w.record
+	if s.Exit == nil || s.Exit.Time.Before(s.ReadySince) { // its last run did not end by itself
+		s.Exit = &workload.Exit{Code: 1, Message: "it was stopped: " + row.Value.Status.Message, Time: time.Now().UTC()}
+	}
+	failed.Status.Phase, failed.Status.Exit = workload.Failed, s.Exit
+	if err := w.agent.cfg.Dirs.Record(&failed); err != nil {
+		w.log.Warn("the end of a pod is not recorded", "pod", w.key, "error", err)
+	}
+	w.record = &failed
+	return true
+}
