@@ -34,7 +34,10 @@ type nodeProgram struct {
 func (p nodeProgram) config() cluster.Config {
 	cfg := cluster.Config{
 		Name: p.Name, Dir: p.Dir, Listen: p.Listen, Failover: p.Failover, PodNetwork: p.Network,
-		Run: cluster.Processes{}.Run, Tune: func(p *cluster.Parts) { p.LogFileSize, p.LogFiles = 16<<10, 3 },
+		Run: cluster.Processes{}.Run,
+		Tune: func(parts *cluster.Parts) { // a long Failover would also make a node slow to come back
+			parts.LogFileSize, parts.LogFiles, parts.Store.HeartbeatTimeout = 16<<10, 3, min(parts.Store.HeartbeatTimeout, 500*time.Millisecond)
+		},
 	}
 	if p.Join != "" {
 		cfg.Join, cfg.Learner = []string{p.Join}, true

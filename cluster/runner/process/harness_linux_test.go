@@ -31,7 +31,7 @@ import (
 
 // The test binary is also the program of pods and of nodes, chosen by its first argument.
 func init() {
-	roles := map[string]func(args []string) error{"as-web-pod": serveAsWebPod, "as-node": serveAsNode}
+	roles := map[string]func(args []string) error{"as-web-pod": serveAsWebPod, "as-node": serveAsNode, "as-service": serveAsService}
 	if len(os.Args) > 1 && roles[os.Args[1]] != nil {
 		if err := roles[os.Args[1]](os.Args[2:]); err != nil {
 			fmt.Fprintln(os.Stderr, err)

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -21,10 +22,12 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 	if user == nil {
 		return nil
 	}
-	err := giveTree(r.Dir, user, nil)
+	// A runner.Step may have named any directory of the machine, whose owner stays.
+	isNodes := func(dir string) bool { return strings.HasPrefix(dir, filepath.Dir(filepath.Dir(r.StateDir))+"/") }
+	err := giveTree(r.Dir, user, isNodes(r.Dir), nil)
 	for claim, dir := range r.Volumes {
 		if !isReadOnlyClaim(r, claim) {
-			err = errors.Join(err, giveTree(dir, user, r.Security.FSGroup))
+			err = errors.Join(err, giveTree(dir, user, isNodes(dir), r.Security.FSGroup))
 		}
 	}
 	if err != nil {
@@ -33,9 +36,12 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 	return nil
 }
 
-// giveTree gives a user the files that are the node's, as are those of a pod that ran without a user, and shares all files with a
-// group if there is one. It takes nothing from another user. The top is changed last, and says whether anything is left to do.
-func giveTree(dir string, user *syscall.Credential, group *int) error {
+// giveTree gives a user, if it may, the files that are the node's, as are those of a pod that ran without a user, and shares all
+// files with a group if there is one. It takes nothing from another user. The top is changed last, and says whether all is done.
+func giveTree(dir string, user *syscall.Credential, mayGive bool, group *int) error {
+	if !mayGive && group == nil {
+		return nil
+	}
 	top, err := os.Open(dir)
 	if err != nil {
 		return err
@@ -45,7 +51,7 @@ func giveTree(dir string, user *syscall.Credential, group *int) error {
 	if err := unix.Fstat(int(top.Fd()), &stat); err != nil {
 		return &fs.PathError{Op: "stat", Path: dir, Err: err}
 	}
-	g := gift{user: user, group: group, takesOwn: int(stat.Uid) == os.Geteuid() && stat.Uid != user.Uid, device: uint64(stat.Dev)} //nolint:unconvert // its type varies
+	g := gift{user: user, group: group, takesOwn: mayGive && int(stat.Uid) == os.Geteuid() && stat.Uid != user.Uid, top: &stat}
 	if g.changeOf(&stat) == ownershipOf(&stat) {
 		return nil
 	}
@@ -57,7 +63,7 @@ type gift struct {
 	user     *syscall.Credential
 	group    *int
 	takesOwn bool
-	device   uint64 // what is mounted inside is not the claim's
+	top      *unix.Stat_t // what is mounted inside is not the claim's
 }
 
 type ownership struct {
@@ -66,7 +72,7 @@ type ownership struct {
 }
 
 func ownershipOf(stat *unix.Stat_t) ownership {
-	return ownership{int(stat.Uid), int(stat.Gid), uint32(stat.Mode) & 0o7777} //nolint:unconvert // its type varies
+	return ownership{int(stat.Uid), int(stat.Gid), uint32(stat.Mode) & 0o7777} // its type varies
 }
 
 func (g gift) changeOf(stat *unix.Stat_t) ownership {
@@ -84,7 +90,7 @@ func (g gift) changeOf(stat *unix.Stat_t) ownership {
 
 func (g gift) apply(f *os.File) error {
 	var stat unix.Stat_t
-	if err := unix.Fstat(int(f.Fd()), &stat); err != nil || uint64(stat.Dev) != g.device { //nolint:unconvert // its type varies
+	if err := unix.Fstat(int(f.Fd()), &stat); err != nil || stat.Dev != g.top.Dev {
 		return err
 	}
 	isDir := stat.Mode&unix.S_IFMT == unix.S_IFDIR
