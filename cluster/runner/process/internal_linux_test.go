@@ -50,7 +50,7 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 		}
 		for _, byEnv := range []bool{false, envExpands()} {
 			cmd := &exec.Cmd{Path: envProgram, Args: []string{"env"}, Env: slices.Clone(want), SysProcAttr: &syscall.SysProcAttr{Setsid: true}}
-			if err := wrapInShim(cmd, true, "", byEnv); err != nil {
+			if err := wrapInShim(cmd, true, "", func() bool { return byEnv }); err != nil {
 				t.Fatal(err)
 			}
 			cmd.Path, cmd.Args[0], cmd.Args[2] = link, "sh", strings.ReplaceAll(cmd.Args[2], "/bin/sh", link)
@@ -70,6 +70,20 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 				t.Errorf("%s, by env %v: %q", shell, byEnv, got)
 			}
 		}
+	}
+}
+
+func TestCopierOutlastsAFullDisk(t *testing.T) {
+	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
+	if err != nil {
+		t.Skip(err)
+	}
+	defer full.Close()
+	cmd := exec.Command("/bin/sh", "-c", copierScript, "copier", "cat")
+	output := strings.NewReader(strings.Repeat("line\n", 100_000))
+	cmd.Stdin, cmd.Stdout = output, full
+	if err := cmd.Run(); err != nil || output.Len() > 0 {
+		t.Errorf("it has ended with %v, and left %d bytes unread", err, output.Len())
 	}
 }
 

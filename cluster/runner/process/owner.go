@@ -30,7 +30,9 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 			err = errors.Join(err, giveTree(dir, user, isNodes(dir), r.Security.FSGroup))
 		}
 	}
-	if err != nil {
+	if errors.Is(err, fs.ErrPermission) { // the pod may not need them, or have access by other means
+		r.Agent.WarnOnce("chown", "the user of a pod does not get its directories", "pod", r.Key(), "error", err)
+	} else if err != nil {
 		return fmt.Errorf("cluster: giving the pod's directories to user %d: %w", user.Uid, err)
 	}
 	return nil

@@ -78,8 +78,8 @@ func restoreByEnv(entries []string) string {
 // shellOwnVariables are those that some shell does not let a script set, or sets again when it runs a program.
 const shellOwnVariables = " IFS OPTIND PPID PS1 PS2 PS4 PWD OLDPWD LINENO SHLVL _ SHELLOPTS UID EUID FUNCNEST "
 
-// restoreByShell is restoreByEnv for a system with a simpler env(1), or none. The shell has nothing else left to do by then, and
-// what it could not pass on is for a moment among the arguments of env.
+// restoreByShell is restoreByEnv without a further program, where the variables allow that. The shell gets them when it has nothing
+// else left to do. What it could not pass on is for a moment among the arguments of env.
 func restoreByShell(entries []string) (command string, needsEnv bool) {
 	const first, rest = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz_", "0123456789"
 	var exported, unset, passed strings.Builder
@@ -100,12 +100,12 @@ func restoreByShell(entries []string) (command string, needsEnv bool) {
 }
 
 // wrapInShim makes cmd start a shim for what it would have started. sleep is the program for the watchdog's timers.
-func wrapInShim(cmd *exec.Cmd, withWatchdog bool, sleep string, byEnv bool) error {
+func wrapInShim(cmd *exec.Cmd, withWatchdog bool, sleep string, envExpands func() bool) error {
 	run, needsEnv := restoreByShell(cmd.Env)
-	switch ambiguous := strings.Contains(cmd.Path, "="); { // env would take it for a variable
-	case ambiguous && needsEnv:
+	switch {
+	case needsEnv && strings.Contains(cmd.Path, "="): // env would take it for a variable
 		return errors.New("cluster: a program with '=' in its path can only have variables that a shell passes on")
-	case !ambiguous && byEnv:
+	case needsEnv && cmd.SysProcAttr.Chroot == "" && envExpands():
 		cmd.Env = append([]string{"PWD=" + cmd.Dir}, cmd.Env...) // as a shell sets it; a later entry wins
 		run = restoreByEnv(cmd.Env)
 	}

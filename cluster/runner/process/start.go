@@ -121,7 +121,7 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 			return nil, nil, err
 		}
 	}
-	if err := wrapInShim(cmd, p.Tethered, sleep, envExpands() && cmd.SysProcAttr.Chroot == ""); err != nil {
+	if err := wrapInShim(cmd, p.Tethered, sleep, envExpands); err != nil {
 		return nil, nil, err
 	}
 	cmd.Env = append(cmd.Env, "NODE_NAME="+s.pod.Status.Node) // by which a shim without a record is known

@@ -90,6 +90,7 @@ func TestUnitUnderSystemd(t *testing.T) {
 	if !strings.HasPrefix(group, "/system.slice/clusterparts-pods.service/default_lasting_") {
 		t.Errorf("the pod is in %s", group)
 	}
+	h.run("systemctl", "set-property", "--runtime", "clusterparts-pods", "MemoryMax=90%")
 	logSize := func() int64 { return must(os.Stat(h.dir + "/node/pods/default_lasting/log"))(t).Size() }
 	for _, command := range [][]string{{"restart", "clusterparts"}, {"kill", "--kill-who=main", "--signal=KILL", "clusterparts"}} {
 		h.run("systemctl", "daemon-reload")
@@ -100,6 +101,9 @@ func TestUnitUnderSystemd(t *testing.T) {
 			t.Errorf("after %s the pod has run as %v, and has the limit %s", command[0], pids, limit)
 		}
 		h.eventually("its log goes on", func() bool { return logSize() > size })
+	}
+	if all := must(os.ReadFile("/sys/fs/cgroup" + filepath.Dir(group) + "/memory.max"))(t); string(all) == "max\n" {
+		t.Error("the pods together have no limit")
 	}
 	h.run("systemctl", "stop", "clusterparts", "clusterparts-pods")
 	h.eventually("no process is left", func() bool { return len(processesUnder(h.dir)) == 0 })
