@@ -37,23 +37,31 @@
 //	version an API                                  Match.Prefix, Headers or MediaType; Deprecation
 //	answer from several services                    Aggregate
 //	see what happens                                Config.AccessLog, Gateway.Stats, Gateway.Endpoints, Gateway.Explain
+//	find guards that are never asked                Routes.Warnings
 //
 // # What a backend gets
 //
 // Method, Host, path and query arrive byte for byte, unless the route rewrites them. The body is streamed, with framing of the
-// gateway's own. Hop-by-hop headers are removed. X-Forwarded-For, -Proto, -Host and -Port, [HeaderClientCert] and [HeaderConsumer] are
-// the gateway's word: a client's are dropped, as are Forwarded and X-Real-IP. Only Config.TrustedProxies may pass on their own, except
-// for HeaderClientCert and HeaderConsumer. A valid W3C traceparent and its tracestate are passed on unchanged.
+// gateway's own; for a backend that needs Content-Length, set Route.BufferRequestBody. Hop-by-hop headers and Proxy are removed.
+// Names of headers lose their case, except for Config.HeaderSpellings.
+//
+// X-Forwarded-For, -Proto, -Host and -Port, X-Real-IP, [HeaderClientCert] and [HeaderConsumer] are the gateway's word: a client's are
+// dropped, as is Forwarded. Config.TrustedProxies may pass on their X-Forwarded-* and Forwarded, to which the gateway adds its hop,
+// and X-Real-IP if they name the client in no other way. X-Request-ID is the client's if it has sent one of at most 200 bytes, and
+// else random. A valid W3C traceparent and its tracestate are passed on unchanged.
+//
+// An HTTP/1.1 connection to a backend that has carried NTLM or Negotiate credentials serves only that client's connection.
 //
 // # The gateway's own answers
 //
 // They hold the status and its standard text. The reason is in the access log. A gRPC client gets the matching gRPC status.
 //
-//	400  a dot segment, plain or encoded; a path such as "//admin" that leads to another route if a server reads it leniently
+//	400  a dot segment, plain or encoded; a path such as "//admin" that leads to other checks or backends if read leniently
 //	401  no valid credentials; 403 if they do not suffice
 //	404  no listener or no route
 //	405  CONNECT; only configured backends are ever dialed
 //	408  an upload below Limits.UploadRate
+//	411  a body without a length above Route.BufferRequestBody
 //	413  a body above Route.MaxRequestBody
 //	421  the TLS connection was made for another listener; browsers then open a new one
 //	429  a rate limit or quota
