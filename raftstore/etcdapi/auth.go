@@ -176,8 +176,16 @@ func (s *Server) authorizeAdministrator(ctx context.Context) error {
 	return s.authorizeLocalAdministrator(ctx)
 }
 
-func (s *Server) authorizeLocalAdministrator(ctx context.Context) error {
+// authorizeRoot needs the role root, but only any entry in Config.Permissions.
+func (s *Server) authorizeRoot(ctx context.Context) error {
 	if _, _, err := s.authorizeRights(ctx, func(r *rights) bool { return r.isRoot }); err != nil {
+		return err
+	}
+	return s.checkPermissions(ctx, &raftstore.Txn{})
+}
+
+func (s *Server) authorizeLocalAdministrator(ctx context.Context) error {
+	if err := s.authorizeRoot(ctx); err != nil {
 		return err
 	}
 	return s.checkPermissions(ctx, &writeAllKeys)

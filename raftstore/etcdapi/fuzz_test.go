@@ -1,7 +1,10 @@
 package etcdapi_test
 
 import (
+	"bytes"
 	"context"
+	"io"
+	"slices"
 	"testing"
 	"time"
 
@@ -54,6 +57,16 @@ func FuzzRequest(f *testing.F) {
 		stream.CloseSend()
 		if err := stream.RecvMsg(&emptypb.Empty{}); status.Code(err) == codes.Unknown || err != nil && store.Revision() != before {
 			t.Errorf("%s: %v; the revision went from %d to %d", method, err, before, store.Revision())
+		}
+	})
+}
+
+func FuzzBackupInSnapshot(f *testing.F) {
+	f.Add([]byte("etcdapi1\x00\x00\x00\x00\x00\x00\x00\x07"))
+	f.Fuzz(func(t *testing.T, footer []byte) {
+		file := slices.Concat(make([]byte, 512-len(footer)%512), footer, make([]byte, 32))
+		if backup, err := etcdapi.BackupInSnapshot(bytes.NewReader(file), int64(len(file))); err == nil && !bytes.HasPrefix(file, must(io.ReadAll(backup))) {
+			t.Error("the backup is not the beginning of the file")
 		}
 	})
 }

@@ -50,7 +50,11 @@ func alarmsOf(stats raftstore.Stats) []*pb.AlarmMember {
 
 // Alarm clears nothing, and lists nothing as cleared: an alarm ends by itself when there is space.
 func (s maintenanceService) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	if err := s.authorizeUser(ctx); err != nil {
+	authorize := s.authorizeUser
+	if r.Action != pb.AlarmRequest_GET {
+		authorize = s.authorizeRoot
+	}
+	if err := authorize(ctx); err != nil {
 		return nil, err
 	}
 	if r.Action == pb.AlarmRequest_ACTIVATE {

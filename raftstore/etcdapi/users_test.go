@@ -83,6 +83,7 @@ func TestRolesGuardEveryPath(t *testing.T) {
 				"Compact":              errorOf(c.Compact(ctx, &pb.CompactionRequest{Revision: 2})),
 				"AdvanceRevision":      c.conn.Invoke(ctx, etcdapi.AdvanceRevisionMethod, &pb.CompactionRequest{Revision: 99}, &pb.CompactionResponse{}),
 				"HashKV":               errorOf(c.HashKV(ctx, &pb.HashKVRequest{})),
+				"disarming":            errorOf(c.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_DEACTIVATE})),
 				"Defragment":           errorOf(c.Defragment(ctx, &pb.DefragmentRequest{})),
 				"Snapshot":             errorOf(must(c.Snapshot(ctx, &pb.SnapshotRequest{})).Recv()),
 				"MoveLeader":           errorOf(c.MoveLeader(ctx, &pb.MoveLeaderRequest{})),

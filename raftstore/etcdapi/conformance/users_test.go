@@ -3,6 +3,7 @@ package conformance
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 
 	"go.etcd.io/etcd/api/v3/authpb"
@@ -54,28 +55,44 @@ func (r *requests) nextUsersCall() call {
 	)
 }
 
-// answerAs logs in for this one call. It leaves out the header, since a change of users raises only our revision.
-func answerAs(ctx context.Context, conn *grpc.ClientConn, user string, c call) (proto.Message, string) {
-	login, loginErr := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: user, Password: "secret"})
-	if loginErr == nil {
-		ctx = metadata.AppendToOutgoingContext(ctx, "token", login.Token)
+// logins has the outcome of each user's login on each side, until users come or go or authentication is switched.
+type logins map[[2]any]login
+
+type login struct {
+	token string
+	err   error
+}
+
+// answerAs leaves out the header, since a change of users raises only our revision.
+func (known logins) answerAs(ctx context.Context, conn *grpc.ClientConn, user string, c call) (proto.Message, string) {
+	own, isKnown := known[[2]any{conn, user}]
+	if !isKnown {
+		response, err := pb.NewAuthClient(conn).Authenticate(ctx, &pb.AuthenticateRequest{Name: user, Password: "secret"})
+		own = login{response.GetToken(), err}
+		known[[2]any{conn, user}] = own
+	}
+	if own.err == nil {
+		ctx = metadata.AppendToOutgoingContext(ctx, "token", own.token)
 	}
 	response, err := sendCall(ctx, conn, c)
 	fields := response.ProtoReflect()
 	fields.Clear(fields.Descriptor().Fields().ByName("header"))
-	return response, fmt.Sprint(loginErr, "; ", err)
+	return response, fmt.Sprint(own.err, "; ", err)
 }
 
 func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 	t.Parallel()
 	for seed := range scale.Seeds(t, 10) {
-		p := startPair(t, seed)
+		p, known := startPair(t, seed), logins{}
 		for range scale.ForRace(1500, 300) {
 			c, user := p.nextUsersCall(), oneOf(&p.requests, "root", "root", "ann", "bob")
-			ours, ourErrors := answerAs(t.Context(), p.ours, user, c)
-			theirs, theirErrors := answerAs(t.Context(), p.etcd, user, c)
+			ours, ourErrors := known.answerAs(t.Context(), p.ours, user, c)
+			theirs, theirErrors := known.answerAs(t.Context(), p.etcd, user, c)
 			if p.outcomes[ourErrors]++; ourErrors != theirErrors || !proto.Equal(ours, theirs) {
 				t.Fatalf("%s: %s %v\nours: %v, %v\netcd: %v, %v", user, c.method, c.request, ours, ourErrors, theirs, theirErrors)
+			}
+			if slices.Contains([]string{"Auth/AuthEnable", "Auth/AuthDisable", "Auth/UserAdd", "Auth/UserDelete"}, c.method) {
+				clear(known)
 			}
 		}
 		if len(p.outcomes) < scale.ForRace(15, 5) {

@@ -153,7 +153,7 @@ func TestUnitOfSystemdIsToldWhenTheClusterIsReady(t *testing.T) {
 			t.Errorf("%s", got)
 		}
 	}
-	expectAnswer(t, nil, "http://"+clients+"/v3/maintenance/status", "{}", `"dbSizeQuota":"2147483648"`)
+	expectAnswer(t, nil, "http://"+clients+"/v3/maintenance/status", "{}", `"leader"`)
 	must(os.Stat("a.etcd"))
 }
 
