@@ -17,7 +17,12 @@ const guardedJob = `{apiVersion: batch/v1, kind: Job, metadata: {name: a}, spec:
 
 func guardedPod(s *simulation, n *cluster.Node) workload.Pod {
 	time.Sleep(10 * time.Second)
-	return must(n.Manifests.Pods(s.ctx, "Job/default/a"))(s.t)[0]
+	for row, err := range n.Pods.All(s.ctx) {
+		check(s.t, err)
+		return row.Value
+	}
+	s.t.Fatal("there is no pod")
+	return workload.Pod{}
 }
 
 func TestGuardThatIsNotEnforcedRefuses(t *testing.T) {
@@ -45,18 +50,24 @@ func TestGuardThatIsNotEnforcedRefuses(t *testing.T) {
 
 func TestPodStoredWithoutItsGuardsRestartsWithAWarning(t *testing.T) {
 	run := cluster.Goroutines{"": func(context.Context, cluster.Running) error { return exitCode(1) }}.Run
-	onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
-		s.applyText(n, strings.Replace(guardedJob, "spec: {template", "spec: {backoffLimit: 100, template", 1))
-		p := guardedPod(s, n)
-		p.Security, p.Backoff = workload.Security{}, 0 // as a release has stored it
-		must(n.Store.Put(s.ctx, "/cluster/pods/"+p.Key(), must(json.Marshal(p))(t)))(t)
-		check(t, n.Close())
-		n = must(s.Start("n1"))(t)
-		check(t, n.WaitReady(s.ctx))
-		got := guardedPod(s, n).Status
-		warnings := slices.DeleteFunc(n.Events(), func(e cluster.Event) bool { return !strings.Contains(e.Message, "without the guards") })
-		if got.Restarts < 2 || got.Placement != p.Status.Placement || !slices.Contains(got.Unenforced, "seccompProfile") || len(warnings) != 1 {
-			t.Errorf("%+v, with the warnings %v", got, warnings)
-		}
-	})
+	for _, text := range []string{
+		strings.Replace(guardedJob, "spec: {template", "spec: {backoffLimit: 100, template", 1),
+		`{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {securityContext: {seccompProfile: {type: RuntimeDefault}}, containers: [{name: c}]}}`,
+	} {
+		onOneNode(t, cluster.Config{Run: run}, func(s *simulation, n *cluster.Node) {
+			s.applyText(n, text)
+			p := guardedPod(s, n)
+			p.Security = workload.Security{} // as a release has stored it
+			must(n.Store.Put(s.ctx, n.Pods.Prefix()+p.Key(), must(json.Marshal(p))(t)))(t)
+			check(t, n.Close())
+			n = must(s.Start("n1"))(t)
+			check(t, n.WaitReady(s.ctx))
+			time.Sleep(time.Minute)
+			got := guardedPod(s, n).Status
+			warnings := slices.DeleteFunc(n.Events(), func(e cluster.Event) bool { return !strings.Contains(e.Message, "without the guards") })
+			if got.Restarts < 2 || got.Placement != p.Status.Placement || !slices.Contains(got.Unenforced, "seccompProfile") || len(warnings) != 1 {
+				t.Errorf("%+v, with the warnings %v", got, warnings)
+			}
+		})
+	}
 }

@@ -61,12 +61,6 @@ func (w *wiring) wirePods() (err error) {
 	return err
 }
 
-// writtenGuards returns the guards in the manifest of a pod's set.
-func (w *wiring) writtenGuards(ctx context.Context, p workload.Pod) []string {
-	revision, _ := workload.RevisionOf(ctx, w.Store, p) // without one there is nothing to warn of
-	return revision.Guards()
-}
-
 // ownShare returns the rows of a cache that are on this node. It is used only once the caches are loaded.
 func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf func(T) string) mirror.Source[T] {
 	return mirror.Source[T]{

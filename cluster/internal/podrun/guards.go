@@ -1,6 +1,7 @@
 package podrun
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -11,7 +12,7 @@ import (
 // Guards is how a node treats the guards that a runner does not enforce. The zero value waives none.
 type Guards struct {
 	Waived []string
-	// Written returns the guards in the manifest that a set's pod was made from. It may be nil.
+	// Written returns the guards in the manifest that a pod was made from. It may be nil.
 	Written func(context.Context, workload.Pod) []string
 }
 
@@ -47,12 +48,12 @@ func (r *Run) Enforces(guards, limits []string) error {
 
 // warnOfUnreadGuards returns the guards that a pod's row lacks because an earlier version of the program has stored it.
 func (r *Run) warnOfUnreadGuards() []string {
-	if r.node.Guards.Written == nil || r.pod.Origin.Kind == "" {
+	if r.node.Guards.Written == nil {
 		return nil
 	}
 	unread := r.node.Guards.Written(r.ctx, *r.pod)
 	if len(unread) > 0 {
-		r.WarnOnce("guards of "+r.pod.Owner, "a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
+		r.WarnOnce("guards of "+cmp.Or(r.pod.Owner, r.key), "a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
 			"pod", r.key, "guards", unread)
 	}
 	return unread

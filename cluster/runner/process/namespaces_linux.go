@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 
@@ -92,7 +91,7 @@ func enterNetwork(path string) error {
 // joinNamespaces reports whether the thread has got the host name and the mounts of a process.
 func joinNamespaces(id processID) bool {
 	for _, kind := range []string{"uts", "mnt"} {
-		fd, err := unix.Open("/proc/"+strconv.Itoa(id.PID)+"/ns/"+kind, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		fd, err := unix.Open(procPath(id.PID, "ns/"+kind), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return false
 		}

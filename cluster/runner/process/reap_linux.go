@@ -5,7 +5,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"unsafe"
 
@@ -29,7 +28,7 @@ func hasEndedChild() bool {
 func (p *process) reapOrphans(sessions []int) (more bool) {
 	p.probesMu.Lock()
 	defer p.probesMu.Unlock()
-	for _, pid := range listProcesses() {
+	for _, pid := range listPIDs() {
 		session, _ := unix.Getsid(pid)
 		if pid == p.Shim.PID || p.probes[pid] || !slices.Contains(sessions, session) && !p.cgroup.hasMember(pid) {
 			continue
@@ -45,21 +44,21 @@ func (c cgroup) hasMember(pid int) bool {
 	if c == "" {
 		return false
 	}
-	text, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cgroup") // it may be gone
+	text, _ := os.ReadFile(procPath(pid, "cgroup")) // it may be gone
 	return strings.Contains(string(text), "/"+filepath.Base(string(c)))
 }
 
 // killWriters kills the processes whose output goes to a copier.
 func killWriters(copier processID) {
 	descriptor := func(pid int, fd string) string {
-		target, _ := os.Readlink("/proc/" + strconv.Itoa(pid) + "/fd/" + fd) // it may be gone, or another user's
+		target, _ := os.Readlink(procPath(pid, "fd/"+fd)) // it may be gone, or another user's
 		return target
 	}
 	pipe := descriptor(copier.PID, "0")
 	if !strings.HasPrefix(pipe, "pipe:") || !copier.isAlive() {
 		return
 	}
-	for _, pid := range listProcesses() {
+	for _, pid := range listPIDs() {
 		if descriptor(pid, "1") == pipe || descriptor(pid, "2") == pipe {
 			id := processID{pid, inspectProcess(pid).start}
 			repeatUntilGone(func() bool { return id.isAlive() && unix.Kill(pid, unix.SIGKILL) == nil })

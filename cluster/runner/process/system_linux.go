@@ -36,27 +36,12 @@ func killSessions(leaders []int) (found bool) {
 	for _, leader := range leaders {
 		_ = unix.Kill(-leader, unix.SIGKILL) // at one stroke, which no fork escapes
 	}
-	for _, pid := range listProcesses() {
+	for _, pid := range listPIDs() {
 		if session, err := unix.Getsid(pid); err == nil && slices.Contains(leaders, session) && !inspectProcess(pid).ended {
 			found = unix.Kill(pid, unix.SIGKILL) == nil || found
 		}
 	}
 	return found
-}
-
-func listProcesses() (pids []int) {
-	proc, err := os.Open("/proc")
-	if err != nil {
-		return nil
-	}
-	defer proc.Close()
-	names, _ := proc.Readdirnames(0)
-	for _, name := range names {
-		if pid, err := strconv.Atoi(name); err == nil {
-			pids = append(pids, pid)
-		}
-	}
-	return pids
 }
 
 // awaitForeignProcess returns when a process that need not be a child has ended, or ctx has.
@@ -83,7 +68,7 @@ func raiseOOMScore(pid int, r runner.Running) {
 		own, _ := strconv.Atoi(string(bytes.TrimSpace(text)))
 		score = min(max(own, 0)+900, 1000)
 	}
-	if err := os.WriteFile("/proc/"+strconv.Itoa(pid)+"/oom_score_adj", []byte(strconv.Itoa(score)), 0); err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
+	if err := os.WriteFile(procPath(pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0); err != nil && (processID{pid, inspectProcess(pid).start}).isAlive() {
 		r.Agent.WarnOnce("OOM score", "pods have the OOM score of the node", "pod", r.Key(), "error", err)
 	}
 }
