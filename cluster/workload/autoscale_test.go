@@ -114,7 +114,7 @@ func TestAutoscalerWithoutATargetSaysSo(t *testing.T) {
 			s, err := l.Manifests.Wait(l.Context(), autoscalerKey)
 			_, failed := errors.AsType[*StateError](err)
 			listed, _ := Statuses(l.store).Get(l.Context(), manifestPrefix+autoscalerKey)
-			if s.State != want || failed != (want == Stalled) || strings.Contains(listed.Value.Message, databaseKey) != failed {
+			if s.State != want || (s.Kind != "") != failed || failed != (want == Stalled) || strings.Contains(listed.Value.Message, databaseKey) != failed {
 				l.Fatalf("%v, %+v; listed as %+v", err, s, listed.Value)
 			}
 		}

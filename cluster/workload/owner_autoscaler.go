@@ -37,17 +37,17 @@ func (t *ownedRows) checkScaledReplicas(ctx context.Context, key string) error {
 	return nil
 }
 
-// judgeAutoscaler returns the status of an autoscaler's row. Its target has the numbers.
+// judgeAutoscaler returns the status of an autoscaler's row. Its target has the numbers, so only trouble has a Kind.
 func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (Status, error) {
-	s := Status{Kind: autoscalerKind, Created: row.Create, Observed: row.Mod, State: Complete}
+	s := Status{Created: row.Create, Observed: row.Mod, State: Complete}
 	a, invalid := decodeAutoscaler(row.Value)
 	if invalid != nil {
-		s.State, s.Message = Invalid, invalid.Error()
+		s.Kind, s.State, s.Message = autoscalerKind, Invalid, invalid.Error()
 		return s, nil //nolint:nilerr // the status has it
 	}
 	_, err := store.Get(ctx, manifestPrefix+a.target, raftstore.Local())
 	if errors.Is(err, raftstore.ErrNotFound) {
-		s.State, s.Message, err = Stalled, "its target "+a.target+" does not exist", nil
+		s.Kind, s.State, s.Message, err = autoscalerKind, Stalled, "its target "+a.target+" does not exist", nil
 	}
 	return s, err
 }
