@@ -39,6 +39,11 @@ func (w *wiring) startFollowers(v *view.View) {
 		Namespaces: v.Namespaces.Watch, Policies: v.Policies.Watch, ClusterPolicies: v.ClusterPolicies.Watch,
 	}, w.keepRunning)
 	w.keepRunning("routes", w.network.Maintain)
+	w.keepRunning("reach", w.network.CheckReach)
+	w.keepRunning("network troubles", w.watchNetwork)
+	if w.DNS != nil {
+		w.keepRunning("resolver", w.resolveForPods)
+	}
 	if w.agent != nil {
 		w.keepRunning("pods", w.agent.Follow)
 		w.keepRunning("volumes", w.volumes.Run)
@@ -47,6 +52,18 @@ func (w *wiring) startFollowers(v *view.View) {
 	if w.mayLead() {
 		w.loops.Go(func() { w.election.Campaign(w.ctx, v) })
 	}
+}
+
+// resolveForPods has the pods' queries come to this node once it knows all names. Until then another node answers.
+func (w *wiring) resolveForPods(ctx context.Context) error {
+	if err := w.planes.WaitNames(ctx, w.Store.Revision()); err != nil {
+		return err
+	}
+	if err := w.network.SetResolving(true); err != nil {
+		return err
+	}
+	<-ctx.Done()
+	return nil
 }
 
 // useHub keeps the barrier connected to a leader during its term.

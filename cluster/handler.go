@@ -47,6 +47,7 @@ func (w *wiring) newPage() http.Handler {
 		Store: w.Store, Members: w.Members, Endpoints: w.Endpoints, Policy: w.Policy, Enforcer: w.Enforcer,
 		DryRun: p.Enforcer != nil && p.Enforcer.DryRun, ProxyChecks: p.Proxy != nil && p.Proxy.Admit == nil && p.Proxy.Mode == proxy.Userspace,
 		View: w.caches.Load, Loaded: w.planes.Loaded, WaitEndpoints: w.planes.WaitEndpoints,
+		UnservedServices: w.unservedServices, UnreachableNodes: func() []string { return w.network.Unreachable() },
 		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics,
 	})
 }

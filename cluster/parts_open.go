@@ -92,8 +92,8 @@ func memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
 func (w *wiring) openPodNetwork() (err error) {
 	p := &w.parts
 	cfg := podnet.Config{
-		PodNetwork: w.cfg.PodNetwork, Node: w.name, NodeAddr: w.addr.Addr().WithZone(""), MachineAddrs: w.machineAddrs, Barrier: w.barrier,
-		ResolvConf: filepath.Join(w.cfg.Dir, "resolv.conf"), Logger: w.log,
+		PodNetwork: w.cfg.PodNetwork, Node: w.name, NodeAddr: w.addr.Addr().WithZone(""), NodePort: w.port.Addr().Port(),
+		MachineAddrs: w.machineAddrs, Barrier: w.barrier, ResolvConf: filepath.Join(w.cfg.Dir, "resolv.conf"), Logger: w.log,
 	}
 	if p.DNS != nil {
 		cfg.DNSListen, cfg.Origin = p.DNS.Listen, p.Zone.Origin
@@ -187,8 +187,11 @@ func (w *wiring) openDNS() (err error) {
 			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
 		}
 	}
-	if w.DNS, err = dns.Open(cfg); err == nil {
-		w.closers = append(w.closers, w.DNS.Close)
+	if err := w.network.SetResolving(true); err != nil { // only for as long as it takes to bind the addresses
+		return err
 	}
-	return err
+	if w.DNS, err = dns.Open(cfg); err == nil {
+		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)
+	}
+	return errors.Join(err, w.network.SetResolving(false))
 }

@@ -22,7 +22,7 @@ var (
 	certificateExpiring = trouble{name: state.CertificateExpiring}
 	certificateInvalid  = trouble{name: state.CertificateInvalid, unready: true}
 
-	allTroubles = []trouble{diskPressure, memoryPressure, certificateExpiring, certificateInvalid}
+	allTroubles = []trouble{diskPressure, memoryPressure, certificateExpiring, certificateInvalid, servicesUnserved, podsUnreachable, hostMisconfigured}
 )
 
 // troubles has the reason for each present trouble. It is safe for concurrent use.

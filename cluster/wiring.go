@@ -141,6 +141,7 @@ func (w *wiring) wireTables() error {
 	}
 	w.election = leader.NewElection(leader.Config{
 		Store: w.Store, Self: leader.Candidate{Name: w.name, Addr: w.addr}, Timings: w.timings, Controllers: w.cfg.Controllers,
+		Network: w.cfg.Network, PodNetwork: w.cfg.PodNetwork.Network,
 		Scheduler: w.parts.Scheduler, Quotas: w.Quotas.Watch, Gangs: w.Gangs.Watch, Repeat: w.repeatLoop, Logger: w.log,
 	})
 	w.heartbeat = heartbeat.New(heartbeat.Config{

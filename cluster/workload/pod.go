@@ -83,7 +83,7 @@ type Pod struct {
 	PodAffinity     []scheduler.PodTerm        `json:"podAffinity,omitempty"`
 	PodAntiAffinity []scheduler.PodTerm        `json:"podAntiAffinity,omitempty"`
 	Spread          []scheduler.Spread         `json:"spread,omitempty"`
-	HostPorts       []scheduler.HostPort       `json:"hostPorts,omitempty"`
+	HostPorts       []scheduler.HostPort       `json:"hostPorts,omitempty"` // one that is also among Ports leads from the machine to the pod
 	PreferNodes     []scheduler.PreferredNodes `json:"preferNodes,omitempty"`
 	PreferPods      []scheduler.PreferredPods  `json:"preferPods,omitempty"`
 	Share           scheduler.Share            `json:"share,omitzero"`

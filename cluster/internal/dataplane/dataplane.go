@@ -27,9 +27,10 @@ type Watches struct {
 	ClusterPolicies clusterparts.Watch[netpolicy.ClusterPolicy]
 }
 
-// Routes lead to the pods of other nodes.
+// Routes lead to the pods of other nodes, and from the host ports to those of this one.
 type Routes interface {
-	SetNode(name string, prefixes []netip.Prefix, addrs []netip.Addr)
+	SetNode(name string, s state.NodeStatus) // zero: it is gone
+	SetPod(key string, p *workload.Pod)      // nil: it is gone
 	Sync()
 }
 
@@ -103,6 +104,9 @@ func (p *Planes) WaitRevision(ctx context.Context, rev uint64) error {
 func (p *Planes) WaitEndpoints(ctx context.Context, rev uint64) error {
 	return p.tablesFed.Wait(ctx, rev)
 }
+
+// WaitNames waits until the Zone has reached a revision that the watches report.
+func (p *Planes) WaitNames(ctx context.Context, rev uint64) error { return p.namesFed.Wait(ctx, rev) }
 
 // Loaded reports whether the trackers of endpoints and of policies have had their first snapshot.
 func (p *Planes) Loaded() (endpoints, policies bool) {

@@ -37,7 +37,9 @@ func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 func (f *feeder) feedPod(p *workload.Pod) error {
 	key := p.Key()
 	old := f.pods[key]
-	f.pods[key] = p
+	if f.pods[key] = p; len(p.HostPorts) > 0 || old != nil && len(old.HostPorts) > 0 {
+		f.Routes.SetPod(key, p)
+	}
 	if f.synced {
 		f.Events.RecordPod(key, old, p)
 	}
@@ -56,6 +58,7 @@ func (f *feeder) withdrawPod(key string) error {
 		return nil
 	}
 	delete(f.pods, key)
+	f.Routes.SetPod(key, nil)
 	if f.synced {
 		f.Events.RecordPod(key, old, nil)
 	}
@@ -88,7 +91,7 @@ func (f *feeder) feedNode(i state.NodeInfo) (err error) {
 	}
 	f.nodes[i.Name] = i
 	f.SeeNode(i.Name, i.Status)
-	f.Routes.SetNode(i.Name, i.Status.Prefixes, i.Status.Addrs)
+	f.Routes.SetNode(i.Name, i.Status)
 	if f.Endpoints != nil {
 		err = f.Endpoints.SetNode(i.ForNetwork())
 	}
@@ -99,7 +102,7 @@ func (f *feeder) withdrawNode(name string) (err error) {
 	delete(f.nodes, name)
 	f.Events.Record(state.Event{Object: "node " + name, Reason: "Removed"})
 	f.SeeNode(name, state.NodeStatus{})
-	f.Routes.SetNode(name, nil, nil)
+	f.Routes.SetNode(name, state.NodeStatus{})
 	if f.Endpoints != nil {
 		err = f.Endpoints.DeleteNode(name)
 	}

@@ -1,5 +1,6 @@
 // Package leader has the election of the node that schedules and runs the controllers, and what that node does beside package
-// workload's controllers: it places pods (scheduler.go), and looks after nodes that are down or drained (nodecontroller.go).
+// workload's controllers: it places pods (scheduler.go), and looks after nodes that are down or drained (nodecontroller.go)
+// or away (away.go).
 package leader
 
 import (
@@ -35,6 +36,8 @@ type Config struct {
 	Scheduler   *loop.Config // nil: the application places the pods
 	Quotas      clusterparts.Watch[scheduler.Quota]
 	Gangs       clusterparts.Watch[scheduler.Gang]
+	// Network reaches the nodes, and PodNetwork the pods.
+	Network, PodNetwork clusterparts.Network
 	// Repeat runs a loop again and again until ctx ends, and reports its failures.
 	Repeat func(ctx context.Context, name string, loop func(context.Context) error)
 	Logger *slog.Logger
@@ -114,7 +117,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		return
 	}
 	self, _ := json.Marshal(e.cfg.Self) // plain fields
-	controllers := append([]workload.Controller{&nodeController{e.cfg.Timings.Failover, v}}, e.cfg.Controllers...)
+	controllers := append([]workload.Controller{&nodeController{e.cfg.Timings.Failover, v}, &awayController{&e.cfg, v}}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})
 	}

@@ -48,6 +48,10 @@ type Sources struct {
 	Loaded func() (endpoints, policies bool)
 	// WaitEndpoints waits until Endpoints has reached a revision of the View.
 	WaitEndpoints func(ctx context.Context, rev uint64) error
+	// UnservedServices has the reason for each service that the node's proxy does not serve. UnreachableNodes are those to whose
+	// pods its packets do not get.
+	UnservedServices func() map[string]string
+	UnreachableNodes func() []string
 
 	Leader  func() string
 	Health  func() Health

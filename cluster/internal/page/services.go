@@ -18,6 +18,7 @@ type pageService struct {
 	Addrs        []string                 `json:"addrs,omitempty"`
 	Ports        []string                 `json:"ports,omitempty"`
 	Endpoints    *pageEndpoints           `json:"endpoints,omitempty"` // nil: this node does not know them, or it is an alias
+	Problem      string                   `json:"problem,omitempty"`   // why this node does not serve it, or not all of its connections
 }
 
 // pageEndpoints counts those of the family that has more, so that a pod with two addresses counts once.
@@ -40,6 +41,11 @@ func (n *sources) describeServices(v *view.View) pageList[pageService] {
 		}
 	}
 	var all []pageService
+	var unserved map[string]string
+	var unreachable []string
+	if n.Endpoints != nil {
+		unserved, unreachable = n.UnservedServices(), n.UnreachableNodes()
+	}
 	states := map[string]int{}
 	for _, row := range v.Services.All() {
 		s := &row.Value
@@ -50,19 +56,33 @@ func (n *sources) describeServices(v *view.View) pageList[pageService] {
 		if endpoints, ok := tracked[row.Key]; ok && s.ExternalName == "" {
 			item.Endpoints = countEndpoints(endpoints)
 		}
-		if item.lacksEndpoints() {
+		if item.Problem = clipText(cmp.Or(unserved[row.Key], describeUnreachable(tracked[row.Key], unreachable))); item.isUnserved() {
 			states["Unserved"]++
 		} else if item.Endpoints != nil {
 			states["Served"]++
 		}
 		all = append(all, item)
 	}
-	list := newPageList(len(all), keepUrgent(all, maxShownServices, pageService.lacksEndpoints))
+	list := newPageList(len(all), keepUrgent(all, maxShownServices, pageService.isUnserved))
 	list.States = states
 	return list
 }
 
-func (s pageService) lacksEndpoints() bool { return s.Endpoints != nil && s.Endpoints.Ready == 0 }
+func (s pageService) isUnserved() bool {
+	return s.Problem != "" || s.Endpoints != nil && s.Endpoints.Ready == 0
+}
+
+// describeUnreachable names the first of the nodes that has a ready endpoint, or returns "".
+func describeUnreachable(all []*clusterparts.EndpointSlice, nodes []string) string {
+	for _, node := range nodes {
+		for _, slice := range all {
+			if slices.ContainsFunc(slice.Endpoints, func(e clusterparts.Endpoint) bool { return e.Ready && e.Node == node }) {
+				return "its endpoints on " + node + " cannot be reached from this node"
+			}
+		}
+	}
+	return ""
+}
 
 func formatServicePort(p clusterparts.ServicePort) string {
 	text := fmt.Sprintf("%d/%s", p.Port, cmp.Or(p.Protocol, clusterparts.TCP))

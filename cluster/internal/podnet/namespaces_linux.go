@@ -7,8 +7,6 @@ import (
 	"io/fs"
 	"log/slog"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -44,51 +42,95 @@ type podNamespaces struct {
 	attached   map[string]attachedPod // by the name of the link
 	survivors  map[int]string         // paths of the namespaces from before a restart, by netns.PeerID
 	complaints map[unroutedNode]bool  // those that have been logged
+	anchor     *netns.NS              // holds resolverLink; nil if the node's DNS server is not where pods ask
+	resolving  bool                   // resolverLink is to have its addresses
+	guarded    guardedFamilies
+	forwarded  []hostPort // in force, and without stale flows
 
-	mu      sync.Mutex
-	nodes   map[string]nodeRoutes
-	changed bool // nodes has, since the last syncRoutes
-	synced  bool // nodes is complete
+	mu        sync.Mutex
+	nodes     map[string]knownNode
+	hostPorts map[string][]hostPort // by the pod's key
+	changed   bool                  // one of them has, since the last syncRoutes
+	synced    bool                  // nodes is complete
 }
 
-func openPodNamespaces(network *state.PodNetwork, name string, addr netip.Addr, log *slog.Logger) (*podNamespaces, error) {
+// openPodNamespaces leaves the resolver's addresses on nodeLink for another server, unless the node has its own there.
+func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
+	network, log := &cfg.PodNetwork, cfg.Logger
 	if err := netns.Permitted(); errors.Is(err, unix.EINVAL) {
 		return nil, fmt.Errorf("%w: %w", errors.ErrUnsupported, err)
 	} else if err != nil {
 		return nil, err
 	}
 	p := &podNamespaces{
-		network: network, nodeName: name, nodeAddr: addr, log: log, drifted: make(chan struct{}, 1),
-		attached: map[string]attachedPod{}, nodes: map[string]nodeRoutes{},
+		network: network, nodeName: cfg.Node, nodeAddr: cfg.NodeAddr, log: log, drifted: make(chan struct{}, 1),
+		attached: map[string]attachedPod{}, nodes: map[string]knownNode{}, hostPorts: map[string][]hostPort{},
 	}
 	var err error
 	if p.machine, err = openMachine(network.NetNS); err != nil {
 		return nil, err
 	}
 	p.rules, err = nft.OpenOwner(nft.OwnerConfig{
-		Component: "cluster", NetNS: p.machine.Path(), Table: podRulesTable, Trial: planPodRules(network, nil), Conntrack: true, Logger: log,
+		Component: "cluster", NetNS: p.machine.Path(), Table: podRulesTable, Trial: planPodRules(network, podRules{}), Conntrack: true, Logger: log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, p.machine.Close())
 	}
 	noRules, _ := p.rules.Conn.TableMissing(context.Background())
-	err = p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
-		_, created, err := p.ensureNodeLink(c)
-		p.unused = created && noRules
-		return err
-	})
-	if err == nil {
-		err = p.enableForwarding()
-	}
-	if err != nil {
-		if p.unused {
-			err = errors.Join(err, removeLink(p.machine, nodeLink))
+	if err := p.prepareMachine(noRules, ownResolver); err != nil {
+		unused, closeErr := p.closeSockets()
+		if unused {
+			closeErr = errors.Join(closeErr, removePodNetwork(network.NetNS, nil))
 		}
-		_, closeErr := p.closeSockets()
 		return nil, errors.Join(err, closeErr)
 	}
+	p.rules.WatchHost(p.hostNeeds)
 	p.rules.StartRepairLoop(p.repairPodRules)
 	return p, nil
+}
+
+func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
+	if ownResolver {
+		if err := p.openResolverLink(); err != nil {
+			return err
+		}
+	}
+	var links []rtnetlink.Link
+	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
+		link, created, err := p.ensureNodeLink(c)
+		if p.unused, p.guarded = created && noRules, parseGuardedFamilies(link.Alias); err == nil {
+			links, err = listCompletely(c.Links)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	off, err := p.findForwardingOff()
+	if err != nil || off == (guardedFamilies{}) { // the rules of the previous node process stay until all nodes are known
+		return err
+	}
+	if err := p.updatePodRules(podRules{guarded: p.guarded, bridges: listBridges(links)}); err != nil {
+		return err
+	}
+	return p.enableForwarding(off)
+}
+
+// hostNeeds asks for a way to the DNS server. The proxy and the policies check what their own rules need.
+func (p *podNamespaces) hostNeeds() nft.HostNeeds {
+	needs := nft.HostNeeds{Input: &nft.InputNeed{
+		Marks: []string{podLinkPrefix}, Advice: "so pods resolve no names; accept port 53 from the interfaces " + podLinkPrefix + "* there",
+	}}
+	for _, pods := range p.network.Pods {
+		needs.IPv4, needs.IPv6 = needs.IPv4 || pods.Addr().Is4(), needs.IPv6 || pods.Addr().Is6()
+		needs.Input.Marks = append(needs.Input.Marks, string(ResolverAddr(pods.Addr()).AsSlice()))
+	}
+	return needs
+}
+
+func (p *podNamespaces) hostWarnings() string {
+	_, lines := p.rules.HostWarnings()
+	return lines
 }
 
 func openMachine(path string) (*netns.NS, error) {
@@ -106,11 +148,13 @@ func openMachine(path string) (*netns.NS, error) {
 func (p *podNamespaces) closeSockets() (unused bool, err error) {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
-	p.closed = true
-	return p.unused, errors.Join(p.rules.Close(), p.machine.Close())
+	if p.closed = true; p.anchor != nil {
+		err = errors.Join(removeLink(p.machine, resolverLink), p.anchor.Close())
+	}
+	return p.unused, errors.Join(err, p.rules.Close(), p.machine.Close())
 }
 
-// ensureNodeLink makes nodeLink if it is missing, and gives it the addresses of the DNS server.
+// ensureNodeLink makes nodeLink if it is missing, and gives it the resolver's addresses unless resolverLink has them.
 func (p *podNamespaces) ensureNodeLink(c *rtnetlink.Conn) (link rtnetlink.Link, created bool, err error) {
 	if link, err = c.Link(nodeLink); isLinkMissing(err) {
 		if err = c.AddVeth(rtnetlink.Veth{Name: nodeLink, PeerName: nodeLink + "-peer"}); err == nil {
@@ -122,48 +166,14 @@ func (p *podNamespaces) ensureNodeLink(c *rtnetlink.Conn) (link rtnetlink.Link, 
 		err = errors.Join(raiseLink(c, nodeLink+"-peer"), raiseLink(c, nodeLink))
 	}
 	for _, pods := range p.network.Pods {
-		if err == nil {
-			// Its scope keeps an IPv4 address from becoming the source of the machine's packets, and being deprecated an IPv6 one.
-			addr := hostAddr(link, ResolverAddr(pods.Addr()))
-			if addr.Scope = unix.RT_SCOPE_HOST; pods.Addr().Is6() {
-				addr.Flags |= unix.IFA_F_DEPRECATED
-			}
-			err = ignoreErrno(c.AddAddr(addr), unix.EEXIST)
+		if err == nil && p.anchor == nil {
+			err = ignoreErrno(c.AddAddr(resolverAddr(link, pods)), unix.EEXIST)
 		}
 	}
 	if err != nil {
 		return link, created, fmt.Errorf("setting up the link %s: %w", nodeLink, err)
 	}
 	return link, created, nil
-}
-
-// enableForwarding writes only what differs, so that a machine that is set up already may have a read-only /proc/sys.
-func (p *podNamespaces) enableForwarding() error {
-	const ipv4, ipv6 = "/proc/sys/net/ipv4/ip_forward", "/proc/sys/net/ipv6/conf/all/forwarding"
-	replace := func(path, from, to string) error {
-		now, err := os.ReadFile(path)
-		if err != nil || strings.TrimSpace(string(now)) != from {
-			return err
-		}
-		return os.WriteFile(path, []byte(to), 0)
-	}
-	return p.machine.Do(func() (err error) {
-		for _, pods := range p.network.Pods {
-			if pods.Addr().Is4() {
-				err = errors.Join(err, replace(ipv4, "0", "1"))
-			} else if now, _ := os.ReadFile(ipv6); string(now) != "1\n" {
-				// A router ignores router advertisements unless accept_ra is 2, and the machine would lose its default route.
-				paths, _ := filepath.Glob("/proc/sys/net/ipv6/conf/*/accept_ra")
-				for _, path := range paths {
-					if name := filepath.Base(filepath.Dir(path)); name != "all" && name != "default" && !isOwnLink(name) {
-						_ = replace(path, "1", "2") // the link may have gone
-					}
-				}
-				err = errors.Join(err, replace(ipv6, "0", "1"))
-			}
-		}
-		return err
-	})
 }
 
 func isOwnLink(name string) bool { return strings.HasPrefix(name, nodeLink) || isPodLink(name) }
@@ -210,6 +220,7 @@ func removePodNetwork(path string, tables []Table) error {
 		links, linkErr = listCompletely(c.Links)
 		return errors.Join(err, linkErr)
 	})
+	err = errors.Join(err, machine.Do(func() error { return restoreForwarding(links) }))
 	for _, l := range links {
 		if name := l.Name; isOwnLink(name) {
 			err = errors.Join(err, removeLink(machine, name))

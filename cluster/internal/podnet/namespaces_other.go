@@ -6,10 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"net/netip"
 
-	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/netns"
 )
 
@@ -18,15 +16,18 @@ type podNamespaces struct{}
 
 var errNeedsLinux = fmt.Errorf("it needs Linux: %w", errors.ErrUnsupported)
 
-func openPodNamespaces(*state.PodNetwork, string, netip.Addr, *slog.Logger) (*podNamespaces, error) {
+func openPodNamespaces(*Config, bool) (*podNamespaces, error) {
 	return nil, errNeedsLinux
 }
 
-func removePodNetwork(string, []Table) error                              { return errNeedsLinux }
-func (*podNamespaces) closeSockets() (bool, error)                        { return false, errNeedsLinux }
-func (*podNamespaces) attachPod([]netip.Addr, bool) (*netns.NS, error)    { return nil, errNeedsLinux }
-func (*podNamespaces) detachPod([]netip.Addr) error                       { return errNeedsLinux }
-func (*podNamespaces) setNodeRoutes(string, []netip.Prefix, []netip.Addr) {}
-func (*podNamespaces) syncRoutes()                                        {}
-func (*podNamespaces) maintainRoutes(context.Context) error               { return errNeedsLinux }
-func (*podNamespaces) siblingAddrs(netip.Addr) []netip.Addr               { return nil }
+func removePodNetwork(string, []Table) error                           { return errNeedsLinux }
+func (*podNamespaces) closeSockets() (bool, error)                     { return false, errNeedsLinux }
+func (*podNamespaces) attachPod([]netip.Addr, bool) (*netns.NS, error) { return nil, errNeedsLinux }
+func (*podNamespaces) detachPod([]netip.Addr) error                    { return errNeedsLinux }
+func (*podNamespaces) setNodeRoutes(string, knownNode)                 {}
+func (*podNamespaces) setHostPorts(string, []hostPort)                 {}
+func (*podNamespaces) setResolving(bool) error                         { return errNeedsLinux }
+func (*podNamespaces) hostWarnings() string                            { return "" }
+func (*podNamespaces) syncRoutes()                                     {}
+func (*podNamespaces) maintainRoutes(context.Context) error            { return errNeedsLinux }
+func (*podNamespaces) siblingAddrs(netip.Addr) []netip.Addr            { return nil }

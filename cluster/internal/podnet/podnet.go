@@ -1,5 +1,6 @@
 // Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets (sockets.go),
 // their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other nodes' pods (routes_linux.go).
+// problems.go finds what keeps traffic from them.
 package podnet
 
 import (
@@ -9,6 +10,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
+	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -21,6 +24,7 @@ type Config struct {
 
 	Node         string
 	NodeAddr     netip.Addr
+	NodePort     uint16              // that it listens on
 	MachineAddrs func() []netip.Addr // for pods that share them
 	Barrier      Barrier
 
@@ -48,16 +52,29 @@ type Network struct {
 	resolvers   []netip.Addr
 	dialService func(ctx context.Context, network, address string) (net.Conn, error)
 	admit       func(ctx context.Context, from, to netip.AddrPort, protocol clusterparts.Protocol) error
+
+	mu      sync.Mutex
+	nodes   map[string]knownNode
+	reached map[netip.Prefix]reach
+}
+
+// knownNode is what the pod network knows of a node.
+type knownNode struct {
+	Prefixes []netip.Prefix
+	Addrs    []netip.Addr // through which they are reached
+	Port     uint16
+	Up       bool
 }
 
 // Open prepares the machine for pods.
 func Open(cfg Config) (_ *Network, err error) {
-	n := &Network{cfg: cfg}
+	n := &Network{cfg: cfg, nodes: map[string]knownNode{}}
 	if cfg.Mode != state.Namespaces {
 		return n, nil
 	}
-	if n.namespaces, err = openPodNamespaces(&n.cfg.PodNetwork, cfg.Node, cfg.NodeAddr, cfg.Logger); err == nil {
-		n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
+	n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
+	ownResolver := !slices.ContainsFunc(cfg.Pods, func(pods netip.Prefix) bool { return !slices.Contains(n.resolvers, ResolverAddr(pods.Addr())) })
+	if n.namespaces, err = openPodNamespaces(&n.cfg, ownResolver); err == nil {
 		if err = n.writeResolvConf(); err != nil {
 			err = errors.Join(err, n.Close())
 		}
@@ -80,8 +97,8 @@ func (n *Network) Close() error {
 	return err
 }
 
-// Remove takes links, routes and rules out of the kernel, after Close. Forwarding stays on, since other programs may have come to
-// rely on it.
+// Remove takes links, routes and rules out of the kernel, after Close. It turns forwarding off if a node has turned it on, unless
+// the machine has containers or virtual machines that may have come to rely on it.
 func (n *Network) Remove() error {
 	if n.namespaces == nil {
 		return nil
@@ -114,10 +131,16 @@ func (n *Network) Disconnect(addrs []netip.Addr) error {
 	return n.namespaces.detachPod(addrs)
 }
 
-// SetNode notes a node's prefixes and the addresses through which they are reached. The node may be this one.
-func (n *Network) SetNode(name string, prefixes []netip.Prefix, addrs []netip.Addr) {
+// SetNode notes the status of a node, which may be this one. A zero status removes it.
+func (n *Network) SetNode(name string, s state.NodeStatus) {
+	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up}
 	if n.namespaces != nil {
-		n.namespaces.setNodeRoutes(name, prefixes, addrs)
+		n.namespaces.setNodeRoutes(name, node)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.nodes[name] = node; s.State == "" {
+		delete(n.nodes, name)
 	}
 }
 

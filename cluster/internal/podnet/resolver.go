@@ -3,6 +3,7 @@ package podnet
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/netip"
 	"os"
@@ -34,6 +35,21 @@ func (n *Network) DNS(namespace string) runner.DNS {
 	}
 	return runner.DNS{Servers: n.resolvers, Search: search, Options: []string{"ndots:5"}}
 }
+
+// SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The server can bind its
+// addresses only while they do.
+func (n *Network) SetResolving(on bool) error {
+	if n.namespaces == nil {
+		return nil
+	}
+	if err := n.namespaces.setResolving(on); err != nil {
+		return fmt.Errorf("cluster: the addresses of the DNS server: %w", err)
+	}
+	return nil
+}
+
+// StopResolving is called before the DNS server is closed.
+func (n *Network) StopResolving() error { return n.SetResolving(false) }
 
 func findResolvers(listens []string, podRanges []netip.Prefix) (servers []netip.Addr) {
 	for _, listen := range listens {

@@ -18,12 +18,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// nodeRoutes are a node's prefixes, and the addresses through which they are reached.
-type nodeRoutes struct {
-	prefixes []netip.Prefix
-	addrs    []netip.Addr
-}
-
 // unroutedNode is a node's prefix to which this machine has no route of its own.
 type unroutedNode struct {
 	name   string
@@ -32,14 +26,25 @@ type unroutedNode struct {
 }
 
 // setNodeRoutes notes a node, which may be this one; without prefixes it has no routes.
-func (p *podNamespaces) setNodeRoutes(name string, prefixes []netip.Prefix, addrs []netip.Addr) {
+func (p *podNamespaces) setNodeRoutes(name string, node knownNode) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if old := p.nodes[name]; slices.Equal(old.prefixes, prefixes) && slices.Equal(old.addrs, addrs) {
+	if old := p.nodes[name]; slices.Equal(old.Prefixes, node.Prefixes) && slices.Equal(old.Addrs, node.Addrs) && old.Up == node.Up {
 		return
 	}
-	if p.nodes[name], p.changed = (nodeRoutes{prefixes, addrs}), true; len(prefixes)+len(addrs) == 0 {
+	if p.nodes[name], p.changed = node, true; len(node.Prefixes)+len(node.Addrs) == 0 {
 		delete(p.nodes, name)
+	}
+}
+
+func (p *podNamespaces) setHostPorts(key string, ports []hostPort) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if slices.Equal(p.hostPorts[key], ports) {
+		return
+	}
+	if p.hostPorts[key], p.changed = ports, true; len(ports) == 0 {
+		delete(p.hostPorts, key)
 	}
 }
 
@@ -114,22 +119,32 @@ func (p *podNamespaces) reconcileKernel() error {
 	defer p.kernelMu.Unlock()
 	p.mu.Lock()
 	nodes, synced := maps.Clone(p.nodes), p.synced
+	var ports []hostPort
+	for _, key := range slices.Sorted(maps.Keys(p.hostPorts)) {
+		ports = append(ports, p.hostPorts[key]...)
+	}
 	p.mu.Unlock()
 	if !synced || p.closed {
 		return nil
 	}
 	p.unused = false
-	errs := []error{p.updatePodRules(nodes), p.enableForwarding()}
 	var links []rtnetlink.Link
+	var addrs []rtnetlink.Addr
 	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
 		if links, err = listCompletely(c.Links); err == nil {
-			errs = append(errs, p.reconcileLinksAndRoutes(c, links, nodes))
+			addrs, err = listAddrs(c)
 		}
 		return err
 	})
 	if err != nil {
-		return errors.Join(append(errs, err)...)
+		return err
 	}
+	off, offErr := p.findForwardingOff()
+	if err = p.updatePodRules(podRules{nodes, ports, p.guarded, listBridges(links)}); err == nil {
+		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs))
+	}
+	errs := []error{offErr, err, p.reconcileResolver()}
+	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, nodes) }))
 	lost := maps.Clone(p.attached)
 	for _, l := range links {
 		delete(lost, l.Name)
@@ -142,7 +157,7 @@ func (p *podNamespaces) reconcileKernel() error {
 	return errors.Join(errs...)
 }
 
-func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, nodes map[string]nodeRoutes) error {
+func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, nodes map[string]knownNode) error {
 	own, _, err := p.ensureNodeLink(c)
 	if err != nil {
 		return err
@@ -152,11 +167,14 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 		return err
 	}
 	p.mtu = chooseMTU(links, findLinkOfAddr(addrs, p.nodeAddr))
-	errs := []error{p.reconcileNodeAddrs(c, own, addrs, nodes[p.nodeName].prefixes)}
+	errs := []error{p.reconcileNodeAddrs(c, own, addrs, nodes[p.nodeName].Prefixes)}
 
 	want, owners, unrouted := map[netip.Prefix]routeTarget{}, map[netip.Prefix]string{}, map[unroutedNode]bool{}
 	for _, vips := range p.network.Services { // the machine's own packets need a route before the proxy's rules see them
 		want[vips] = routeTarget{link: own.Index}
+	}
+	for _, pods := range p.network.Pods { // the machine's own address wins over this route
+		want[hostPrefix(ResolverAddr(pods.Addr()))] = p.chooseStandIn(nodes, addrs, pods)
 	}
 	for _, l := range links {
 		podAddrs := addrsOfPodLink(l)
@@ -168,21 +186,23 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 		}
 	}
 	for name, node := range nodes {
-		for _, prefix := range node.prefixes {
-			switch i := slices.IndexFunc(node.addrs, func(a netip.Addr) bool { return a.Is4() == prefix.Addr().Is4() }); {
+		for _, prefix := range node.Prefixes {
+			switch i := slices.IndexFunc(node.Addrs, func(a netip.Addr) bool { return a.Is4() == prefix.Addr().Is4() }); {
 			case name == p.nodeName: // unreachable, or packets for unused addresses would go to and fro between here and the router
 				want[prefix] = routeTarget{}
 			case i < 0:
 				unrouted[unroutedNode{name, prefix, "it has no address of that family"}] = true
 			default:
-				want[prefix], owners[prefix] = routeTarget{gateway: node.addrs[i]}, name
+				want[prefix], owners[prefix] = routeTarget{gateway: node.Addrs[i]}, name
 			}
 		}
 	}
 	offLink, err := reconcileRoutes(c, want)
 	for _, prefix := range offLink {
 		reason := fmt.Sprint(want[prefix].gateway, " is not on a link of this machine")
-		unrouted[unroutedNode{owners[prefix], prefix, reason}] = true
+		if owners[prefix] != "" {
+			unrouted[unroutedNode{owners[prefix], prefix, reason}] = true
+		}
 	}
 	for u := range unrouted {
 		if !p.complaints[u] {
@@ -213,7 +233,7 @@ func (p *podNamespaces) reconcileNodeAddrs(c *rtnetlink.Conn, link rtnetlink.Lin
 	}
 	for _, a := range all {
 		switch addr := a.Local; {
-		case a.Link != link.Index || addr == ResolverAddr(addr):
+		case a.Link != link.Index || addr == ResolverAddr(addr) && p.anchor == nil:
 		case missing[addr]:
 			delete(missing, addr)
 		default:

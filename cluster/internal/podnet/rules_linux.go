@@ -17,9 +17,17 @@ const (
 	prioritySources = -300 // raw: before connection tracking
 )
 
+// podRules is what the table depends on, beside the settings.
+type podRules struct {
+	nodes     map[string]knownNode
+	hostPorts []hostPort
+	guarded   guardedFamilies
+	bridges   []bridge
+}
+
 // planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send only from its
 // own. With Masquerade, packets from pods to anything but pods and nodes leave under the machine's address.
-func planPodRules(network *state.PodNetwork, nodes map[string]nodeRoutes) *nft.Plan {
+func planPodRules(network *state.PodNetwork, in podRules) *nft.Plan {
 	plan := &nft.Plan{Table: podRulesTable, Chains: []nft.Chain{{
 		Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: prioritySources,
 		Rules: []nft.Rule{{ID: "forged", Exprs: []nft.Expr{
@@ -27,14 +35,20 @@ func planPodRules(network *state.PodNetwork, nodes map[string]nodeRoutes) *nft.P
 			nft.ReversePath(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U32(0)), nft.Count, nft.Drop,
 		}}},
 	}}}
+	if in.guarded != (guardedFamilies{}) {
+		plan.Chains = append(plan.Chains, planForwardingGuard(network.Pods, in.guarded, in.bridges))
+	}
+	if len(in.hostPorts) > 0 {
+		plan.Chains = append(plan.Chains, planHostPorts(in.hostPorts)...)
+	}
 	if !network.Masquerade {
 		return plan
 	}
 	leaving := nft.Chain{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT + 1} // after the proxy's
 	for _, pods := range network.Pods {
 		f, keys := nft.FamilyOf(pods.Addr()), map[string]bool{}
-		for _, node := range nodes {
-			for _, addr := range node.addrs {
+		for _, node := range in.nodes {
+			for _, addr := range node.Addrs {
 				if nft.FamilyOf(addr) == f {
 					keys[string(nft.Bytes(nil).Addr(addr))] = true
 				}
@@ -62,8 +76,8 @@ func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.P
 	}
 }
 
-func (p *podNamespaces) updatePodRules(nodes map[string]nodeRoutes) error {
-	want := planPodRules(p.network, nodes)
+func (p *podNamespaces) updatePodRules(in podRules) error {
+	want := planPodRules(p.network, in)
 	return p.rules.Do(context.Background(), func(ctx context.Context) error {
 		if p.plan != nil && nft.Diff(p.plan, want).Empty() && !p.rules.NeedsSync() {
 			return nil

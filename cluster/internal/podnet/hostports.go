@@ -1,0 +1,52 @@
+package podnet
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/nft"
+)
+
+// hostPort leads from a port of the machine to the same port of a pod.
+type hostPort struct {
+	pod   netip.Addr
+	at    netip.Addr // zero: any address of the machine
+	proto uint8
+	port  uint16
+}
+
+var protocolNumbers = map[clusterparts.Protocol]uint8{clusterparts.TCP: nft.ProtoTCP, clusterparts.UDP: nft.ProtoUDP, clusterparts.SCTP: nft.ProtoSCTP}
+
+// SetPod notes the host ports of a pod, which may be on any node, or nil if it is gone. They are forwarded from the next Sync on.
+func (n *Network) SetPod(key string, p *workload.Pod) {
+	if n.namespaces == nil {
+		return
+	}
+	var ports []hostPort
+	if p != nil && p.Status.Node == n.cfg.Node && !p.Finished() {
+		ports = listHostPorts(p, n.cfg.NodePort)
+	}
+	n.namespaces.setHostPorts(key, ports)
+}
+
+// listHostPorts returns those that are also among the pod's Ports; the others only keep pods apart. The node keeps its own port.
+func listHostPorts(p *workload.Pod, nodePort uint16) (ports []hostPort) {
+	for _, addr := range p.Status.Addrs {
+		for _, h := range p.HostPorts {
+			protocol, at := cmp.Or(h.Protocol, clusterparts.TCP), h.IP.Unmap()
+			if at.IsUnspecified() {
+				at = netip.Addr{}
+			}
+			declared := slices.ContainsFunc(p.Ports, func(own clusterparts.PodPort) bool {
+				return own.Port == h.Port && cmp.Or(own.Protocol, clusterparts.TCP) == protocol
+			})
+			if declared && h.Port != nodePort && (!at.IsValid() || at.Is4() == addr.Is4()) {
+				ports = append(ports, hostPort{addr, at, protocolNumbers[protocol], h.Port})
+			}
+		}
+	}
+	return ports
+}

@@ -1,0 +1,110 @@
+package podnet
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"golang.org/x/sys/unix"
+)
+
+// resolverLink has the addresses of the node's DNS server while that answers. Without them the pods' queries follow a route to
+// another node, which has the same addresses. The link's other end is in a namespace that only the node process holds, so the
+// kernel takes the addresses away however the process ends.
+const resolverLink = nodeLink + "-dns"
+
+// resolverAddr has a scope that keeps an IPv4 address from becoming the source of the machine's packets. Being deprecated does
+// that for an IPv6 one.
+func resolverAddr(link rtnetlink.Link, pods netip.Prefix) rtnetlink.Addr {
+	addr := hostAddr(link, ResolverAddr(pods.Addr()))
+	if addr.Scope = unix.RT_SCOPE_HOST; pods.Addr().Is6() {
+		addr.Flags |= unix.IFA_F_DEPRECATED
+	}
+	return addr
+}
+
+// openResolverLink makes the link, without addresses. The caller holds kernelMu, or has not shared p.
+func (p *podNamespaces) openResolverLink() (err error) {
+	if p.anchor == nil {
+		if p.anchor, err = netns.New(); err != nil {
+			return err
+		}
+	}
+	if err := removeLink(p.machine, resolverLink); err != nil { // that of a former process, whose namespace lingers
+		return err
+	}
+	err = p.anchor.Do(func() error {
+		veth := rtnetlink.Veth{Name: resolverLink, PeerName: podInterface, PeerThread: unix.Gettid()}
+		return p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return c.AddVeth(veth) })
+	})
+	if err == nil {
+		err = errors.Join(
+			p.anchor.WithRouteSocket(func(c *rtnetlink.Conn) error { return raiseLink(c, podInterface) }),
+			p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return raiseLink(c, resolverLink) }))
+	}
+	if err != nil {
+		return fmt.Errorf("setting up the link %s: %w", resolverLink, err)
+	}
+	return nil
+}
+
+func (p *podNamespaces) setResolving(on bool) error {
+	p.kernelMu.Lock()
+	defer p.kernelMu.Unlock()
+	if p.closed {
+		return nil
+	}
+	p.resolving = on
+	return p.reconcileResolver()
+}
+
+// reconcileResolver gives the link its addresses, or takes them away. The caller holds kernelMu.
+func (p *podNamespaces) reconcileResolver() error {
+	if p.anchor == nil {
+		return nil
+	}
+	reconcile := func(c *rtnetlink.Conn) error {
+		link, err := c.Link(resolverLink)
+		if err == nil && link.Flags&unix.IFF_UP == 0 {
+			err = raiseLink(c, resolverLink)
+		}
+		for _, pods := range p.network.Pods {
+			switch addr := resolverAddr(link, pods); {
+			case err != nil:
+			case p.resolving:
+				err = ignoreErrno(c.AddAddr(addr), unix.EEXIST)
+			default:
+				addr.Local = addr.Prefix.Addr()
+				err = ignoreErrno(c.DeleteAddr(addr), unix.EADDRNOTAVAIL)
+			}
+		}
+		return err
+	}
+	err := p.machine.WithRouteSocket(reconcile)
+	if isLinkMissing(err) {
+		if err = p.openResolverLink(); err == nil {
+			err = p.machine.WithRouteSocket(reconcile)
+		}
+	}
+	return err
+}
+
+// chooseStandIn returns the route to the node that answers the pods' queries while this one does not: the next by name that is
+// up and shares a link with it. Without one the queries fail at once.
+func (p *podNamespaces) chooseStandIn(nodes map[string]knownNode, addrs []rtnetlink.Addr, pods netip.Prefix) routeTarget {
+	names := slices.Sorted(maps.Keys(nodes))
+	own, _ := slices.BinarySearch(names, p.nodeName)
+	for _, name := range slices.Concat(names[own:], names[:own]) {
+		for _, addr := range nodes[name].Addrs {
+			isNeighbour := func(a rtnetlink.Addr) bool { return a.Local != addr && a.Prefix.Contains(addr) && !addr.IsLoopback() }
+			if name != p.nodeName && nodes[name].Up && addr.Is4() == pods.Addr().Is4() && slices.ContainsFunc(addrs, isNeighbour) {
+				return routeTarget{gateway: addr}
+			}
+		}
+	}
+	return routeTarget{}
+}
