@@ -41,8 +41,7 @@ func bindListeners(cfg *Config) (bound []boundListener, err error) {
 			l.addr = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
 		}
 		if wanted.TLS == nil && !wanted.MonitoringOnly && l.addr.IsValid() && !l.addr.Addr().IsLoopback() {
-			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, "+
-				"unless authentication is enabled; then passwords can be read on the way", "address", l.addr)
+			cfg.Logger.Warn("serving etcd's API without TLS: anyone who can reach this address can read and write everything, unless there are passwords, which can be read on the way", "address", l.addr)
 		}
 		bound = append(bound, l)
 	}
