@@ -392,3 +392,18 @@ func TestFull(t *testing.T) {
 	d.SetCapacity(0)
 	checkStillWritable(t, d, reopen(t, d, m), rng)
 }
+
+// Segments double, so the next one can be too large for a disk that has room for many small ones.
+func TestNearlyFullDiskGetsSmallSegments(t *testing.T) {
+	d := disk.New()
+	d.SetCapacity(6<<20 + 512<<10)
+	cfg := config(d)
+	cfg.SegmentBytes = 64 << 20
+	l := open(t, cfg)
+	defer l.Close()
+	for i := range uint64(50) { // the segments of 1 and 2 MiB hold about 30
+		if err := appendStep(wal.Record{Index: i + 1, Term: 1, Data: make([]byte, 100<<10)}).log(l); err != nil {
+			t.Fatalf("record %d, with %d bytes in use: %v", i, d.Used(), err)
+		}
+	}
+}

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
@@ -86,11 +87,18 @@ func (l *Log) rotateSegment(size int64) error {
 	h := segmentHeader{log: l.id, seq: prev.seq + 1, id: l.cfg.ids(), prevID: prev.prevID, prevEnd: prev.prevEnd, prevSum: prev.prevSum}
 	g := &segment{seq: h.seq, id: h.id, seed: checksumSeed(h.id), name: filepath.Join(l.cfg.Dir, segmentName(h.seq))}
 
-	size = l.segmentSizeFor(size)
+	batchSize := size
+	size = l.segmentSizeFor(batchSize)
 	h.recycled = l.recycled
 	if have := l.waitForSpare(); have < size {
 		h.recycled = false
-		if err := makeSpare(l.fs, l.cfg.Dir, size, l.closing); err != nil {
+		err := makeSpare(l.fs, l.cfg.Dir, size, l.closing)
+		if (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)) && l.nextSegmentSize > firstSegmentSize { // a small one may still fit
+			l.nextSegmentSize = firstSegmentSize
+			size = l.segmentSizeFor(batchSize)
+			err = makeSpare(l.fs, l.cfg.Dir, size, l.closing)
+		}
+		if err != nil {
 			return err
 		}
 	} else {
