@@ -26,7 +26,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// These tests follow the runbooks of docs/operations/cluster.md step by step. Change both together.
+// These tests follow the runbooks of docs/operations/runbooks.md step by step. Change both together.
 
 // site is three machines with real directories and the Config of docs/cluster.md, in virtual time. Pods outlive their node process.
 type site struct {
@@ -290,7 +290,7 @@ func TestRunbookEmptiedDirectory(t *testing.T) {
 		s.remove("n3")
 		s.open("n3")
 		s.expectServing(5)
-		time.Sleep(2 * siteFailover)
+		time.Sleep(siteFailover)
 		named := func(e cluster.Event) bool { return e.Warning && strings.Contains(e.Message, "has lost its data") }
 		if p := s.pod(s.nodes["n1"], db); p.Status.Ready || !strings.Contains(p.Status.Message, s.claimDir("n3", db)) || !slices.ContainsFunc(s.nodes["n1"].Events(), named) {
 			t.Fatalf("the pod without its data has %+v", p.Status)
@@ -300,6 +300,13 @@ func TestRunbookEmptiedDirectory(t *testing.T) {
 		if rows := must(os.ReadFile(filepath.Join(s.claimDir("n3", db), "rows")))(t); string(rows) != "++" {
 			t.Errorf("the claim has %q", rows)
 		}
+
+		s.powerOff("n3")
+		s.remove("n3", "claims")
+		s.open("n3")
+		s.expectServing(5)
+		check(t, os.MkdirAll(s.claimDir("n3", db), 0o755)) // to start empty
+		s.expectServing(6)
 	})
 }
 

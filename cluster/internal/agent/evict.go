@@ -57,7 +57,9 @@ func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 	a.mu.Lock()
 	w := a.workers[p.Key()]
 	if p.Finished() && a.records[p.Key()] == p { // under the lock, since the next pod with that key gets the same directory
-		_ = os.Rename(work, work+".discarded")
+		if os.Rename(work, work+".discarded") != nil { // as on a full disk
+			a.removeFiles(p.Key(), work)
+		}
 	}
 	a.mu.Unlock()
 	if w == nil || p.Finished() {

@@ -27,7 +27,7 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		switch _, err = os.Stat(dir); {
 		case !errors.Is(err, fs.ErrNotExist):
 		case row.Value.Status.Provisioned:
-			return fmt.Sprintf("claim %s has lost its data: bring %s back on node %s, or make it empty", row.Value.Key(), dir, v.cfg.Node), nil
+			return fmt.Sprintf("claim %s has lost its data: bring %s back on node %s, or create it empty", row.Value.Key(), dir, v.cfg.Node), nil
 		default:
 			err = makeDurably(dir)
 			chans.Signal(v.unmarked)
