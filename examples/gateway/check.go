@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"slices"
 	"strings"
 	"text/tabwriter"
 )
@@ -69,12 +71,23 @@ func printConditions(stdout io.Writer, r report) error {
 			fmt.Fprintf(table, "%s\t\tserved\n", o.Object)
 		}
 	}
-	heading := "\nWhat differs from ingress-nginx:\n"
+	printNotes(table, r)
+	return table.Flush()
+}
+
+// printNotes prints each note once, with the objects that have it.
+func printNotes(w io.Writer, r report) {
+	objectsByNote := map[string][]string{}
 	for _, o := range r.Objects {
 		for _, note := range o.Notes {
-			fmt.Fprintf(table, "%s%s: %s\n", heading, o.Object, note)
-			heading = ""
+			note = strings.TrimPrefix(note, "metadata.annotations.")
+			objectsByNote[note] = append(objectsByNote[note], o.Object)
 		}
 	}
-	return table.Flush()
+	if len(objectsByNote) > 0 {
+		fmt.Fprintln(w, "\nWhat differs from ingress-nginx:")
+	}
+	for _, note := range slices.Sorted(maps.Keys(objectsByNote)) {
+		fmt.Fprintf(w, "%s\n  %s\n", note, strings.Join(objectsByNote[note], ", "))
+	}
 }

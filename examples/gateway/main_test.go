@@ -93,10 +93,10 @@ func TestCheckAndExplainTellWhatAnnotationsDo(t *testing.T) {
 	ingress := readSample(t, "ingress.yaml", "shop}", "shop, annotations: {"+prefix+"rewrite-target: /v2, "+prefix+"limit-rps: '1', "+
 		prefix+"auth-url: 'https://sso.example.com', "+prefix+"server-alias: x}}")
 	for _, c := range []struct{ manifests, args, want string }{
-		{ingress, "check -ingress -external-host *.example.com", "Ingress shop/web: metadata.annotations." + prefix + "limit-rps: a request beyond"},
+		{ingress, "check -ingress -external-host *.example.com", prefix + "limit-rps: a request beyond"},
 		{
-			ingress, "explain http://x/?a -ingress -external-host * -annotation force-ssl-redirect=true",
-			"to shop/web:80 as /v2?a, but asks for HTTPS (308), the consent of sso.example.com:443",
+			ingress, "explain http://x/?a -ingress -external-host * -annotation force-ssl-redirect=true -annotation backend-protocol=HTTPS",
+			"to shop/web:80 by unverified TLS as /v2?a, but asks for HTTPS (308), the consent of sso.example.com:443",
 		},
 		{readSample(t, "shop/gateway.yaml") + foreignPolicy, "check -waive SecurityPolicy.gateway.envoyproxy.io", "Accepted"},
 	} {

@@ -12,8 +12,8 @@ import (
 	"github.com/clusterparts/clusterparts"
 )
 
-// Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers and Rewrite
-// share their endpoints' connections, load and health, across routes and from one Routes to the next. A change of any other field,
+// Backend is where requests go: a port of a service, or fixed addresses. Backends that differ only in Weight, headers, Rewrite
+// and FastCGI share their endpoints' connections, load and health, across routes and from one Routes to the next. A change of any other field,
 // even one more of Addrs, makes a new backend: it starts afresh, and the upgraded connections of the old one get Limits.Drain.
 // Endpoints that come and go therefore belong in a service.
 type Backend struct {
@@ -34,6 +34,7 @@ type Backend struct {
 	Weight int
 
 	Protocol BackendProtocol
+	FastCGI  *FastCGI    // instead of Protocol
 	TLS      *BackendTLS // default: plain text
 	Balance  *Balance    // default: the zero value
 	Check    *HealthCheck
@@ -158,8 +159,8 @@ func (c *compiler) compileBackends(specs []Backend, matches []Match) backendSet 
 
 func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet {
 	return c.compileBackendList(specs, func(spec *Backend) backend {
-		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" {
-			c.Add("", "Protocol, headers and Rewrite are for HTTP routes only")
+		if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.Protocol != "" || spec.FastCGI != nil {
+			c.Add("", "Protocol, FastCGI, headers and Rewrite are for HTTP routes only")
 		}
 		if b := spec.Balance; b != nil && (b.HashBy.Header != "" || b.HashBy.Cookie != "" || b.HashBy.Consumer || b.HashBy.Template != "") {
 			c.Add("Balance.HashBy", "a stream has only an Address")
@@ -194,8 +195,9 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 		c.Add("Weight", "must be 0 to 1,000,000")
 	}
 	b := backend{weight: uint32(spec.Weight)}
-	if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil {
+	if spec.RequestHeaders != nil || spec.ResponseHeaders != nil || spec.Rewrite != nil || spec.FastCGI != nil {
 		b.changes = new(c.compileChanges(spec.RequestHeaders, spec.ResponseHeaders, spec.Rewrite, matches))
+		b.changes.fastCGI = c.compileFastCGI(spec)
 	}
 	if len(c.Faults) > 0 || isUDP || c.lastBackend == nil || !spec.hasSameUpstream(c.lastBackend) {
 		c.checkBackendTarget(spec)

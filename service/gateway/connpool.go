@@ -29,6 +29,9 @@ func (u *upstream) usesHTTP2(req *outbound) bool {
 
 // roundTrip sends a request once. The caller closes the response's body.
 func (p *connPool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
+	if req.cgi != nil {
+		return p.endpoint.roundTripFastCGI(ctx, req)
+	}
 	if p.endpoint.upstream.usesHTTP2(req) {
 		return p.acquireHTTP2Pool().roundTrip(ctx, req)
 	}

@@ -100,7 +100,11 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	if refused == nil {
 		e.Route = rs.routeOf(winner).name
 		for _, b := range rs.routeOf(winner).backends {
-			e.Backends = append(e.Backends, rs.upstreams[b.upstream].describeBackend())
+			u := rs.upstreams[b.upstream]
+			e.Backends = append(e.Backends, u.describeBackend())
+			if u.tls != nil && u.tls.config.InsecureSkipVerify && u.tls.config.VerifyConnection == nil {
+				e.Backends[len(e.Backends)-1] += " by unverified TLS"
+			}
 		}
 		if x.matcher = winner; l.protocol == HTTPS {
 			x.scheme = "https"

@@ -42,9 +42,9 @@ func (c *compiler) compileExternalAuth(spec *ExternalAuth) *externalAuth {
 		return nil
 	}
 	defer c.prefixFaults(len(c.Faults), "External", noIndex)
-	faults, service := len(c.Faults), spec.Backend
-	if service.Rewrite = cmp.Or(service.Rewrite, &Rewrite{}); service.Rewrite.Prefix != "" { // not the route's
-		c.Add("Rewrite.Prefix", "is not for ExternalAuth")
+	faults, service := len(c.Faults), spec.Backend // it gets a Rewrite, so that the route's does not apply
+	if service.Rewrite = cmp.Or(service.Rewrite, &Rewrite{}); service.Rewrite.Prefix != "" || service.FastCGI != nil {
+		c.Add("", "Rewrite.Prefix and FastCGI are not for ExternalAuth")
 	}
 	e := &externalAuth{backend: c.compileBackend(&service, nil, false), method: cmp.Or(spec.Method, http.MethodGet), signIn: spec.SignIn}
 	c.prefixFaults(faults, "Backend", noIndex)

@@ -92,6 +92,9 @@ func (x *exchange) newCall(b *backend, header http.Header) (*call, *refusal) {
 			return nil, refused
 		}
 	}
+	if b.changes != nil && b.changes.fastCGI != nil {
+		return c, b.changes.fastCGI.prepareRequest(&c.outbound, x)
+	}
 	return c, nil
 }
 

@@ -40,6 +40,7 @@ type Redirect struct {
 type changes struct {
 	request, response *headerChanges
 	rewrite           *rewrite // nil: none
+	fastCGI           *FastCGI // of a backend; nil: it speaks HTTP
 }
 
 type rewrite struct {

@@ -61,7 +61,7 @@ func TestShortcutForPlainRoutesForgetsNoField(t *testing.T) {
 }
 
 func TestShortcutForPlainBackendsForgetsNoField(t *testing.T) {
-	forEachSetting(t, []string{"Weight", "RequestHeaders", "ResponseHeaders", "Rewrite"}, func(field string, b *Backend) {
+	forEachSetting(t, []string{"Weight", "RequestHeaders", "ResponseHeaders", "Rewrite", "FastCGI"}, func(field string, b *Backend) {
 		if b.hasSameUpstream(&Backend{}) || b.isPlain() && !slices.Contains([]string{"Service", "Port", "PortName"}, field) {
 			t.Errorf("a backend with %s would be taken for one without it", field)
 		}

@@ -19,6 +19,7 @@ type outbound struct {
 	body         *requestBody
 	upgrade      string
 	isGRPC       bool
+	cgi          map[string]string    // the variables for FastCGI; nil: it goes by HTTP
 	interim      func(*http.Response) // gets the responses 102 to 199; nil: they are dropped
 	watchdog     *watchdog            // nil: no client waits for just this request
 

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"strings"
 
@@ -111,6 +112,9 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	}
 	a.addDefaults()
 	in.settings, in.backend, in.access = a.readRouteSettings(in.isNginx), a.readBackendSettings(), a.readAccess()
+	if in.backend.FastCGI != nil {
+		in.settings.BufferRequestBody = math.MaxInt64
+	}
 	in.isRegex, in.isPassthrough = a.flag("use-regex", false), a.flag("ssl-passthrough", false)
 	in.forcesHTTPS, in.redirectsToHTTPS = a.flag("force-ssl-redirect", false), a.flag("ssl-redirect", in.isNginx)
 	in.redirect, in.appRoot, in.clients = a.readRedirect(), a.readAppRoot(), a.readClientAuth()
@@ -196,7 +200,7 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 		t.warn(l.ingress.object, l.backendField, "answers 500: %s", backend.Invalid)
 		return backend
 	}
-	backend.Protocol, backend.Balance = settings.Protocol, settings.Balance
+	backend.Protocol, backend.Balance, backend.FastCGI = settings.Protocol, settings.Balance, settings.FastCGI
 	if backend.TLS == nil && settings.TLS != nil { // a BackendTLSPolicy goes first
 		if backend.TLS = new(*settings.TLS); backend.TLS.ServerName == "" && !backend.TLS.InsecureSkipVerify && backend.Service != "" {
 			backend.TLS.ServerName = l.backend.Service.Name + "." + l.ingress.namespace + ".svc"

@@ -196,11 +196,13 @@ func (a *annotationSet) readUpstreamHost(s *ingressService) string {
 
 // readBackendSettings returns a backend without a target.
 func (a *annotationSet) readBackendSettings() (backend gateway.Backend) {
-	protocol := a.choice("backend-protocol", "HTTP", "HTTPS", "GRPC", "GRPCS")
+	protocol := a.choice("backend-protocol", "HTTP", "HTTPS", "GRPC", "GRPCS", "FCGI")
 	if strings.HasPrefix(protocol, "GRPC") {
 		backend.Protocol = gateway.HTTP2
 	}
-	if strings.HasSuffix(protocol, "S") || a.flag("secure-backends", false) || a.flag("ssl-passthrough", false) {
+	if protocol == "FCGI" {
+		backend.FastCGI = &gateway.FastCGI{Index: a.text("fastcgi-index"), Params: a.entries("fastcgi-params-configmap")}
+	} else if strings.HasSuffix(protocol, "S") || a.flag("secure-backends", false) || a.flag("ssl-passthrough", false) {
 		backend.TLS = a.readBackendTLS()
 	}
 	if key := a.template("upstream-hash-by"); key != "" {

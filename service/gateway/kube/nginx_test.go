@@ -8,6 +8,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"net/http"
+	"net/http/fcgi"
 	"os"
 	"slices"
 	"strings"
@@ -222,6 +223,29 @@ func TestProtocolsOfBackends(t *testing.T) {
 			strings.Contains(got, "grpc-web") {
 			t.Errorf("gRPC-Web at %s: %q", url, got)
 		}
+	}
+}
+
+func TestFastCGIFromAManifest(t *testing.T) {
+	b := newNginxTestbed(t, Options{})
+	host := b.net.Host("php")
+	listener := must(host.Listen(t.Context(), "tcp", ":9000"))
+	defer listener.Close()
+	go fcgi.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		fmt.Fprint(w, fcgi.ProcessEnv(r)["SCRIPT_FILENAME"], " ", r.ContentLength)
+	}))
+	service := newService("default/php")
+	service.Slices = []*clusterparts.EndpointSlice{{
+		Namespace: "default", Name: "php", Service: "php", Ports: []clusterparts.EndpointPort{{Name: "http", Port: 9000}},
+		Endpoints: []clusterparts.Endpoint{{Addr: host.Addr(), Ready: true, Serving: true}},
+	}}
+	if err := b.SetService(service); err != nil {
+		t.Fatal(err)
+	}
+	b.apply(dataDocument(kindConfigMap, "params", map[string]string{"SCRIPT_FILENAME": "/www$fastcgi_script_name"}) +
+		ingressOf("php", "php Prefix / php", "backend-protocol=FCGI", "fastcgi-index=index.php", "fastcgi-params-configmap=params"))
+	if got := b.post("http://php/blog/", "hello"); got != "200 /www/blog/index.php 5" {
+		t.Errorf("got %q", got)
 	}
 }
 
