@@ -14,7 +14,6 @@ type placement struct {
 	*location
 	suffix string // of the route's name
 	match  gateway.Match
-	text   string // by which nginx orders it
 }
 
 // patternMarks are the characters that show that a path is meant as a pattern.
@@ -30,7 +29,7 @@ func (l *location) isByCharacters() bool {
 // case, whatever its type and Ingress, and tries the longest first.
 func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
 	for _, l := range h.locations {
-		p := placement{location: l, match: gateway.Match{Pattern: "(?i)^" + l.path}, text: l.path}
+		p := placement{location: l, match: gateway.Match{Pattern: "(?i)^" + l.path}}
 		if reason := checkServableMatch(p.match); reason != "" {
 			if l.ingress.isOpen() {
 				t.warn(l.ingress.object, l.pathField, "gets no requests: %s", reason)
@@ -38,13 +37,11 @@ func (t *translator) placePatterns(h *virtualHost) (placements []placement) {
 			}
 			l.refuseWidely(reason)
 			p.match.Pattern = "(?i)^" + regexp.QuoteMeta(literalStart(l.path))
-		} else if l.pathType == pathPrefix && !l.ingress.isRegex && !l.isRewritten() && !strings.HasSuffix(l.path, "/") {
-			placements = append(placements, placement{l, "/", gateway.Match{Pattern: p.match.Pattern + "/"}, l.path + "/"})
 		}
 		placements = append(placements, p)
 	}
 	slices.SortStableFunc(placements, func(a, b placement) int {
-		return cmp.Or(cmp.Compare(len(b.text), len(a.text)), strings.Compare(b.text, a.text))
+		return cmp.Or(cmp.Compare(len(b.path), len(a.path)), strings.Compare(b.path, a.path))
 	})
 	return placements
 }

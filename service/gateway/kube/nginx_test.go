@@ -60,11 +60,11 @@ func TestExpressionsAndRewrites(t *testing.T) {
 		ingressOf("long", "shop ImplementationSpecific /doc/[a-z]{3} c", "use-regex=true") + ingressOf("short", "shop Prefix /doc/abc b") +
 		ingressOf("prefix", "pre ImplementationSpecific /(x)/(.*) echo", "rewrite-target=/$2", "x-forwarded-prefix=/$1") +
 		ingressOf("letters", "letters ImplementationSpecific /a a", "proxy-buffering=on") +
-		ingressOf("same", "letters Prefix /b b", "rewrite-target=/b"))
+		ingressOf("bare", "pre Prefix /y c") + ingressOf("slash", "pre Prefix /y/ b") + ingressOf("same", "letters Prefix /b b", "rewrite-target=/b"))
 	b.expectHeader("Request", "http://shop/app => GET shop/", "http://shop/APP/a/b?c=d => GET shop/a/b?c=d", "http://shop/apps => ",
 		"http://shop/private/key => GET shop/public/", "http://shop/p/a&b?c => GET a.default/index.php?p=a%26b&c", "http://shop/cut?a => GET shop/")
 	b.expectHeader("Location", "http://shop/go/a?b => https://new/a?b")
-	b.expectAnswers("http://shop/DOCS => b", "http://shop/doc/abc => c", "http://pre/x/X-Forwarded-Prefix => /x",
+	b.expectAnswers("http://shop/DOCS => b", "http://shop/doc/abc => c", "http://shop/doc/abc/ => c", "http://pre/y/z => b", "http://pre/y => c", "http://pre/x/X-Forwarded-Prefix => /x",
 		"http://letters/ab => a", "http://letters/A => 404", "http://letters/bc => 404")
 	b.expectFacts("!warning")
 }

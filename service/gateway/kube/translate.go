@@ -33,7 +33,7 @@ type Translation struct {
 	// several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for each rule, where rule is the
 	// name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in
 	// "@listener", only if its listeners must connect to a backend with different TLS settings. A path has further routes for a
-	// canary and for nginx's order of expressions, whose names begin with its own.
+	// canary's header and cookie, whose names begin with its own.
 	Spec gateway.Spec
 
 	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways, ListenerSets and
