@@ -60,6 +60,7 @@ func (t *translator) translateIngresses() {
 	if len(listeners) == 0 {
 		return
 	}
+	t.warnOfGlobalGuards()
 	hosts := t.groupByHost(ingresses, listeners)
 	for _, h := range hosts.inOrder {
 		t.addHostListeners(h)

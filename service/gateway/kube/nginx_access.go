@@ -26,6 +26,36 @@ func (a *annotationSet) addDefaults() {
 			a.set(name, annotation{nginxPrefix + name, value})
 		}
 	}
+	if a.text("enable-global-auth") != "" && !isAuthOwn && a.text("auth-url") == "" {
+		a.reject("enable-global-auth", "asks for the controller's global-auth-url, and there is no default for auth-url")
+	}
+}
+
+// globalGuards are the settings in the ConfigMap of ingress-nginx that guard all Ingresses, each with the default annotation that
+// takes its place, if there is one.
+var globalGuards = map[string]string{
+	"global-auth-url": "auth-url", "whitelist-source-range": "whitelist-source-range", "denylist-source-range": "denylist-source-range",
+	"block-cidrs": "denylist-source-range", "force-ssl-redirect": "force-ssl-redirect", "block-user-agents": "", "block-referers": "",
+	"enable-modsecurity": "", "http-snippet": "", "server-snippet": "", "location-snippet": "", "plugins": "",
+}
+
+// warnOfGlobalGuards does not refuse: anybody who may write a ConfigMap could then close all Ingresses.
+func (t *translator) warnOfGlobalGuards() {
+	for _, o := range t.byKind[kindConfigMap] {
+		if o.err != nil || o.labels["app.kubernetes.io/name"] != "ingress-nginx" && !strings.HasSuffix(o.name, "ingress-nginx-controller") {
+			continue
+		}
+		data := o.body.(*keyMaterial).data
+		for _, key := range slices.Sorted(maps.Keys(data)) {
+			switch twin, isGuard := globalGuards[key]; {
+			case !isGuard || len(data[key]) == 0 || string(data[key]) == "false" || t.options.DefaultAnnotations[twin] != "":
+			case twin != "":
+				t.warn(o, "data."+key, "guards all Ingresses of ingress-nginx, and none here: give %s as a default annotation", twin)
+			default:
+				t.warn(o, "data."+key, "may guard all Ingresses of ingress-nginx, and is not enforced here")
+			}
+		}
+	}
 }
 
 // readAccess returns the checks that are the same for all hosts of an Ingress.

@@ -51,6 +51,16 @@ func TestDefaultAnnotations(t *testing.T) {
 	}
 }
 
+func TestGuardsInTheControllersConfigMapAreNamed(t *testing.T) {
+	b := newNginxTestbed(t, Options{DefaultAnnotations: map[string]string{"denylist-source-range": "192.0.2.1"}})
+	settings := map[string]string{"global-auth-url": "http://a", "block-cidrs": "192.0.2.1", "enable-modsecurity": "false", "use-gzip": "true"}
+	b.apply(dataDocument(kindConfigMap, "ingress-nginx-controller", settings) + ingressOf("i", "shop Prefix / a", "enable-global-auth=true"))
+	b.expectAnswers("http://shop/ => 500")
+	if w := b.Warnings(); len(w) != 2 || w[0].Path != "data.global-auth-url" {
+		t.Errorf("warnings: %v", w)
+	}
+}
+
 func TestExpressionsAndRewrites(t *testing.T) {
 	b := newNginxTestbed(t, Options{})
 	b.apply(ingressOf("groups", "shop ImplementationSpecific /app(/|$)(.*) a", "rewrite-target=/$2", "use-regex=true") +
