@@ -65,7 +65,7 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 			}
 		}
 		want := []string{
-			"shop", "Deployment/shop/web spec.template.spec.containers[1]", "shop/web", "shop/web",
+			"shop", "Deployment/shop/web spec.template.spec.containers[1] spec.template.spec.securityContext", "shop/web", "shop/web",
 			"HorizontalPodAutoscaler/shop/web", "StatefulSet/shop/db spec.template.spec.containers[0].volumeMounts", "DaemonSet/shop/logs",
 			"ReplicaSet/shop/cache", "Job/shop/migrate", "CronJob/shop/report", "shop/notes", "shop/shell spec.containers[0].tty",
 			"shop/bank-1", "shop/db", "no-guests",

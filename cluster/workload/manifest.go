@@ -32,8 +32,9 @@ var workloadVersions = map[string][]string{
 // or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as in Tables.Sets, counts as
 // written field by field.
 //
-// Set.Unread has the paths of the fields that take no effect: further containers, volumes other than claims, Security.Other,
-// podFailurePolicy, and any unknown field. Status and the metadata that an API server writes are not listed. The error joins
+// Set.Unread has the paths of the fields that take no effect: further containers, volumes other than claims, podFailurePolicy, and
+// any unknown field; and of securityContext, readOnly and hostname, which are in Set.Pod but are up to the runner.
+// Status and the metadata that an API server writes are not listed. The error joins
 // a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter away from
 // a field that would take effect. Such a slip in a selector, in placement or in a volume is only listed here, and refused by
 // [Table]'s Put and Update.

@@ -10,6 +10,8 @@ import (
 
 // A field of a securityContext is read, known to be harmless, or a guard of Security.Other. Rows were stored while nothing looked
 // inside one, so what is wrong there leaves a row valid: it is refused when it is written, and keeps a stored row's pods from starting.
+//
+// Nothing here removes a field, so all stay listed as unread: they have no effect under a Run that does not look at them.
 
 var securityFields = []string{
 	"allowPrivilegeEscalation", "appArmorProfile", "capabilities", "fsGroup", "fsGroupChangePolicy", "privileged", "procMount",
@@ -30,8 +32,8 @@ func (r podReader) readSecurity(spec jsonObject, templates []Claim) {
 		container.fields, _ = containers[0].(map[string]any)
 	}
 	fields := map[string]securityField{}
-	r.takeSecurityContext(spec, fields)
-	r.takeSecurityContext(container, fields) // it overrides the pod's
+	r.collectSecurityContext(spec, fields)
+	r.collectSecurityContext(container, fields) // it overrides the pod's
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		r.readSecurityField(name, fields[name])
 	}
@@ -50,8 +52,8 @@ func (r podReader) readSecurity(spec jsonObject, templates []Claim) {
 	r.readReadOnlyClaims(spec, container, templates)
 }
 
-// takeSecurityContext also finds the guards that a slip of the pen or of the indentation has put beside it.
-func (r podReader) takeSecurityContext(o jsonObject, fields map[string]securityField) {
+// collectSecurityContext also finds the guards that a slip of the pen or of the indentation has put beside it.
+func (r podReader) collectSecurityContext(o jsonObject, fields map[string]securityField) {
 	s, path, value := &r.pod.Security, o.pathOf("securityContext"), o.fields["securityContext"]
 	context, isObject := value.(map[string]any)
 	if !isObject && value != nil {
@@ -59,7 +61,6 @@ func (r podReader) takeSecurityContext(o jsonObject, fields map[string]securityF
 	}
 	r.noteNearMisses(o.path, o.fields, "securityContext")
 	r.noteNearMisses(path, context, securityFields...)
-	o.dropFields("securityContext")
 	for name, value := range context {
 		fields[name] = securityField{joinPath(path, name), value}
 	}
@@ -95,19 +96,16 @@ func (r podReader) readSecurityField(name string, f securityField) {
 		r.readCapabilities(f)
 	case "fsGroupChangePolicy", "seLinuxChangePolicy", "supplementalGroupsPolicy": // how to do what other fields ask for
 	case "privileged", "procMount", "windowsOptions": // they grant, or are for another system
-		if f.value != false && f.value != "Default" {
-			r.unread = append(r.unread, f.path)
-		}
 	default:
 		if text := string(encodeTree(f.value)); text != "{}" && text != `{"type":"Unconfined"}` {
-			s.Other, r.unread = append(s.Other, name), append(r.unread, f.path)
+			s.Other = append(s.Other, name)
 		}
 	}
 }
 
 // refuseGuard deals with a field whose value is not what it must be.
 func (r podReader) refuseGuard(name string, f securityField, must string) {
-	r.pod.Security.Other, r.unread = append(r.pod.Security.Other, "invalid "+name), append(r.unread, f.path)
+	r.pod.Security.Other = append(r.pod.Security.Other, "invalid "+name)
 	r.nearMisses = append(r.nearMisses, manifest.Fault{Path: f.path, Reason: "must be " + must})
 }
 
@@ -154,7 +152,6 @@ func (r podReader) readReadOnlyClaims(spec, container jsonObject, templates []Cl
 		if claim, _ := source["claimName"].(string); claim != "" && !slices.ContainsFunc(templates, func(c Claim) bool { return c.Name == name }) {
 			claimOf[name], onlyRead[name] = claim, source["readOnly"] != nil
 			reads[claim] = reads[claim] || onlyRead[name]
-			delete(source, "readOnly")
 		}
 	}
 	for _, c := range templates {
@@ -176,11 +173,10 @@ func (r podReader) readReadOnlyClaims(spec, container jsonObject, templates []Cl
 	}
 }
 
-// readHostname leaves a name that is none unread, as it is in stored rows.
+// readHostname ignores a name that is none, since stored rows may have one.
 func (r podReader) readHostname(spec jsonObject) {
 	if name, _ := spec.fields["hostname"].(string); manifest.DNSLabel(name) == "" {
 		r.pod.Hostname = name
-		spec.dropFields("hostname")
 	}
 }
 

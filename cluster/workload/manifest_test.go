@@ -142,8 +142,9 @@ func TestTemplateBecomesAPod(t *testing.T) {
 	}
 	expectSameJSON(t, "the pod", s.Pod, want)
 	unread := []string{"spec.laterField"}
-	for path := range strings.FieldsSeq(`containers[0].env[4].valueFrom containers[0].laterField
-		containers[0].startupProbe.grpc initContainers priorityClassName tolerations[0].laterField volumes[0]`) {
+	for path := range strings.FieldsSeq(`containers[0].env[4].valueFrom containers[0].laterField containers[0].securityContext
+		containers[0].startupProbe.grpc initContainers priorityClassName tolerations[0].laterField volumes[0]
+		volumes[1].persistentVolumeClaim.readOnly`) {
 		unread = append(unread, "spec.template.spec."+path)
 	}
 	expectSameJSON(t, "unread", s.Unread, unread)

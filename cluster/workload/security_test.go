@@ -9,6 +9,7 @@ import (
 )
 
 func TestSecurityIsReadOrNamedAsAGuard(t *testing.T) {
+	const both = "containers[0].securityContext securityContext"
 	const claims = `volumes: [{name: a, persistentVolumeClaim: {claimName: one}}, {name: b, persistentVolumeClaim: {claimName: two}}]`
 	for _, c := range []struct {
 		pod, container string
@@ -22,16 +23,16 @@ func TestSecurityIsReadOrNamedAsAGuard(t *testing.T) {
 			Security{
 				User: new(0), Group: new(2), FSGroup: new(3), Groups: []int{4}, ReadOnlyRoot: true, NoNewPrivileges: true,
 				DropCapabilities: []string{"ALL"}, AddCapabilities: []string{"KILL"},
-			}, "",
+			}, both,
 		},
 		{
 			`securityContext: {seccompProfile: {type: RuntimeDefault}, sysctls: [], seLinuxOptions: {}}`,
-			`securityContext: {seccompProfile: {type: Unconfined}, privileged: false, allowPrivilegeEscalation: true}`, Security{}, "",
+			`securityContext: {seccompProfile: {type: Unconfined}, privileged: false, allowPrivilegeEscalation: true}`, Security{}, both,
 		},
 		{
 			`securityContext: {seccompProfile: {type: RuntimeDefault}, laterField: 1}, hostUsers: false, runtimeClassName: gvisor`, `securityContext: {privileged: true}`,
 			Security{Other: []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"}},
-			"containers[0].securityContext.privileged hostUsers runtimeClassName securityContext.laterField securityContext.seccompProfile",
+			"containers[0].securityContext hostUsers runtimeClassName securityContext",
 		},
 		{"", "runAsNonRoot: true", Security{Other: []string{"misplaced runAsNonRoot"}}, "containers[0].runAsNonRoot"},
 		{

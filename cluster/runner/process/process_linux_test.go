@@ -30,7 +30,7 @@ func TestProcessExitStatus(t *testing.T) {
 		message string
 	}{
 		"success":    {shellPod("true"), 0, "success"},
-		"failure":    {shellPod("exit 42"), 42, "exit status 42"},
+		"failure":    {shellPod("exit 42"), 42, "exit status 42; Node.Logs has its output"},
 		"signal":     {shellPod("kill -s SEGV $$"), 139, "exit status 139 (SIGSEGV)"},
 		"interrupt":  {shellPod("kill -s INT $$; exit 1"), 130, "SIGINT"},
 		"own-group":  {shellPod("trap '' TERM; kill 0; exit 7"), 7, "exit status 7"},
@@ -238,9 +238,9 @@ func TestConfigureChangesTheCommand(t *testing.T) {
 		return nil
 	}
 	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{Configure: configure}.Run}})
-	cases := map[string]string{"wrapped": "exit status 3: 19 yes", "refused": "Configure: not here", "piped": "only files as output"}
+	cases := map[string]string{"wrapped": "exit status 3*: 19 yes", "refused": "Configure: not here", "piped": "only files as output"}
 	if canChangeUser() {
-		cases["user"] = "exit status 3: * 65534"
+		cases["user"] = "exit status 3* 65534"
 	}
 	for name, want := range cases {
 		h.putPod(name, shellJob(`echo $(nice) $ADDED $(id -u); exit 3`))

@@ -281,5 +281,6 @@ func (s *processRun) concludeProcess(p *process, status processStatus) error {
 	case status.code > 128 && signal != "":
 		return &exitError{status.code, fmt.Errorf("exit status %d (%s)", status.code, signal)}
 	}
-	return &exitError{status.code, fmt.Errorf("exit status %d", status.code)}
+	// The log itself is not quoted, since the status is shown to more people.
+	return &exitError{status.code, fmt.Errorf("exit status %d; Node.Logs has its output", status.code)}
 }
