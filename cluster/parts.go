@@ -114,6 +114,7 @@ func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	p.Proxy.Mode, p.Proxy.NetNS, p.Proxy.OnClose = proxy.NFTables, network.NetNS, proxy.Keep
 	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
 	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}
+	p.DNS.FreeBind = true // its addresses come once it knows all names
 	p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(network.Network), Logger: log}
 	for _, pods := range network.Pods {
 		p.Proxy.Inside, p.DNS.Recursion = append(p.Proxy.Inside, pods), append(p.DNS.Recursion, pods)

@@ -187,8 +187,10 @@ func (w *wiring) openDNS() (err error) {
 			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
 		}
 	}
-	if err := w.network.SetResolving(true); err != nil { // only for as long as it takes to bind the addresses
-		return err
+	if !cfg.FreeBind || cfg.Network != nil { // the addresses must be there for as long as it takes to bind them
+		if err := w.network.SetResolving(true); err != nil {
+			return err
+		}
 	}
 	if w.DNS, err = dns.Open(cfg); err == nil {
 		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)

@@ -21,6 +21,10 @@ type Config struct {
 	// 0 picks a port that is free for both protocols. Default "127.0.0.1:0".
 	Listen []string
 
+	// FreeBind allows addresses in Listen that the machine does not have yet, such as one that moves between machines. It needs
+	// Linux, and has no effect on a Network. Default false: Open fails for such an address.
+	FreeBind bool
+
 	// Routes maps domains to sources. A query goes to the longest domain that contains its name, and gets REFUSED if there
 	// is none. At least one route is required.
 	Routes map[string]Source

@@ -69,7 +69,7 @@ func Open(cfg Config) (*Server, error) {
 		return nil, err
 	}
 	for _, address := range cfg.Listen {
-		if err := s.listenUDPAndTCP(cfg.Network, address); err != nil {
+		if err := s.listenUDPAndTCP(&cfg, address); err != nil {
 			s.closeSockets()
 			if errors.Is(err, syscall.EADDRINUSE) {
 				err = fmt.Errorf("%w: %w", ErrAddrInUse, err)
@@ -99,11 +99,19 @@ func Open(cfg Config) (*Server, error) {
 }
 
 // listenUDPAndTCP opens address for UDP and TCP. For port 0 it looks for one that is free for both.
-func (s *Server) listenUDPAndTCP(network clusterparts.Network, address string) error {
+func (s *Server) listenUDPAndTCP(cfg *Config, address string) error {
 	ctx := context.Background()
+	var system net.ListenConfig
+	if cfg.FreeBind {
+		system.Control = udpbatch.FreeBind
+	}
+	listen := system.Listen
+	if cfg.Network != nil {
+		listen = cfg.Network.Listen
+	}
 	const tries = 20
 	for try := 1; ; try++ {
-		l, err := s.network.Listen(ctx, "tcp", address)
+		l, err := listen(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}
@@ -111,7 +119,7 @@ func (s *Server) listenUDPAndTCP(network clusterparts.Network, address string) e
 		if err != nil {
 			return errors.Join(err, l.Close())
 		}
-		sockets, err := s.listenUDP(ctx, network, ap.String())
+		sockets, err := s.listenUDP(ctx, cfg.Network, system, ap.String())
 		if err == nil {
 			s.listeners, s.sockets, s.addrs = append(s.listeners, l), append(s.sockets, sockets...), append(s.addrs, ap)
 			return nil

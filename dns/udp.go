@@ -12,10 +12,10 @@ import (
 )
 
 // listenUDP opens one socket per processor on the same address. On a custom network they share one PacketConn.
-func (s *Server) listenUDP(ctx context.Context, network clusterparts.Network, address string) ([]udpbatch.Socket, error) {
+func (s *Server) listenUDP(ctx context.Context, network clusterparts.Network, system net.ListenConfig, address string) ([]udpbatch.Socket, error) {
 	n, buf := runtime.GOMAXPROCS(0), s.maxUDP+maxRecordLen
 	if network == nil {
-		return udpbatch.Listen(ctx, address, n, buf)
+		return udpbatch.ListenWith(ctx, system, address, n, buf)
 	}
 	pc, err := network.ListenPacket(ctx, "udp", address)
 	if err != nil {

@@ -49,20 +49,30 @@ type mmsgSocket struct {
 // Listen opens the given number of sockets on a UDP address; the kernel spreads clients among them. room is the size of
 // Message.Room. On a wildcard address, replies are sent from the address that the request was sent to.
 func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, error) {
-	return listenMmsg(ctx, address, sockets, requestLen, room)
+	return ListenWith(ctx, net.ListenConfig{}, address, sockets, room)
+}
+
+// ListenWith is Listen with options for each socket.
+func ListenWith(ctx context.Context, lc net.ListenConfig, address string, sockets, room int) ([]Socket, error) {
+	return listenMmsg(ctx, lc, address, sockets, requestLen, room)
+}
+
+// FreeBind is a Control function with which a socket can bind an address that the machine does not have. It serves both families.
+func FreeBind(_, _ string, c syscall.RawConn) error {
+	return setSockoptInt(c, unix.IPPROTO_IP, unix.IP_FREEBIND, 1)
 }
 
 // ListenWhole opens one socket for a relay: it truncates nothing, and has no Room.
 func ListenWhole(ctx context.Context, address string) (Socket, error) {
-	all, err := listenMmsg(ctx, address, 1, wholeLen, 0)
+	all, err := listenMmsg(ctx, net.ListenConfig{}, address, 1, wholeLen, 0)
 	if err != nil {
 		return nil, err
 	}
 	return all[0], nil
 }
 
-func listenMmsg(ctx context.Context, address string, sockets, dataLen, room int) ([]Socket, error) {
-	var lc net.ListenConfig // the first bind is without SO_REUSEPORT, so that it fails if the address is taken
+func listenMmsg(ctx context.Context, lc net.ListenConfig, address string, sockets, dataLen, room int) ([]Socket, error) {
+	control := lc.Control // the first bind is without SO_REUSEPORT, so that it fails if the address is taken
 	var all []Socket
 	for range sockets {
 		pc, err := lc.ListenPacket(ctx, "udp", address)
@@ -70,7 +80,12 @@ func listenMmsg(ctx context.Context, address string, sockets, dataLen, room int)
 			var s *mmsgSocket
 			if s, err = newMmsgSocket(pc.(*net.UDPConn), dataLen, room); err == nil {
 				all, address = append(all, s), pc.LocalAddr().String()
-				lc.Control = func(_, _ string, c syscall.RawConn) error { return setReusePort(c) }
+				lc.Control = func(network, address string, c syscall.RawConn) error {
+					if err := setReusePort(c); err != nil || control == nil {
+						return err
+					}
+					return control(network, address, c)
+				}
 				continue
 			}
 			pc.Close()

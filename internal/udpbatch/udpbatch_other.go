@@ -4,12 +4,22 @@ package udpbatch
 
 import (
 	"context"
+	"errors"
 	"net"
+	"syscall"
 )
 
 // Listen opens a UDP address and returns the given number of Sockets that share it. room is the size of Message.Room.
 func Listen(ctx context.Context, address string, sockets, room int) ([]Socket, error) {
-	pc, err := new(net.ListenConfig).ListenPacket(ctx, "udp", address)
+	return ListenWith(ctx, net.ListenConfig{}, address, sockets, room)
+}
+
+// FreeBind is a Control function that fails: only Linux binds an address that the machine does not have.
+func FreeBind(string, string, syscall.RawConn) error { return errors.ErrUnsupported }
+
+// ListenWith is Listen with options for each socket.
+func ListenWith(ctx context.Context, lc net.ListenConfig, address string, sockets, room int) ([]Socket, error) {
+	pc, err := lc.ListenPacket(ctx, "udp", address)
 	if err != nil {
 		return nil, err
 	}

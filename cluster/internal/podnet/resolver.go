@@ -36,8 +36,8 @@ func (n *Network) DNS(namespace string) runner.DNS {
 	return runner.DNS{Servers: n.resolvers, Search: search, Options: []string{"ndots:5"}}
 }
 
-// SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The server can bind its
-// addresses only while they do.
+// SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The machine has the
+// server's addresses only while they go to its own.
 func (n *Network) SetResolving(on bool) error {
 	if n.namespaces == nil {
 		return nil
