@@ -10,6 +10,7 @@ import (
 	"io"
 	"maps"
 	"math"
+	"math/bits"
 	"runtime"
 	"slices"
 	"time"
@@ -39,8 +40,8 @@ const (
 	recSkip     = 0x80
 	recRuns     = recSkip | 1 // Version.Run of the versions in the recKey before it, from new to old; omitted if all are 0
 
-	// A record holds a key's whole history, which only the settings bound. A corrupt length is harmless, because the buffer
-	// grows only as data arrives.
+	// A record holds a key's whole history, which only the settings bound, so it is written and read in pieces. A corrupt length
+	// is harmless, because the buffer grows only as data arrives.
 	maxRecord = min(1<<48, math.MaxInt/2)
 )
 
@@ -150,13 +151,7 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 		if len(chain) == 0 {
 			return true
 		}
-		body = codec.AppendUint(codec.AppendString(body[:0], chain[0].rawKey()), uint64(len(chain)))
-		for _, v := range slices.Backward(chain) {
-			body = codec.AppendUint64(codec.AppendUint64(body, v.Create()), v.Mod())
-			body = codec.AppendUint(codec.AppendUint(body, v.Count()), uint64(v.Lease()))
-			body = codec.AppendString(body, v.rawValue())
-		}
-		if !record(recKey) {
+		if body, err = writeKey(w, body, chain); err != nil {
 			return false
 		}
 		if !withRuns || !slices.ContainsFunc(chain, func(v Version) bool { return v.Run() != 0 && v.Mod() >= floor }) {
@@ -202,7 +197,34 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 	return w.Flush()
 }
 
-// recordReader buffers a serialized state, so that each record is contiguous, and checksums it.
+// recordPiece is the size in bytes at which a long recKey is passed on.
+const recordPiece = 64 << 10
+
+// writeKey writes the recKey of versions that go from new to old. It returns buf, for the next call.
+func writeKey(w io.Writer, buf []byte, chain []Version) ([]byte, error) {
+	key := chain[0].rawKey()
+	size := uvarintLen(uint64(len(key))) + len(key) + uvarintLen(uint64(len(chain)))
+	for _, v := range chain {
+		size += 16 + uvarintLen(v.Count()) + uvarintLen(uint64(v.Lease())) + uvarintLen(uint64(v.valueLen())) + v.valueLen()
+	}
+	buf = codec.AppendUint(append(buf[:0], recKey), uint64(size))
+	buf = codec.AppendUint(codec.AppendString(buf, key), uint64(len(chain)))
+	for i, v := range slices.Backward(chain) {
+		buf = codec.AppendUint64(codec.AppendUint64(buf, v.Create()), v.Mod())
+		buf = codec.AppendUint(codec.AppendUint(buf, v.Count()), uint64(v.Lease()))
+		if buf = codec.AppendString(buf, v.rawValue()); i == 0 || len(buf) >= recordPiece {
+			if _, err := w.Write(buf); err != nil {
+				return buf, err
+			}
+			buf = buf[:0]
+		}
+	}
+	return buf, nil
+}
+
+func uvarintLen(n uint64) int { return (bits.Len64(n|1) + 6) / 7 }
+
+// recordReader buffers a serialized state, so that what is decoded at once is contiguous, and checksums it.
 type recordReader struct {
 	in        io.Reader
 	buf       []byte
@@ -251,24 +273,52 @@ func (s *recordReader) consumeBytes(n int) ([]byte, error) {
 	return b, nil
 }
 
-// nextRecord returns the type and body of the next record.
-func (s *recordReader) nextRecord() (kind byte, body []byte, err error) {
+// recordBody decodes a record, of which it may have only a piece.
+type recordBody struct {
+	codec.Decoder
+	in   *recordReader
+	left int // bytes of the record that follow the piece
+}
+
+// need makes the piece hold the next n bytes, or the rest of the record. What was decoded before is then no longer valid.
+func (b *recordBody) need(n uint64) {
+	if b.left > 0 && uint64(len(b.B)) < n && b.Err == nil {
+		b.readPiece(n)
+	}
+}
+
+func (b *recordBody) readPiece(n uint64) {
+	rest := len(b.B) + b.left
+	size := int(min(max(n, recordPiece), uint64(rest)))
+	b.in.from -= len(b.B)
+	b.B, b.Err = b.in.consumeBytes(size)
+	b.left = rest - size
+}
+
+// longBlob is Blob for what may go beyond the piece. Its length must be in the piece.
+func (b *recordBody) longBlob() []byte {
+	n := b.Uint()
+	b.need(n)
+	return b.Bytes(n)
+}
+
+// nextRecord returns the type and the size of the body of the next record.
+func (s *recordReader) nextRecord() (kind byte, size int, err error) {
 	if err := s.fillBuffer(2); err != nil { // the size of the smallest record
-		return 0, nil, err
+		return 0, 0, err
 	}
 	kind = s.buf[s.from]
 	for i := 2; ; i++ {
 		if s.buf[s.from+i-1] < 0x80 || i > binary.MaxVarintLen64 {
 			size, k := binary.Uvarint(s.buf[s.from+1 : s.from+i])
 			if k <= 0 || size > maxRecord {
-				return 0, nil, codec.ErrMalformed
+				return 0, 0, codec.ErrMalformed
 			}
 			s.from += i
-			body, err = s.consumeBytes(int(size))
-			return kind, body, err
+			return kind, int(size), nil
 		}
 		if err := s.fillBuffer(i + 1); err != nil {
-			return 0, nil, err
+			return 0, 0, err
 		}
 	}
 }
@@ -303,11 +353,15 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 		if err := in.fillBuffer(1); err == nil && in.buf[in.from] == recEnd {
 			sum = in.consumedChecksum()
 		}
-		kind, body, err := in.nextRecord()
-		if err != nil {
+		kind, size, err := in.nextRecord()
+		body := recordBody{in: in, left: size}
+		if body.need(1); kind != recKey {
+			body.need(uint64(size))
+		}
+		if err := cmp.Or(err, body.Err); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
-		d := &codec.Decoder{B: body}
+		d := &body.Decoder
 		switch {
 		case (kind == recHead) != (n == 0):
 			return nil, fmt.Errorf("%w: the head is not the first record", ErrDamaged)
@@ -325,7 +379,7 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			}
 			s.applySettings(c)
 		case kind == recKey:
-			sorted = s.readKey(d, sorted)
+			sorted = s.readKey(&body, sorted)
 		case kind == recRuns:
 			s.readRuns(d, sorted)
 		case kind == recReceipts:
@@ -335,7 +389,7 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 		case kind == recSession:
 			s.sessions[d.Uint64()] = session{d.Uint64(), d.Uint64()}
 		case kind == recEnd:
-			if len(body) != 4 || binary.LittleEndian.Uint32(body) != sum {
+			if size != 4 || binary.LittleEndian.Uint32(d.B) != sum {
 				return nil, fmt.Errorf("%w: checksum", ErrDamaged)
 			}
 			s.finishRestore(sorted)
@@ -352,13 +406,21 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 }
 
 // readKey stores a key's versions and appends the newest to sorted, whose keys it must follow.
-func (s *State) readKey(d *codec.Decoder, sorted []ref) []ref {
-	key, n := d.Blob(), d.Count()
+func (s *State) readKey(d *recordBody, sorted []ref) []ref {
+	const maxNumbers = 16 + 3*binary.MaxVarintLen64 // bytes before a value
+	d.need(maxNumbers)
+	key := d.longBlob()
+	if d.left > 0 {
+		key = slices.Clone(key)
+	}
+	d.need(maxNumbers)
+	n := d.Uint()
 	var newest Version
 	var at ref
 	for range n {
+		d.need(maxNumbers)
 		create, mod, count, lease := d.Uint64(), d.Uint64(), d.Uint(), int64(d.Uint())
-		value := d.Blob()
+		value := d.longBlob()
 		if d.Err != nil || count > maxCount || newest.Mod() >= mod || mod < s.floor && (at != 0 || count == 0) {
 			d.Fail()
 			return nil
@@ -375,7 +437,7 @@ func (s *State) readKey(d *codec.Decoder, sorted []ref) []ref {
 			s.historyBytes += newest.accountedSize()
 		}
 	}
-	if at == 0 || len(sorted) > 0 && s.versionAt(sorted[len(sorted)-1]).compareKey(newest) >= 0 {
+	if at == 0 || d.left > 0 || len(sorted) > 0 && s.versionAt(sorted[len(sorted)-1]).compareKey(newest) >= 0 {
 		d.Fail()
 		return nil
 	}

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+
 	"io"
+	"runtime"
 	"slices"
 	"testing"
 
@@ -71,4 +73,35 @@ func FuzzRead(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		_, _ = Read(bytes.NewReader(b), func() error { return nil })
 	})
+}
+
+// One key can have all of a history of gigabytes.
+func TestLongHistoryOfOneKeyIsNotBuffered(t *testing.T) {
+	s := newTestStateIn(t, heap)
+	for i := range uint64(200) {
+		put := Op{Kind: PutKey, Key: "k", Value: bytes.Repeat([]byte{byte(i)}, int(i*i*7919%100_000))}
+		runOne(t, s, 2+i, 1, 1+i, EncodeTxn(&Txn{Then: []Op{put}}))
+	}
+	allocated := func(f func()) int {
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		f()
+		runtime.ReadMemStats(&after)
+		return int(after.TotalAlloc - before.TotalAlloc)
+	}
+	never, stream := func() error { return nil }, dump(t, s)
+	if n := allocated(func() { s.Freeze().Write(io.Discard, never) }); n > 2<<20 {
+		t.Errorf("writing %d bytes has allocated %d", len(stream), n)
+	}
+	var copied *State
+	var err error
+	n := allocated(func() { copied, err = readStateInto(newState(heap), bytes.NewReader(stream), never) })
+	if err != nil || n-copied.arena.size > 2<<20 || !bytes.Equal(dump(t, copied), stream) {
+		t.Errorf("reading %d bytes has allocated %d, or given another state: %v", len(stream), n, err)
+	}
+	for _, end := range []int{100_000, len(stream) / 2} {
+		if _, err := Read(bytes.NewReader(stream[:end]), never); !errors.Is(err, ErrDamaged) {
+			t.Errorf("cut off at %d: %v", end, err)
+		}
+	}
 }
