@@ -86,7 +86,8 @@ type Config struct {
 	FS wal.FS
 
 	// HeartbeatTimeout is how long a follower waits for the leader before it starts an election. Other timeouts are derived
-	// from it. 20 ms to 1 min, default 500 ms. Use the same value on all nodes.
+	// from it. A machine on which nodes pause for longer, as for lack of CPU, keeps no leader: raise it there.
+	// 20 ms to 1 min, default 500 ms. Use the same value on all nodes.
 	HeartbeatTimeout time.Duration
 	// SnapshotBytes is the growth of the log after which a snapshot is taken and the log truncated. If half the size of the
 	// state is more, that applies instead. It determines how much log a restart replays, and how far a follower may lag

@@ -108,7 +108,8 @@ func (n *raftNode) raftConfig() *raft.Config {
 	t := n.cfg.HeartbeatTimeout
 	cfg := raft.DefaultConfig()
 	cfg.LocalID = raft.ServerID(n.id)
-	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t/2
+	// Nothing relies on the leader's lease, so on a slow machine the leader may be as patient as its followers.
+	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t
 	cfg.CommitTimeout = max(min(50*time.Millisecond, t/10), 2*time.Millisecond) // the fallback if a commit push fails
 	cfg.MaxAppendEntries = 32                                                   // each has up to 256 KiB, or one operation
 	cfg.BatchApplyCh = true
