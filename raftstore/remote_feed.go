@@ -20,6 +20,8 @@ type feed struct {
 	cancel  context.CancelFunc
 	demand  wakeup // a watcher has read all there is
 
+	pauses int // in a row, after each of which more batches had arrived; only receiveBatches uses it
+
 	watchers int // feedRegistry.mu guards it
 
 	mu      sync.Mutex
@@ -225,7 +227,7 @@ func (f *feed) receiveBatches(ctx context.Context) error {
 			next = max(next, b.Revision+1)
 			f.remote.noteRevision(b.Revision)
 			if isFull := f.appendBatch(b, size); isFull || !call.HasMore() {
-				return f.awaitWatchers(ctx, isFull)
+				return f.awaitWatchers(ctx, call, isFull)
 			}
 			return nil
 		})
@@ -251,10 +253,16 @@ func (f *feed) appendBatch(b Batch, size int) (isFull bool) {
 	return f.unread >= feedReadAhead
 }
 
-// awaitWatchers wakes them. It pauses after waking many, so that they get several batches each time.
-func (f *feed) awaitWatchers(ctx context.Context, isFull bool) error {
+// awaitWatchers wakes them. A wake-up costs several times as much as an event, so after waking many it pauses, and they get several
+// batches each time. The first pause is about what the wake-ups take. While batches keep coming it grows, to four times that.
+func (f *feed) awaitWatchers(ctx context.Context, call *rpc.Call, isFull bool) error {
 	if woken := f.wakeWatchers(); woken >= 64 && !isFull {
-		return f.remote.life.sleepUnlessStopped(ctx, min(time.Duration(woken)*4*time.Microsecond, 5*time.Millisecond))
+		pause := min(time.Duration(woken)*4*time.Microsecond, 5*time.Millisecond) << min(f.pauses, 2)
+		err := f.remote.life.sleepUnlessStopped(ctx, pause)
+		if f.pauses++; !call.HasMore() {
+			f.pauses = 0
+		}
+		return err
 	}
 	for isFull {
 		select {

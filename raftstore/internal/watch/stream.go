@@ -222,7 +222,10 @@ func StreamHistory[T any](ctx context.Context, f Subscription, from uint64, filt
 				return false, nil
 			}
 		}
-		h.batches, h.n, h.size = nil, 0, 0
+		clear(h.batches)
+		if h.batches, h.n, h.size = h.batches[:0], 0, 0; cap(h.batches) > 8 {
+			h.batches = nil // keeps idle watchers small
+		}
 		switch {
 		case t.Oldest != 0:
 			return false, &CompactedError{t.Oldest}
