@@ -35,7 +35,6 @@
 //
 // Watches:
 //
-//   - The events of one revision are sorted by key, not in the order of the transaction's operations.
 //   - The store compacts by itself beyond raftstore.Config.HistoryBytes. It does not cancel a watch whose keys were not touched.
 //   - A watch that compaction has canceled frees its ID at once. The JSON gateway has no WebSockets.
 //

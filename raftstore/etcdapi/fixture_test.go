@@ -68,6 +68,7 @@ func (l *lab) dial(s *etcdapi.Server, cfg *tls.Config) *etcdClient {
 		security = credentials.NewTLS(cfg)
 	}
 	conn := must(grpc.NewClient("passthrough:///"+s.Addr().String(), grpc.WithTransportCredentials(security),
+		grpc.WithStaticStreamWindowSize(64<<10), // what the client does not read stays on the server
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return l.Network("app").DialContext(ctx, "tcp", addr)
 		})))

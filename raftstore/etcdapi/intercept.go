@@ -58,7 +58,8 @@ func (s *Server) serveStream(service any, stream grpc.ServerStream, handle grpc.
 	if !requiresLeader(stream.Context()) {
 		return s.finishRequest(stream.Context(), handle(service, stream))
 	}
-	if !s.hasLeader() {
+	// A new stream has the grace of a running one. Those of a dead leader all come here during the election.
+	if s.status.Load().isPastGrace && !s.hasLeader() {
 		return s.finishRequest(stream.Context(), rpctypes.ErrGRPCNoLeader)
 	}
 	ctx, cancel := context.WithCancel(stream.Context())

@@ -6,9 +6,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
+	"runtime"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -45,11 +45,13 @@ var gatewayPaths = map[string][]string{
 // newJSONGateway calls the gRPC services directly, with their messages in JSON.
 func (s *Server) newJSONGateway() http.Handler {
 	mux := http.NewServeMux()
+	encoders := make(chan struct{}, runtime.GOMAXPROCS(0))
 	route := func(method string, serve func(*jsonStream) error) {
 		for _, path := range gatewayPaths[method] {
 			for _, version := range []string{"POST /v3/", "POST /v3beta/"} {
 				mux.HandleFunc(version+path, func(w http.ResponseWriter, r *http.Request) {
 					stream := newJSONStream(w, r, s.cfg.maxMessageBytes())
+					stream.encoders = encoders
 					stream.finishResponse(serve(stream))
 				})
 			}
@@ -65,7 +67,7 @@ func (s *Server) newJSONGateway() http.Handler {
 				if err != nil {
 					return err
 				}
-				return stream.writeMessage("%s", response.(proto.Message))
+				return stream.writeMessage("", response.(proto.Message))
 			})
 		}
 		for _, method := range description.Streams {
@@ -100,7 +102,8 @@ type jsonStream struct {
 	control  *http.ResponseController
 	body     *io.LimitedReader
 	decoder  *json.Decoder
-	maxBytes int64 // of a message
+	maxBytes int64         // of a message
+	encoders chan struct{} // a semaphore of the gateway
 	hasBegun bool
 }
 
@@ -151,22 +154,38 @@ func (s *jsonStream) receiveOnlyRequest(message any) error {
 }
 
 func (s *jsonStream) SendMsg(message any) error {
-	if err := s.writeMessage("{\"result\":%s}\n", message.(proto.Message)); err != nil {
+	if err := s.writeMessage("result", message.(proto.Message)); err != nil {
 		return err
 	}
 	return s.control.Flush()
 }
 
-func (s *jsonStream) writeMessage(format string, message proto.Message) error {
-	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(message)
-	var compact bytes.Buffer // protojson adds spaces at random
-	if err == nil {
-		err = json.Compact(&compact, text)
-	}
+// writeMessage writes a message alone, or as a line with an object that has it in field.
+func (s *jsonStream) writeMessage(field string, message proto.Message) error {
+	text, err := s.encode(field, message)
 	if s.hasBegun = true; err == nil {
-		_, err = fmt.Fprintf(s.w, format, &compact)
+		_, err = s.w.Write(text)
 	}
 	return err
+}
+
+// encode returns the only copy that waits for a client that does not read. It makes several more on the way, so the watchers of a
+// large value take turns.
+func (s *jsonStream) encode(field string, message proto.Message) ([]byte, error) {
+	if hasLargeEvents(message) {
+		s.encoders <- struct{}{}
+		defer func() { <-s.encoders }()
+	}
+	text, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(message)
+	line, end := bytes.NewBuffer(make([]byte, 0, len(text)+len(field)+8)), ""
+	if field != "" {
+		line.WriteString(`{"` + field + `":`)
+		end = "}\n"
+	}
+	if err == nil {
+		err = json.Compact(line, text) // protojson adds spaces at random
+	}
+	return append(line.Bytes(), end...), err
 }
 
 var httpStatuses = map[codes.Code]int{
@@ -180,10 +199,10 @@ func (s *jsonStream) finishResponse(err error) {
 	if err == nil {
 		return
 	}
-	failure, format := status.Convert(err), "{\"error\":%s}\n"
+	failure, field := status.Convert(err), "error"
 	if !s.hasBegun {
 		s.w.WriteHeader(cmp.Or(httpStatuses[failure.Code()], http.StatusInternalServerError))
-		format = "%s"
+		field = ""
 	}
-	_ = s.writeMessage(format, failure.Proto()) // there is nobody left to tell
+	_ = s.writeMessage(field, failure.Proto()) // there is nobody left to tell
 }

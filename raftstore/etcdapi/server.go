@@ -102,6 +102,7 @@ func (s *Server) serveUntilStopped() {
 	rpc := grpc.NewServer(
 		grpc.UnaryInterceptor(s.interceptRequest), grpc.StreamInterceptor(s.interceptStream),
 		grpc.MaxRecvMsgSize(s.cfg.maxMessageBytes()), grpc.WaitForHandlers(true), grpc.ConnectionTimeout(handshakeTimeout),
+		grpc.ForceServerCodecV2(newWatchCodec()),
 		grpc.NumStreamWorkers(64), // they keep their stacks, which a new goroutine would have to grow for each request
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}),
 	)

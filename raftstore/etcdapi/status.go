@@ -17,6 +17,7 @@ type nodeStatus struct {
 	cluster, member, term uint64
 	hasLeader, isFull     bool
 	ledTerm               uint64 // the last term in which a leader was seen
+	isPastGrace           bool   // it has been without a leader for leaderGrace
 	// led ends when the node has been without a leader for leaderGrace.
 	led     context.Context
 	endLead context.CancelFunc
@@ -49,7 +50,7 @@ func (s *Server) followStore() {
 				lastLed = now
 			} else if now.Sub(lastLed) >= leaderGrace {
 				status.endLead()
-				s.renewLeadContext(status)
+				s.renewLeadContext(*status, true)
 			}
 		case <-s.store.Done():
 			s.stop(s.store.Err())
@@ -60,8 +61,8 @@ func (s *Server) followStore() {
 	}
 }
 
-func (s *Server) renewLeadContext(status *nodeStatus) {
-	next := *status
+func (s *Server) renewLeadContext(next nodeStatus, isPastGrace bool) {
+	next.isPastGrace = isPastGrace
 	next.led, next.endLead = context.WithCancel(s.ctx)
 	s.status.Store(&next)
 }
@@ -76,9 +77,9 @@ func (s *Server) refreshStatus() *nodeStatus {
 	}
 	s.health.SetServingStatus("", serving)
 	if old := s.status.Load(); old == nil {
-		s.renewLeadContext(status)
+		s.renewLeadContext(*status, false)
 	} else {
-		status.led, status.endLead = old.led, old.endLead
+		status.led, status.endLead, status.isPastGrace = old.led, old.endLead, old.isPastGrace && !status.hasLeader
 		s.status.Store(status)
 	}
 	return status

@@ -13,7 +13,7 @@ import (
 // the others. All functions of this file need the stream's mutex.
 type progressBarrier struct {
 	revision raftstore.Revision
-	behind   map[*watch]bool
+	behind   map[*reader]bool
 	timeout  *time.Timer
 
 	isAskedAgain bool // meanwhile, perhaps after a later write
@@ -27,14 +27,14 @@ func (w *watchStream) beginBarrier() {
 		w.barrier.isAskedAgain = true
 		return
 	}
-	b := &progressBarrier{revision: w.server.store.Revision(), behind: map[*watch]bool{}}
+	b := &progressBarrier{revision: w.server.store.Revision(), behind: map[*reader]bool{}}
 	for _, own := range w.watches {
 		if uint64(own.request.StartRevision) > b.revision {
 			return // the revision would send this watch back
 		}
-		if own.queuedThrough < b.revision {
-			b.behind[own] = true
-			own.askStoreForProgress()
+		if r := own.reader; r.queuedThrough < b.revision {
+			b.behind[r] = true
+			r.askStoreForProgress()
 		}
 	}
 	if len(w.watches) == 0 {
@@ -51,13 +51,13 @@ func (w *watchStream) beginBarrier() {
 	w.passBarrier(nil)
 }
 
-// passBarrier notes that a watch has queued everything up to the barrier, and answers if it was the last.
-func (w *watchStream) passBarrier(own *watch) {
+// passBarrier notes that a reader has queued everything up to the barrier, and answers if it was the last.
+func (w *watchStream) passBarrier(r *reader) {
 	b := w.barrier
 	if b == nil {
 		return
 	}
-	if delete(b.behind, own); len(b.behind) > 0 {
+	if delete(b.behind, r); len(b.behind) > 0 {
 		return
 	}
 	for _, own := range w.watches {
@@ -67,6 +67,14 @@ func (w *watchStream) passBarrier(own *watch) {
 	if w.endBarrier(); b.isAskedAgain {
 		w.beginBarrier()
 	}
+}
+
+// isBeyondBarrier reports whether a reader whose next batch is at rev must wait for the answer. If so, it has passed the barrier.
+func (w *watchStream) isBeyondBarrier(r *reader, rev raftstore.Revision) bool {
+	if w.barrier != nil && rev > w.barrier.revision {
+		w.passBarrier(r)
+	}
+	return w.barrier != nil && rev > w.barrier.revision
 }
 
 func (w *watchStream) endBarrier() {
@@ -81,15 +89,8 @@ func (w *watchStream) requestProgressOfIdleWatches() {
 	for _, own := range w.watches {
 		if own.request.ProgressNotify && own.isIdle {
 			own.isProgressDue = true
-			own.askStoreForProgress()
+			own.reader.askStoreForProgress()
 		}
 		own.isIdle = true
-	}
-}
-
-func (w *watch) askStoreForProgress() {
-	select {
-	case w.requestProgress <- struct{}{}:
-	default:
 	}
 }

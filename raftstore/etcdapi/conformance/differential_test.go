@@ -19,7 +19,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -217,7 +216,6 @@ func (log watchLog) addResponse(r *pb.WatchResponse) {
 		for n < len(events) && events[n].Kv.ModRevision == events[0].Kv.ModRevision {
 			n++
 		}
-		slices.SortFunc(events[:n], func(a, b *mvccpb.Event) int { return bytes.Compare(a.Kv.Key, b.Kv.Key) }) // a listed difference
 		log[r.WatchId], events = append(log[r.WatchId], fmt.Sprint(events[:n])), events[n:]
 	}
 }
