@@ -41,8 +41,8 @@ type Config struct {
 	Permissions raftstore.Permissions
 	// PasswordCost is bcrypt's cost for new passwords. 4 to 31; default 10, as in etcd.
 	PasswordCost int
-	// TokenTTL is how long a user's token stays valid after its issue, and on each node after its last use there. At least 1 s;
-	// default 5 min, as in etcd.
+	// TokenTTL is how long a user's token stays valid after its issue, and on each node after its last use there. The issue
+	// is judged by the time of day, so the nodes' clocks must differ by less. At least 1 s; default 5 min, as in etcd.
 	TokenTTL time.Duration
 
 	// MaxRequestBytes limits a request that writes. Open raises the store's limit to fit, also for its other users on this node. Use

@@ -40,7 +40,8 @@
 //
 // Operations:
 //
-//   - A change of users or roles, and MemberAdd, raise the revision. Users and roles together have the size of at most one request.
+//   - A change of users or roles, and MemberAdd, raise the revision, and are refused under NOSPACE. Users and roles together have
+//     the size of at most one request.
 //   - A stream whose client loses a permission ends with Unavailable; etcd lets its watches run on. Tokens are signed, and are no JWTs.
 //     A certificate's common name is a user in the JSON gateway too.
 //   - Nodes join and move by themselves. MemberAdd only lists the member until it has joined, and its ID stays valid beside the one
