@@ -201,7 +201,7 @@ func (r podReader) readContainer(c jsonObject) {
 		p.Ports = append(p.Ports, clusterparts.PodPort{
 			Name: port.takeString("name"), Port: uint16(port.takeInt("containerPort", 0, 1, math.MaxUint16)),
 			Protocol: takeOneOf(port, "protocol", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
-		}) // a hostPort keeps pods apart, but it is not forwarded to the pod, so it stays unread
+		}) // a hostPort stays unread: it leads to the pod only if it equals containerPort, and not in every network mode
 	}
 	p.Readiness, p.Liveness, p.Startup = r.readProbe(c, "readiness"), r.readProbe(c, "liveness"), r.readProbe(c, "startup")
 	p.StopDelay = c.takeObject("lifecycle").takeObject("preStop").takeObject("sleep").takeSeconds("seconds", 0)
