@@ -54,14 +54,19 @@ func summarizeUnserved(reasons map[string]string) string {
 }
 
 func (w *wiring) describeHostProblems() string {
-	all := w.network.HostWarnings()
+	var parts string
 	if w.Proxy != nil {
-		all += "\n" + w.Proxy.Stats().HostWarnings
+		parts = w.Proxy.Stats().HostWarnings
 	}
 	if w.Enforcer != nil {
-		all += "\n" + w.Enforcer.Stats().HostWarnings
+		parts += "\n" + w.Enforcer.Stats().HostWarnings
 	}
-	lines := strings.FieldsFunc(all, func(r rune) bool { return r == '\n' })
+	split := func(text string) []string { return strings.FieldsFunc(text, func(r rune) bool { return r == '\n' }) }
+	// The parts name each forward chain that drops. The pod network knows its interfaces, and so whether the chain accepts them.
+	lines := slices.DeleteFunc(split(parts), func(line string) bool {
+		return w.cfg.PodNetwork.Mode == Namespaces && strings.HasPrefix(line, "forward chain: ")
+	})
+	lines = append(lines, split(w.network.HostWarnings())...)
 	slices.Sort(lines)
 	return strings.Join(slices.Compact(lines), "; ")
 }

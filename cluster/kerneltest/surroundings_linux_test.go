@@ -147,8 +147,12 @@ func TestFirewallOnInputIsReported(t *testing.T) {
 	s := newSite(t, ipv4)
 	s.host("n1").Ruleset() // skips without nft
 	s.host("n1").Nft("table inet host { chain in { type filter hook input priority 0; policy drop; iif lo accept; }; }")
+	s.host("n1").Nft(`table inet fine { chain on { type filter hook forward priority 0; policy drop; iifname "cpod*" accept; }; }`)
 	s.startNodes("n1")
 	s.awaitTrouble("n1", state.HostMisconfigured, "inet host in drops")
+	if row, _ := s.nodes["n1"].Nodes.Get(s.ctx, "n1"); strings.Contains(row.Value.Status.Warnings[state.HostMisconfigured], "inet fine") {
+		t.Errorf("a chain that accepts the pods is a trouble: %v", row.Value.Status.Warnings)
+	}
 }
 
 func TestUnreachablePodsAreReported(t *testing.T) {

@@ -25,7 +25,7 @@ func TryPlan(string, *Plan) error { return errNotLinux }
 
 func kernelRelease() string { return "" }
 
-func (*Conn) readHostFacts(context.Context, *os.File, *InputNeed) *hostFacts {
+func (*Conn) readHostFacts(context.Context, *os.File, *HostNeeds) *hostFacts {
 	return &hostFacts{unread: errNotLinux}
 }
 

@@ -33,19 +33,15 @@ type HostNeeds struct {
 	BridgeFilter bool          // packets between pods on one bridge pass the IP hooks
 	Hairpin      bool          // a bridge sends a packet back to the pod that sent it
 
-	// Input, if set, is traffic to the machine itself that no other table may drop.
-	Input *InputNeed
+	// Input, if set, says what suffers when another table drops packets to the machine itself, and what to do.
+	Input string
+	// Marks are bytes that a rule compares if it is about our traffic, such as an address or the start of an interface's name. Other
+	// programs' rules are not evaluated: a chain that leads to one with a mark is taken to accept that traffic.
+	Marks []string
 
 	// HasPodIn reports whether a bridge's network has pods, so that the bridges of other programs cause no warning. If it is
 	// nil, or the bridge has no address, any veth or tap port counts as a pod.
 	HasPodIn func(netip.Prefix) bool
-}
-
-// InputNeed describes traffic to the machine. Other programs' rules are not evaluated: a table is taken to let it in if one of
-// its rules has one of the marks.
-type InputNeed struct {
-	Marks  []string // bytes that such a rule compares, as an address or the start of an interface's name
-	Advice string   // what is dropped, and what to do
 }
 
 // hostFacts is the state of a network namespace. Arrays are indexed by IPFamily.Index.
@@ -106,7 +102,7 @@ func (n *HostNeeds) findProblems(h *hostFacts) (problems []hostProblem) {
 	}
 	for _, c := range h.inputDrops {
 		if used[0] && c.families[0] || used[1] && c.families[1] {
-			addf("input chain", "%s drops what it does not accept itself, %s", c.name, n.Input.Advice)
+			addf("input chain", "%s drops what it does not accept itself, %s", c.name, n.Input)
 		}
 	}
 	for _, b := range h.bridges {

@@ -14,11 +14,11 @@ import (
 )
 
 // readHostFacts reads as much as it can of the network namespace, which is that of c.
-func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, input *InputNeed) *hostFacts {
+func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, needs *HostNeeds) *hostFacts {
 	h := &hostFacts{release: kernelRelease()}
 	var err error
-	if h.drops, err = c.findDroppingChains(ctx, Forward, nil); err == nil && input != nil {
-		h.inputDrops, err = c.findDroppingChains(ctx, Input, input.Marks)
+	if h.drops, err = c.findDroppingChains(ctx, Forward, needs.Marks); err == nil && needs.Input != "" {
+		h.inputDrops, err = c.findDroppingChains(ctx, Input, needs.Marks)
 	}
 	h.unread = errors.Join(err, runInNetNS(netns, h.readSettings))
 	return h
@@ -103,7 +103,7 @@ var tableFamilies = [...]tableFamily{
 	{"inet", unix.NFPROTO_INET, [2]bool{true, true}},
 }
 
-// findDroppingChains leaves out the tables in which a rule has one of the marks.
+// findDroppingChains leaves out those that lead to a rule with one of the marks.
 func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string) (found []droppingChain, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -115,7 +115,7 @@ func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string
 		for _, ch := range chains {
 			drops, err := c.dropsUnmatched(f, ch)
 			if drops && err == nil && len(marks) > 0 {
-				drops, err = c.lacksMarks(f, ch.table, marks)
+				drops, err = c.lacksMarks(f, ch, marks)
 			}
 			if err != nil {
 				return found, err
@@ -128,14 +128,27 @@ func (c *Conn) findDroppingChains(ctx context.Context, hook Hook, marks []string
 	return found, nil
 }
 
-func (c *Conn) lacksMarks(f tableFamily, table string, marks []string) (bool, error) {
-	lacks := true
-	_, err := c.requestFamilyDump(f.number, msgGetRule, appendString(nil, unix.NFTA_RULE_TABLE, table), func(b []byte) error {
-		exprs := string(findAttr(b, unix.NFTA_RULE_EXPRESSIONS))
-		lacks = lacks && !slices.ContainsFunc(marks, func(mark string) bool { return strings.Contains(exprs, mark) })
-		return nil
+// lacksMarks searches a chain, and those that its rules jump to.
+func (c *Conn) lacksMarks(f tableFamily, base baseChain, marks []string) (bool, error) {
+	marked, jumps := map[string]bool{}, map[string][]string{}
+	_, err := c.requestFamilyDump(f.number, msgGetRule, appendString(nil, unix.NFTA_RULE_TABLE, base.table), func(b []byte) error {
+		chain, exprs := decodeString(findAttr(b, unix.NFTA_RULE_CHAIN)), findAttr(b, unix.NFTA_RULE_EXPRESSIONS)
+		marked[chain] = marked[chain] || slices.ContainsFunc(marks, func(mark string) bool { return strings.Contains(string(exprs), mark) })
+		return eachAttr(exprs, func(_ uint16, e []byte) {
+			if decodeString(findAttr(e, unix.NFTA_EXPR_NAME)) == "immediate" {
+				to := findAttr(e, unix.NFTA_EXPR_DATA, unix.NFTA_IMMEDIATE_DATA, unix.NFTA_DATA_VERDICT, unix.NFTA_VERDICT_CHAIN)
+				jumps[chain] = append(jumps[chain], decodeString(to))
+			}
+		})
 	})
-	return lacks, err
+	for todo := []string{base.name}; len(todo) > 0; todo = todo[1:] {
+		if marked[todo[0]] {
+			return false, err
+		}
+		todo = append(todo, jumps[todo[0]]...)
+		delete(jumps, todo[0])
+	}
+	return true, err
 }
 
 // baseChain is a base chain in a table that is not dormant.

@@ -84,11 +84,11 @@ func TestHostInputChains(t *testing.T) {
 	h.Ruleset() // skips without nft
 	h.Nft(strings.ReplaceAll(`
 table ip closed { chain in { HOOK policy drop; tcp dport 22 accept; }; }
-table inet opened { chain user { iifname "cpod*" accept; }; chain in { HOOK policy drop; jump user; }; }
+table inet opened { chain user { iifname "cpod*" accept; }; chain in { HOOK policy drop; jump user; }; chain on { type filter hook forward priority 0; policy drop; }; }
 table inet open { chain in { HOOK tcp dport 23 drop; }; }
 `, "HOOK", "type filter hook input priority 0;"))
-	needs := &HostNeeds{Input: &InputNeed{Marks: []string{"cpod"}, Advice: "so beware"}}
-	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, needs), "input chain: ip closed in drops what it does not accept itself, so beware")
+	needs := &HostNeeds{Forwarding: true, Input: "so beware", Marks: []string{"cpod"}}
+	expectHostWarnings(t, watchedOwner(t, h, OwnerConfig{}, needs), "input chain: ip closed in drops what it does not accept itself, so beware", "forward chain: inet opened on")
 }
 
 func TestHostBridges(t *testing.T) {

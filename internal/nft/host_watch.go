@@ -67,7 +67,7 @@ func (o *Owner) CheckHost() {
 	defer w.checking.Unlock()
 	needs, facts := w.needs(), &hostFacts{unread: w.openErr}
 	if w.openErr == nil {
-		facts = w.conn.readHostFacts(ctx, w.netns, needs.Input)
+		facts = w.conn.readHostFacts(ctx, w.netns, &needs)
 	}
 	if ctx.Err() == nil {
 		o.recordHostProblems(needs.findProblems(facts))

@@ -116,14 +116,15 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	return p.enableForwarding(off)
 }
 
-// hostNeeds asks for a way to the DNS server. The proxy and the policies check what their own rules need.
+// hostNeeds asks that firewalls let the pods reach the DNS server, and each other.
 func (p *podNamespaces) hostNeeds() nft.HostNeeds {
-	needs := nft.HostNeeds{Input: &nft.InputNeed{
-		Marks: []string{podLinkPrefix}, Advice: "so pods resolve no names; accept port 53 from the interfaces " + podLinkPrefix + "* there",
-	}}
+	needs := nft.HostNeeds{
+		Forwarding: true, Marks: []string{podLinkPrefix},
+		Input: "so pods resolve no names; accept port 53 from the interfaces " + podLinkPrefix + "* there",
+	}
 	for _, pods := range p.network.Pods {
 		needs.IPv4, needs.IPv6 = needs.IPv4 || pods.Addr().Is4(), needs.IPv6 || pods.Addr().Is6()
-		needs.Input.Marks = append(needs.Input.Marks, string(ResolverAddr(pods.Addr()).AsSlice()))
+		needs.Marks = append(needs.Marks, string(ResolverAddr(pods.Addr()).AsSlice()))
 	}
 	return needs
 }
