@@ -53,8 +53,8 @@ func observeLeader(ctx context.Context, s host, name string) iter.Seq2[Leader, e
 // it campaigns again. If f returns on its own, Lead resigns and returns f's error. When ctx ends, Lead waits for f and
 // returns nil.
 //
-// Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge and ErrDenied. It retries after all others, including
-// ErrQuota, and logs a warning, which is not repeated until the error changes or the caller has led.
+// Lead returns permanent errors: *clusterparts.FieldError, ErrTooLarge, ErrDenied and, for a client, ErrCluster. It retries after all
+// others, including ErrQuota, and logs a warning, which is not repeated until the error changes or the caller has led.
 func (s *Store) Lead(ctx context.Context, name string, value []byte, f func(context.Context, *Held) error, opts ...HoldOption) error {
 	return leadUntilDone(ctx, s, name, value, f, opts)
 }
@@ -78,7 +78,7 @@ func leadUntilDone(ctx context.Context, s host, name string, value []byte, f fun
 		case life.isStopping():
 			return life.stopReason()
 		case led && h.Err() != nil: // lost
-		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied):
+		case led, errors.As(err, new(*clusterparts.FieldError)), errors.Is(err, ErrTooLarge), errors.Is(err, ErrDenied), errors.Is(err, ErrCluster):
 			return err
 		default: // transient: no leader, an expired lease, or the quota
 			if why := err.Error(); why != logged {

@@ -250,6 +250,8 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 			l.expectError("History", lastError(c.History(l.ctx, raftstore.Range{}, 1)), raftstore.ErrCluster)
 		})
 		watchers.Go(func() { l.expectError("Observe", lastError(c.Observe(l.ctx, "l")), raftstore.ErrCluster) })
+		lead := func(ctx context.Context, _ *raftstore.Held) error { <-ctx.Done(); return nil }
+		watchers.Go(func() { l.expectError("Lead", c.Lead(l.ctx, "l", nil, lead, raftstore.HoldTTL(3*time.Second)), raftstore.ErrCluster) })
 		time.Sleep(time.Second)
 		for _, name := range l.Names() { // the others stay down
 			l.Kill(name)
@@ -261,7 +263,7 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 		defer successor.Close()
 		l.expectError("a new cluster at the same address", errorOf(c.Put(l.within(3*time.Second), "k", nil)), raftstore.ErrCluster)
 		began := time.Now()
-		if watchers.Wait(); time.Since(began) > time.Second {
+		if watchers.Wait(); time.Since(began) > 5*time.Second {
 			l.Errorf("the watches have ended after %v", time.Since(began))
 		}
 	})
