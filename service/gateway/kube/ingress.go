@@ -109,6 +109,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	in := &ingress{object: o, spec: o.body.(*ingressSpec), annotations: a, isNginx: hasNginxClass || a.hasNginx}
 	if in.canary = a.readCanary(); in.canary != nil {
 		t.noteCanaryGuards(in)
+		in.clients = a.readClientAuth()
 		return in
 	}
 	a.addDefaults()
@@ -138,7 +139,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 
 // noteCanaryGuards tells of a belief that ingress-nginx does not share either.
 func (t *translator) noteCanaryGuards(in *ingress) {
-	for _, name := range [...]string{"auth-type", "auth-url", "auth-tls-secret", "allowlist-source-range", "whitelist-source-range"} {
+	for _, name := range [...]string{"auth-type", "auth-url", "allowlist-source-range", "whitelist-source-range"} {
 		if v, has := in.annotations.values[name]; has {
 			t.note(in.object, "metadata.annotations."+v.key, "a canary has the guards of the main Ingress and not its own, as in ingress-nginx")
 		}

@@ -15,13 +15,15 @@ import (
 type virtualHost struct {
 	name      string // empty: any
 	aliases   []string
-	ingresses []*ingress  // from the oldest, without canaries
+	ingresses []*ingress // from the oldest, without canaries
+	canaries  []*ingress
 	locations []*location // the paths, from the oldest Ingress
 	fallback  *location   // a defaultBackend
 
 	isRegex, hasTLS bool
 	refusals        []*refusal // of all its routes
 	clients         *clientAuth
+	backendTLS      *ingress // the oldest that has a proxy-ssl-secret
 	passthrough     *location
 	ownListeners    []string
 }
@@ -30,6 +32,32 @@ func (h *virtualHost) names() []string { return append([]string{h.name}, h.alias
 
 // isGuarded reports whether something holds for all paths of the host.
 func (h *virtualHost) isGuarded() bool { return len(h.refusals) > 0 || h.clients != nil }
+
+// keepsOtherPaths reports whether what no path of the host takes gets 404. It would otherwise go to the routes of a wildcard or of
+// any host, without the checks that ingress-nginx makes for it too.
+func (h *virtualHost) keepsOtherPaths() bool {
+	isGuard := func(l *location) bool {
+		return l.ingress.isNginx && l.ingress.isGuarded() && !strings.HasPrefix(l.path, acmePath)
+	}
+	takesAll := func(l *location) bool { return l.path == "/" && l.pathType != matchExact }
+	return h.name != "" && (h.isGuarded() || slices.ContainsFunc(h.locations, isGuard) && !slices.ContainsFunc(h.locations, takesAll))
+}
+
+// backendSettingsOf gives an Ingress without a proxy-ssl-secret that of the host, as ingress-nginx does. The certificate in it stays
+// in its namespace.
+func (h *virtualHost) backendSettingsOf(in *ingress) gateway.Backend {
+	settings, source := in.backend, h.backendTLS
+	if source != nil && settings.TLS != nil && in.annotations.text("proxy-ssl-secret") == "" {
+		own := settings.TLS
+		settings.TLS = new(*source.backend.TLS)
+		settings.TLS.ServerName = cmp.Or(own.ServerName, settings.TLS.ServerName)
+		settings.TLS.InsecureSkipVerify = settings.TLS.InsecureSkipVerify && own.InsecureSkipVerify
+		if source.namespace != in.namespace {
+			settings.TLS.Certificate = nil
+		}
+	}
+	return settings
+}
 
 type virtualHosts struct {
 	listeners            []gateway.Listener // of Options.IngressListeners, those that are served
@@ -56,6 +84,8 @@ func (l *location) isRewritten() bool {
 	return l.path != "" && target != "" && target != l.path
 }
 
+func (l *location) isExpression() bool { return l.ingress.isRegex || l.isRewritten() }
+
 func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Listener) *virtualHosts {
 	hosts := &virtualHosts{listeners: listeners, byName: map[string]*virtualHost{}}
 	for _, in := range ingresses {
@@ -77,8 +107,22 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 			h.locations = append(h.locations, locationsOfRule(in, i)...)
 		}
 	}
+	for _, in := range ingresses {
+		if in.canary == nil {
+			continue
+		}
+		for _, name := range in.spec.servedHosts() {
+			if h := hosts.byName[name]; h != nil {
+				h.canaries = append(h.canaries, in)
+			}
+		}
+	}
 	for _, h := range hosts.inOrder {
-		t.settleTies(h)
+		t.settleTies(h, (*location).tieKey)
+		if h.isRegex = slices.ContainsFunc(h.locations, (*location).isExpression); h.isRegex {
+			t.settleTies(h, func(l *location) string { return l.path }) // an expression has no type
+		}
+		t.mergeClientAuth(h)
 		t.mergeHostSettings(h, hosts)
 	}
 	for _, in := range ingresses {
@@ -106,7 +150,8 @@ func locationsOfRule(in *ingress, index int) (locations []*location) {
 }
 
 func defaultLocation(in *ingress, suffix string) *location {
-	return &location{ingress: in, name: in.key + suffix, backend: in.spec.DefaultBackend, backendField: "spec.defaultBackend"}
+	const field = "spec.defaultBackend"
+	return &location{ingress: in, name: in.key + suffix, pathField: field, backend: in.spec.DefaultBackend, backendField: field}
 }
 
 // tieKey is equal for locations that take the same requests.
@@ -120,37 +165,58 @@ func (l *location) tieKey() string {
 	return l.path
 }
 
-// settleTies keeps the oldest of equal paths. Manifests in files seldom say which that is in the cluster, so where they do not, one
-// that is guarded goes before one that is open, and two with different guards both lose.
-func (t *translator) settleTies(h *virtualHost) {
+// settleTies keeps one of the paths that have the same key.
+func (t *translator) settleTies(h *virtualHost, keyOf func(*location) string) {
 	kept, indexes := h.locations[:0], make(map[string]int, len(h.locations))
 	for _, l := range h.locations {
-		i, isTaken := indexes[l.tieKey()]
-		if !isTaken {
-			indexes[l.tieKey()], kept = len(kept), append(kept, l)
-			continue
+		if i, isTaken := indexes[keyOf(l)]; isTaken {
+			kept[i] = t.settleTie(kept[i], l)
+		} else {
+			indexes[keyOf(l)], kept = len(kept), append(kept, l)
 		}
-		a, b := kept[i].ingress, l.ingress
-		switch {
-		case a == b || isCertainlyOlder(a.object, b.object):
-		case a.isGuarded() && b.isGuarded() && !maps.Equal(a.annotations.values, b.annotations.values),
-			a.isGuarded() && len(b.annotations.refusals) > 0:
-			reason := fmt.Sprintf("%v guards the same path in another way, and neither is older", b.objectID)
-			kept[i].refusals = append(kept[i].refusals, &refusal{source: a.object, path: kept[i].pathField, reason: reason})
-		case b.isGuarded() && !a.isGuarded(), !b.isOpen() && a.isOpen():
-			kept[i], l = l, kept[i]
-		}
-		t.warn(l.ingress.object, l.pathField, "gets no requests: %v has the same host and path", kept[i].ingress.objectID)
 	}
 	h.locations = kept
 }
 
+// settleTie returns the older of two locations that take the same requests; the first may be nil. Manifests in files seldom say which
+// that is in the cluster, so where they do not, one that is guarded goes before one that is open, and two with different guards both
+// lose.
+func (t *translator) settleTie(kept, l *location) *location {
+	if kept == nil {
+		return l
+	}
+	switch a, b := kept.ingress, l.ingress; {
+	case a == b || isCertainlyOlder(a.object, b.object):
+	case a.isGuarded() && b.isGuarded() && !maps.Equal(a.annotations.values, b.annotations.values),
+		a.isGuarded() && len(b.annotations.refusals) > 0:
+		reason := fmt.Sprintf("%v guards the same path in another way, and neither is older", b.objectID)
+		kept.refusals = append(kept.refusals, &refusal{source: a.object, path: kept.pathField, reason: reason})
+	case b.isGuarded() && !a.isGuarded(), !b.isOpen() && a.isOpen():
+		kept, l = l, kept
+	}
+	t.warn(l.ingress.object, l.pathField, "gets no requests: %v has the same host and path", kept.ingress.objectID)
+	return kept
+}
+
+// settleFallbacks is settleTie for the defaultBackends of a host. Charts give one to each of their Ingresses, so a tie of open ones
+// is not worth a warning.
+func (t *translator) settleFallbacks(kept, l *location) *location {
+	if kept != nil && l.ingress.isOpen() {
+		return kept
+	}
+	return t.settleTie(kept, l)
+}
+
 func isCertainlyOlder(a, b *object) bool { return !a.created.IsZero() && a.created.Before(b.created) }
 
-// mergeHostSettings takes what one Ingress says for all of a host.
-func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
-	for _, in := range h.ingresses {
-		h.hasTLS = h.hasTLS || len(in.spec.TLS) > 0
+// mergeClientAuth counts canaries too: it is the one guard that ingress-nginx takes from them.
+func (t *translator) mergeClientAuth(h *virtualHost) {
+	all := h.ingresses
+	if len(h.canaries) > 0 {
+		all = slices.Concat(all, h.canaries)
+		slices.SortFunc(all, func(a, b *ingress) int { return compareAge(a.object, b.object) })
+	}
+	for _, in := range all {
 		if c := in.clients; c != nil && h.clients == nil {
 			h.clients = c
 		} else if c != nil && !c.equals(h.clients) {
@@ -160,10 +226,29 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 				in.annotations.reject("auth-tls-secret", "%v asks for other client certificates, and neither is older", a)
 			}
 		}
-		if in.spec.DefaultBackend != nil && h.name != "" && h.fallback == nil {
-			if h.fallback = defaultLocation(in, "/default"); h.name != in.spec.namedHosts()[0] {
-				h.fallback.name += "@" + h.name
+	}
+	for _, in := range h.canaries {
+		for _, r := range in.annotations.refusals {
+			if strings.HasPrefix(r.annotation, nginxPrefix+"auth-tls") {
+				h.refusals = append(h.refusals, r)
 			}
+		}
+	}
+}
+
+// mergeHostSettings takes what one Ingress says for all of a host.
+func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
+	for _, in := range h.ingresses {
+		h.hasTLS = h.hasTLS || len(in.spec.TLS) > 0
+		if h.backendTLS == nil && in.backend.TLS != nil && in.annotations.text("proxy-ssl-secret") != "" {
+			h.backendTLS = in
+		}
+		if in.spec.DefaultBackend != nil && h.name != "" {
+			l := defaultLocation(in, "/default")
+			if h.name != in.spec.namedHosts()[0] {
+				l.name += "@" + h.name
+			}
+			h.fallback = t.settleFallbacks(h.fallback, l)
 		}
 		for _, r := range in.annotations.refusals {
 			if r.isHostWide {
@@ -178,7 +263,6 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 			}
 		}
 	}
-	h.isRegex = slices.ContainsFunc(h.locations, func(l *location) bool { return l.ingress.isRegex || l.isRewritten() })
 	if h.clients != nil && slices.ContainsFunc(h.names(), isWildcard) {
 		hosts.wildcardsWithClients = append(hosts.wildcardsWithClients, h)
 	}

@@ -20,17 +20,44 @@ type hostBuilder struct {
 }
 
 func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
-	if l := h.passthrough; l != nil && len(h.ownListeners) > 0 {
-		backend := t.buildIngressBackend(l, gateway.Backend{TLS: &gateway.BackendTLS{}})
-		backend.TLS = nil // the client's own goes through
-		stream := gateway.StreamRoute{Name: l.name + "/passthrough", Listeners: h.ownListeners, Backends: []gateway.Backend{backend}}
-		t.result.Spec.Streams = append(t.result.Spec.Streams, stream)
+	b, routes := hostBuilder{t, h, hosts.listenersOf(h)}, &t.result.Spec.Routes
+	isPassedThrough, before := h.passthrough != nil && len(h.ownListeners) > 0, len(*routes)
+	if len(b.listeners) > 0 || isPassedThrough {
+		b.addPaths()
 	}
-	listeners := hosts.listenersOf(h)
-	if len(listeners) == 0 {
-		return // a route that names no listener would be served by all
+	if isPassedThrough {
+		b.addPassthrough((*routes)[before:])
 	}
-	b := hostBuilder{t, h, listeners}
+	if len(b.listeners) == 0 {
+		*routes = (*routes)[:before] // a route that names no listener would be served by all
+		return
+	}
+	b.addWWWRedirect(hosts)
+}
+
+// addPassthrough is given the host's routes after ExtendRoute, which no stream passes. Whoever may write an Ingress could otherwise
+// get around the application's checks.
+func (b hostBuilder) addPassthrough(routes []gateway.Route) {
+	l := b.host.passthrough
+	backend := b.buildIngressBackend(l, gateway.Backend{TLS: &gateway.BackendTLS{}})
+	backend.TLS = nil // the client's own goes through
+	if i := slices.IndexFunc(routes, checksMoreThanScheme); i >= 0 {
+		backend = gateway.Backend{Invalid: "would bypass what guards route " + routes[i].Name}
+		b.warn(l.ingress.object, "metadata.annotations."+nginxPrefix+"ssl-passthrough", "%s; its connections are closed", backend.Invalid)
+	}
+	stream := gateway.StreamRoute{Name: l.name + "/passthrough", Listeners: b.host.ownListeners, Backends: []gateway.Backend{backend}}
+	b.result.Spec.Streams = append(b.result.Spec.Streams, stream)
+}
+
+func checksMoreThanScheme(r gateway.Route) bool {
+	access := *cmp.Or(r.Access, &gateway.Access{})
+	access.HTTPSOnly = false
+	return r.Auth != nil || len(r.RateLimits) > 0 || hasChecks(&access) || r.Handler != nil ||
+		len(r.Backends) > 0 && strings.HasPrefix(r.Backends[0].Invalid, failingClosed)
+}
+
+func (b hostBuilder) addPaths() {
+	t, h := b.translator, b.host
 	if i := slices.IndexFunc(h.ingresses, func(in *ingress) bool { return in.appRoot != nil }); i >= 0 {
 		route := b.newRoute(h.ingresses[i].key + "/app-root@" + h.name)
 		route.Matches, route.Redirect = []gateway.Match{{Path: "/"}}, h.ingresses[i].appRoot
@@ -46,12 +73,11 @@ func (t *translator) addHostRoutes(h *virtualHost, hosts *virtualHosts) {
 	switch {
 	case h.fallback != nil: // after all paths, so that "/" wins the tie
 		b.addPlacement(placement{location: h.fallback})
-	case h.isGuarded() && h.name != "": // or the rest would go to the routes of a wildcard or of any host, without the checks
+	case h.keepsOtherPaths():
 		route := b.newRoute(h.ingresses[0].key + "/not-found@" + h.name)
 		route.Handler = notFound{}
 		t.addRoute(h.ingresses[0].object, "", route, h.refusals)
 	}
-	b.addWWWRedirect(hosts)
 }
 
 // notFound is http.NotFoundHandler as a value that can be compared.
@@ -106,15 +132,15 @@ func (b hostBuilder) addPlacement(p placement) {
 	}
 	var main gateway.Backend
 	if p.findRedirect() == nil { // its Service need not exist
-		main = b.buildIngressBackend(p.location, in.backend)
+		main = b.buildIngressBackend(p.location, b.host.backendSettingsOf(in))
 	}
 	if p.canary == nil || p.findRedirect() != nil {
 		add("", p.match, main)
 		return
 	}
-	rule, canary := p.canary.ingress.canary, b.buildIngressBackend(p.canary, in.backend)
+	rule, canary := p.canary.ingress.canary, b.buildIngressBackend(p.canary, b.host.backendSettingsOf(in))
 	if r := b.firstStanding(foreignRefusals(p.canary.ingress, in), nil, nil, nil); r != nil {
-		canary = gateway.Backend{Invalid: "failing closed: " + r.String()}
+		canary = gateway.Backend{Invalid: failingClosed + r.String()}
 	}
 	for _, choice := range rule.choices {
 		match, backend := p.match, main
@@ -194,7 +220,7 @@ func (b hostBuilder) buildAccess(l *location) *gateway.Access {
 // addCatchAll gives all other hosts to a defaultBackend: that of the oldest Ingress that names no host, or else that of the oldest
 // that has nothing to lose by it. ingress-nginx has only the first kind.
 func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
-	var catchAll *ingress
+	var chosen *location
 	isFinal := false
 	for _, in := range ingresses {
 		if in.spec.DefaultBackend == nil || in.canary != nil {
@@ -203,22 +229,22 @@ func (t *translator) addCatchAll(ingresses []*ingress, hosts *virtualHosts) {
 		names := in.spec.namedHosts()
 		isOpen := !in.isNginx && in.isOpen() && in.clients == nil &&
 			!slices.ContainsFunc(names, func(name string) bool { return hosts.byName[name].isGuarded() })
-		switch {
+		switch l := defaultLocation(in, "/other-hosts"); {
 		case len(names) == 0 && isFinal:
-			t.warn(in.object, "spec.defaultBackend", "is not honoured: that of an older Ingress takes all requests")
+			chosen = t.settleTie(chosen, l)
 		case len(names) == 0:
-			catchAll, isFinal = in, true
-		case catchAll == nil && isOpen:
-			catchAll = in
+			chosen, isFinal = l, true
+		case chosen == nil && isOpen:
+			chosen = l
 		}
 	}
-	if catchAll == nil {
+	if chosen == nil {
 		return
 	}
-	anyHost := new(*cmp.Or(hosts.byName[""], &virtualHost{}))
+	catchAll, anyHost := chosen.ingress, new(*cmp.Or(hosts.byName[""], &virtualHost{}))
 	if catchAll.clients != nil && anyHost.clients == nil {
 		catchAll.annotations.reject("auth-tls-secret", "needs a rule with a host")
 	}
 	anyHost.hasTLS = anyHost.hasTLS || isFinal && len(catchAll.spec.TLS) > 0
-	hostBuilder{t, anyHost, hosts.listenersOf(anyHost)}.addPlacement(placement{location: defaultLocation(catchAll, "/other-hosts")})
+	hostBuilder{t, anyHost, hosts.listenersOf(anyHost)}.addPlacement(placement{location: chosen})
 }

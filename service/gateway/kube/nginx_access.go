@@ -63,7 +63,7 @@ func (a *annotationSet) readAccess() gateway.Access {
 	access := gateway.Access{
 		Allow: a.ranges("allowlist-source-range", "whitelist-source-range"), Deny: a.ranges("denylist-source-range"),
 		InFlight: a.number("limit-connections", 0), Unlimited: a.ranges("limit-allowlist", "limit-whitelist"),
-		SatisfyAny: a.choice("satisfy", "all", "any") == "any",
+		SatisfyAny: a.exactChoice("satisfy", "all", "any") == "any",
 	}
 	if access.InFlight > 0 {
 		access.InFlightName = a.object.key
@@ -173,7 +173,7 @@ func (a *annotationSet) readClientAuth() *clientAuth {
 	if a.text("auth-tls-secret") == "" {
 		return nil
 	}
-	mode := a.choice("auth-tls-verify-client", "on", "off", "optional", "optional_no_ca")
+	mode := a.exactChoice("auth-tls-verify-client", "on", "off", "optional", "optional_no_ca")
 	c := &clientAuth{source: a, check: gateway.CertificateCheck{
 		Optional: mode != "on", Unverified: mode == "optional_no_ca" || mode == "off", Subject: a.text("auth-tls-match-cn"),
 		Intermediates: max(1, a.number("auth-tls-verify-depth", 1)), ErrorPage: a.template("auth-tls-error-page"),

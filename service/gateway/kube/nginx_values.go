@@ -60,6 +60,14 @@ func (a *annotationSet) choice(name string, values ...string) string {
 	return values[max(0, i)]
 }
 
+// exactChoice is choice where ingress-nginx takes a value in another case for the default, which is the strictest.
+func (a *annotationSet) exactChoice(name string, values ...string) string {
+	if value := a.choice(name, values...); value == a.text(name) {
+		return value
+	}
+	return values[0]
+}
+
 func (a *annotationSet) number(name string, byDefault int) int {
 	if a.text(name) == "" {
 		return byDefault

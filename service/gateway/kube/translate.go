@@ -200,11 +200,13 @@ func (t *translator) addRoute(source *object, rule string, route gateway.Route, 
 	return r
 }
 
+const failingClosed = "failing closed: "
+
 // failingRoute takes the same requests as route, and answers 500. Leaving the route out would hand them to a less specific one,
 // which may lead to the same backend without the checks.
 func failingRoute(route gateway.Route, reason string) gateway.Route {
 	return gateway.Route{
 		Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, OneLabelWildcards: route.OneLabelWildcards,
-		Matches: route.Matches, Backends: []gateway.Backend{{Invalid: "failing closed: " + reason}},
+		Matches: route.Matches, Backends: []gateway.Backend{{Invalid: failingClosed + reason}},
 	}
 }
