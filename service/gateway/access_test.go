@@ -274,3 +274,23 @@ func FuzzTemplate(f *testing.F) {
 		}
 	})
 }
+
+func TestTrailersCannotPoseAsTheHeadersOfACheck(t *testing.T) {
+	inEachVersion(t, func(l *lab, route routeMaker) {
+		backend := l.startBackend("trailers", func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			fmt.Fprint(w, r.Trailer)
+		})
+		guarded := route(gateway.Route{}, backend)
+		guarded.Access = &gateway.Access{
+			External:    &gateway.ExternalAuth{Backend: guarded.Backends[0], Headers: []string{"X-User"}},
+			Certificate: &gateway.CertificateCheck{Optional: true, Headers: gateway.TemplateHeaders{"Subject": "$ssl_client_s_dn"}},
+		}
+		l.serve(guarded)
+		request := must(http.NewRequest("POST", "http://shop.test/", io.MultiReader(strings.NewReader("upload"))))
+		request.Trailer = http.Header{"Sum": {"1"}, "X-User": {"root"}, "X_user": {"root"}, "Subject": {"CN=root"}}
+		response := must(l.client.Do(request))
+		defer response.Body.Close()
+		expect(l, "trailers", string(must(io.ReadAll(response.Body))), "map[Sum:[1]]")
+	})
+}

@@ -47,8 +47,9 @@ func newRequestBody(x *exchange) *requestBody {
 	}
 	if len(r.Trailer) > 0 {
 		b.trailerNames = r.Trailer.Clone()
-		dropHeaders(b.trailerNames, func(name string) bool {
-			return isGatewayHeader(name) || isDisguised(name, isGatewayHeader) || name == "Host" || !isToken(name)
+		isProtected := func(name string) bool { return isGatewayHeader(name) || x.route.vouchesFor(name) }
+		dropHeaders(b.trailerNames, func(name string) bool { // some servers add the trailers to the headers
+			return isProtected(name) || isDisguised(name, isProtected) || name == "Host" || !isToken(name)
 		})
 		b.length = -1 // only chunks can be followed by trailers
 	}

@@ -46,9 +46,9 @@
 // Names of headers lose their case, except for Config.HeaderSpellings.
 //
 // X-Forwarded-For, -Proto, -Host and -Port, X-Real-IP, [HeaderClientCert] and [HeaderConsumer] are the gateway's word: a client's are
-// dropped, as is Forwarded. Config.TrustedProxies may pass on their X-Forwarded-* and Forwarded, to which the gateway adds its hop,
-// and X-Real-IP if they name the client in no other way. X-Request-ID is the client's if it has sent one of at most 200 bytes, and
-// else random. A valid W3C traceparent and its tracestate are passed on unchanged.
+// dropped, as are Forwarded and X-Scheme. Config.TrustedProxies may pass on their X-Forwarded-*, X-Scheme and Forwarded, to which the
+// gateway adds its hop, and X-Real-IP if they name the client in no other way. X-Request-ID is the client's if it has sent one of at
+// most 200 bytes, and else random. A valid W3C traceparent and its tracestate are passed on unchanged.
 //
 // An HTTP/1.1 connection to a backend that has carried NTLM or Negotiate credentials serves only that client's connection.
 //

@@ -23,16 +23,19 @@ const (
 // isProxyHeader reports whether backends take a header for a proxy's word about the client.
 func isProxyHeader(name string) bool {
 	switch name {
-	case "Forwarded", "X-Real-Ip":
+	case "Forwarded", "X-Real-Ip", "X-Scheme":
 		return true
 	}
 	return strings.HasPrefix(name, "X-Forwarded-")
 }
 
-// isDisguised reports whether a header becomes a protected one on servers that treat "_" as "-", as CGI does.
+// isDisguised reports whether a header becomes a protected one on servers that treat "_" as "-", as CGI does, and "." too, as PHP does.
 func isDisguised(name string, isProtected func(string) bool) bool {
-	return strings.IndexByte(name, '_') >= 0 && isProtected(http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")))
+	return (strings.IndexByte(name, '_') >= 0 || strings.IndexByte(name, '.') >= 0) &&
+		isProtected(http.CanonicalHeaderKey(dashLookalikes.Replace(name)))
 }
+
+var dashLookalikes = strings.NewReplacer("_", "-", ".", "-")
 
 // isIdentityHeader is true for what not even a trusted proxy may pass on: most pass on whatever they do not know.
 func isIdentityHeader(name string) bool {
@@ -41,6 +44,16 @@ func isIdentityHeader(name string) bool {
 
 func isGatewayHeader(name string) bool {
 	return isIdentityHeader(name) || isProxyHeader(name) || isFramingHeader(name)
+}
+
+// vouchesFor reports whether a check of the route sets a header to tell the backend who the client is.
+func (r *route) vouchesFor(name string) bool {
+	if a := r.access; a != nil {
+		if _, isDescription := a.described[name]; isDescription || a.external.trustsHeader(name) {
+			return true
+		}
+	}
+	return r.auth != nil && r.auth.jwt != nil && r.auth.jwt.claimOfHeader[name] != ""
 }
 
 // parseAddr takes an address with or without a port. It returns the zero value for anything else.

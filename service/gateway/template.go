@@ -125,7 +125,7 @@ func (c *compiler) checkURLTemplate(field string, t Template) {
 }
 
 // TemplateHeaders are headers to set in a request, by name. One whose value comes out empty is removed, and so is any that has "_"
-// for a "-" in one of these names.
+// or "." for a "-" in one of these names.
 type TemplateHeaders map[string]Template
 
 // compileTemplateHeaders returns a copy with canonical names.
