@@ -16,6 +16,8 @@ import (
 	"golang.org/x/crypto/bcrypt"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // authService manages etcd's users and roles. Its checks come in etcd's order.
@@ -28,6 +30,7 @@ var (
 	errNoPassword      = status.Error(codes.Unknown, "auth: authentication failed, password was given for no password user")
 	errPasswordTooLong = status.Error(codes.InvalidArgument, "etcdapi: password is longer than 72 bytes")
 	errBadHash         = status.Error(codes.InvalidArgument, "etcdapi: hashedPassword is not a hash of bcrypt in base64")
+	errOlderNodes      = status.Error(codes.FailedPrecondition, "etcdapi: upgrade all nodes first: older ones would serve everybody")
 )
 
 // AuthStatus counts Config.Permissions as authentication too.
@@ -142,6 +145,15 @@ func (s authService) readAccounts(ctx context.Context, isOwn func(p *policy, use
 }
 
 func (s authService) AuthEnable(ctx context.Context, _ *pb.AuthEnableRequest) (*pb.AuthEnableResponse, error) {
+	if err := s.authorizeAdministrator(ctx); err != nil {
+		return nil, err
+	}
+	// This changes nothing, and fails exactly while the cluster has a node from before users and roles.
+	if err := s.store.AdvanceRevision(ctx, 0); errors.Is(err, raftstore.ErrVersion) {
+		return nil, errOlderNodes
+	} else if err != nil {
+		return nil, err
+	}
 	header, err := s.changeAccounts(ctx, func(a *accounts) error {
 		switch {
 		case a.Users[root] == nil:
