@@ -106,6 +106,29 @@ func TestASetKeepsItsPodsAndClaimsWithoutItsAutoscaler(t *testing.T) {
 	}
 }
 
+func TestASlipInTheTargetGivesReplicasNoEffect(t *testing.T) {
+	const spec = "podManagementPolicy: Parallel, persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, replicas: 1, " + claimTemplateText
+	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
+		l.leadWith(FromManifest)
+		l.putAutoscaler("web")
+		l.put("StatefulSet", spec, "web:1")
+		l.stepDown() // so the controller sees both writes at once, as after an Apply
+		l.putAutoscaler("slip")
+		l.put("StatefulSet", spec, "web:2")
+		l.leadWith(FromManifest)
+		l.expectPodsAndClaims("an update with a slip", 4)
+		l.put("StatefulSet", spec, "web:3")
+		l.expectPodsAndClaims("another update", 4)
+		if unread := strings.Join(l.status(databaseKey).Unread, " "); !strings.Contains(unread, autoscalerKey+" has no target") {
+			l.Errorf("unread: %s", unread)
+		}
+		l.check(l.Manifests.Delete(l.Context(), autoscalerKey))
+		l.expectPodsAndClaims("the deletion of the autoscaler", 4)
+		l.put("StatefulSet", spec, "web:4")
+		l.expectPodsAndClaims("an update without an autoscaler", 1)
+	})
+}
+
 func TestAutoscalerWithoutATargetSaysSo(t *testing.T) {
 	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
 		expect := func(want State) {

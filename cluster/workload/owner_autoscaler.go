@@ -5,22 +5,45 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
+// findOwnAutoscaler returns the key of the autoscaler that names a set or, having done so, names a row that does not exist.
+func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet) (string, error) {
+	if rows := c.autoscalers.By("target", m.key); len(rows) > 0 {
+		return rows[0].Value.key, nil
+	}
+	last, exists := c.autoscalers.Get(strings.TrimPrefix(m.status.Memory.Autoscaler, autoscalerKind+"/"))
+	if !exists {
+		return "", nil
+	}
+	_, err := c.Store.Get(ctx, manifestPrefix+last.Value.target, raftstore.Local())
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return last.Value.key, nil
+	}
+	return "", err
+}
+
 // keepScaledReplicas returns a manifest's set with the number that an autoscaler has left, until its row is written again. So an
-// autoscaler that is deleted, or loses its target by a slip, removes no pods and no claims.
-func (m *managedSet) keepScaledReplicas(s Set) Set {
+// autoscaler that is deleted removes no pods and no claims. While its own autoscaler lacks a target, a write does not count either:
+// without that slip, its replicas would have had no effect, unless they are 0.
+func (m *managedSet) keepScaledReplicas(s Set, ownAutoscaler string) Set {
 	unchanged := m.invalid != nil || m.status.Observed == m.row.Mod && m.status.State != Invalid
+	slipped := ownAutoscaler != "" && s.Replicas > 0 && m.status.Replicas > 0
 	scales := s.Kind == Deployment || s.Kind == StatefulSet
-	if !scales || s.Autoscale != nil || s.omitsReplicas() || !unchanged || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
+	if !scales || s.Autoscale != nil || s.omitsReplicas() || !unchanged && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
 		return s
 	}
+	until := "until the manifest is applied again"
+	if slipped {
+		until = "while " + ownAutoscaler + " has no target"
+	}
 	s.Replicas = m.status.Replicas
-	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay until the manifest is applied again", s.Replicas))
+	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay %s", s.Replicas, until))
 	return s
 }
 

@@ -364,7 +364,10 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, m.key, m.row.Mod, m.set); err != nil {
 			return in, nil, err
 		}
-		in.Set = m.keepScaledReplicas(in.Set)
+		if in.Status.Memory.Autoscaler, err = c.findOwnAutoscaler(ctx, m); err != nil {
+			return in, nil, err
+		}
+		in.Set = m.keepScaledReplicas(in.Set, in.Status.Memory.Autoscaler)
 	}
 	room := maxBytesPerWrite
 	if m.stored.Observed != m.row.Mod {
