@@ -159,7 +159,8 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
 			return errOutdated
 		}
-		if s := row.Value.Status; changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && s.Stop != Delete {
+		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be placed again and again.
+		if s := row.Value.Status; changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && len(s.Addrs) > 0 && s.Stop != Delete {
 			err = c.Pods.failTx(tx, p.Key(), "its Job has failed")
 		} else {
 			err = c.Pods.discardTx(tx, p.Key())

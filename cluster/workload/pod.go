@@ -132,6 +132,7 @@ type PodStatus struct {
 	Unfit     []string `json:"unfit,omitempty"`     // the last nodes that could not start it; others are preferred
 
 	// ReadyFor is the longest time that it was ready at a stretch, not counting the present one. [Pods.Report] keeps it.
+	// A node of an earlier version does not; without it, a pod that has been ready counts as having been available.
 	ReadyFor time.Duration `json:"readyFor,omitempty"`
 }
 

@@ -45,9 +45,10 @@ func (p *indexedPod) isYoung() bool { return !p.available && p.isHealthy() }
 
 func (p *Pod) hasBeenReady() bool { return p.Status.Ready || !p.Status.ReadySince.IsZero() }
 
-// isUnproven reports whether a pod does not serve, and has never been available.
+// isUnproven reports whether a pod does not serve, and has never been available. One that has been ready and has no ReadyFor
+// was last written by an earlier version, and may have served for months.
 func (x *podIndex) isUnproven(p *indexedPod) bool {
-	return !p.Status.Ready && (!p.hasBeenReady() || p.Status.ReadyFor < x.minReady)
+	return !p.Status.Ready && (!p.hasBeenReady() || 0 < p.Status.ReadyFor && p.Status.ReadyFor < x.minReady)
 }
 
 // templatePods are the active pods of one template.

@@ -193,7 +193,7 @@ func (s *PodStatus) noteEndOfReadiness(before PodStatus) {
 	if s.Exit != nil && s.Exit.Time.After(before.ReadySince) { // the report may be late
 		end = s.Exit.Time
 	}
-	s.ReadyFor = max(before.ReadyFor, end.Sub(before.ReadySince))
+	s.ReadyFor = max(before.ReadyFor, end.Sub(before.ReadySince), 1) // 0 would mean that it is not known
 }
 
 // Release ends the placement of p, whose pod no longer runs: a pod that is being deleted is removed, and another one is placed

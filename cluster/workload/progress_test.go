@@ -120,6 +120,29 @@ func TestStatefulSetKeepsAProvenPodFromASuspectVersion(t *testing.T) {
 	}
 }
 
+// A node of an earlier version writes a pod's row without ReadyFor.
+func TestPodsOfAnEarlierVersionCountAsProven(t *testing.T) {
+	becomeUnready := func(m *modelCluster, which func(*Pod) bool) {
+		for _, p := range m.listPods(which) {
+			p.Status.Ready = false
+			m.storePod(p)
+		}
+		m.planOnce()
+	}
+	m := newRunningModel(t, Set{Kind: StatefulSet, MinReady: 5 * time.Second, Pod: Pod{Image: "old"}})
+	m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
+	m.runAtOnce()
+	if becomeUnready(m, func(p *Pod) bool { return p.Image == "old" }); len(m.last.Delete) > 0 {
+		m.failf("it deletes %v", namesOf(m.last.Delete))
+	}
+
+	m = newRunningModel(t, Set{Kind: DaemonSet, MinReady: 5 * time.Second})
+	m.setNode(scheduler.Node{Name: "n0", Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoSchedule}}})
+	if becomeUnready(m, func(p *Pod) bool { return p.Origin.Node == "n0" }); m.in.Status.State != Complete {
+		m.failf("it waits for a node that was down before the upgrade")
+	}
+}
+
 func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
 	for _, surge := range []Amount{0, 1} {
 		m := newRunningModel(t, Set{Kind: DaemonSet, MinReady: 20 * time.Second, MaxSurge: surge})
@@ -252,6 +275,21 @@ func (l *upgradeLab) status(key string) Status {
 	s, err := read(l.Context(), key)
 	l.check(nil, err)
 	return s
+}
+
+func TestPodOfAFailedJobThatHasNotBegunIsDeleted(t *testing.T) {
+	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
+		l.leadWith(FromManifest)
+		l.check(l.Sets.Put(l.Context(), "default/job", Set{Kind: Job, Deadline: 5 * time.Second}))
+		time.Sleep(time.Second)
+		pods, err := l.Sets.Pods(l.Context(), "default/job")
+		l.check(nil, err)
+		l.check(l.Pods.Bind(l.Context(), scheduler.Placement{Pod: scheduler.ParseRef(pods[0].Key()), Node: "n1"}))
+		time.Sleep(10 * time.Second)
+		if row, err := l.Pods.Get(l.Context(), pods[0].Key()); err != nil || row.Value.Status.Stop != Delete {
+			l.Errorf("%v, %+v", err, row.Value.Status)
+		}
+	})
 }
 
 func TestBudgetThatAllowsNothingLetsAnUpdateTakeOnePod(t *testing.T) {
