@@ -2,6 +2,7 @@ package process
 
 import (
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -9,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// measure adds up the processes of the pod's cgroup and of its sessions. Pages that they share after a fork count for each.
+// measure adds up the processes of the pod's cgroup and of its sessions.
 func (s *processRun) measure(p *process) (u runner.Usage) {
 	members := map[int]bool{}
 	for _, word := range p.cgroup.readWords("cgroup.procs") {
@@ -23,13 +24,7 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 		if session, _ := unix.Getsid(pid); !members[pid] && session != p.Shim.PID && session != p.Main.PID {
 			continue
 		}
-		status, _ := os.ReadFile(procPath(pid, "status")) // it may have ended
-		for line := range strings.Lines(string(status)) {
-			if words := strings.Fields(line); len(words) == 3 && (words[0] == "RssAnon:" || words[0] == "RssShmem:") {
-				kib, _ := strconv.ParseInt(words[1], 10, 64)
-				u.Memory += kib << 10
-			}
-		}
+		u.Memory += measureMemory(pid)
 		for descriptor, target := range listOpenFiles(pid) {
 			var f unix.Stat_t
 			if strings.HasSuffix(target, deletedSuffix) && unix.Stat(descriptor, &f) == nil && f.Dev == dir.Dev && f.Nlink == 0 && !counted[f.Ino] {
@@ -38,6 +33,27 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 		}
 	}
 	return u
+}
+
+// measureMemory divides a shared page among its processes. Otherwise a server that forks for each client would seem many times its
+// size, and be evicted in the place of another pod. Before Linux 5.3, and for another user's process, pages count in full.
+func measureMemory(pid int) int64 {
+	if bytes, found := sumKiB(procPath(pid, "smaps_rollup"), "Pss_Anon:", "Pss_Shmem:"); found {
+		return bytes
+	}
+	bytes, _ := sumKiB(procPath(pid, "status"), "RssAnon:", "RssShmem:")
+	return bytes
+}
+
+func sumKiB(path string, labels ...string) (bytes int64, found bool) {
+	text, _ := os.ReadFile(path) // the process may have ended
+	for line := range strings.Lines(string(text)) {
+		if words := strings.Fields(line); len(words) == 3 && slices.Contains(labels, words[0]) {
+			kib, _ := strconv.ParseInt(words[1], 10, 64)
+			bytes, found = bytes+kib<<10, true
+		}
+	}
+	return bytes, found
 }
 
 const deletedSuffix = " (deleted)"
