@@ -193,6 +193,18 @@ func TestNodeWithAFullDiskTakesNoPodsAndEvictsNoBystander(t *testing.T) {
 	})
 }
 
+func TestNoPodIsEvictedInVainWhileHalfOfTheRoomIsLeft(t *testing.T) {
+	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, m *smallMachines) {
+		s.rollOut(n, "default/modest", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "uses the disk"}})
+		m.foreign.Store(smallDisk * 9 / 16)
+		if time.Sleep(failover); s.evictions() > 0 || !n.Stats().Troubles["DiskPressure"] {
+			t.Errorf("%d evictions, %v", s.evictions(), n.Stats().Troubles)
+		}
+		m.foreign.Store(smallDisk * 3 / 4)
+		s.within(2*time.Second, "the node takes what room it can get", func() bool { return s.evictions() == 1 })
+	})
+}
+
 func TestPodBeyondItsRequestIsEvictedForMemory(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, _ *smallMachines) {
 		must(n.Pods.Put(s.ctx, "default/large", workload.Pod{Image: "uses memory", Requests: scheduler.Resources{"memory": 600 << 20}}))(t)

@@ -25,17 +25,24 @@ type cause struct {
 }
 
 // findLargest returns the pod that is furthest beyond what it has asked for. One whose eviction would hardly help is left alone: the
-// cause may be another program of the machine.
+// cause may be another program of the machine. For that reason all stay, while half of the room is left, if they could not end the
+// shortage together.
 func (s *shortage) findLargest(pods []Pod, resource string, use func(Pod) int64, explain func(used int64) string) (found *cause) {
-	largest := s.least / 16
+	largest, freeable := s.least/16, int64(0)
 	for _, p := range pods {
 		used, requested := use(p), p.Requests[resource]
 		if p.Finished() {
 			requested = 0
 		}
+		if used-requested > s.least/16 {
+			freeable += used
+		}
 		if used-requested > largest {
 			largest, found = used-requested, &cause{p.Pod, explain(used)}
 		}
+	}
+	if s.free >= s.least/2 && s.free+freeable < s.least {
+		return nil
 	}
 	return found
 }
