@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"net/http"
 	"net/netip"
 	"os"
@@ -310,6 +311,24 @@ func TestRunbookEmptiedDirectory(t *testing.T) {
 	})
 }
 
+// The claims of earlier versions do not say that they have a directory, as when their backup is restored on new machines.
+func TestLostClaimOfAnEarlierVersionIsNotHandedOutEmpty(t *testing.T) {
+	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
+		s.rollOut(n, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data"}}})
+		time.Sleep(time.Second)
+		dir, claims := s.runs()[0].Volumes["data-db-0"], table.New[workload.Claim](n.Store, schema.Claims)
+		check(t, os.Remove(dir))
+		must(claims.Update(s.ctx, "default/data-db-0", func(c *workload.Claim) error { c.Status.Provisioned = false; return nil }))(t)
+		must(n.Pods.Evict(s.ctx, "default/db-0", "its node was lost"))(t)
+		time.Sleep(failover)
+		if p := s.pod(n, "default/db-0").Status; p.Ready || !strings.Contains(p.Message, "has lost its data") {
+			t.Fatalf("the pod without its data has %+v", p)
+		}
+		check(t, os.Mkdir(dir, 0o755))
+		s.within(failover, "it starts empty", func() bool { return len(s.runs()) == 1 })
+	})
+}
+
 func TestRunbookNewAddress(t *testing.T) {
 	for name, reboots := range map[string]bool{"under running pods": false, "after a reboot": true} {
 		t.Run(name, func(t *testing.T) {
@@ -323,6 +342,33 @@ func TestRunbookNewAddress(t *testing.T) {
 					t.Errorf("%d pods were started; only the two of n3 were to start again", created)
 				}
 			})
+		})
+	}
+}
+
+// As after an upgrade, when the node names the machine's lasting IPv6 address in the place of its temporary one.
+func TestPodsKeepASecondAddressThatTheMachineStillHas(t *testing.T) {
+	for _, stillHas := range []bool{true, false} {
+		foreign, starts := netip.MustParseAddr("2001:db8::"), 0
+		runtime := &servers{listeners: map[string]net.Listener{}}
+		configure := func(c *cluster.Config) {
+			foreign = foreign.Next()
+			second := foreign
+			if starts++; stillHas && starts == 1 {
+				second = c.Network.(*memnet.Host).Addr6()
+			}
+			c.Tune = func(p *cluster.Parts) { p.Gossip.Attributes.Addrs = []netip.Addr{second} }
+		}
+		node := cluster.Config{Run: runtime.Run, PodNetwork: cluster.PodNetwork{Mode: cluster.SharedAddress}}
+		simulate(t, cluster.LocalConfig{Nodes: 1, Node: node, Configure: configure}, func(s *simulation) {
+			s.rollOut(s.Node("n1"), "default/a", workload.Set{Kind: workload.StatefulSet, Replicas: 1})
+			before := s.pod(s.Node("n1"), "default/a-0").Status
+			check(t, s.Node("n1").Shutdown(s.ctx))
+			s.restart("n1")
+			time.Sleep(failover)
+			if now := s.pod(s.Node("n1"), "default/a-0").Status; len(now.Addrs) != 2 || (now.Placement == before.Placement) != stillHas {
+				t.Errorf("the machine has the address: %v; the pod went from %+v to %+v", stillHas, before, now)
+			}
 		})
 	}
 }

@@ -93,7 +93,8 @@ func (w *worker) noteRun(run *podrun.Run) {
 }
 
 // leaveOldAddress is a step for pods that share the machine's addresses. A placement keeps the addresses that it has, so the pod needs a
-// new one if the machine has come back with others.
+// new one if the machine has come back with others. Of the second family a machine often has several, and the pod's is as good as
+// the one that the node has chosen this time.
 func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
 	if w.agent.cfg.SharedAddrs == nil || len(r.Status.Addrs) == 0 {
 		return nil
@@ -101,9 +102,17 @@ func (w *worker) leaveOldAddress(ctx context.Context, r *runner.Running) error {
 	now := w.agent.cfg.SharedAddrs()
 	for i, addr := range r.Status.Addrs {
 		knowsFamily := slices.ContainsFunc(now, func(a netip.Addr) bool { return a.Is4() == addr.Is4() })
-		if !slices.Contains(now, addr) && (i == 0 || knowsFamily) && ctx.Err() == nil {
+		if !slices.Contains(now, addr) && (i == 0 || knowsFamily && !w.agent.canBind(ctx, addr)) && ctx.Err() == nil {
 			w.moveAway(ctx, &r.Pod, fmt.Sprintf("node %s no longer has the address %v", w.agent.cfg.Node, addr), func(*workload.PodStatus) {})
 		}
 	}
 	return nil
+}
+
+func (a *Agent) canBind(ctx context.Context, addr netip.Addr) bool {
+	socket, err := a.cfg.Dial.ListenPacket(ctx, "udp", netip.AddrPortFrom(addr, 0).String())
+	if err == nil {
+		socket.Close()
+	}
+	return err == nil
 }

@@ -26,7 +26,7 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		dir := v.dirOf(row.Value)
 		switch _, err = os.Stat(dir); {
 		case !errors.Is(err, fs.ErrNotExist):
-		case row.Value.Status.Provisioned:
+		case row.Value.Status.Provisioned || hasUsed(p, row.Revision):
 			return fmt.Sprintf("claim %s has lost its data: bring %s back on node %s, or create it empty", row.Value.Key(), dir, v.cfg.Node), nil
 		default:
 			err = makeDurably(dir)
@@ -37,6 +37,12 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		}
 	}
 	return "", nil
+}
+
+// hasUsed is for a claim that an earlier version has made without a note, as in its backup. It reports whether the claim, whose row
+// has that revision, was on this node before the pod came, and the pod has been ready before.
+func hasUsed(p *workload.Pod, claimRevision uint64) bool {
+	return claimRevision < p.Status.Placement && !p.Status.ReadySince.IsZero()
 }
 
 // makeDurably sees to it that a power cut does not look like a loss.
