@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -38,7 +39,7 @@ func (r *requests) nextUsersCall() call {
 	permission.RangeEnd = map[string][]byte{"a": []byte("c"), "b": nil, "c": {0}}[string(key)]
 	return oneOf(r, grant, grant,
 		call{"Auth/UserAdd", &pb.AuthUserAddRequest{Name: user, Password: "secret"}, &pb.AuthUserAddResponse{}},
-		call{"Auth/UserGet", &pb.AuthUserGetRequest{Name: user}, &pb.AuthUserGetResponse{}},
+		call{"Auth/UserGet", &pb.AuthUserGetRequest{Name: cmp.Or(user, "nobody")}, &pb.AuthUserGetResponse{}}, // etcd takes "" for an anonymous client's own
 		call{"Auth/UserList", &pb.AuthUserListRequest{}, &pb.AuthUserListResponse{}},
 		call{"Auth/UserGrantRole", &pb.AuthUserGrantRoleRequest{User: user, Role: role}, &pb.AuthUserGrantRoleResponse{}},
 		call{"Auth/RoleAdd", &pb.AuthRoleAddRequest{Name: role}, &pb.AuthRoleAddResponse{}},
@@ -82,10 +83,18 @@ func (known logins) answerAs(ctx context.Context, conn *grpc.ClientConn, user st
 
 func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 	t.Parallel()
+	enabling := []call{
+		{"Auth/UserAdd", &pb.AuthUserAddRequest{Name: "root", Password: "secret"}, &pb.AuthUserAddResponse{}},
+		{"Auth/UserGrantRole", &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}, &pb.AuthUserGrantRoleResponse{}},
+		{"Auth/AuthEnable", &pb.AuthEnableRequest{}, &pb.AuthEnableResponse{}},
+	}
 	for seed := range scale.Seeds(t, 10) {
 		p, known := startPair(t, seed), logins{}
-		for range scale.ForRace(1500, 300) {
+		for i := range scale.ForRace(1200, 300) {
 			c, user := p.nextUsersCall(), oneOf(&p.requests, "root", "root", "ann", "bob")
+			if i%100 < len(enabling) { // chance alone seldom gets there
+				c, user = enabling[i%100], "root"
+			}
 			ours, ourErrors := known.answerAs(t.Context(), p.ours, user, c)
 			theirs, theirErrors := known.answerAs(t.Context(), p.etcd, user, c)
 			if p.outcomes[ourErrors]++; ourErrors != theirErrors || !proto.Equal(ours, theirs) {
