@@ -251,7 +251,9 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 		})
 		watchers.Go(func() { l.expectError("Observe", lastError(c.Observe(l.ctx, "l")), raftstore.ErrCluster) })
 		lead := func(ctx context.Context, _ *raftstore.Held) error { <-ctx.Done(); return nil }
-		watchers.Go(func() { l.expectError("Lead", c.Lead(l.ctx, "l", nil, lead, raftstore.HoldTTL(3*time.Second)), raftstore.ErrCluster) })
+		watchers.Go(func() {
+			l.expectError("Lead", c.Lead(l.ctx, "l", nil, lead, raftstore.HoldTTL(3*time.Second)), raftstore.ErrCluster)
+		})
 		time.Sleep(time.Second)
 		for _, name := range l.Names() { // the others stay down
 			l.Kill(name)

@@ -79,8 +79,12 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 	for seed := range scale.Seeds(t, 20) {
 		inLab(t, 3, func(l *lab) {
 			first := must(l.Any().Put(l.ctx, "k", []byte("0")))
-			for _, name := range l.Names() {
-				l.Delay("app", name, 20*time.Millisecond) // so that writes are under way
+			for _, name := range l.Names() { // so that a fault meets writes that are sent, proposed, committed and answered
+				l.Delay("app", name, 10*time.Millisecond)
+				l.Delay(name, "app", 15*time.Millisecond)
+				for _, other := range l.othersThan(name) {
+					l.Delay(name, other, 5*time.Millisecond)
+				}
 			}
 			clients := []*client.Client{l.connectTo("n0"), l.connectTo("n1")}
 			ctx, stop := context.WithCancel(l.ctx)
@@ -89,6 +93,7 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 			for w := range told {
 				writers.Go(func() {
 					for i := 0; ctx.Err() == nil; i++ {
+						time.Sleep(time.Duration(w) * 3 * time.Millisecond) // the writers are not in step
 						value := fmt.Append(nil, w, "/", i)
 						r, err := clients[w%2].Txn(l.ctx, raftstore.Txn{Then: []raftstore.Op{{Kind: raftstore.PutKey, Key: "k", Value: value, Prev: true}}})
 						if err != nil {

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -121,5 +122,36 @@ func TestHistoryReportsProgressOnRequest(t *testing.T) {
 			}
 			break
 		}
+	})
+}
+
+// Progress follows each wake-up, which costs more than an event.
+func TestManyWatchersAreWokenOnceForSeveralWrites(t *testing.T) {
+	inLab(t, 1, func(l *lab) {
+		const watchers, puts = 300, 40
+		c := l.connectTo("n0")
+		var wakeUps atomic.Int64
+		var running sync.WaitGroup
+		for range watchers {
+			running.Go(func() {
+				for event, err := range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
+					if err != nil || event.Value.Version == puts {
+						return
+					}
+					if event.Op == clusterparts.Progress {
+						wakeUps.Add(1)
+					}
+				}
+			})
+		}
+		time.Sleep(time.Second)
+		for range puts {
+			must(l.Any().Put(l.ctx, "k", nil))
+			time.Sleep(time.Millisecond)
+		}
+		if running.Wait(); wakeUps.Load() > watchers*puts/2 {
+			l.Errorf("%d wake-ups for %d events", wakeUps.Load(), watchers*puts)
+		}
+		l.Log(wakeUps.Load(), "wake-ups")
 	})
 }
