@@ -101,4 +101,9 @@ var harmlessElsewhere = strings.Fields(`
 	alb.ingress.kubernetes.io/target-type alb.ingress.kubernetes.io/tags alb.ingress.kubernetes.io/healthcheck-*
 	alb.ingress.kubernetes.io/success-codes alb.ingress.kubernetes.io/load-balancer-name alb.ingress.kubernetes.io/group.name
 	nginx.org/websocket-services nginx.org/proxy-buffer* nginx.org/proxy-connect-timeout
-	konghq.com/tags projectcontour.io/websocket-routes`)
+	konghq.com/tags projectcontour.io/websocket-routes
+	konghq.com/publish-service konghq.com/gateway-unmanaged gateway.istio.io/controller-version gateway.istio.io/name-override
+	io.cilium/lb-ipam-ips lbipam.cilium.io/ips alb.networking.azure.io/alb-*
+	networking.gke.io/addresses networking.gke.io/backend-services networking.gke.io/firewalls networking.gke.io/forwarding-rules
+	networking.gke.io/health-checks networking.gke.io/last-reconcile-time
+	networking.gke.io/ssl-certificates networking.gke.io/target-* networking.gke.io/url-maps`)

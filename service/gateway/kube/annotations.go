@@ -77,7 +77,7 @@ func isForeign(key string) bool {
 	return containsOneOf(prefix, otherControllers...) || strings.HasPrefix(key, "kubernetes.io/ingress.") && key != annotationClass
 }
 
-// annotationSet reads the annotations of one Ingress or route.
+// annotationSet reads the annotations of one object.
 type annotationSet struct {
 	translator *translator
 	object     *object
@@ -101,6 +101,26 @@ func (t *translator) readAnnotations(o *object) *annotationSet {
 		}
 	}
 	return a
+}
+
+// refuseUndecoded is for an invalid object. A guard is missing from its annotations if the value lacks its quotes, or if they all
+// stand in the wrong place. The mark of a canary is left out: as a guard it would take the requests of the main Ingress.
+func (a *annotationSet) refuseUndecoded() {
+	if a.object.err == nil {
+		return
+	}
+	const reason = "cannot be read, and may restrict access"
+	for _, fault := range appendFieldErrors(nil, "", a.object.err) {
+		key, isOne := strings.CutPrefix(fault.Path, "metadata.annotations.")
+		row, isKnown := annotationRows()[strings.TrimPrefix(key, nginxPrefix)]
+		mayGuard := !isKnown || row.treatment == refused || row.treatment == guard && key != nginxPrefix+"canary"
+		switch {
+		case isOne && mayGuard && isForeign(key) && !a.translator.isWaived(key, a.object.objectID):
+			a.refuseKey(key, reason)
+		case !isOne && strings.Contains(fault.Path, "annotation"):
+			a.refusals = append(a.refusals, &refusal{source: a.object, path: fault.Path, reason: reason})
+		}
+	}
 }
 
 func (a *annotationSet) classify(key, value string) {
@@ -174,6 +194,25 @@ func (a *annotationSet) wantsGRPCWeb() bool {
 		a.translator.warn(a.object, "metadata.annotations."+AnnotationGRPCWeb, `is not honoured: must be "true" or "false"`)
 	}
 	return value == "true"
+}
+
+// sourceRanges limits the clients of a load balancer. Controllers copy it from a Gateway to the Service that they make for it.
+const sourceRanges = "service.beta.kubernetes.io/load-balancer-source-ranges"
+
+// refusalsOfParent returns those that come from the annotations of a Gateway or ListenerSet, and hold for all its routes.
+func (t *translator) refusalsOfParent(o *object) []*refusal {
+	a := t.readAnnotations(o)
+	if t.isWaived(sourceRanges, o.objectID) {
+		return a.refusals
+	}
+	const reason = "limits the clients of a load balancer, and is not enforced"
+	if o.annotations[sourceRanges] != "" {
+		a.refuseKey(sourceRanges, reason)
+	}
+	if spec, is := o.body.(*gatewaySpec); is && spec.Infrastructure != nil && spec.Infrastructure.Annotations[sourceRanges] != "" {
+		a.refuseKey(sourceRanges, reason).path = "spec.infrastructure.annotations." + sourceRanges
+	}
+	return a.refusals
 }
 
 // serviceGuards are the annotations of a Service that make other controllers check its requests, or prove who they are.

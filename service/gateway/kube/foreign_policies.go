@@ -111,12 +111,9 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 
 // policiesAbove returns the refusals that come from the listeners of a route, their Gateways and their classes.
 func (t *translator) policiesAbove(listeners []*listenerState) (refusals []*refusal) {
-	if len(t.attachedPolicies) == 0 {
-		return nil
-	}
 	for _, l := range listeners {
 		g := l.owner.gateway
-		refusals = slices.Concat(refusals, t.policiesOn(l.owner.objectID, l.owner.labels, string(l.spec.Name)),
+		refusals = slices.Concat(refusals, l.owner.refusals, t.policiesOn(l.owner.objectID, l.owner.labels, string(l.spec.Name)),
 			t.policiesOn(g.objectID, g.labels, ""), t.policiesOn(objectID{kindGatewayClass, "", string(g.spec.GatewayClassName)}, nil, ""))
 	}
 	return refusals

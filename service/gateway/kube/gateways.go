@@ -12,7 +12,8 @@ import (
 type parent struct {
 	*object
 	gateway   *gatewayState
-	rejection *problem // why it is not accepted, apart from its listeners
+	rejection *problem   // why it is not accepted, apart from its listeners
+	refusals  []*refusal // by its annotations, of all its routes
 	listeners []*listenerState
 }
 
@@ -105,6 +106,7 @@ func (t *translator) translateGateway(o *object, classProblem *problem) {
 		g.clientSecret = ref.targetID(o.namespace)
 		g.clientCertificate, g.certificateProblem = t.resolveKeyPair(o, ref, "InvalidClientCertificateRef")
 	}
+	g.refusals = t.refusalsOfParent(o)
 	t.assignAddresses(g)
 	t.translateListeners(&g.parent, g.spec.Listeners)
 }
@@ -178,6 +180,7 @@ func (t *translator) translateListenerSet(o *object) {
 	case g.rejection != nil:
 		set.rejection = problemf("ParentNotAccepted", "%v is not accepted", id)
 	default:
+		set.refusals = slices.Concat(t.refusalsOfParent(o), g.refusals)
 		t.translateListeners(set, spec.Listeners)
 	}
 }

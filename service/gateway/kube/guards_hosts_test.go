@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 
@@ -126,4 +127,42 @@ func TestClientsForgeNoHeaderThatNginxSets(t *testing.T) {
 	b.apply(ingressOf("echo", "echo Prefix / echo", loginURL, "auth-response-headers=X-User"))
 	b.expectAnswers("http://echo/X-Scheme Token:t X-Scheme:https => ", "http://echo/X.User Token:t X.User:root => ",
 		"http://echo/X.Real_Ip Token:t X.Real_Ip:192.0.2.1 => ", "http://echo/X.Other Token:t X.Other:kept => kept")
+}
+
+func TestGuardThatCannotBeDecodedClosesItsPath(t *testing.T) {
+	b := newNginxTestbed(t, Options{})
+	const prefix = "annotations: {" + nginxPrefix
+	for host, c := range map[string]struct{ metadata, want string }{
+		"unquoted":   {prefix + "enable-modsecurity: true}, ", "500"},
+		"list":       {prefix + "whitelist-source-range: [192.0.2.0/24]}, ", "500"},
+		"misspelled": {"annotation: {konghq.com/plugins: acl}, ", "500"},
+		"timeout":    {prefix + "proxy-read-timeout: 600}, ", "a"},
+		"canary":     {prefix + "canary: true}, ", "a"},
+	} {
+		b.apply(ingressOf(host+"-open", host+" Prefix / a"))
+		for _, o := range decodeAll(strings.Replace(ingressOf(host, host+" Prefix /admin b"), "annotations: {}, ", c.metadata, 1)) {
+			if b.SetObject(o) == nil || b.Sync(0) != nil {
+				t.Fatal("want an invalid object and valid routes")
+			}
+		}
+		b.expectAnswers("http://"+host+"/admin => "+c.want, "http://"+host+"/ => a")
+	}
+}
+
+func TestAnnotationsOfAGatewayHoldForItsRoutes(t *testing.T) {
+	b := newTestbed(t, Options{Waive: []string{"konghq.com/plugins@default/waived"}})
+	b.startServices("a")
+	port := 80
+	serve := func(name, spec, want string, annotations ...string) {
+		port++
+		b.apply(annotated(gatewayDocument(name, fmt.Sprintf("%slisteners: [{name: x, port: %d, protocol: HTTP}]", spec, port)), annotations...) +
+			document("HTTPRoute "+name, "parentRefs: [{name: "+name+"}], "+backendRules("a")))
+		b.expectAnswers(fmt.Sprintf("http://%s:%d/ => %s", name, port, want))
+	}
+	serve("kong", "", "500", "konghq.com/plugins=acl")
+	serve("ranges", "", "500", sourceRanges+"=192.0.2.0/24")
+	serve("infrastructure", "infrastructure: {annotations: {"+sourceRanges+": 192.0.2.0/24}}, ", "500")
+	serve("waived", "", "a", "konghq.com/plugins=acl")
+	serve("harmless", "", "a", "cert-manager.io/issuer=x", "gateway.istio.io/controller-version=5")
+	b.expectFacts("warning Gateway default/kong metadata.annotations.konghq.com/plugins", "!warning Gateway default/harmless")
 }

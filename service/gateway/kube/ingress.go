@@ -105,6 +105,7 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 
 func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	a := t.readAnnotations(o)
+	a.refuseUndecoded()
 	a.refusals = append(a.refusals, t.policiesOn(o.objectID, o.labels, "")...)
 	in := &ingress{object: o, spec: o.body.(*ingressSpec), annotations: a, isNginx: hasNginxClass || a.hasNginx}
 	if in.canary = a.readCanary(); in.canary != nil {
