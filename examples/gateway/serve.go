@@ -107,7 +107,7 @@ func (s *server) warnOfSessions(spec *gateway.Spec) error {
 	return nil
 }
 
-// followFiles fails only if there is nothing to serve at the start.
+// followFiles fails only at the start, if a file cannot be parsed or there is nothing to serve.
 func (s *server) followFiles(ctx context.Context) error {
 	files := manifests.NewFiles(s.opt.paths...)
 	if err := s.loadManifests(ctx); err != nil {
@@ -147,6 +147,9 @@ func (s *server) loadManifests(ctx context.Context) error {
 			s.faults.Store(int64(max(s.in.Faults(), 1)))
 		}
 		return err
+	}
+	if s.listeners == nil && s.in.IsPartial() { // later, the objects of such a file are kept
+		return errors.New("nothing is served: what cannot be read may guard the rest")
 	}
 	hasService, hasObject := map[string]bool{}, map[string]bool{}
 	for _, service := range next.Services {

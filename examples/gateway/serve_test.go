@@ -298,3 +298,18 @@ func TestInstancesWithOneKeyShareSessions(t *testing.T) {
 		t.Errorf("without a key: %q; a warning: %t", other, hasWarned)
 	}
 }
+
+func TestServeDoesNotStartWithAFileThatCannotBeParsed(t *testing.T) {
+	t.Parallel()
+	g := &runningGateway{dir: t.TempDir()}
+	for name, text := range readShop(t) {
+		g.writeFile(t, name, text)
+	}
+	g.writeFile(t, "policy.yaml", "kind: [SecurityPolicy")
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	code := run(ctx, []string{g.dir, "-port", "8080=0"}, nil, &g.stdout, &g.stderr)
+	if said := g.stderr.String(); code != 1 || !strings.Contains(said, "policy.yaml") || strings.Contains(said, "listens on") {
+		t.Errorf("status %d: %s", code, said)
+	}
+}

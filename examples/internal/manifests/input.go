@@ -39,6 +39,7 @@ type Input struct {
 
 	lastValid map[string]clusterparts.Keyed // by kind and key; nil before the first read
 	faults    int                           // problems since the last read began
+	isPartial bool                          // the last read could not parse some input
 }
 
 // NewInput returns an Input for the paths. It fails if one does not exist, so that a typo cannot lead to a partial
@@ -72,6 +73,9 @@ func (in *Input) Say(format string, args ...any) {
 // Faults returns the number of problems since the last call of Read began.
 func (in *Input) Faults() int { return in.faults }
 
+// IsPartial reports whether the last call of Read could not parse some input.
+func (in *Input) IsPartial() bool { return in.isPartial }
+
 // Read returns the effective objects, by kind and key. On a reload, empty input is an error, because the files may be half
 // written. With careful, empty or partly unreadable input is an error on the first read too. After an error the previous
 // objects stay. An idle pipe blocks Read until ctx is done; Read must not be called again after that.
@@ -94,7 +98,7 @@ func (in *Input) Read(ctx context.Context, careful bool) (map[string]clusterpart
 func (in *Input) reloadManifests(careful bool) (map[string]clusterparts.Keyed, error) {
 	r := in.readObjects()
 	first, unread := in.lastValid == nil, r.unread
-	switch {
+	switch in.isPartial = unread; {
 	case first && unread && r.count == 0:
 		return nil, errors.New("the manifests cannot be read")
 	case first && unread && careful:
