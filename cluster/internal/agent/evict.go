@@ -116,6 +116,7 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 	if e.markFreed(); p.Restart != workload.Never || w.record == nil {
 		ctx, cancel := w.whileVerdict(p, evicted)
 		defer cancel()
+		retry.Sleep(ctx, w.agent.cfg.Timings.Lease/6) // the scheduler is to hear of the node's condition first, or it sends the pod back
 		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}

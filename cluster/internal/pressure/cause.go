@@ -77,6 +77,8 @@ func (m *Monitor) findDiskCause(ctx context.Context, pods []Pod) *cause {
 		if !known {
 			first = grown
 		}
+		// A claim can fill the disk between two measurements. It was no larger before than all that was on the disk.
+		first = min(first, grown, m.usedBeforeShortage)
 		m.claimsAtFirst[p.Key()] = first
 		return grown - first
 	}, func(grown int64) string { return "its claims grew by another " + formatBytes(grown) })

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -48,6 +49,7 @@ type Monitor struct {
 	// Only Run uses these.
 	disk, inodes, memory shortage
 	claimsAtFirst        map[string]int64 // by pod: the bytes in its claims when this shortage of the disk was first looked into
+	usedBeforeShortage   int64            // bytes on the disk when it last had enough room; math.MaxInt64 if it never had
 }
 
 // shortage is the state of one resource.
@@ -65,7 +67,7 @@ const (
 
 // New makes room for opening a node on a full disk, and does nothing more before Run.
 func New(cfg Config) *Monitor {
-	m := &Monitor{cfg: cfg, reserve: reserveIn(cfg.Dir), full: make(chan struct{}, 1)}
+	m := &Monitor{cfg: cfg, reserve: reserveIn(cfg.Dir), full: make(chan struct{}, 1), usedBeforeShortage: math.MaxInt64}
 	room := cfg.Measure()
 	if m.room.Store(&room); room.DiskBytes > 0 && room.DiskFreeBytes < releaseStep {
 		m.reserve.release(releaseStep)
@@ -109,6 +111,7 @@ func (m *Monitor) measure() {
 		m.claimsAtFirst = nil
 	}
 	if size := cmp.Or(m.cfg.Reserve, min(room.DiskBytes/10, 128<<20)); !m.disk.isAcute() {
+		m.usedBeforeShortage = room.DiskBytes - room.DiskFreeBytes
 		m.reserve.fill(size, room.DiskFreeBytes-2*disk) // so that it does not cause a shortage itself
 	}
 }
