@@ -136,6 +136,8 @@ func (a *annotationSet) classify(key, value string) {
 	row, isKnown := annotationRows()[name]
 	switch {
 	case !isKnown && slices.ContainsFunc(harmlessElsewhere, func(pattern string) bool { return matchesName(pattern, key) }):
+	case !isKnown && isNginx:
+		a.refuseKey(key, "is no annotation of ingress-nginx that is known here; if it is misspelled, it may be meant to restrict access")
 	case !isKnown:
 		a.hasTraefik = a.hasTraefik || strings.Contains(key, "traefik")
 		a.refuseKey(key, "is meant for another controller, where it may restrict access")

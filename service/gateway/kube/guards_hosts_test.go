@@ -166,3 +166,12 @@ func TestAnnotationsOfAGatewayHoldForItsRoutes(t *testing.T) {
 	serve("harmless", "", "a", "cert-manager.io/issuer=x", "gateway.istio.io/controller-version=5")
 	b.expectFacts("warning Gateway default/kong metadata.annotations.konghq.com/plugins", "!warning Gateway default/harmless")
 }
+
+func TestMisspelledAnnotationIsCalledSo(t *testing.T) {
+	b := newNginxTestbed(t, Options{})
+	b.apply(ingressOf("typo", "typo Prefix / a", "whitelist-source-rang=192.0.2.0/24"))
+	b.expectAnswers("http://typo/ => 500")
+	if warnings := fmt.Sprint(b.Warnings()); !strings.Contains(warnings, "misspelled") {
+		t.Error(warnings)
+	}
+}
