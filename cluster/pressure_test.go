@@ -113,7 +113,9 @@ func (s *simulation) evictions() (count uint64) {
 
 // hasEvent takes "" for any reason.
 func hasEvent(n *cluster.Node, reason, text string) bool {
-	return slices.ContainsFunc(n.Events(), func(e cluster.Event) bool { return (reason == "" || e.Reason == reason) && strings.Contains(e.Message, text) })
+	return slices.ContainsFunc(n.Events(), func(e cluster.Event) bool {
+		return (reason == "" || e.Reason == reason) && strings.Contains(e.Message, text)
+	})
 }
 
 func TestPodThatFillsTheDiskIsEvictedAndHeldBack(t *testing.T) {
