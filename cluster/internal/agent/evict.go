@@ -120,13 +120,7 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}
-	failed := *w.record
-	failed.Status.Phase = workload.Failed
-	failed.Status.Exit = &workload.Exit{Code: 137, Message: events.Shorten("Evicted: " + e.why), Time: time.Now().UTC()}
-	if err := w.agent.cfg.Dirs.Record(&failed); err != nil {
-		w.log.Warn("the end of a pod is not recorded", "pod", w.key, "error", err)
-	}
-	w.record = &failed
+	w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Message: events.Shorten("Evicted: " + e.why), Time: time.Now().UTC()})
 }
 
 // delayEvicted is the first step. The pod will probably do the same to this node, and must not keep all of them short of room.

@@ -21,14 +21,10 @@ func (w *worker) recordFailure() bool {
 	if !here || row.Value.Status.Stop != workload.Fail || w.record == nil || w.mayRun {
 		return false
 	}
-	s, failed := w.currentStatus(), *w.record
+	s := w.currentStatus()
 	if s.Exit == nil || s.Exit.Time.Before(s.ReadySince) { // its last run did not end by itself
 		s.Exit = &workload.Exit{Code: 1, Message: "it was stopped: " + row.Value.Status.Message, Time: time.Now().UTC()}
 	}
-	failed.Status.Phase, failed.Status.Exit = workload.Failed, s.Exit
-	if err := w.agent.cfg.Dirs.Record(&failed); err != nil {
-		w.log.Warn("the end of a pod is not recorded", "pod", w.key, "error", err)
-	}
-	w.record = &failed
+	w.recordEnd(workload.Failed, s.Exit)
 	return true
 }

@@ -244,14 +244,18 @@ func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool)
 		})
 		return true
 	}
-	// The record comes first: if the node process dies before the row is written, the work is still not done twice.
+	w.recordEnd(phase, exit)
+	return false
+}
+
+// recordEnd comes before the row is written: if the node process dies between the two, the work is still not done twice.
+func (w *worker) recordEnd(phase workload.Phase, exit *workload.Exit) {
 	finished := *w.record
 	finished.Status.Phase, finished.Status.Exit = phase, exit
 	if err := w.agent.cfg.Dirs.Record(&finished); err != nil {
 		w.log.Warn("the end of a pod is not recorded", "pod", w.key, "error", err)
 	}
 	w.record = &finished
-	return false
 }
 
 // awaitRow waits until the pod's row satisfies a condition or is gone, and returns its revision.

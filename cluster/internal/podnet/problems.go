@@ -14,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
@@ -77,7 +78,7 @@ func (n *Network) takeDueProbes() map[netip.Prefix]netip.AddrPort {
 		}
 	}
 	n.reached = live
-	slices.SortFunc(due, func(a, b netip.Prefix) int { return live[a].due.Compare(live[b].due) })
+	sorting.Func(due, func(a, b netip.Prefix) int { return live[a].due.Compare(live[b].due) })
 	probes := map[netip.Prefix]netip.AddrPort{}
 	for _, prefix := range due[:min(len(due), reachBatch)] {
 		probes[prefix] = netip.AddrPortFrom(addrOfSlot(prefix, 1), n.nodes[live[prefix].node].Port) // a port that firewalls let in
