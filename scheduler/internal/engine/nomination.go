@@ -33,10 +33,11 @@ func (e *Engine) FilterNodeForPod(p *Pod, n *Node) (r Refusal) {
 	return r
 }
 
-// FitsPlacement reports whether the pod fits on the node, and its share on the device.
+// FitsPlacement reports whether the pod fits on the node, and its share on the device. Device 0 stands for any: the pod asked for no
+// share when it was planned.
 func (e *Engine) FitsPlacement(p *Pod, n *Node, device int32) (ok bool) {
 	e.withoutLowerNominations(p, n, func() {
-		ok = e.FilterNode(p.Template, n) == Refusal{} && (p.Spec.Share.Milli == 0 || n.deviceFits(p.Spec, device))
+		ok = e.FilterNode(p.Template, n) == Refusal{} && (p.Spec.Share.Milli == 0 || device == 0 || n.deviceFits(p.Spec, device))
 	})
 	return ok
 }
