@@ -71,8 +71,8 @@ func (t *translator) translateIngresses() {
 	t.addCatchAll(ingresses, hosts)
 }
 
-// selectIngresses returns the Ingresses of this controller, from the oldest. An invalid one is among them if it guards anything,
-// since its requests would otherwise go to an open one.
+// selectIngresses returns the Ingresses of this controller, from the oldest. An invalid one is among them if it guards anything
+// or ExtendRoute might, since its requests would otherwise go to an open one.
 func (t *translator) selectIngresses() (ours []*ingress) {
 	isOurs := map[string]bool{t.options.ClassName: t.options.ClassName != ""}
 	defaultClass := t.options.ClassName
@@ -90,7 +90,7 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 		switch served, isKnown := isOurs[class]; {
 		case served:
 			in := t.readIngress(o, strings.Contains(class, "nginx") || t.options.ControllerName == nginxController)
-			if o.err == nil || in.canary == nil && (in.isGuarded() || in.clients != nil) {
+			if o.err == nil || in.canary == nil && (in.isGuarded() || in.clients != nil || t.options.ExtendRoute != nil) {
 				ours = append(ours, in)
 			}
 		case o.err != nil:

@@ -206,6 +206,8 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	errs.Object = o.String()
 	if o.err = errs.Err(); o.err == nil {
 		o.manifest = compactManifest(data, given, typ)
+	} else {
+		recoverHostnames(body, data)
 	}
 	return Object{o}, o.err
 }

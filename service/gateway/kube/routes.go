@@ -14,6 +14,7 @@ type routeState struct {
 	rules     int
 
 	listeners []*listenerState // that it is attached to
+	unserved  []*listenerState // that would take it, if it were valid and had no conflict
 
 	unresolved   *problem // the first reference that cannot be followed
 	unsupported  []string // what makes rules or backends fail closed
@@ -47,9 +48,22 @@ func (t *translator) translateRoutes() {
 	routes := slices.Concat(t.byKind[kindHTTPRoute], t.byKind[kindGRPCRoute])
 	slices.SortFunc(routes, compareAge)
 	t.result.Spec.Routes = slices.Grow(t.result.Spec.Routes, len(routes))
+	first := len(t.result.Spec.Routes)
 	for _, o := range slices.Concat(routes, t.byKind[kindTLSRoute], t.byKind[kindTCPRoute], t.byKind[kindUDPRoute]) {
-		t.translateRoute(newRouteState(o), defaults)
+		if invalid := t.refused[o.objectID]; invalid != nil && invalid != o { // before its last valid value, so as to win ties
+			newer := newRouteState(invalid)
+			t.attachToParents(newer, defaults)
+			t.closeGuardedRules(newer, o)
+		}
+		r := newRouteState(o)
+		attachments := t.attachToParents(r, defaults)
+		if len(attachments) > 0 && r.err == nil {
+			t.translateRules(r)
+		}
+		t.closeGuardedRules(r, nil)
+		t.reportRoute(r, attachments)
 	}
+	t.result.Spec.Routes = slices.Insert(t.result.Spec.Routes, first, t.winnersOfTies...)
 }
 
 // attachment is what has become of one parentRef.
@@ -58,8 +72,7 @@ type attachment struct {
 	rejection *problem
 }
 
-func (t *translator) translateRoute(r *routeState, defaults []*gatewayState) {
-	var attachments []attachment
+func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (attachments []attachment) {
 	refs := r.parentsWithDefaults(defaults)
 	for i := range refs {
 		ref := &refs[i]
@@ -69,16 +82,12 @@ func (t *translator) translateRoute(r *routeState, defaults []*gatewayState) {
 		case p == nil && r.err == nil && t.objects[id] == nil:
 			t.warn(r.object, indexPath("spec.parentRefs", i), "%v does not exist", id)
 		case p == nil:
-		case r.err != nil:
-			attachments = append(attachments, attachment{ref, problemIfInvalid(r.object, "UnsupportedValue")})
 		default:
-			attachments = append(attachments, attachment{ref, t.attachRoute(r, ref, p)})
+			rejection := t.attachRoute(r, ref, p)
+			attachments = append(attachments, attachment{ref, cmp.Or(problemIfInvalid(r.object, "UnsupportedValue"), rejection)})
 		}
 	}
-	if len(attachments) > 0 && r.err == nil {
-		t.translateRules(r)
-	}
-	t.reportRoute(r, attachments)
+	return attachments
 }
 
 // maxParents is the API server's limit for the parents in a status.
@@ -118,7 +127,8 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 			continue
 		}
 		sharesHost = true
-		if len(t.byKind[kindGRPCRoute]) > 0 && !l.claimHosts(r.kind, hosts) {
+		if r.err != nil || len(t.byKind[kindGRPCRoute]) > 0 && !l.claimHosts(r.kind, hosts) {
+			r.unserved = append(r.unserved, l)
 			continue
 		}
 		if isAttached = true; !slices.Contains(r.listeners, l) {

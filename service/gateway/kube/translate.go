@@ -33,7 +33,8 @@ type Translation struct {
 	// several addresses, the names end in "@address". It has a route "Kind/namespace/name/rule" for each rule, where rule is the
 	// name or else "[index]", and "Ingress/namespace/name/[rule][path]" for each path. A rule has further routes, whose names end in
 	// "@listener", only if its listeners must connect to a backend with different TLS settings. A path has further routes for a
-	// canary's header and cookie, whose names begin with its own.
+	// canary's header and cookie, whose names begin with its own. So does the name of a route that answers 500 for a guarded rule that
+	// is not served.
 	Spec gateway.Spec
 
 	// Statuses holds, by key, the status of each route and BackendTLSPolicy, and of the GatewayClasses, Gateways, ListenerSets and
@@ -100,6 +101,7 @@ type translator struct {
 	ports            map[portKey]*sharedPort
 	ingressListeners map[string]bool    // by name
 	httpsListeners   []gateway.Listener // for Ingresses, with their certificates; also those that are not served
+	winnersOfTies    []gateway.Route    // they go before all routes of the Gateway API
 	warned           map[clusterparts.FieldError]bool
 }
 

@@ -1,0 +1,106 @@
+package kube
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/service/gateway"
+)
+
+const loginFilter = "filters: [{type: ExtensionRef, extensionRef: {group: traefik.io, kind: Middleware, name: login}}]"
+
+func (b *testbed) applyInvalid(text string) {
+	b.t.Helper()
+	if b.SetObject(decodeAll(text)[0]) == nil || b.Sync(0) != nil {
+		b.t.Fatalf("want an invalid object and valid routes: %s", text)
+	}
+}
+
+func securityPolicy(kind, name string) string {
+	return fmt.Sprintf("\n---\n{apiVersion: gateway.envoyproxy.io/v1, kind: SecurityPolicy, metadata: {name: %s}, "+
+		"spec: {targetRef: {kind: %s, name: %[1]s}}}", name, kind)
+}
+
+func TestInvalidRouteKeepsTheRequestsThatItMayGuard(t *testing.T) {
+	const admin, noPort = "matches: [{path: {value: /admin}}], ", "backendRefs: [{name: b}]"
+	b := newTestbed(t, Options{})
+	b.startServices("a", "b")
+	b.apply(plainGateway + securityPolicy(kindHTTPRoute, "policy"))
+	for host, c := range map[string]struct{ rule, annotation, admin, shop string }{
+		"open":       {admin + noPort, "", "a", "a"},
+		"extension":  {admin + loginFilter + ", " + noPort, "", "500", "a"},
+		"backend":    {admin + "backendRefs: [{name: b, " + loginFilter + "}]", "", "500", "a"},
+		"redirect":   {admin + "filters: [{type: RequestRedirect, requestRedirect: {statusCode: 200}}]", "", "500", "a"},
+		"misspelled": {admin + "filter: []", "", "500", "a"},
+		"no-list":    {admin + "filters: {type: ExtensionRef}", "", "500", "a"},
+		"future":     {admin + "authorization: {}", "", "500", "a"},
+		"annotation": {admin + noPort, "konghq.com/plugins=acl", "500", "a"},
+		"policy":     {admin + noPort, "", "500", "a"},
+		"lookahead":  {"matches: [{path: {type: RegularExpression, value: '^/admin/(?!public).*'}}], " + loginFilter, "", "500", "a"},
+		"anywhere":   {"matches: [{path: {type: RegularExpression, value: '(?!/shop).*'}}], " + loginFilter, "", "500", "500"},
+		"no-slash":   {"matches: [{path: {value: admin}, method: get}], " + loginFilter, "", "500", "a"},
+		"header":     {"matches: [{headers: [{name: Connection, value: x}]}], " + loginFilter, "", "500", "500"},
+	} {
+		b.apply(routeDocument("HTTPRoute a-"+host, "hostnames: ["+host+"], "+backendRules("a")))
+		route := routeDocument("HTTPRoute "+host, "hostnames: ["+host+"], rules: [{"+c.rule+"}, {matches: [{path: {value: /shop}}]}]")
+		if c.annotation != "" || host == "policy" {
+			route = strings.Replace(route, ", {matches: [{path: {value: /shop}}]}", "", 1)
+		}
+		if c.annotation != "" {
+			route = annotated(route, c.annotation)
+		}
+		b.applyInvalid(route)
+		b.expectAnswers("http://"+host+"/admin/users => "+c.admin, "http://"+host+"/shop => "+c.shop)
+		b.expectFacts(host + ">gw Accepted=False UnsupportedValue")
+	}
+	b.applyInvalid(routeDocument("HTTPRoute capitals", "hostnames: ['Open:80'], rules: [{"+admin+loginFilter+"}]"))
+	b.applyInvalid(routeDocument("GRPCRoute grpc", "hostnames: [open], rules: [{matches: [{method: {service: a.Admin, method: '-'}}], "+loginFilter+"}]"))
+	b.expectAnswers("http://open/admin => 500", "http://open/a.Admin/Drop => 500", "http://open/shop => a")
+	b.expectFacts("warning HTTPRoute default/capitals spec.rules[0]")
+}
+
+func TestInvalidRouteClosesOnlyWhatItCouldServe(t *testing.T) {
+	b := newTestbed(t, Options{})
+	b.startServices("a")
+	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 80, protocol: HTTP}]") + routeDocument("HTTPRoute old @2020", backendRules("a")))
+	b.applyInvalid(routeDocument("HTTPRoute stranger/r", "hostnames: [X], rules: [{"+loginFilter+"}]"))
+	b.applyInvalid(routeDocument("HTTPRoute a-young @2021", "rules: [{"+loginFilter+", backendRefs: [{name: a}]}]"))
+	b.expectAnswers("http://x/ => a")
+}
+
+func TestLastValidRouteDoesNotHideANewGuard(t *testing.T) {
+	b := newTestbed(t, Options{})
+	b.startServices("a")
+	route := func(filters string) string {
+		return routeDocument("HTTPRoute r", "rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a, port: 80}], "+filters+
+			"}, {backendRefs: [{name: a, port: 80}]}]")
+	}
+	b.apply(plainGateway + route("filters: []"))
+	b.applyInvalid(route("filters: [{type: URLRewrite}]"))
+	b.expectAnswers("http://x/admin => a")
+	b.applyInvalid(route(loginFilter + ", timeouts: 1"))
+	b.expectAnswers("http://x/admin => 500", "http://x/ => a")
+}
+
+func TestUnservedRoutesOfOtherKindsKeepWhatTheyGuard(t *testing.T) {
+	b := newTestbed(t, Options{})
+	b.startServices("a")
+	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 80, protocol: HTTP}, {name: tcp, port: 81, protocol: TCP}]") +
+		routeDocument("HTTPRoute old @2020", backendRules("a")) + securityPolicy(kindTCPRoute, "first") +
+		routeDocument("GRPCRoute young @2021", "rules: [{matches: [{method: {service: Admin}}], "+loginFilter+"}, {matches: [{method: {service: Shop}}]}]") +
+		routeDocument("TCPRoute second", backendRules("a")))
+	b.expectAnswers("http://x/Admin/Drop => 500", "http://x/Shop/List => a", "http://x:81/ => a")
+	b.expectFacts("young>gw Accepted=False HostnameConflict")
+	b.applyInvalid(routeDocument("TCPRoute first", "rules: [{backendRefs: [{name: a}]}]"))
+	b.expectAnswers("http://x:81/ => error")
+}
+
+func TestInvalidObjectKeepsWhatAHookMayGuard(t *testing.T) {
+	b := newNginxTestbed(t, Options{ExtendRoute: func(Object, string, *gateway.Route) error { return nil }})
+	b.apply(gatewayDocument("gw", "listeners: [{name: http, port: 81, protocol: HTTP}]") + routeDocument("HTTPRoute open", backendRules("a")) +
+		ingressOf("open", "x Prefix / a"))
+	b.applyInvalid(routeDocument("HTTPRoute r", "rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a}]}]"))
+	b.applyInvalid(strings.Replace(ingressOf("i", "x Prefix /admin b"), "spec: {", "spec: {tsl: [], ", 1))
+	b.expectAnswers("http://x:81/admin => 500", "http://x:81/ => a", "http://x/admin => 500", "http://x/ => a")
+}
