@@ -33,6 +33,7 @@ type server struct {
 	controller *kube.Controller
 
 	served      kube.Snapshot
+	held        gateway.Spec              // what the files say, while one of them cannot be parsed
 	listeners   map[string]netip.AddrPort // as last printed
 	hasSessions bool                      // some route has had sticky sessions
 
@@ -71,8 +72,10 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 		return err
 	}
 	defer s.gateway.Close()
-	if opt.gateway.CookieKey == nil {
-		opt.kube.ExtendSpec = s.warnOfSessions
+	opt.kube.ExtendSpec = func(spec *gateway.Spec) error {
+		s.warnOfSessions(spec)
+		s.closeHeldGuards(spec)
+		return nil
 	}
 	if s.controller, err = kube.NewController(kube.Config{Gateway: s.gateway, Options: opt.kube}); err != nil {
 		return err
@@ -99,12 +102,11 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 	return nil
 }
 
-func (s *server) warnOfSessions(spec *gateway.Spec) error {
-	if !s.hasSessions && slices.ContainsFunc(spec.Routes, func(r gateway.Route) bool { return r.Sticky != nil }) {
+func (s *server) warnOfSessions(spec *gateway.Spec) {
+	if s.opt.gateway.CookieKey == nil && !s.hasSessions && slices.ContainsFunc(spec.Routes, func(r gateway.Route) bool { return r.Sticky != nil }) {
 		s.hasSessions = true
 		s.in.Say("without -cookie-key-file, sticky sessions hold only on this instance and until it ends")
 	}
-	return nil
 }
 
 // followFiles fails only at the start, if a file cannot be parsed or there is nothing to serve.
@@ -148,8 +150,14 @@ func (s *server) loadManifests(ctx context.Context) error {
 		}
 		return err
 	}
-	if s.listeners == nil && s.in.IsPartial() { // later, the objects of such a file are kept
-		return errors.New("nothing is served: what cannot be read may guard the rest")
+	switch {
+	case s.in.IsPartial() && s.listeners == nil:
+		return fmt.Errorf("nothing is served: %w", errHeld)
+	case s.in.IsPartial():
+		s.faults.Store(int64(s.in.Faults()))
+		return s.holdManifests(next)
+	case len(s.held.Listeners) > 0:
+		s.held, err = gateway.Spec{}, s.translateAgain()
 	}
 	hasService, hasObject := map[string]bool{}, map[string]bool{}
 	for _, service := range next.Services {

@@ -162,7 +162,7 @@ func TestServeFollowsEdits(t *testing.T) {
 	} {
 		before := len(g.stderr.String())
 		g.writeFile(t, step.file, step.text)
-		said := waitForMatch(t, func() string { return g.stderr.String()[before:] }, `(?s).*reloaded;.*\n`)
+		said := waitForMatch(t, func() string { return g.stderr.String()[before:] }, `(?s).*(?:reloaded;|keeping the previous).*\n`)
 		if got := fetch(front); !strings.HasPrefix(got, step.response) || !strings.Contains(said, step.says) {
 			t.Fatalf("step %d, %s: got %q, want %q; it said, where %q is wanted:\n%s", i, step.name, got, step.response, step.says, said)
 		}
@@ -312,4 +312,30 @@ func TestServeDoesNotStartWithAFileThatCannotBeParsed(t *testing.T) {
 	if said := g.stderr.String(); code != 1 || !strings.Contains(said, "policy.yaml") || strings.Contains(said, "listens on") {
 		t.Errorf("status %d: %s", code, said)
 	}
+}
+
+func TestNothingOpensWhileAFileCannotBeParsed(t *testing.T) {
+	t.Parallel()
+	route := func(name, rest string) string {
+		return "\n---\n{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: " + name + ", namespace: shop}, " +
+			"spec: {parentRefs: [{name: public}], hostnames: [localhost], rules: [{matches: [{path: {value: /" + name + "}}], " + rest + "}]}}"
+	}
+	const toNext, login = "backendRefs: [{name: web-next, port: 80}]", "filters: [{type: ExtensionRef, extensionRef: {group: a.b, kind: Login, name: c}}]"
+	files := readShop(t)
+	files["more.yaml"] = strings.Replace(route("moved", login), "name: moved", "name: more", 1)
+	g := startGateway(t, files)
+	front, _ := g.waitForURLs(t)
+	edit := func(name, text, says string, responses ...string) {
+		t.Helper()
+		before := len(g.stderr.String())
+		g.writeFile(t, name, text)
+		waitForMatch(t, func() string { return g.stderr.String()[before:] }, says)
+		for i, path := range []string{"/cart", "/moved", "/new", "/admin"} {
+			expectResponse(t, front+path, responses[i])
+		}
+	}
+	// The guard of /moved goes into the broken file, which also has that of /new.
+	edit("added.yaml", "kind: [SecurityPolicy", "keeping the previous", "200 web", "500 ", "200 web", "200 web")
+	edit("more.yaml", route("new", toNext)+route("admin", login), "keeping the previous", "200 web", "500 ", "200 web", "500 ")
+	edit("added.yaml", route("moved", login), "reloaded", "200 web", "500 ", "200 next", "500 ")
 }
