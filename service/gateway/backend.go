@@ -62,6 +62,8 @@ type backend struct {
 	changes  *changes // nil: none
 }
 
+func (b backend) isRewritten() bool { return b.changes != nil && b.changes.rewrite != nil }
+
 type backendSet []backend
 
 // pickByWeight returns nil if there is no backend.
@@ -155,6 +157,14 @@ func (s *upstreamSpec) portOf(service *clusterparts.Service) *clusterparts.Servi
 
 func (c *compiler) compileBackends(specs []Backend, matches []Match) backendSet {
 	return c.compileBackendList(specs, func(spec *Backend) backend { return c.compileBackend(spec, matches, false) })
+}
+
+func (c *compiler) compileFallback(spec *Route) *backend {
+	if spec.Fallback == nil {
+		return nil
+	}
+	defer c.prefixFaults(len(c.Faults), "Fallback", noIndex)
+	return new(c.compileBackend(spec.Fallback, spec.Matches, false))
 }
 
 func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet {

@@ -31,6 +31,7 @@
 //	try something out                               Mirror, Fault
 //	spread the load                                 Balance
 //	survive failing endpoints                       HealthCheck, Ejection, Retry, Timeouts, Route.Failover
+//	answer errors with pages of your own            ErrorPages, Route.Fallback
 //	secure the way to a backend                     BackendTLS
 //	admit only known clients                        Auth, Consumer, JWT
 //	limit them, and bill them                       RateLimit, Quota, Counter, Gateway.TakeUsage

@@ -115,10 +115,10 @@ func (x *exchange) finishResponse() {
 }
 
 func (x *exchange) failRequest(r *refusal) {
-	if x.response.status == 0 {
-		x.sendRefusal(r)
-	} else {
+	if x.response.status != 0 {
 		x.reason, x.isBroken = r.reason, true
+	} else if !x.maybeReplaceRefusal(r) {
+		x.sendRefusal(r)
 	}
 }
 

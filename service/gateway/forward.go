@@ -27,13 +27,21 @@ func (x *exchange) forwardRequest() *refusal {
 		}
 		a, mayRepeat, refused = x.callBackend(b, nil)
 	}
+	if x.route.fallback != nil && mayRepeat && (refused == errNoEndpoint || refused == errNoService || refused == errNoPort) {
+		b = x.route.fallback
+		a, _, refused = x.callBackend(b, nil)
+	}
 	if refused != nil {
 		return refused
+	}
+	if x.hasErrorPage(a.StatusCode) && !x.route.errorPages.keepBackends {
+		x.replaceAnswer(a)
+		return nil
 	}
 	if b.changes != nil {
 		x.response.backendChanges = b.changes.response
 	}
-	if x.route.sticky != nil && a.endpoint != session {
+	if x.route.sticky != nil && a.endpoint != session && b != x.route.fallback {
 		x.response.addHeader("Set-Cookie", x.route.sticky.startSession(x, a.endpoint))
 	}
 	if a.StatusCode == http.StatusSwitchingProtocols {
@@ -46,7 +54,7 @@ func (x *exchange) forwardRequest() *refusal {
 // callBackend returns an answer, or a refusal and whether the request may still go elsewhere.
 func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRepeat bool, refused *refusal) {
 	header := x.request.Header
-	if x.route.failover && b.changes != nil {
+	if r := x.route; (r.failover || r.fallback != nil || r.errorPages != nil) && b.changes != nil { // they are not for the next one
 		header = header.Clone()
 	}
 	c, refused := x.newCall(b, header)

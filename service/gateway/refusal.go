@@ -66,14 +66,19 @@ func refusalOfContext(ctx context.Context) *refusal {
 // sendRefusal answers with the status and its standard text, or with the matching gRPC status.
 func (x *exchange) sendRefusal(r *refusal) {
 	x.reason, x.response.refusedWith = r.reason, r.status
-	h, text := x.out.Header(), http.StatusText(r.status)
 	if x.isGRPC {
+		h, text := x.out.Header(), http.StatusText(r.status)
 		contentType := firstValue(x.request.Header, "Content-Type")
 		h["Content-Type"], h["Grpc-Status"], h["Grpc-Message"] = []string{contentType}, []string{grpcCodeOf(r.status)}, []string{text}
 		x.out.WriteHeader(http.StatusOK)
 		return
 	}
+	x.sendStatusText(r.status)
+}
+
+func (x *exchange) sendStatusText(status int) {
+	h, text := x.out.Header(), http.StatusText(status)
 	h["Content-Type"], h["Content-Length"] = []string{"text/plain; charset=utf-8"}, []string{strconv.Itoa(len(text) + 1)}
-	x.out.WriteHeader(r.status)
+	x.out.WriteHeader(status)
 	io.WriteString(x.out, text+"\n") //nolint:errcheck // the client has gone
 }

@@ -57,6 +57,8 @@ type policy struct {
 	clientLimits, laterLimits []limit // before and after auth
 
 	failover                        bool
+	fallback                        *backend
+	errorPages                      *errorPages
 	timeouts                        Timeouts
 	retry                           *Retry
 	sticky                          *StickyCookie
@@ -218,12 +220,13 @@ func (r *Route) canSharePolicy(o *Route) bool {
 		r.Compression == o.Compression && r.Deprecation == o.Deprecation && r.GRPCWeb == o.GRPCWeb && r.Auth == o.Auth &&
 		r.Timeouts == o.Timeouts && r.Retry == o.Retry && r.Sticky == o.Sticky && r.MaxRequestBody == o.MaxRequestBody &&
 		r.MaxResponseBody == o.MaxResponseBody && slices.Equal(r.RateLimits, o.RateLimits) && slices.Equal(r.Quotas, o.Quotas) &&
-		r.Access == o.Access && r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody && !r.needsOwnPolicy() && !o.needsOwnPolicy()
+		r.Access == o.Access && r.Failover == o.Failover && r.BufferRequestBody == o.BufferRequestBody && r.ErrorPages == o.ErrorPages &&
+		!r.needsOwnPolicy() && !o.needsOwnPolicy()
 }
 
 // needsOwnPolicy reports whether the policy depends on the route's name, matches or backends, or cannot be compared.
 func (r *Route) needsOwnPolicy() bool {
-	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.Rewrite != nil || r.Mirrors != nil ||
+	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.Rewrite != nil || r.Mirrors != nil || r.Fallback != nil ||
 		slices.ContainsFunc(r.RateLimits, func(l RateLimit) bool { return l.Name == "" }) ||
 		slices.ContainsFunc(r.Quotas, func(q Quota) bool { return q.Name == "" })
 }
@@ -232,7 +235,8 @@ func (r *Route) hasPolicy() bool {
 	return r.Redirect != nil || r.Aggregate != nil || r.Handler != nil || r.RequestHeaders != nil || r.ResponseHeaders != nil ||
 		r.Rewrite != nil || r.Mirrors != nil || r.Fault != nil || r.CORS != nil || r.Compression != nil || r.Deprecation != nil ||
 		r.GRPCWeb || r.Failover || r.Auth != nil || r.RateLimits != nil || r.Quotas != nil || r.Timeouts != Timeouts{} || r.Retry != nil ||
-		r.Access != nil || r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 || r.BufferRequestBody != 0
+		r.Access != nil || r.Sticky != nil || r.MaxRequestBody != 0 || r.MaxResponseBody != 0 || r.BufferRequestBody != 0 ||
+		r.Fallback != nil || r.ErrorPages != nil
 }
 
 func (c *compiler) compilePolicy(spec *Route) *policy {
@@ -255,6 +259,8 @@ func (c *compiler) compilePolicy(spec *Route) *policy {
 		access:      c.compileAccess(spec.Access),
 		auth:        c.compileAuth(spec.Auth),
 		failover:    spec.Failover,
+		fallback:    c.compileFallback(spec),
+		errorPages:  c.compileErrorPages(spec.ErrorPages),
 		timeouts:    timeouts,
 		retry:       c.compileRetry(spec.Retry),
 		sticky:      c.compileSticky(spec.Sticky),

@@ -132,7 +132,7 @@ func (r *route) isInterchangeable(other *route) bool {
 	for i, r := range [...]*route{r, other} {
 		p := *r.policy
 		if len(r.backends) == 0 || p.changes.rewrite != nil || p.access != nil && p.access.InFlight > 0 && p.access.InFlightName == "" ||
-			slices.ContainsFunc(r.backends, func(b backend) bool { return b.changes != nil && b.changes.rewrite != nil }) {
+			slices.ContainsFunc(r.backends, backend.isRewritten) || p.fallback != nil && p.fallback.isRewritten() {
 			return false // the outcome depends on the match, or on the route's name
 		}
 		p.timeouts, p.retry, p.sticky, p.bufferRequestBody = Timeouts{}, nil, nil, 0

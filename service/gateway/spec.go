@@ -105,6 +105,12 @@ type Route struct {
 	// connections to all of them fail. By default such a backend's share gets 503, so that a dead canary shows.
 	Failover bool
 
+	// Fallback gets a request, as one of the Backends would, for which the last of them that was chosen has no usable endpoint. Its
+	// Weight has no effect, and it starts no session. For Backends only. Default: such a request gets 503.
+	Fallback *Backend
+
+	ErrorPages *ErrorPages
+
 	Timeouts Timeouts
 	Retry    *Retry        // for Backends and Aggregate only; default: see [Retry]
 	Sticky   *StickyCookie // for Backends only

@@ -49,6 +49,25 @@ func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
 	w.timer = time.AfterFunc(w.nextDeadline(), w.checkDeadlines)
 }
 
+// watchAnew returns the context for a second answer, whose timeouts begin now. It fails if the first one has ended for another reason
+// than a backend's slowness.
+func (w *watchdog) watchAnew(old, parent context.Context) (ctx context.Context, ok bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.client == nil {
+		return nil, false
+	}
+	if ctx = old; old.Err() != nil {
+		if why := refusalOfContext(old); why != errIdle && why != errRequestTimeout {
+			return nil, false
+		}
+		http.NewResponseController(w.client).SetWriteDeadline(time.Time{}) //nolint:errcheck // then abortLocked has set none
+		ctx, w.cancel = context.WithCancelCause(parent)
+	}
+	w.start = time.Now()
+	return ctx, true
+}
+
 func (w *watchdog) nextDeadline() time.Duration { return min(w.idleAt, cmp.Or(w.endAt, w.idleAt)) }
 
 func (w *watchdog) checkDeadlines() {

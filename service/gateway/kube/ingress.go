@@ -35,6 +35,7 @@ type ingress struct {
 	rewrite                            *gateway.Rewrite
 	rewriteRedirect, redirect, appRoot *gateway.Redirect
 	clients                            *clientAuth
+	errors                             errorSettings
 	canary                             *canaryRule
 }
 
@@ -122,6 +123,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	in.forcesHTTPS, in.redirectsToHTTPS = a.flag("force-ssl-redirect", false), a.flag("ssl-redirect", in.isNginx)
 	in.redirect, in.appRoot, in.clients = a.readRedirect(), a.readAppRoot(), a.readClientAuth()
 	in.rewrite, in.rewriteRedirect = a.readRewrite()
+	in.errors = a.readErrorSettings()
 	if a.text("auth-url") != "" {
 		in.external = map[string]*gateway.ExternalAuth{}
 		for _, host := range in.spec.servedHosts() {
@@ -199,14 +201,24 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 			backend = gateway.Backend{Invalid: p.message}
 		}
 	}
+	if s := l.backend.Service; s != nil && l.ingress.errors.service != nil && t.services[objectID{kindService, l.ingress.namespace, s.Name}] == nil {
+		t.warn(l.ingress.object, l.backendField, "its requests go to the default-backend: %s", backend.Invalid)
+		return withSettings(*l.ingress.errors.service, settings)
+	}
 	if backend.Invalid != "" {
 		t.warn(l.ingress.object, l.backendField, "answers 500: %s", backend.Invalid)
 		return backend
 	}
+	return withSettings(backend, settings)
+}
+
+// withSettings gives a service's backend what the annotations say of all backends.
+func withSettings(backend, settings gateway.Backend) gateway.Backend {
 	backend.Protocol, backend.Balance, backend.FastCGI = settings.Protocol, settings.Balance, settings.FastCGI
 	if backend.TLS == nil && settings.TLS != nil { // a BackendTLSPolicy goes first
 		if backend.TLS = new(*settings.TLS); backend.TLS.ServerName == "" && !backend.TLS.InsecureSkipVerify && backend.Service != "" {
-			backend.TLS.ServerName = l.backend.Service.Name + "." + l.ingress.namespace + ".svc"
+			namespace, name, _ := strings.Cut(backend.Service, "/")
+			backend.TLS.ServerName = name + "." + namespace + ".svc"
 		}
 	}
 	return backend

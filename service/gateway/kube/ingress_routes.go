@@ -177,9 +177,13 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 	route := in.settings
 	route.Name, route.Listeners, route.Hosts, route.OneLabelWildcards = where.Name, where.Listeners, where.Hosts, where.OneLabelWildcards
 	route.Access = b.buildAccess(p.location)
+	route.ErrorPages = p.buildErrorPages()
 	if route.Redirect = p.findRedirect(); route.Redirect != nil {
 		route.Sticky, route.Retry, route.Mirrors, route.BufferRequestBody = nil, nil, nil, 0
 		return route
+	}
+	if in.errors.service != nil {
+		route.Fallback = new(withSettings(*in.errors.service, b.host.backendSettingsOf(in)))
 	}
 	if p.isRewritten() && in.rewrite != nil {
 		route.Rewrite = new(*in.rewrite)

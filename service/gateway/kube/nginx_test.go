@@ -319,6 +319,7 @@ func mixAnnotations(t *testing.T, secrets []Object, seed uint64) {
 		{"auth-url", "https://a.default.svc/"}, {"auth-tls-secret", "ca"}, {"ssl-passthrough", "true"}, {"canary", "true"}, {"use-regex", "true"},
 		{"affinity", "cookie"}, {"enable-cors", "true"}, {"backend-protocol", "HTTPS"}, {"server-alias", "b,*.c"}, {"rewrite-target", "/$1"},
 		{"from-to-www-redirect", "true"}, {"auth-type", "basic"}, {"app-root", "/a"}, {"mirror-target", "http://a"}, {"canary-by-header", "H"},
+		{"default-backend", "a"}, {"custom-http-errors", "404"},
 	}
 	var shown []string
 	for i := range 3 {
