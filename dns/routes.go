@@ -2,6 +2,7 @@ package dns
 
 import (
 	"slices"
+	"sort"
 	"strings"
 
 	mdns "github.com/miekg/dns"
@@ -21,7 +22,7 @@ func (t *suffixTable[T]) addSuffix(name string, to T) {
 	t.values[name] = to
 	if n := mdns.CountLabel(name); !slices.Contains(t.depths, n) {
 		t.depths = append(t.depths, n)
-		slices.SortFunc(t.depths, func(a, b int) int { return b - a })
+		sort.Sort(sort.Reverse(sort.IntSlice(t.depths))) // not generic, or each importer would compile a sort
 	}
 }
 

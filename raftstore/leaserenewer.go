@@ -14,7 +14,7 @@ type leaseRenewer struct {
 	heartbeat time.Duration // the cluster's HeartbeatTimeout
 	sendBatch sendLeasesFunc
 
-	leases     lease.Renewer[*Lease]
+	leases     lease.Renewer // of *Lease
 	leaseAdded wakeup
 	revoking   atomic.Int64 // leases that were given up, and are being revoked in the background
 }
@@ -53,7 +53,7 @@ func (r *leaseRenewer) runRenewalLoop() {
 		case <-r.leaseAdded:
 		case <-r.life.stopping:
 			for _, l := range r.leases.Close() {
-				l.endLocally(r.life.stopReason())
+				l.(*Lease).endLocally(r.life.stopReason())
 			}
 			return
 		}
@@ -66,7 +66,7 @@ func (r *leaseRenewer) endOverdueLeases(next *time.Timer) {
 	now := time.Now()
 	over, at := r.leases.TakeExpired(now)
 	for _, l := range over {
-		l.endLocally(ErrLost)
+		l.(*Lease).endLocally(ErrLost)
 	}
 	if !at.IsZero() {
 		next.Reset(at.Sub(now))
@@ -81,7 +81,7 @@ func (r *leaseRenewer) renewDueLeases(now time.Time) {
 	}
 	r.sendBatch(requests, func(responses []lease.Response, err error) {
 		for _, l := range r.leases.HandleResponses(now, requests, responses) {
-			l.endLocally(ErrLost)
+			l.(*Lease).endLocally(ErrLost)
 		}
 	})
 }

@@ -27,7 +27,7 @@ func TestImporterCompilesLittle(t *testing.T) {
 	enterRoot(t)
 	const (
 		program = "package main\n\nimport \"" + module + "/cluster\"\n\nfunc main() { cluster.Open(cluster.Config{}) }\n"
-		limit   = 5_200_000
+		limit   = 4_800_000
 	)
 	source := filepath.Join(t.TempDir(), "main.go")
 	if err := os.WriteFile(source, []byte(program), 0o600); err != nil {

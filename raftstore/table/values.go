@@ -85,6 +85,8 @@ type indexKeys[T any] func(T) []string
 func (f indexKeys[T]) of(v any) []string { return f(*v.(*T)) }
 
 // typedRow returns the zero T for a row without a value.
+//
+//go:noinline
 func typedRow[T any](r Row[any]) (row Row[T]) {
 	row.Key, row.Revision = r.Key, r.Revision
 	if v, ok := r.Value.(*T); ok {

@@ -2,31 +2,31 @@ package proxy
 
 import "slices"
 
-// claimSet decides which of several claimants S owns each key K. The zero S means no owner.
-type claimSet[K, S comparable] struct {
-	owners  map[K]S
-	rivals  map[K][]S // the other claimants in order of arrival; a list is never empty, and never modified in place
-	undoLog []claimUndo[K, S]
+// claimSet decides which of several services owns each frontend. nil means no owner.
+type claimSet struct {
+	owners  map[frontendKey]*serviceEntry
+	rivals  map[frontendKey][]*serviceEntry // the other claimants in order of arrival; a list is never empty, and never modified in place
+	undoLog []claimUndo
 }
 
-type claimUndo[K, S comparable] struct {
-	key    K
-	owner  S
-	rivals []S
+type claimUndo struct {
+	key    frontendKey
+	owner  *serviceEntry
+	rivals []*serviceEntry
 }
 
 // rankFunc ranks a claim; the lowest rank wins. On a tie the owner stays, or else the earliest claimant wins.
-type rankFunc[K, S comparable] func(K, S) int
+type rankFunc func(frontendKey, *serviceEntry) int
 
-func newClaimSet[K, S comparable]() claimSet[K, S] {
-	return claimSet[K, S]{owners: map[K]S{}, rivals: map[K][]S{}}
+func newClaimSet() claimSet {
+	return claimSet{owners: map[frontendKey]*serviceEntry{}, rivals: map[frontendKey][]*serviceEntry{}}
 }
 
 // beginChange starts a change that rollBackChange can undo.
-func (c *claimSet[K, S]) beginChange() { c.undoLog = nil }
+func (c *claimSet) beginChange() { c.undoLog = nil }
 
 // rollBackChange restores owners and rivals as of beginChange, without ranking them again.
-func (c *claimSet[K, S]) rollBackChange() {
+func (c *claimSet) rollBackChange() {
 	for _, p := range slices.Backward(c.undoLog) {
 		c.storeClaim(p.key, p.owner, p.rivals)
 	}
@@ -34,14 +34,13 @@ func (c *claimSet[K, S]) rollBackChange() {
 }
 
 // hasRivals reports whether any key has more than one claimant.
-func (c *claimSet[K, S]) hasRivals() bool { return len(c.rivals) > 0 }
+func (c *claimSet) hasRivals() bool { return len(c.rivals) > 0 }
 
 // addClaim adds a claim, or ranks an existing one again. Claimants that gain or lose the key are appended to touched, each
 // once.
-func (c *claimSet[K, S]) addClaim(k K, s S, rank rankFunc[K, S], touched []S) []S {
-	var nobody S
+func (c *claimSet) addClaim(k frontendKey, s *serviceEntry, rank rankFunc, touched []*serviceEntry) []*serviceEntry {
 	o, r := c.saveForUndo(k)
-	if o == nobody {
+	if o == nil {
 		o = s
 	} else if o != s && !slices.Contains(r, s) {
 		r = append(slices.Clip(r), s)
@@ -50,11 +49,10 @@ func (c *claimSet[K, S]) addClaim(k K, s S, rank rankFunc[K, S], touched []S) []
 }
 
 // removeClaim is the inverse of addClaim.
-func (c *claimSet[K, S]) removeClaim(k K, s S, rank rankFunc[K, S], touched []S) []S {
-	var nobody S
+func (c *claimSet) removeClaim(k frontendKey, s *serviceEntry, rank rankFunc, touched []*serviceEntry) []*serviceEntry {
 	o, r := c.saveForUndo(k)
 	if o == s {
-		o = nobody
+		o = nil
 	} else if i := slices.Index(r, s); i >= 0 {
 		r = slices.Delete(slices.Clone(r), i, i+1)
 	}
@@ -62,18 +60,17 @@ func (c *claimSet[K, S]) removeClaim(k K, s S, rank rankFunc[K, S], touched []S)
 }
 
 // saveForUndo logs and returns the current state of k.
-func (c *claimSet[K, S]) saveForUndo(k K) (owner S, rivals []S) {
-	c.undoLog = append(c.undoLog, claimUndo[K, S]{k, c.owners[k], c.rivals[k]})
+func (c *claimSet) saveForUndo(k frontendKey) (owner *serviceEntry, rivals []*serviceEntry) {
+	c.undoLog = append(c.undoLog, claimUndo{k, c.owners[k], c.rivals[k]})
 	return c.owners[k], c.rivals[k]
 }
 
 // electOwner gives k to the claimant with the best rank.
-func (c *claimSet[K, S]) electOwner(k K, owner S, rivals []S, rank rankFunc[K, S], touched []S) []S {
-	var nobody S
+func (c *claimSet) electOwner(k frontendKey, owner *serviceEntry, rivals []*serviceEntry, rank rankFunc, touched []*serviceEntry) []*serviceEntry {
 	if len(rivals) > 0 {
 		all := rivals
-		if owner != nobody {
-			all = append([]S{owner}, rivals...)
+		if owner != nil {
+			all = append([]*serviceEntry{owner}, rivals...)
 		}
 		best, least := 0, rank(k, all[0])
 		for i := 1; i < len(all); i++ {
@@ -82,8 +79,8 @@ func (c *claimSet[K, S]) electOwner(k K, owner S, rivals []S, rank rankFunc[K, S
 			}
 		}
 		if winner := all[best]; winner != owner {
-			for _, s := range []S{owner, winner} {
-				if s != nobody && !slices.Contains(touched, s) {
+			for _, s := range []*serviceEntry{owner, winner} {
+				if s != nil && !slices.Contains(touched, s) {
 					touched = append(touched, s)
 				}
 			}
@@ -94,9 +91,8 @@ func (c *claimSet[K, S]) electOwner(k K, owner S, rivals []S, rank rankFunc[K, S
 	return touched
 }
 
-func (c *claimSet[K, S]) storeClaim(k K, owner S, rivals []S) {
-	var nobody S
-	if c.owners[k] = owner; owner == nobody {
+func (c *claimSet) storeClaim(k frontendKey, owner *serviceEntry, rivals []*serviceEntry) {
+	if c.owners[k] = owner; owner == nil {
 		delete(c.owners, k)
 	}
 	if c.rivals[k] = rivals; len(rivals) == 0 {

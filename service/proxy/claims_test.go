@@ -3,6 +3,7 @@ package proxy
 import (
 	"maps"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"testing"
 
@@ -11,43 +12,44 @@ import (
 
 // Each key belongs to a claimant of the best rank, and rollBackChange restores owners and the order of rivals.
 func TestClaims(t *testing.T) {
+	services := []*serviceEntry{{}, {}, {}, {}, {}}
+	rank := func(k frontendKey, s *serviceEntry) int { return slices.Index(services, s) * int(k.addr.Port()+1) % 3 }
 	for seed := range scale.Seeds(t, 300) {
 		r := rand.New(rand.NewPCG(1, seed))
-		c, wants := newClaimSet[int, string](), map[int]map[string]bool{}
-		rank := func(k int, s string) int { return int(s[0]) * (k + 1) % 3 }
+		c, wants := newClaimSet(), map[frontendKey]map[*serviceEntry]bool{}
 		for range 30 {
-			owner, rivals, before := maps.Clone(c.owners), maps.Clone(c.rivals), map[int]map[string]bool{}
+			owner, rivals, before := maps.Clone(c.owners), maps.Clone(c.rivals), map[frontendKey]map[*serviceEntry]bool{}
 			for k, who := range wants {
 				before[k] = maps.Clone(who)
 			}
 			c.beginChange()
 			for range r.IntN(4) {
-				k, s := r.IntN(3), string(rune('a'+r.IntN(5)))
+				k, s := frontendKey{addr: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(r.IntN(3)))}, services[r.IntN(len(services))]
 				had := c.owners[k]
-				var touched []string
+				var touched []*serviceEntry
 				if wants[k] == nil {
-					wants[k] = map[string]bool{}
+					wants[k] = map[*serviceEntry]bool{}
 				}
 				if r.IntN(2) == 0 {
-					touched = c.addClaim(k, s, rank, []string{s})
+					touched = c.addClaim(k, s, rank, []*serviceEntry{s})
 					wants[k][s] = true
 				} else {
-					touched = c.removeClaim(k, s, rank, []string{s})
+					touched = c.removeClaim(k, s, rank, []*serviceEntry{s})
 					delete(wants[k], s)
 				}
-				if now := c.owners[k]; now != had && (had != "" && !slices.Contains(touched, had) || now != "" && !slices.Contains(touched, now)) {
-					t.Fatalf("seed %d: %d went from %q to %q, touched are %v", seed, k, had, now, touched)
+				if now := c.owners[k]; now != had && (had != nil && !slices.Contains(touched, had) || now != nil && !slices.Contains(touched, now)) {
+					t.Fatalf("seed %d: %v went from %p to %p, touched are %v", seed, k, had, now, touched)
 				}
 			}
 			for k, who := range wants {
 				o := c.owners[k]
 				for s := range who {
 					if !who[o] || rank(k, s) < rank(k, o) {
-						t.Fatalf("seed %d: %q has %d, wanted by %v", seed, o, k, who)
+						t.Fatalf("seed %d: %p has %v, wanted by %v", seed, o, k, who)
 					}
 				}
-				if len(who) == 0 && o != "" {
-					t.Fatalf("seed %d: %q has %d, which nobody wants", seed, o, k)
+				if len(who) == 0 && o != nil {
+					t.Fatalf("seed %d: %p has %v, which nobody wants", seed, o, k)
 				}
 			}
 			if r.IntN(3) == 0 {

@@ -14,7 +14,7 @@ import (
 type serviceTable struct {
 	wasAdopted     func(*frontend) bool // dataPlane.wasAdopted; may be nil
 	services       map[string]*serviceEntry
-	claims         claimSet[frontendKey, *serviceEntry]
+	claims         claimSet
 	previousOwners map[frontendKey]*serviceEntry // the owners in the table that this one replaces
 	endpoints      int
 	foreign        int // owned frontends that another proxy serves
@@ -40,7 +40,7 @@ type serviceUndo struct {
 }
 
 func newServiceTable() serviceTable {
-	return serviceTable{services: map[string]*serviceEntry{}, claims: newClaimSet[frontendKey, *serviceEntry]()}
+	return serviceTable{services: map[string]*serviceEntry{}, claims: newClaimSet()}
 }
 
 func (t *serviceTable) hasService(key string) bool {

@@ -32,7 +32,7 @@ type simNode struct {
 	s        *sim
 	rate     float64
 	began    time.Time
-	renewer  Renewer[int64]
+	renewer  Renewer
 	lead     *Leader
 	term     uint64   // the term in which it believes it is the leader
 	proposed []func() // not in the log yet
@@ -475,7 +475,7 @@ func BenchmarkPromotion(b *testing.B) {
 // TestManyDueAtOnce checks that a large number of renewals is split into messages of acceptable size, and that none is
 // starved.
 func TestManyDueAtOnce(t *testing.T) {
-	var b Renewer[int]
+	var b Renewer
 	now := time.Now()
 	const n = 3*MaxRenewalsPerMessage + 1
 	for i := range int64(n) {

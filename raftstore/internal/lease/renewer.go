@@ -6,55 +6,55 @@ import (
 )
 
 // Renewer tracks the leases that this node keeps alive: when each must be renewed, and until when it is certainly valid.
-// Each lease has a handle of type H. The zero value is empty. It is safe for concurrent use.
-type Renewer[H any] struct {
+// Each lease has a handle of the caller's. The zero value is empty. It is safe for concurrent use.
+type Renewer struct {
 	mu       sync.Mutex
 	closed   bool
-	leases   map[int64]ownedLease[H]
+	leases   map[int64]ownedLease
 	expiries DeadlineQueue[int64]
 	renewals DeadlineQueue[int64] // when to send the next keep-alive
 }
 
-type ownedLease[H any] struct {
-	handle H
+type ownedLease struct {
+	handle any
 	ttl    time.Duration
 }
 
 // Add tracks a lease that is valid for at least ttl after from. It returns false after Close.
-func (b *Renewer[H]) Add(id int64, ttl time.Duration, from time.Time, handle H) bool {
+func (b *Renewer) Add(id int64, ttl time.Duration, from time.Time, handle any) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closed {
 		return false
 	}
 	if b.leases == nil {
-		b.leases = map[int64]ownedLease[H]{}
+		b.leases = map[int64]ownedLease{}
 	}
-	b.leases[id] = ownedLease[H]{handle, ttl}
+	b.leases[id] = ownedLease{handle, ttl}
 	b.scheduleRenewal(id, ttl, from)
 	return true
 }
 
-func (b *Renewer[H]) scheduleRenewal(id int64, ttl time.Duration, from time.Time) {
+func (b *Renewer) scheduleRenewal(id int64, ttl time.Duration, from time.Time) {
 	b.expiries.Set(id, from.Add(ttl))
 	b.renewals.Set(id, from.Add(ttl/3))
 }
 
 // Remove stops tracking a lease.
-func (b *Renewer[H]) Remove(id int64) {
+func (b *Renewer) Remove(id int64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.forgetLease(id)
 }
 
-func (b *Renewer[H]) forgetLease(id int64) {
+func (b *Renewer) forgetLease(id int64) {
 	delete(b.leases, id)
 	b.expiries.Remove(id)
 	b.renewals.Remove(id)
 }
 
 // TakeExpired removes and returns the leases that may have expired. next is the earliest remaining expiry, or zero.
-func (b *Renewer[H]) TakeExpired(now time.Time) (expired []H, next time.Time) {
+func (b *Renewer) TakeExpired(now time.Time) (expired []any, next time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for {
@@ -72,7 +72,7 @@ const MaxRenewalsPerMessage = 1 << 16
 
 // DueRenewals returns keep-alive requests for the leases that have used up a third of their TTL. A lease is returned again
 // every retry until it is renewed. Leases beyond MaxRenewalsPerMessage are left for the next call.
-func (b *Renewer[H]) DueRenewals(now time.Time, retry time.Duration) (requests []Request) {
+func (b *Renewer) DueRenewals(now time.Time, retry time.Duration) (requests []Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for {
@@ -87,7 +87,7 @@ func (b *Renewer[H]) DueRenewals(now time.Time, retry time.Duration) (requests [
 
 // HandleResponses processes the leader's responses. A renewed lease counts from sent, which is safe because the leader
 // counts from a later moment. Leases that were not renewed are removed and returned.
-func (b *Renewer[H]) HandleResponses(sent time.Time, requests []Request, responses []Response) (expired []H) {
+func (b *Renewer) HandleResponses(sent time.Time, requests []Request, responses []Response) (expired []any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i, a := range responses {
@@ -106,7 +106,7 @@ func (b *Renewer[H]) HandleResponses(sent time.Time, requests []Request, respons
 }
 
 // Close removes and returns all leases.
-func (b *Renewer[H]) Close() (expired []H) {
+func (b *Renewer) Close() (expired []any) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, o := range b.leases {
