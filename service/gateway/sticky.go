@@ -19,7 +19,7 @@ type StickyCookie struct {
 	Persistent bool          // the browser keeps the cookie when it is closed; needs Lifetime
 
 	Path, Domain string        // for which browsers send it; default: "/", and the request's host alone
-	SameSite     http.SameSite // default: http.SameSiteLaxMode
+	SameSite     http.SameSite // default: http.SameSiteLaxMode. None is left out for the old browsers that misread it
 	Secure       bool          // it is marked so even if it is set in plain text; default: only with HTTPS
 }
 
@@ -76,6 +76,9 @@ func (s *StickyCookie) startSession(x *exchange, e *endpoint) string {
 		Name: s.Name, Value: stickyToken(x.gateway.cookieKey, e.addr), Path: s.Path, Domain: s.Domain,
 		HttpOnly: true, Secure: s.Secure || x.scheme == "https", SameSite: s.SameSite,
 	}
+	if s.SameSite == http.SameSiteNoneMode && misreadsSameSiteNone(firstValue(x.request.Header, "User-Agent")) {
+		cookie.SameSite = http.SameSiteDefaultMode
+	}
 	if s.Lifetime > 0 {
 		cookie.Value += "." + strconv.FormatInt(x.start.Add(s.Lifetime).Unix(), 10)
 	}
@@ -83,4 +86,15 @@ func (s *StickyCookie) startSession(x *exchange, e *endpoint) string {
 		cookie.MaxAge = int((s.Lifetime-1)/time.Second + 1)
 	}
 	return cookie.String()
+}
+
+// misreadsSameSiteNone is true for Chrome 51 to 66, which drops such a cookie, and for iOS 12 and the Safari of macOS 10.14, which
+// take it as Strict. They all send a cookie without the attribute to any site.
+func misreadsSameSiteNone(userAgent string) bool {
+	if _, version, isChrome := strings.Cut(userAgent, "Chrome/"); isChrome {
+		major, _, _ := strings.Cut(version, ".")
+		n, _ := strconv.Atoi(major)
+		return n >= 51 && n <= 66
+	}
+	return strings.Contains(userAgent, " OS 12_") || strings.Contains(userAgent, "Mac OS X 10_14") && strings.Contains(userAgent, "Safari/")
 }

@@ -63,7 +63,7 @@ var nginxAnnotations = []annotationRow{
 	{honoured, "default-backend disable-proxy-intercept-errors", ""},
 	{harmless, "affinity-mode affinity-canary-behavior session-cookie-change-on-failure",
 		"a session stays with its endpoint for as long as that is usable"},
-	{harmless, "session-cookie-conditional-samesite-none", "browsers from before 2020 get SameSite=None too"},
+	{harmless, "session-cookie-conditional-samesite-none", "browsers that misread SameSite=None never get it"},
 	{harmless, "auth-cache-key auth-cache-duration", "the service is asked about each request"},
 	{harmless, "auth-keepalive auth-keepalive-requests auth-keepalive-timeout auth-keepalive-share-vars auth-always-set-cookie", ""},
 	{harmless, "proxy-buffering proxy-buffer-size proxy-buffers-number proxy-busy-buffers-size proxy-max-temp-file-size " +
