@@ -182,13 +182,13 @@ func (c *compiler) compileStreamBackends(specs []Backend, isUDP bool) backendSet
 	})
 }
 
-// compileBackendList leaves out the backends that get nothing.
+// compileBackendList leaves out the backends that get nothing. Its result is valid until the next call.
 func (c *compiler) compileBackendList(specs []Backend, compile func(*Backend) backend) backendSet {
 	hasWeights := false
 	for i := range specs {
 		hasWeights = hasWeights || specs[i].Weight != 0
 	}
-	set := c.backendSlab.allocate(len(specs))[:0]
+	set := c.backendBuffer[:0]
 	for i := range specs {
 		faults := len(c.Faults)
 		if b := compile(&specs[i]); b.weight > 0 || !hasWeights {
@@ -197,6 +197,7 @@ func (c *compiler) compileBackendList(specs []Backend, compile func(*Backend) ba
 		}
 		c.prefixFaults(faults, "Backends", i)
 	}
+	c.backendBuffer = set
 	return set
 }
 

@@ -152,7 +152,7 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	if x.matcher, refused = x.findMatcher(); refused != nil {
 		return refused
 	}
-	x.route = x.snapshot.routeOf(x.matcher)
+	x.route = &x.matcher.route
 	x.state = x.gateway.stateOfRoute(x.snapshot, x.route)
 	return nil
 }

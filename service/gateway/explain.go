@@ -77,7 +77,7 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 	if refused != nil {
 		return "", false
 	}
-	return m.routeName, true
+	return m.name, true
 }
 
 // explainRequest takes the steps of a request that is served. It needs only what g knows of proxies.
@@ -98,8 +98,8 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()
 	if refused == nil {
-		e.Route = rs.routeOf(winner).name
-		for _, b := range rs.routeOf(winner).backends {
+		e.Route = winner.name
+		for _, b := range winner.backends {
 			u := rs.upstreams[b.upstream]
 			e.Backends = append(e.Backends, u.describeBackend())
 			if u.tls != nil && u.tls.config.InsecureSkipVerify && u.tls.config.VerifyConnection == nil {
@@ -109,8 +109,8 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 		if x.matcher = winner; l.protocol == HTTPS {
 			x.scheme = "https"
 		}
-		e.Checks = rs.describeAccess(rs.routeOf(winner).access, x.scheme)
-		if rewrite := rs.routeOf(winner).changes.rewrite; rewrite != nil && rewrite.target != "" {
+		e.Checks = rs.describeAccess(winner.access, x.scheme)
+		if rewrite := winner.changes.rewrite; rewrite != nil && rewrite.target != "" {
 			e.Target = rewrite.target.expandURL(x)
 		}
 	} else if e.Status, e.Reason = refused.status, refused.reason; refused != errNoRoute {
@@ -213,12 +213,12 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 		level  int
 		reason string
 	}
-	misses := make([]miss, rs.routes.length)
+	misses := make([]miss, rs.countRoutes())
 	for i := range misses {
-		misses[i] = miss{rs.routes.at(i), missesListener, "it is not on this listener"}
+		misses[i] = miss{rs.routeAt(i), missesListener, "it is not on this listener"}
 	}
 	note := func(m *matcher, level int, reason string) {
-		if old := &misses[m.route]; level > old.level {
+		if old := &misses[m.index]; level > old.level {
 			old.level, old.reason = level, reason
 		}
 	}

@@ -71,11 +71,11 @@ type Gateway struct {
 type snapshot struct {
 	*Routes
 	upstreams []*upstream                  // parallel to Routes.upstreams
-	states    []atomic.Pointer[routeState] // parallel to Routes.routes; filled on first use
+	states    []atomic.Pointer[routeState] // by the index of the route; filled on first use
 }
 
 func newSnapshot(routes *Routes) *snapshot {
-	return &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.routes.length)}
+	return &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.countRoutes())}
 }
 
 var errClosed = fmt.Errorf("gateway: %w", clusterparts.ErrClosed)

@@ -45,9 +45,6 @@ type ValueMatch struct {
 	Regexp string // RE2 syntax; it must match the whole value
 }
 
-// routeSpan says where a route's hosts and matchers end in the compiler's lists. They begin where those of the route before end.
-type routeSpan struct{ hosts, matchers int32 }
-
 type pathKind uint8
 
 // The kinds of paths, in the order of precedence. The prefix "/" matches anything, so it has a kind of its own.
@@ -58,13 +55,17 @@ const (
 	anyPath
 )
 
-// matcher is a compiled Match.
+// matcher is a Match with its route, so that a request waits for one place in memory.
 type matcher struct {
+	route
+	*selector
+}
+
+// selector is a compiled Match. Hosts often have the same paths, and then share one, which stays in the cache.
+type selector struct {
 	path       string      // normal; a prefix has no final slash
 	conditions *conditions // nil: none
 	next       *matcher    // with the same host and path, and less precedence
-	routeName  string      // so that a match needs no second place in memory
-	route      int32
 	kind       pathKind
 	finalSlash bool // the prefix was written with one, which makes it the longer of two that are otherwise equal
 	oneLabel   bool
@@ -97,7 +98,9 @@ type valueCondition struct {
 }
 
 // compileMatchers must be called for each route, in their order.
-func (c *compiler) compileMatchers(r *route, hosts []string, oneLabel bool, matches []Match) {
+func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Match) {
+	rs := c.routes
+	rs.firstMatchers, c.firstHosts = append(rs.firstMatchers, int32(rs.matchers.length)), append(c.firstHosts, int32(len(c.hostNumbers)))
 	for i, host := range hosts {
 		c.hostNumbers = append(c.hostNumbers, c.numberHost(i, host))
 	}
@@ -105,27 +108,47 @@ func (c *compiler) compileMatchers(r *route, hosts []string, oneLabel bool, matc
 		c.hostNumbers = append(c.hostNumbers, 0)
 	}
 	for i := range max(1, len(matches)) {
-		if m := c.matchers.appendItem(matcher{routeName: r.name, route: r.index, kind: anyPath, oneLabel: oneLabel}); i < len(matches) {
-			c.compileMatch(i, &matches[i], m)
+		s := selector{kind: anyPath, oneLabel: oneLabel}
+		if i < len(matches) {
+			c.compileMatch(i, &matches[i], &s)
 		}
+		rs.matchers.appendItem(matcher{selector: c.shareSelector(s)})
 	}
-	c.spans = append(c.spans, routeSpan{int32(len(c.hostNumbers)), int32(c.matchers.length)})
+	c.ownMatchers = int32(rs.matchers.length)
 }
 
 func (c *compiler) hostsOf(route int32) []int32 {
-	return c.hostNumbers[c.spans[route].hosts:c.spans[route+1].hosts]
+	from, to := spanOf(c.firstHosts, route, int32(len(c.hostNumbers)))
+	return c.hostNumbers[from:to]
 }
 
-// sharePath returns an equal string. Hosts often have the same paths, and a single copy of those stays in the cache.
-func (c *compiler) sharePath(path string) string {
-	recent := &c.recentPaths[firstSlot(hashForSlot(path), len(c.recentPaths))]
-	if *recent != path {
-		*recent = path
+// matchersOf returns a range of Routes.matchers.
+func (c *compiler) matchersOf(route int32) (from, to int32) {
+	return spanOf(c.routes.firstMatchers, route, c.ownMatchers)
+}
+
+// spanOf returns the range of a route in a list, which ends where that of the next begins.
+func spanOf(firsts []int32, route, end int32) (from, to int32) {
+	if int(route)+1 < len(firsts) {
+		end = firsts[route+1]
 	}
-	return *recent
+	return firsts[route], end
 }
 
-func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
+// shareSelector remembers two for each hash, so that two common paths do not displace each other.
+func (c *compiler) shareSelector(s selector) *selector {
+	recent := c.recentSelectors[2*firstSlot(hashForSlot(s.path), len(c.recentSelectors)/2):][:2]
+	for _, known := range recent {
+		if known != nil && *known == s {
+			return known
+		}
+	}
+	shared := &c.selectorSlab.allocate(1)[0]
+	*shared, recent[0], recent[1] = s, shared, recent[0]
+	return shared
+}
+
+func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 	defer c.prefixFaults(len(c.Faults), "Matches", i)
 	start := ""
 	switch {
@@ -143,7 +166,6 @@ func (c *compiler) compileMatch(i int, spec *Match, m *matcher) {
 			m.kind, m.finalSlash = prefixPath, strings.HasSuffix(spec.Prefix, "/")
 		}
 	}
-	m.path = c.sharePath(m.path)
 	if m.kind != regexpPath && start == "" && spec.Method == "" && spec.MediaType == "" &&
 		len(spec.Headers)+len(spec.Query)+len(spec.Cookies) == 0 {
 		return
@@ -223,7 +245,7 @@ func comparePrecedence(a, b matcher) int {
 	if order := cmp.Or(cmp.Compare(a.kind, b.kind), cmp.Compare(b.writtenLength(), a.writtenLength())); order != 0 {
 		return order
 	}
-	return cmp.Or(cmp.Compare(b.conditions.specificity(), a.conditions.specificity()), cmp.Compare(a.route, b.route))
+	return cmp.Or(cmp.Compare(b.conditions.specificity(), a.conditions.specificity()), cmp.Compare(a.index, b.index))
 }
 
 func (m *matcher) writtenLength() int {

@@ -1,7 +1,6 @@
 package gateway_test
 
 import (
-	"fmt"
 	"net/http/httptest"
 	"runtime"
 	"runtime/debug"
@@ -40,10 +39,15 @@ func waitsDuring(work func()) (waits []time.Duration) {
 }
 
 // BenchmarkWaitDuringReload says how long a request waits for the only core while 100,000 routes, all in use, are compiled and set.
-// It counts processor time, so the load of the machine hardly matters, and leaves the garbage collector out.
+// It counts processor time, so the load of the machine hardly matters, and leaves the garbage collector out, except where
+// a collection begins with the reload.
 func BenchmarkWaitDuringReload(b *testing.B) {
-	for _, renamed := range []int{1, 100_000} {
-		b.Run(fmt.Sprint(renamed, " renamed"), func(b *testing.B) {
+	for _, c := range []struct {
+		name     string
+		renamed  int
+		collects bool
+	}{{"1 renamed", 1, false}, {"all renamed", 100_000, false}, {"all renamed in a collection", 100_000, true}} {
+		b.Run(c.name, func(b *testing.B) {
 			defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 			defer debug.SetGCPercent(debug.SetGCPercent(-1))
 			spec := tenantsSpec(10_000)
@@ -55,12 +59,15 @@ func BenchmarkWaitDuringReload(b *testing.B) {
 				r, w := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
 				for i := range spec.Routes {
 					r.Host, r.URL.Path = spec.Routes[i].Hosts[0], spec.Routes[i].Matches[0].Prefix
-					if g.ServeHTTP(w, r); i < renamed {
+					if g.ServeHTTP(w, r); i < c.renamed {
 						spec.Routes[i].Name += "+"
 					}
 				}
 				runtime.GC()
 				waits = append(waits, waitsDuring(func() {
+					if c.collects {
+						go runtime.GC()
+					}
 					start := processCPUTime()
 					routes := must(gateway.NewRoutes(spec))
 					compiled := processCPUTime()

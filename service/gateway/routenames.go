@@ -1,43 +1,45 @@
 package gateway
 
-// routeNames is a hash table of the routes of a Routes. Unlike a textMap it has no pointers, and a third of the size.
-type routeNames []nameSlot
+import "math/bits"
 
-type nameSlot struct {
-	hash  uint32 // 0: the slot is free
-	route int32
+// routeNames is a hash table of the routes of a Routes. Unlike a textMap it has no pointers, and a sixth of the size.
+type routeNames struct {
+	slots     []uint32 // 0: free; else a route's index plus 1 within indexMask, and above it a tag from the name's hash
+	indexMask uint32
 }
 
 // findName returns the slot of the route with that name, or else the free one where it belongs.
-func (rs *Routes) findName(name string, hash uint32) *nameSlot {
-	for i := firstSlot(hash, len(rs.names)); ; i = nextSlot(i, len(rs.names)) {
-		if s := &rs.names[i]; s.hash == 0 || s.hash == hash && rs.routes.at(int(s.route)).name == name {
-			return s
+func (rs *Routes) findName(name string) (slot *uint32, tag uint32) {
+	slots, mask, hash := rs.names.slots, rs.names.indexMask, hashForSlot(name)
+	tag = bits.ReverseBytes32(hash) &^ mask // the high bits choose the slot
+	for i := firstSlot(hash, len(slots)); ; i = nextSlot(i, len(slots)) {
+		if s := slots[i]; s == 0 || s&^mask == tag && rs.routeAt(int(s&mask)-1).name == name {
+			return &slots[i], tag
 		}
 	}
 }
 
 // findRoute returns the index of the route with that name. It is quick if that is guess.
 func (rs *Routes) findRoute(name string, guess int) (index int, ok bool) {
-	if uint(guess) < uint(rs.routes.length) && rs.routes.at(guess).name == name {
+	if uint(guess) < uint(rs.countRoutes()) && rs.routeAt(guess).name == name {
 		return guess, true
 	}
-	if rs.routes.length == 0 {
+	if rs.countRoutes() == 0 {
 		return 0, false
 	}
-	slot := rs.findName(name, hashForSlot(name))
-	return int(slot.route), slot.hash != 0
+	slot, _ := rs.findName(name)
+	return int(*slot&rs.names.indexMask) - 1, *slot != 0
 }
 
 // indexRouteNames has a loop of its own, in which the table stays in the cache. The routes from firstStream on are streams.
 func (c *compiler) indexRouteNames(firstStream int) {
-	rs := c.routes
-	rs.names = make(routeNames, 2*rs.routes.length)
-	for i, hash := range c.nameHashes {
+	rs, count := c.routes, c.routes.countRoutes()
+	rs.names = routeNames{make([]uint32, count+count/2+1), 1<<bits.Len(uint(count)) - 1}
+	for i := range count {
 		c.stepAndMaybePause()
-		name := rs.routes.at(i).name
-		if slot := rs.findName(name, hash); slot.hash == 0 {
-			*slot = nameSlot{hash, int32(i)}
+		name := rs.routeAt(i).name
+		if slot, tag := rs.findName(name); *slot == 0 {
+			*slot = tag | uint32(i+1)
 		} else if name != "" && i < firstStream {
 			c.Addf(element("Routes", i)+".Name", "another route is called %q", name)
 		} else if name != "" {

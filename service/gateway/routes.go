@@ -17,23 +17,33 @@ type Routes struct {
 	ports     []*port // in the order of their first listeners
 	portByKey map[portKey]*port
 
-	routes    pagedList[route] // Spec.Routes, then Spec.Streams
-	names     routeNames
-	upstreams []*upstreamSpec // each distinct backend once
-	consumers consumerIndex
+	matchers      pagedList[matcher] // of all tables; the first is not used
+	firstMatchers []int32            // by route: Spec.Routes, then Spec.Streams
+	names         routeNames
+	upstreams     []*upstreamSpec // each distinct backend once
+	consumers     consumerIndex
 
 	keyParameters []string              // hold API keys in some route
 	keySets       map[keySetSource]bool // the JWKS that are fetched
 	warnings      []Warning             // sorted
 }
 
-func (rs *Routes) routeOf(m *matcher) *route { return rs.routes.at(int(m.route)) }
+func (rs *Routes) countRoutes() int { return len(rs.firstMatchers) }
 
-// route is a compiled Route or StreamRoute. It is small, because there may be very many.
+func (rs *Routes) routeAt(index int) *route {
+	return &rs.matchers.at(int(rs.firstMatchers[index])).route
+}
+
+// route is a compiled Route or StreamRoute, of which each of its matchers has a copy. It is small, because there may be very many.
 type route struct {
 	name     string
-	index    int32 // in Routes.routes
+	index    int32 // in Routes.firstMatchers
 	isStream bool
+	*action
+}
+
+// action is what a route does with a request. Routes that stand together and do the same share one.
+type action struct {
 	backends backendSet
 	*policy
 }
@@ -73,19 +83,18 @@ func NewRoutes(spec Spec) (*Routes, error) {
 	count := len(spec.Routes) + len(spec.Streams)
 	c := &compiler{
 		FieldErrors:   validation.FieldErrors{Object: "gateway.Spec"},
-		routes:        &Routes{keySets: map[keySetSource]bool{}},
-		nameHashes:    make([]uint32, 0, count),
+		routes:        &Routes{keySets: map[keySetSource]bool{}, firstMatchers: make([]int32, 0, count)},
 		unattached:    [2][]int32{make([]int32, 0, len(spec.Routes))},
 		hosts:         hostList{patterns: []string{""}},
 		hostNumbers:   make([]int32, 0, count),
-		spans:         append(make([]routeSpan, 0, count+1), routeSpan{matchers: 1}),
+		firstHosts:    make([]int32, 0, count),
 		upstreamIndex: map[upstreamKey]int32{},
 		namedLimits:   map[string]limit{},
 		plainPolicy:   &policy{},
 		pacer:         pacer{resumed: time.Now()},
 	}
 	defer c.stopPacing()
-	c.matchers.appendItem(matcher{})
+	c.routes.matchers.appendItem(matcher{})
 	c.plainSettings = c.compileSettings(&Backend{}, false)
 	c.compileListeners(spec.Listeners)
 	c.compileConsumers(spec.Consumers)
@@ -109,20 +118,19 @@ func NewRoutes(spec Spec) (*Routes, error) {
 type compiler struct {
 	validation.FieldErrors
 	pacer
-	routes     *Routes
-	nameHashes []uint32 // by route
+	routes *Routes
 
 	httpListeners, streamListeners []*listener
 	attached                       map[*listener][]int32 // the routes that name a listener
 	unattached                     [2][]int32            // the HTTP routes and the stream routes that name none
 
 	// What selects the routes, until the tables are built.
-	hosts       hostList
-	hostNumbers []int32
-	matchers    pagedList[matcher]
-	spans       []routeSpan // one more than there are routes
-	recentPaths [256]string // by hash
-	pathTables  []pathTable // by the number of the host, while one routeTable is built
+	hosts           hostList
+	hostNumbers     []int32
+	firstHosts      []int32        // by route, in hostNumbers
+	ownMatchers     int32          // how many of Routes.matchers are not copies
+	recentSelectors [512]*selector // by the hash of the path
+	pathTables      []pathTable    // by the number of the host, while one routeTable is built
 
 	upstreamIndex map[upstreamKey]int32
 	plainSettings *upstreamSettings
@@ -134,17 +142,25 @@ type compiler struct {
 	lastUpstream int32
 	lastRoute    *Route
 	lastPolicy   *policy
+	lastAction   *action
 
-	backendSlab  slab[backend]
-	upstreamSlab slab[upstreamSpec]
+	backendBuffer backendSet // of the route that is being compiled
+	backendSlab   slab[backend]
+	actionSlab    slab[action]
+	selectorSlab  slab[selector]
+	upstreamSlab  slab[upstreamSpec]
 }
 
 // slab hands out many small slices from few allocations.
-type slab[T any] struct{ free []T }
+type slab[T any] struct {
+	free []T
+	size int // of the last allocation
+}
 
 func (s *slab[T]) allocate(n int) []T {
 	if n > len(s.free) {
-		s.free = make([]T, max(n, 256))
+		s.size = min(2*s.size+1, 256)
+		s.free = make([]T, max(n, s.size))
 	}
 	part := s.free[:n:n]
 	s.free = s.free[n:]
@@ -187,31 +203,43 @@ func (c *compiler) checkShare(path string, share float64) float64 {
 	return cmp.Or(share, 1)
 }
 
-func (c *compiler) newRoute(name string) *route {
+// newRoute must be followed by compileMatchers, and then by finishRoute.
+func (c *compiler) newRoute(name string) route {
 	c.stepAndMaybePause()
-	r := c.routes.routes.appendItem(route{name: name, index: int32(c.routes.routes.length)})
-	if c.nameHashes = append(c.nameHashes, hashForSlot(name)); name == "" {
+	if name == "" {
 		c.Add("Name", "is required")
 	}
-	return r
+	return route{name: name, index: int32(c.routes.countRoutes())}
+}
+
+// finishRoute gives the route its action, and stores it in its matchers. It copies backends.
+func (c *compiler) finishRoute(r *route, backends backendSet, p *policy) {
+	if a := c.lastAction; a == nil || a.policy != p || !slices.Equal(a.backends, backends) {
+		c.lastAction = &c.actionSlab.allocate(1)[0]
+		*c.lastAction = action{append(c.backendSlab.allocate(len(backends))[:0], backends...), p}
+	}
+	r.action = c.lastAction
+	for i, end := c.matchersOf(r.index); i < end; i++ {
+		c.routes.matchers.at(int(i)).route = *r
+	}
 }
 
 func (c *compiler) compileRoute(i int, spec *Route) {
 	defer c.prefixFaults(len(c.Faults), "Routes", i)
 	r := c.newRoute(spec.Name)
-	c.attachRoute(r, spec.Listeners)
-	c.compileMatchers(r, spec.Hosts, spec.OneLabelWildcards, spec.Matches)
-	r.backends = c.compileBackends(spec.Backends, spec.Matches)
+	c.attachRoute(&r, spec.Listeners)
+	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.Matches)
+	backends, p := c.compileBackends(spec.Backends, spec.Matches), c.plainPolicy
 	switch {
 	case !spec.hasPolicy():
-		r.policy = c.plainPolicy
 	case len(c.Faults) == 0 && c.lastRoute != nil && spec.canSharePolicy(c.lastRoute):
-		r.policy = c.lastPolicy
+		p = c.lastPolicy
 	default:
-		r.policy = c.compilePolicy(spec)
-		c.lastRoute, c.lastPolicy = spec, r.policy
+		p = c.compilePolicy(spec)
+		c.lastRoute, c.lastPolicy = spec, p
 	}
-	c.warnOfUnknownConsumers(r)
+	c.finishRoute(&r, backends, p)
+	c.warnOfUnknownConsumers(&r)
 }
 
 // canSharePolicy reports whether two routes certainly compile to the same policy.
@@ -302,13 +330,13 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 	defer c.prefixFaults(len(c.Faults), "Streams", i)
 	r := c.newRoute(spec.Name)
 	r.isStream = true
-	r.policy = &policy{timeouts: Timeouts{Idle: min(spec.Idle, longestTimeout)}, proxyProtocol: spec.ProxyProtocol}
+	p := &policy{timeouts: Timeouts{Idle: min(spec.Idle, longestTimeout)}, proxyProtocol: spec.ProxyProtocol}
 	checkQuantity(c, "Idle", spec.Idle)
 	if spec.ProxyProtocol < 0 || spec.ProxyProtocol > 2 {
 		c.Add("ProxyProtocol", "must be 1 or 2")
 	}
-	c.compileMatchers(r, spec.Hosts, false, nil)
-	listeners := c.attachRoute(r, spec.Listeners)
+	c.compileMatchers(spec.Hosts, false, nil)
+	listeners := c.attachRoute(&r, spec.Listeners)
 	isUDP := len(listeners) > 0 && listeners[0].protocol == UDP
 	for _, l := range listeners {
 		switch {
@@ -320,7 +348,7 @@ func (c *compiler) compileStreamRoute(i int, spec *StreamRoute) {
 			c.Add("ProxyProtocol", "is not for UDP")
 		}
 	}
-	r.backends = c.compileStreamBackends(spec.Backends, isUDP)
+	c.finishRoute(&r, c.compileStreamBackends(spec.Backends, isUDP), p)
 }
 
 // attachRoute notes that a route belongs to the named listeners, and returns them if it is a stream route.

@@ -74,7 +74,7 @@ func (g *Gateway) handOverStates(previous, next *snapshot, pace *pacer) {
 			continue
 		}
 		pace.stepAndMaybePause()
-		if index, stays := next.findRoute(previous.routes.at(i).name, i+shift); stays {
+		if index, stays := next.findRoute(previous.routeAt(i).name, i+shift); stays {
 			next.states[index].Store(state)
 			shift = index - i
 		} else {

@@ -20,7 +20,7 @@ func TestRequestsNeedNotWaitForTheHandoverOfStates(t *testing.T) {
 	g := &Gateway{}
 	stateIn := func(s *snapshot, name string) *routeState {
 		i, _ := s.findRoute(name, 0)
-		return g.stateOfRoute(s, s.routes.at(i))
+		return g.stateOfRoute(s, s.routeAt(i))
 	}
 	old, next := snapshotOf("gone asked quiet late missed"), snapshotOf("new late quiet asked")
 	g.snapshot.Store(old)

@@ -18,9 +18,8 @@ type routeTable struct {
 	byHost    hostIndex[pathTable]
 	slots     []uint32 // of all hosts. 0: free; else an index of matchers within indexMask, and above it a tag from the path's hash
 	indexMask uint32
-	matchers  pagedList[matcher] // of all tables; the first is not used
+	matchers  pagedList[matcher] // a copy of Routes.matchers
 	longest   int                // length of the longest path
-	routes    *Routes
 }
 
 // pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
@@ -114,7 +113,7 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 	}
 	if !isPlain { // what a matcher spells out is meant as it is written, so only the rest has other readings
 		for _, rest := range lenientForms(path[len(m.path):]) {
-			if other := t.findRoute(r, host, m.path+rest); other != nil && !t.routes.routeOf(m).isInterchangeable(t.routes.routeOf(other)) {
+			if other := t.findRoute(r, host, m.path+rest); other != nil && !m.isInterchangeable(&other.route) {
 				return nil, errAmbiguousPath
 			}
 		}
@@ -125,7 +124,7 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 // isInterchangeable reports whether two routes check the same and pass a request on in the same way. What cannot be compared, and
 // each setting that is not named here as harmless, makes them differ.
 func (r *route) isInterchangeable(other *route) bool {
-	if r == other {
+	if r.index == other.index {
 		return true
 	}
 	var policies [2]policy
@@ -159,12 +158,12 @@ func (c *compiler) buildRouteTables() {
 		}
 	}
 	for _, l := range c.routes.listeners {
-		l.table.matchers = c.matchers // it has grown meanwhile
+		l.table.matchers = c.routes.matchers // it has grown meanwhile
 	}
 }
 
 func (c *compiler) buildRouteTable(routes []int32) *routeTable {
-	t, byHost := &routeTable{matchers: c.matchers, routes: c.routes}, c.pathTables
+	t, byHost := &routeTable{matchers: c.routes.matchers}, c.pathTables
 	usedHosts := c.sizePathTables(t, routes)
 	type place struct {
 		slot *uint32
@@ -173,8 +172,8 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	rivals := map[place][]matcher{} // the others with the slot's host and path
 	for _, route := range routes {
 		c.stepAndMaybePause()
-		for i := c.spans[route].matchers; i < c.spans[route+1].matchers; i++ {
-			m := c.matchers.at(int(i))
+		for i, end := c.matchersOf(route); i < end; i++ {
+			m := c.routes.matchers.at(int(i))
 			path := m.path
 			t.longest = max(t.longest, len(path))
 			for _, host := range c.hostsOf(route) {
@@ -189,8 +188,8 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	}
 	for p, others := range rivals {
 		c.stepAndMaybePause()
-		first := c.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*p.slot))))
-		*p.slot = *p.slot&^t.indexMask | uint32(c.matchers.length-1)
+		first := c.routes.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*p.slot))))
+		*p.slot = *p.slot&^t.indexMask | uint32(c.routes.matchers.length-1)
 		c.warnOfHiddenGuards(c.hosts.patterns[p.host], first)
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
@@ -211,13 +210,15 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 
 // sizePathTables gives the hosts of the routes their slots, and returns their numbers.
 func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []int32) {
+	usedHosts = make([]int32, 0, min(len(routes), len(c.pathTables)))
 	for _, route := range routes {
 		c.stepAndMaybePause()
+		from, to := c.matchersOf(route)
 		for _, host := range c.hostsOf(route) {
 			if c.pathTables[host].to == 0 {
 				usedHosts = append(usedHosts, host)
 			}
-			c.pathTables[host].to += uint32(c.spans[route+1].matchers - c.spans[route].matchers)
+			c.pathTables[host].to += uint32(to - from)
 		}
 	}
 	total := uint32(0)
@@ -227,7 +228,7 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 		total = c.pathTables[host].to
 	}
 	t.slots = make([]uint32, total)
-	t.indexMask = 1<<bits.Len32(uint32(c.matchers.length)+total) - 1 // each slot may need a chain of its own
+	t.indexMask = 1<<bits.Len32(uint32(c.routes.matchers.length)+total) - 1 // each slot may need a chain of its own
 	return usedHosts
 }
 
@@ -235,6 +236,7 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 func chainByPrecedence(all []matcher) matcher {
 	slices.SortStableFunc(all, comparePrecedence)
 	for i := range len(all) - 1 {
+		all[i].selector = new(*all[i].selector) // it may be shared
 		all[i].next = &all[i+1]
 	}
 	return all[0]

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"runtime"
 	"testing"
 
 	"github.com/clusterparts/clusterparts"
@@ -53,6 +54,20 @@ func TestReloadAllocatesNoObjectForEachRouteHostOrBackend(t *testing.T) {
 	})
 	if compiling > 300 || setting > 30 {
 		t.Errorf("%v allocations to compile 10,000 routes of 1,000 hosts and backends, and %v to set them", compiling, setting)
+	}
+}
+
+// What a reload allocates brings the next collection nearer, and that stalls a single core for longer than anything else.
+func TestReloadAllocatesLittleForEachRoute(t *testing.T) {
+	spec := tenantsSpec(1000)
+	g := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))}))
+	defer g.Close()
+	var before, after runtime.MemStats
+	runtime.ReadMemStats(&before)
+	expect(t, "error", g.SetRoutes(must(gateway.NewRoutes(spec))), nil)
+	runtime.ReadMemStats(&after)
+	if perRoute := (after.TotalAlloc - before.TotalAlloc) / uint64(len(spec.Routes)); perRoute > 180 {
+		t.Errorf("a reload allocates %d bytes for each route", perRoute)
 	}
 }
 

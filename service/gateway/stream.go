@@ -30,7 +30,7 @@ func (s *stream) connect(routes *snapshot, l *listener, greeting func(*route) []
 	if m == nil {
 		return nil, nil, nil, errNoRoute
 	}
-	r := routes.routeOf(m)
+	r := &m.route
 	s.state = s.gateway.stateOfRoute(routes, r)
 	b := r.backends.pickByWeight()
 	if b == nil {

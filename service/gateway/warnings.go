@@ -54,7 +54,7 @@ func (c *compiler) warnOfUnknownConsumers(r *route) {
 func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
 	rs, hasGuard := c.routes, false
 	for m := first.next; m != nil && !hasGuard; m = m.next {
-		hasGuard = rs.routeOf(m).isGuarded()
+		hasGuard = m.isGuarded()
 	}
 	if !hasGuard {
 		return
@@ -69,9 +69,9 @@ func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
 		winner := cmp.Or(winners[own], winners[demand{kind: m.kind}]) // "/a/" goes before "/a", whatever else that asks
 		if winner == nil {
 			winners[own] = m
-		} else if r := rs.routeOf(m); r.isGuarded() && winner.route != m.route {
-			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests", host, cmp.Or(m.path, "/"), own.conditions, winner.routeName)
-			rs.warnings = append(rs.warnings, Warning{Route: r.name, Winner: winner.routeName, Text: text})
+		} else if m.isGuarded() && winner.index != m.index {
+			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests", host, cmp.Or(m.path, "/"), own.conditions, winner.name)
+			rs.warnings = append(rs.warnings, Warning{Route: m.name, Winner: winner.name, Text: text})
 		}
 	}
 }
