@@ -41,7 +41,7 @@ func TestLargeAttributes(t *testing.T) {
 			big := func(a *membership.Attributes, s string) {
 				a.Annotations = map[string]string{"big": strings.Repeat(s, 60_000)}
 			}
-			for i := range sized(scale.ForRace(6, 4), 10) {
+			for i := range sized(scale.ForRace(6, 3), 10) {
 				c.open(nodeName(i), nodeName(i), c.seeds(3), func(cfg *membership.Config) { big(&cfg.Attributes, "x") })
 			}
 			d := c.within(5*time.Second, "start", c.converged)
@@ -142,7 +142,7 @@ func TestSlowWatcher(t *testing.T) {
 func TestWaitConverged(t *testing.T) {
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
 		simulate(t, seed, lan, func(c *cluster) {
-			c.form(8, 3, 0, 3*time.Second)
+			c.form(scale.ForRace(8, 4), 3, 0, 3*time.Second)
 			a := c.nodes[0]
 			for i, size := range []int{10, 50_000} {
 				want := clusterparts.Labels{"round": fmt.Sprint(i)}
@@ -165,7 +165,7 @@ func TestWaitConverged(t *testing.T) {
 					}
 				}
 			}
-			c.net.Partition([]string{nodeName(7)})
+			c.net.Partition([]string{nodeName(len(c.nodes) - 1)})
 			ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 			defer cancel()
 			if err := errors.Join(a.Set(func(x *membership.Attributes) { x.Cordoned = true })); err != nil {

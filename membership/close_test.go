@@ -23,7 +23,7 @@ func TestCloseAtAnyMoment(t *testing.T) {
 	forEachSeed(t, 5, func(t *testing.T, seed uint64) {
 		simulate(t, seed, memnet.Link{Latency: lan.Latency, Jitter: lan.Jitter, Loss: 0.1}, func(c *cluster) {
 			pace := time.Duration(1 + seed%uint64(max(5, scale.N(5))))
-			for i := range 12 {
+			for i := range scale.ForRace(12, 6) {
 				c.open(nodeName(i), nodeName(i), c.seeds(3))
 				time.Sleep(pace * 37 * time.Millisecond)
 			}

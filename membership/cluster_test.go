@@ -337,6 +337,9 @@ func sized[T any](small, full T) T {
 	return full
 }
 
+// longQuiet is how long a test lets a cluster run to see that nothing more happens.
+var longQuiet = scale.ForRace(time.Minute, 15*time.Second)
+
 // until is within for a condition without a reason.
 func (c *cluster) until(limit time.Duration, what string, ok func() bool) {
 	c.t.Helper()

@@ -15,7 +15,7 @@ func TestRestart(t *testing.T) {
 		hosts := []string{nodeName(4), "other"}
 		for _, host := range scale.ForRace(hosts, hosts[seed%2:][:1]) {
 			simulate(t, seed, lan, func(c *cluster) {
-				c.form(10, 3, 0, 3*time.Second)
+				c.form(scale.ForRace(10, 5), 3, 0, 3*time.Second)
 				time.Sleep(5 * time.Second)
 				old := c.nodes[4]
 				was := old.Self().Boot
@@ -24,8 +24,8 @@ func TestRestart(t *testing.T) {
 				c.open(nodeName(4), host, c.seeds(3))
 				d := c.within(2*time.Second, "restart", c.converged)
 				t.Logf("on %s: %v", host, d)
-				time.Sleep(time.Minute)
-				c.within(0, "a minute later", c.converged)
+				time.Sleep(longQuiet)
+				c.within(0, "later", c.converged)
 				for _, n := range c.up() {
 					fresh := false
 					for _, s := range n.history(nodeName(4)) {

@@ -27,7 +27,7 @@ func roundTripBetween(i, j int) time.Duration {
 func TestNearest(t *testing.T) {
 	n := 30
 	if testing.Short() || scale.Factor() < 1 {
-		n = 12
+		n = scale.ForRace(12, 6)
 	}
 	simulate(t, 1, lan, func(c *cluster) {
 		for i := range n + 1 {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/membership/internal/identity"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
@@ -63,11 +64,12 @@ func TestIdentity(t *testing.T) {
 	forEachSeed(t, 2, func(t *testing.T, seed uint64) {
 		simulate(t, seed, lan, func(c *cluster) {
 			c.enableTLS()
-			cold := c.form(10, 3, 0, 3*time.Second)
-			time.Sleep(10 * time.Second)
+			cold := c.form(scale.ForRace(10, 5), 3, 0, 3*time.Second)
+			time.Sleep(scale.ForRace(10*time.Second, 3*time.Second))
+			leaving := c.nodes[len(c.nodes)-2:]
 			x := c.open("new", "new", c.seeds(3))
 			join := c.within(600*time.Millisecond, "join", c.converged)
-			time.Sleep(10 * time.Second)
+			time.Sleep(scale.ForRace(10*time.Second, 3*time.Second))
 			if err := x.Set(func(a *membership.Attributes) { a.Cordoned = true }); err != nil {
 				t.Fatal(err)
 			}
@@ -78,7 +80,7 @@ func TestIdentity(t *testing.T) {
 				t.Fatal(err)
 			}
 			c.within(5*time.Second, "forgotten", c.allSee("new", membership.Left))
-			for i, n := range c.nodes[8:10] {
+			for i, n := range leaving {
 				n.down = true
 				if err := []func(*membership.Members) error{
 					func(m *membership.Members) error { return m.Leave(c.t.Context()) },
@@ -89,7 +91,7 @@ func TestIdentity(t *testing.T) {
 			}
 			c.open("late", "late", c.seeds(3))
 			c.within(600*time.Millisecond, "late", c.converged)
-			for name, s := range map[string]membership.State{"new": membership.Left, nodeName(8): membership.Left, nodeName(9): membership.Stopped} {
+			for name, s := range map[string]membership.State{"new": membership.Left, leaving[0].name: membership.Left, leaving[1].name: membership.Stopped} {
 				c.within(time.Second, "the departed", c.allSee(name, s))
 			}
 			for _, n := range c.up() {
@@ -301,7 +303,7 @@ func TestBadCertificates(t *testing.T) {
 		} {
 			bad, none := c.nodes[0].Stats().BadIdentity, c.nodes[0].Stats().NoIdentity
 			x := c.open(name, name, c.seeds(1), func(m *membership.Config) { m.TLS = cfg })
-			time.Sleep(20 * time.Second)
+			time.Sleep(scale.ForRace(20*time.Second, 4*time.Second))
 			for _, n := range c.nodes[:3] {
 				if _, ok := n.Member(name); ok {
 					t.Errorf("%s shows %s", n.name, name)
@@ -352,8 +354,8 @@ func TestRenewedCertificates(t *testing.T) {
 				return now, nil
 			}}
 		}
-		c.form(4, 3, 0, 3*time.Second)
-		time.Sleep(6 * time.Minute)
+		c.form(scale.ForRace(4, 2), 3, 0, 3*time.Second)
+		time.Sleep(scale.ForRace(6*time.Minute, 250*time.Second))
 		c.open("late", "late", c.seeds(1))
 		c.within(time.Second, "late", c.converged)
 		for _, n := range c.nodes {

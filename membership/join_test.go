@@ -20,7 +20,7 @@ import (
 // the nightly run adds a cluster of 100.
 func TestColdStart(t *testing.T) {
 	forEachSeed(t, 10, func(t *testing.T, seed uint64) {
-		sizes, windows := sized([]int{3, 5, 10}, []int{3, 5, 10, 30}), []time.Duration{0, 5 * time.Second}
+		sizes, windows := sized(scale.ForRace([]int{3, 5, 10}, []int{4}), []int{3, 5, 10, 30}), []time.Duration{0, 5 * time.Second}
 		if seed%10 == 1 {
 			windows = append(windows, 30*time.Second)
 			if scale.Factor() >= nightlyScale {

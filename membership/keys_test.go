@@ -59,8 +59,8 @@ func TestChangeKeys(t *testing.T) {
 			must(a.Forget(ctx, b.name))
 			must(a.UseKey(ctx, fresh))
 			must(a.RemoveKey(ctx, old))
-			time.Sleep(time.Minute)
-			c.within(0, "a minute later", c.converged)
+			time.Sleep(longQuiet)
+			c.within(0, "later", c.converged)
 			for _, n := range c.up() {
 				for _, o := range c.up() {
 					if n.saw(o.name, membership.Failed) {

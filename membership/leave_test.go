@@ -139,13 +139,13 @@ func TestForgetMany(t *testing.T) {
 			}
 		}
 		took := c.within(5*time.Second, "forgotten", all(membership.Left))
-		time.Sleep(sized(2*time.Minute, 5*time.Minute))
+		time.Sleep(sized(scale.ForRace(2*time.Minute, 40*time.Second), 5*time.Minute))
 		apart.down = false
 		c.net.Heal()
 		back := c.within(15*time.Second, "forgotten by who was cut off", all(membership.Left))
 		c.open("late", "late", c.seeds(3))
 		c.within(3*time.Second, "newcomer", all(membership.Left))
-		time.Sleep(sized(2*time.Minute, 5*time.Minute))
+		time.Sleep(sized(scale.ForRace(2*time.Minute, 40*time.Second), 5*time.Minute))
 		c.within(0, "still forgotten", all(membership.Left))
 		t.Logf("forgotten after %v, by who was cut off %v after its return", took, back)
 	})

@@ -92,7 +92,7 @@ func TestPartitionUntilForgotten(t *testing.T) {
 		}
 		c.nodes[1].down = true
 		c.net.Partition([]string{nodeName(4), nodeName(5)})
-		time.Sleep(5 * time.Minute)
+		time.Sleep(scale.ForRace(5*time.Minute, 2*time.Minute))
 		for _, n := range c.up() {
 			if got := len(n.All()); got != 2 {
 				t.Fatalf("%s still remembers %d", n.name, got)
@@ -111,7 +111,7 @@ func TestLoss(t *testing.T) {
 	}
 	forEachSeed(t, 1, func(t *testing.T, seed uint64) {
 		simulate(t, seed, memnet.Link{Latency: lan.Latency, Jitter: lan.Jitter, Loss: 0.3, Duplicate: 0.05, Reorder: 0.05}, func(c *cluster) {
-			c.form(10, 3, 0, 10*time.Second)
+			c.form(scale.ForRace(10, 6), 3, 0, 10*time.Second)
 			time.Sleep(duration)
 			for _, n := range c.nodes {
 				for _, o := range c.nodes {
@@ -127,7 +127,7 @@ func TestLoss(t *testing.T) {
 // A flapping member is reported as down until it is stable.
 func TestFlapping(t *testing.T) {
 	simulate(t, 1, lan, func(c *cluster) {
-		c.form(sized(5, 6), 3, 0, 3*time.Second)
+		c.form(sized(scale.ForRace(5, 3), 6), 3, 0, 3*time.Second)
 		x := c.nodes[len(c.nodes)-1]
 		changes := func() (n int) {
 			up := true
@@ -139,7 +139,7 @@ func TestFlapping(t *testing.T) {
 			}
 			return n
 		}
-		rounds := sized(8, 20)
+		rounds := sized(scale.ForRace(8, 5), 20)
 		for range rounds {
 			c.net.Partition([]string{x.host})
 			time.Sleep(9 * time.Second)

@@ -40,7 +40,11 @@ func TestCrashTimeFormula(t *testing.T) {
 	if scale.Factor() >= 1 {
 		cases = append(cases, struct{ members, restarts, crashes int }{100, 0, 1})
 	}
-	for _, s := range cases {
+	isSampled := scale.RaceSample(t, 2)
+	for i, s := range cases {
+		if !isSampled(i) {
+			continue
+		}
 		t.Run(fmt.Sprintf("%+v", s), func(t *testing.T) {
 			intervals := 4 * max(1, math.Log10(float64(s.members)))
 			if s.crashes > 1 {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/membership/internal/packet"
 )
@@ -49,7 +50,7 @@ func (w *world) rotateKeys() {
 			w.open(victim)
 		}
 	}
-	for i := range 2 {
+	for i := range scale.ForRace(2, 1) {
 		old, fresh := key(i), key(i+1)
 		step("add", operator.run.AddKey, fresh)
 		w.keys = [][]byte{old, fresh}
@@ -137,7 +138,7 @@ func (w *world) damageDirs() {
 
 // closeAnytime closes members from several goroutines while operations are in progress.
 func (w *world) closeAnytime() {
-	for i := range 20 {
+	for i := range scale.ForRace(20, 6) {
 		n := w.add(fmt.Sprint("guest", i))
 		w.open(n)
 		var wg sync.WaitGroup
@@ -250,7 +251,7 @@ func (w *world) sendMalformed() {
 		}
 		return b
 	}
-	for range 300 {
+	for range scale.ForRace(300, 30) {
 		b := noise(60_000)
 		if len(b) > 2 && w.rng.IntN(2) == 0 { // a membership message with random type and name length
 			b[0], b[1], b[2] = 8, byte(w.rng.IntN(5)), byte(w.rng.IntN(40))
@@ -259,7 +260,7 @@ func (w *world) sendMalformed() {
 		time.Sleep(time.Millisecond)
 	}
 	enemy := w.net.Host("enemy")
-	for i := range 150 {
+	for i := range scale.ForRace(150, 24) {
 		n := w.up()[i%len(w.nodes)]
 		c, err := enemy.DialContext(context.Background(), "tcp", n.run.Addr().String())
 		if err != nil {

@@ -252,13 +252,13 @@ func (w *world) wait(low, high time.Duration) {
 	}
 }
 
-// shortened cuts waits of a minute or more to a third if the scale is below 1, and then all waits to a third under the race
+// shortened cuts waits of a minute or more to a third if the scale is below 1, and then all waits to a sixth under the race
 // detector.
 func shortened(d time.Duration) time.Duration {
 	if scale.Factor() < 1 && d >= time.Minute {
 		d /= 3
 	}
-	return scale.ForRace(d, d/3)
+	return scale.ForRace(d, d/6)
 }
 
 func randomDuration(r *rand.Rand, most time.Duration) time.Duration {
