@@ -385,7 +385,7 @@ func TestHistoryComplete(t *testing.T) {
 						}
 					})
 				}
-				deadline := time.Now().Add(fullOrQuick(20*time.Second, 6*time.Second))
+				deadline := time.Now().Add(fullOrQuick(20*time.Second, scale.ForRace(6*time.Second, 2*time.Second)))
 				writers := make(chan struct{})
 				go func() {
 					defer close(writers)

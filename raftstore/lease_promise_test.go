@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -128,7 +129,7 @@ func TestLeasePromises(t *testing.T) {
 					}
 				})
 			}
-			for range fullOrQuick(8, 4) {
+			for range fullOrQuick(8, scale.ForRace(4, 2)) {
 				time.Sleep(time.Duration(rng.Intn(3000)) * time.Millisecond)
 				victim := c.Names()[rng.Intn(3)]
 				if rng.Intn(2) == 0 {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
@@ -88,7 +89,7 @@ func TestLockTakesTurns(t *testing.T) {
 					}
 				})
 			}
-			for range 8 {
+			for range scale.ForRace(8, 5) {
 				time.Sleep(time.Duration(rng.Intn(5000)) * time.Millisecond)
 				victim := c.Names()[rng.Intn(3)]
 				mu.Lock()

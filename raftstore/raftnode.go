@@ -110,8 +110,8 @@ func (n *raftNode) raftConfig() *raft.Config {
 	cfg.LocalID = raft.ServerID(n.id)
 	// Nothing relies on the leader's lease, so on a slow machine the leader may be as patient as its followers.
 	cfg.HeartbeatTimeout, cfg.ElectionTimeout, cfg.LeaderLeaseTimeout = t, t, t
-	cfg.CommitTimeout = max(min(50*time.Millisecond, t/10), 2*time.Millisecond) // the fallback if a commit push fails
-	cfg.MaxAppendEntries = 32                                                   // each has up to 256 KiB, or one operation
+	cfg.CommitTimeout = min(250*time.Millisecond, t/4) // the fallback if a commit push fails; an idle leader sends it for ever
+	cfg.MaxAppendEntries = 32                          // each has up to 256 KiB, or one operation
 	cfg.BatchApplyCh = true
 	cfg.ShutdownOnRemove = false
 	cfg.SnapshotInterval, cfg.SnapshotThreshold = 24*time.Hour, 1<<60 // snapshotter triggers them, by bytes

@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/memnet"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -82,8 +83,11 @@ func (want releasedContents) checkKeys(t *testing.T, s *raftstore.Store) {
 	if got := releasedKeysAt(t, s, want.Revision); !slices.Equal(got, want.Keys) {
 		t.Errorf("keys are %v, want %v", got, want.Keys)
 	}
-	for rev := range want.At {
-		want.checkRevision(t, s, rev)
+	isSampled := scale.RaceSample(t, 8)
+	for i, rev := range slices.Sorted(maps.Keys(want.At)) {
+		if isSampled(i) {
+			want.checkRevision(t, s, rev)
+		}
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -76,7 +77,7 @@ func TestQuota(t *testing.T) {
 				t.Fatalf("after deleting: %v; %+v", err, s.Stats())
 			}
 		}
-		for i := range 300 { // old versions of a key are history, which is compacted
+		for i := range scale.ForRace(300, 120) { // old versions of a key are history, which is compacted
 			if _, err := s.Put(ctx, "new0", value); err != nil {
 				t.Fatalf("version %d: %v; %+v", i, err, s.Stats())
 			}
@@ -231,7 +232,7 @@ func TestOlderVersion(t *testing.T) {
 			}
 			return true
 		}
-		for round := range 30 { // each leads for a while, and all are sent snapshots
+		for round := range scale.ForRace(30, 15) { // each leads for a while, and all are sent snapshots
 			c.Any().Put(ctx, fmt.Sprint("k", round), make([]byte, 1<<10))
 			if round%5 == 4 {
 				name := c.Names()[round/5%3]

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/internal/watchtest"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -168,7 +169,7 @@ func TestWatchComplete(t *testing.T) {
 						}
 					}()
 				}
-				deadline := time.Now().Add(fullOrQuick(20*time.Second, 6*time.Second))
+				deadline := time.Now().Add(fullOrQuick(20*time.Second, scale.ForRace(6*time.Second, 2*time.Second)))
 				writers := make(chan struct{})
 				go func() {
 					defer close(writers)
@@ -343,7 +344,7 @@ func TestSnapshotInstall(t *testing.T) {
 			pending := make(chan error, 1)
 			go func() { _, err := f.Put(ctx, "pending", nil, raftstore.IfAbsent()); pending <- err }()
 			lead := c.Leader()
-			for i := range 600 {
+			for i := range scale.ForRace(600, 201) {
 				mustPut(t, ctx, lead, fmt.Sprint("k", i%50), string(make([]byte, 2000)))
 				if i%100 == 0 {
 					time.Sleep(2 * time.Second)

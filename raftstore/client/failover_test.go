@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
@@ -30,7 +33,12 @@ var serverFaults = map[string]func(l *lab, server string){
 }
 
 func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
-	for name, fail := range serverFaults {
+	isSampled := scale.RaceSample(t, 2)
+	for i, name := range slices.Sorted(maps.Keys(serverFaults)) {
+		if !isSampled(i) {
+			continue
+		}
+		fail := serverFaults[name]
 		t.Run(name, func(t *testing.T) {
 			inLab(t, 3, func(l *lab) {
 				server := l.leaderName()

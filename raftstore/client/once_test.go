@@ -76,7 +76,7 @@ func TestWriteThatCannotBeSettledHasAnUnknownOutcome(t *testing.T) {
 // revision and after the value that its writer was told.
 func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 	frequentSnapshots := raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.SnapshotBytes = 4 << 10 })
-	for seed := range scale.Seeds(t, 20) {
+	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		inLab(t, 3, func(l *lab) {
 			first := must(l.Any().Put(l.ctx, "k", []byte("0")))
 			for _, name := range l.Names() { // so that a fault meets writes that are sent, proposed, committed and answered

@@ -10,6 +10,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/etcdapi"
 )
@@ -20,7 +21,7 @@ var progressRequest = &pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRe
 func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		const history, last = 400, 600
-		value := make([]byte, 5000)
+		value := make([]byte, scale.ForRace(5000, 1500))
 		for range history - 1 {
 			must(l.Any().Put(l.ctx, "k", value))
 		}

@@ -224,15 +224,16 @@ func (c *Cluster) Ready() {
 	}
 }
 
-// Until polls f until it returns true. what describes the condition in the failure message.
+// Until polls f until it returns true: every 5 ms, and later after a hundredth of the time that it has waited. what describes the
+// condition in the failure message.
 func (c *Cluster) Until(what string, f func() bool) {
 	c.t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(Patience); !f(); <-tick.C {
-		if time.Now().After(end) {
+	for began := time.Now(); !f(); {
+		waited := time.Since(began)
+		if waited > Patience {
 			c.t.Fatalf("waited %v: %s", Patience, what)
 		}
+		time.Sleep(max(5*time.Millisecond, waited/100))
 	}
 }
 

@@ -83,6 +83,9 @@ var errClosing = errors.New("wal: closing")
 // sparePiece is how much of a spare is synced at once.
 const sparePiece = 512 << 10
 
+// zeros is never written to, and so takes no memory. Its length divides sparePiece.
+var zeros [256 << 10]byte
+
 // makeSpare creates a file of zeros. Writes into it change no metadata, which makes a sync 20 to 50 % faster; the first
 // write into space that is only reserved would. Each piece is synced separately, so that the log's writes never wait for the
 // whole file.
@@ -91,7 +94,7 @@ func makeSpare(fs FS, dir string, size int64, closing <-chan struct{}) error {
 	if err != nil {
 		return err
 	}
-	zero := make([]byte, min(size, 256<<10)) // divides sparePiece
+	zero := zeros[:min(size, int64(len(zeros)))]
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	<-pause.C

@@ -174,6 +174,7 @@ func (t *PeerTable) markForgotten(id datadir.NodeID) {
 func (t *PeerTable) RecentStatuses(now time.Time, ttl time.Duration) (out []PeerStatus) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	out = make([]PeerStatus, 0, len(t.statuses))
 	for id, c := range t.statuses {
 		switch age := now.Sub(c.ReceivedAt); {
 		case age > statusRetention:

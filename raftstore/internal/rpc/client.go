@@ -102,7 +102,7 @@ func (c *Client) dialAndReadReplies() error {
 	}
 	c.backlog = nil
 	c.mu.Unlock()
-	r := bufio.NewReaderSize(peerConn, 64<<10)
+	r := bufio.NewReaderSize(peerConn, callBuffer)
 	for {
 		kind, number, body, err := readFrame(r)
 		if err != nil || kind != kindReply || len(body) == 0 {

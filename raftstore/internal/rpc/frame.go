@@ -20,6 +20,8 @@ const (
 	MaxOperation = 16 << 20
 	maxForward   = MaxOperation + 1<<10
 	maxPending   = 1024 // unanswered calls per Client
+	// callBuffer gathers small frames. Large ones pass it by, and most connections carry nothing but announcements.
+	callBuffer = 16 << 10
 )
 
 // frameWriter writes frames to a connection from one goroutine, so that callers never wait for the network.
@@ -53,7 +55,7 @@ func (w *frameWriter) enqueueFrame(frame []byte) {
 
 func (w *frameWriter) runWriteLoop() {
 	defer w.closeConnection()
-	b := bufio.NewWriterSize(w.c, 64<<10)
+	b := bufio.NewWriterSize(w.c, callBuffer)
 	for {
 		select {
 		case f := <-w.out:

@@ -112,7 +112,7 @@ func (e *Endpoint) serveRequests(c *conn, peer hello) {
 	w := newFrameWriter(c)
 	defer w.closeConnection()
 	e.goUnlessDisconnected(w.runWriteLoop)
-	r := bufio.NewReaderSize(c, 64<<10)
+	r := bufio.NewReaderSize(c, callBuffer)
 	for {
 		kind, number, body, err := readFrameUpTo(r, maxForward)
 		if err != nil || kind == kindReply {

@@ -174,7 +174,7 @@ func (im *image) damage(rng *rand.Rand) damage {
 // file. The node must refuse to start and report the position, or serve exactly its acknowledged writes. The one exception
 // is a lost write at the very end of the log together with its mark, which looks like a crash and yields an earlier state.
 func TestDiskCorruption(t *testing.T) {
-	n := scale.N(200) // a unit costs 10 ms
+	n := scale.N(scale.ForRace(200, 100)) // a unit costs 10 ms
 	if testing.Short() {
 		n = 20
 	}

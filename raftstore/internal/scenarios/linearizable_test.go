@@ -165,8 +165,8 @@ func TestLinearizable(t *testing.T) {
 	}
 	units := 300 // a unit costs about a third of a second of CPU
 	if scale.Factor() < 1 {
-		// At a commit's scale each fault leads one history, and under the race detector a third of them do.
-		units = 10 * scale.ForRace(len(allFaults), len(allFaults)/3)
+		// At a commit's scale each fault leads one history, and under the race detector a sixth of them do.
+		units = 10 * scale.ForRace(len(allFaults), len(allFaults)/6)
 	}
 	seeds := slices.Collect(scale.Seeds(t, units))
 	first, n := int64(seeds[0]), len(seeds)

@@ -47,7 +47,11 @@ func (c *contents) writeRange(p []byte, off int64) {
 	end := off + int64(len(p))
 	c.size = max(c.size, end)
 	if missing := end - int64(len(c.head)); missing > 0 && !isAllZeros(p[max(0, int64(len(p))-missing):]) {
-		c.head = append(c.head, make([]byte, missing)...)
+		if end > int64(cap(c.head)) { // append grows a large slice by a quarter, and would copy a log again and again
+			c.head = append(make([]byte, 0, max(end, 2*int64(len(c.head)))), c.head...)
+		}
+		clear(c.head[len(c.head):end])
+		c.head = c.head[:end]
 	}
 	copy(c.head[min(off, int64(len(c.head))):], p)
 }
