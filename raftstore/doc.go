@@ -56,7 +56,7 @@
 // # Operations
 //
 // [Config.Notify] reports new leaders, unreachable peers, snapshots, and slow or failed disks. [Store.Stats] has the counters,
-// and [Config.Logger] receives the log.
+// [Store.IOStats] the latencies of disk and peers, and [Config.Logger] receives the log.
 //
 // The nodes compare their states every ten minutes, and one that differs from most voters stops with [ErrCorrupt]. [Store.Hash]
 // allows a manual comparison. Two versions can run in one cluster; new features are used once all nodes support them.

@@ -16,7 +16,11 @@ func (b *Bootstrapper) Announce() {
 	leader, _ := b.Node.Leader()
 	msg := b.encodeOwnStatus(b.Node.OwnStatus())
 	send := func(l *rpc.Client) {
+		peer, start := l.Peer(), time.Now()
 		l.Call(rpc.KindAnnounce, msg, func(reply []byte, err error) {
+			if err == nil && peer != "" { // else the time includes the dial
+				b.RPC.TrafficWith(peer).RoundTrips.Add(time.Since(start))
+			}
 			if err == nil {
 				b.handleAnnounceReply(l.Peer(), reply)
 			}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/clusterparts/clusterparts/raftstore/internal/latency"
 	"github.com/clusterparts/clusterparts/raftstore/wal"
 )
 
@@ -28,6 +29,8 @@ var errNotFound = errors.New("not found")
 // A leader's commands are written while Raft sends them to the followers, which saves one disk latency per write (Raft
 // thesis, 10.2.1): see StoreLogs and WaitDurable.
 type Store struct {
+	AppendTimes latency.Histogram
+
 	wal              *wal.Log
 	attached         atomic.Bool
 	onFault          func(error)
@@ -209,11 +212,12 @@ func (l *Store) StoreLogs(es []*raft.Log) error {
 	return nil
 }
 
-// appendTimed appends to the WAL and records the start time. Calls never overlap.
+// appendTimed appends to the WAL and records the start time and the duration. Calls never overlap.
 func (l *Store) appendTimed(rs []wal.Record) error {
 	now := time.Now()
 	l.writeStart.Store(&now)
 	defer l.writeStart.Store(nil)
+	defer func() { l.AppendTimes.Add(time.Since(now)) }()
 	return l.wal.Append(rs)
 }
 

@@ -98,7 +98,7 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 	}
 	_ = c.SetDeadline(time.Time{})
 	e.SetPeerAddress(peer.id, peer.addr)
-	c.peer = peer.id
+	c.peer, c.traffic = peer.id, e.TrafficWith(peer.id)
 	return c, nil
 }
 

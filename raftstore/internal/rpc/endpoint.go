@@ -71,6 +71,7 @@ type Endpoint struct {
 	lastRefusalAt time.Time
 	failures      map[string]connFailure   // by "to address" or "from host"
 	seeds         map[string]*resolvedSeed // by host:port
+	traffic       map[string]*Traffic      // by node name
 }
 
 const (
@@ -89,7 +90,7 @@ func Listen(cfg Config) (*Endpoint, error) {
 	e := &Endpoint{
 		cfg: cfg, stop: make(chan struct{}), open: map[*conn]struct{}{},
 		peerAddrs: map[datadir.NodeID]string{}, clients: map[string]*Client{},
-		warnedAt: map[string]time.Time{}, backoffs: map[string]dialBackoff{},
+		warnedAt: map[string]time.Time{}, backoffs: map[string]dialBackoff{}, traffic: map[string]*Traffic{},
 		failures: map[string]connFailure{}, seeds: map[string]*resolvedSeed{}, sessions: map[*serverSession]struct{}{},
 	}
 	e.raft = &StreamLayer{endpoint: e, accepted: make(chan *raftConn), closed: make(chan struct{})}
@@ -192,6 +193,7 @@ type conn struct {
 	net.Conn
 	endpoint *Endpoint      // nil in a client
 	peer     datadir.NodeID // set on outbound connections
+	traffic  *Traffic       // nil before the hello, and for clients
 	once     sync.Once
 	err      error
 }

@@ -84,6 +84,7 @@ func (e *Endpoint) handleInbound(c *conn) {
 	}
 	_ = c.SetDeadline(time.Time{})
 	e.SetPeerAddress(peer.id, peer.addr)
+	c.traffic = e.TrafficWith(peer.id)
 	if purpose == purposeCall {
 		e.serveRequests(c, peer)
 		return

@@ -124,11 +124,23 @@ func (t *Transport) sendAppend(id datadir.NodeID, q *raft.AppendEntriesRequest, 
 	}
 	durable := t.progress.durableIndex(id, q.Term) // read first, so that it is older than the response
 	err := t.trackRequest(id, len(q.Entries) > 0, func() error {
-		return t.NetworkTransport.AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, r)
+		return t.sendAndCount(id, q, r, heartbeat)
 	})
 	// A later leader may have truncated the follower's log, and the reply to a heartbeat need not have the log's length.
 	if err == nil && !heartbeat && r.Term == q.Term && r.LastLog < durable {
 		return t.refuseRolledBack(id, durable, r.LastLog)
+	}
+	return err
+}
+
+// sendAndCount takes only a heartbeat's time for a round trip, because the others wait for the follower's disk.
+func (t *Transport) sendAndCount(id datadir.NodeID, q *raft.AppendEntriesRequest, r *raft.AppendEntriesResponse, heartbeat bool) error {
+	start := time.Now()
+	err := t.NetworkTransport.AppendEntries(raft.ServerID(id), raft.ServerAddress(id), q, r)
+	if err != nil {
+		t.cfg.RPC.TrafficWith(id).Failures.Add(1)
+	} else if heartbeat {
+		t.cfg.RPC.TrafficWith(id).RoundTrips.Add(time.Since(start))
 	}
 	return err
 }

@@ -1,0 +1,53 @@
+package raftstore
+
+import (
+	"time"
+
+	"github.com/clusterparts/clusterparts/raftstore/internal/latency"
+)
+
+// IOStats says how a node's disk and its connections to peers have done since Open.
+type IOStats struct {
+	// LogWrites has the time of each append to the log until it was durable, or had failed. One append holds many entries.
+	LogWrites Latencies
+	// Peers has the other members of the cluster, by name. Only the first 4,096 names that a node meets are counted.
+	Peers map[string]PeerTraffic
+}
+
+// PeerTraffic is what a node has exchanged with one peer.
+type PeerTraffic struct {
+	SentBytes, ReceivedBytes uint64 // of entries, snapshots and calls, without what TCP and TLS add
+	// Failures counts the heartbeats and appends that this node, as leader, could not deliver. Each retry counts.
+	Failures uint64
+	// RoundTrips has the time until the peer answered a message that needs no disk: a leader's heartbeat, or a follower's
+	// report to its leader. Followers measure each other only while they know no leader.
+	RoundTrips Latencies
+}
+
+// Latencies is a histogram of durations.
+type Latencies struct {
+	// Bounds has the upper bounds of the buckets, in ascending order: 125 µs, doubling up to 8.192 s.
+	Bounds []time.Duration
+	// Counts has the number of durations up to each bound and above the one before, and then the number above all.
+	Counts []uint64
+	Sum    time.Duration
+}
+
+func readLatencies(h *latency.Histogram) Latencies {
+	counts, sum := h.Read()
+	l := Latencies{Bounds: make([]time.Duration, len(counts)-1), Counts: counts[:], Sum: sum}
+	for i := range l.Bounds {
+		l.Bounds[i] = latency.FirstBound << i
+	}
+	return l
+}
+
+// IOStats returns a copy of the measurements of the node's disk and network.
+func (s *Store) IOStats() IOStats {
+	stats := IOStats{LogWrites: readLatencies(&s.node.logs.AppendTimes), Peers: map[string]PeerTraffic{}}
+	for _, id := range s.node.OtherMembers() {
+		t := s.node.rpc.TrafficWith(id)
+		stats.Peers[id.Name()] = PeerTraffic{t.Sent.Load(), t.Received.Load(), t.Failures.Load(), readLatencies(&t.RoundTrips)}
+	}
+	return stats
+}
