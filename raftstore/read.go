@@ -214,6 +214,30 @@ func (s *Store) Count(ctx context.Context, r Range, opts ...ReadOption) (int, er
 	return n, checkNotCompacted(v, at)
 }
 
+// Holds reports whether all conditions hold at one revision, as a [Txn] would decide it. Unlike that, it is a read, and does not go
+// through the log. Errors: those of [Store.Get].
+func (s *Store) Holds(ctx context.Context, conds []Cond, opts ...ReadOption) (bool, error) {
+	e, err := (&Txn{If: conds}).validateAndConvert()
+	if err != nil {
+		return false, err
+	}
+	v, at, err := s.viewForRead(ctx, opts)
+	if err != nil {
+		return false, err
+	}
+	holds := true
+	for i := 0; i < len(e.Conds) && holds; i++ {
+		if e.Conds[i].Field == mvcc.Unchanged {
+			return false, argumentError("Holds", "conds", "has a condition that Update has made for itself")
+		}
+		holds = v.Holds(&e.Conds[i], at)
+	}
+	if err := checkNotCompacted(v, at); err != nil {
+		return false, err
+	}
+	return holds, nil
+}
+
 // Revision returns the revision of the local replica.
 func (s *Store) Revision() Revision { return s.node.fsm.View().Rev }
 

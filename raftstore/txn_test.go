@@ -198,3 +198,36 @@ func TestTxnChecks(t *testing.T) {
 		}
 	})
 }
+
+func TestHoldsDecidesAsATxn(t *testing.T) {
+	withSingleNode(t, func(t *testing.T, ctx context.Context, s *raftstore.Store) {
+		mustPut(t, ctx, s, "a", "1")
+		at := mustPut(t, ctx, s, "b", "2")
+		decided := map[bool][][]raftstore.Cond{}
+		for _, keys := range []raftstore.Cond{{Key: "a"}, {Key: "absent"}, {Range: &raftstore.Range{}}, {Range: &raftstore.Range{Prefix: "x"}}} {
+			for keys.Is = range raftstore.Greater + 1 {
+				number, value := keys, keys
+				number.Number, value.Field, value.Bytes = at, raftstore.Value, []byte("1")
+				for _, conds := range [][]raftstore.Cond{{number}, {value}, {value, number}} {
+					result, err := s.Txn(ctx, raftstore.Txn{If: conds})
+					if err != nil {
+						t.Fatal(err)
+					}
+					decided[result.Succeeded] = append(decided[result.Succeeded], conds)
+				}
+			}
+		}
+		mustPut(t, ctx, s, "a", "3")
+		mustPut(t, ctx, s, "absent", "1")
+		for want, all := range decided {
+			for _, conds := range all {
+				if got, err := s.Holds(ctx, conds, raftstore.AtRevision(at)); got != want || err != nil {
+					t.Errorf("%+v: %v, %v", conds, got, err)
+				}
+			}
+		}
+		if _, err := s.Holds(ctx, []raftstore.Cond{{}}); len(fieldErrorPaths(err)) != 1 {
+			t.Errorf("without a key: %v", err)
+		}
+	})
+}

@@ -130,8 +130,13 @@ func (s *State) conditionHolds(c *Cond) bool {
 	if key, ok := c.Span.SingleKey(); ok {
 		return c.matchesVersion(s.liveVersion(key))
 	}
+	return s.liveKeyspace().Holds(c, s.rev)
+}
+
+// Holds reports whether a condition other than Unchanged holds at a readable revision.
+func (k keyspace) Holds(c *Cond, rev uint64) bool {
 	ok, found := true, false
-	s.liveKeyspace().walkSpan(c.Span, s.rev, false, func(v Version) bool {
+	k.walkSpan(c.Span, rev, false, func(v Version) bool {
 		found, ok = true, c.matchesVersion(v)
 		return ok
 	})
