@@ -41,7 +41,10 @@ func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) [
 		return c.serveStatus(ctx)
 	}
 	c.reply.out = append(make([]byte, 0, 32), 0) // no error
-	err := c.dispatch(ctx)
+	err := c.checkBeforeCall(ctx)
+	if err == nil {
+		err = c.dispatch(ctx)
+	}
 	if err == nil {
 		return c.reply.out
 	}
@@ -187,6 +190,9 @@ func (c *clientCall) takeReadOptions() []ReadOption {
 // openView begins the reply with the revision that is read.
 func (c *clientCall) openView(ctx context.Context, opts []ReadOption) (v *mvcc.View, at Revision, err error) {
 	if v, at, err = c.store.viewForRead(ctx, opts); err == nil {
+		err = c.checkByReplica(ctx)
+	}
+	if err == nil {
 		wireNumber(&c.reply, &at)
 	}
 	return v, at, err
@@ -257,6 +263,9 @@ func (c *clientCall) serveQuery(ctx context.Context) error {
 	}
 	result, rev, err := c.store.runQuery(ctx, &q, opts)
 	if err == nil {
+		err = c.checkByReplica(ctx)
+	}
+	if err == nil {
 		c.sendKeys(result, q.KeysOnly)
 		wireNumber(&c.reply, &rev)
 	}
@@ -301,6 +310,9 @@ func (c *clientCall) serveCount(ctx context.Context) error {
 		return err
 	}
 	n, err := c.store.Count(ctx, r, opts...)
+	if refusal := c.checkByReplica(ctx); refusal != nil {
+		return refusal
+	}
 	wireNumber(&c.reply, &n)
 	wireNumber(&c.reply, new(c.store.Revision()))
 	return err
@@ -339,6 +351,9 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 	options := watchOption(func(o *watchOptions) { o.progressRequests, o.filter = c.Nudges(), h.filter })
 	var message wire
 	for batch, err := range c.store.History(ctx, h.keys, from, options) {
+		if err == nil {
+			err = c.checkByReplica(ctx)
+		}
 		if err != nil {
 			return err
 		}

@@ -29,6 +29,8 @@ type Store struct {
 	failover  *fastFailover
 	snapshots *snapshotter
 	checker   *consistency.Checker
+
+	checkClients func(context.Context, *Store) error // may be nil
 }
 
 // Open starts a node from its directory and returns once it listens. [Store.WaitReady] waits for the cluster.
@@ -36,11 +38,26 @@ type Store struct {
 // Errors: joined *clusterparts.FieldErrors for the Config; ErrDirInUse, ErrForeignDir, ErrRecovering, ErrVersion or ErrStorage
 // for the directory, with a *wal.CorruptError if a file is damaged; ErrListen, possibly with ErrAddrInUse, for the address.
 // On error nothing stays open.
-func Open(cfg Config) (*Store, error) {
+func Open(cfg Config) (*Store, error) { return OpenWith(cfg, OpenOptions{}) }
+
+// OpenOptions are the options of [OpenWith].
+type OpenOptions struct {
+	// CheckClients lets the store's contents decide whether this node serves package client, in addition to Config.Permissions.
+	// If it returns an error, the client's call or watch fails with ErrDenied and that text. It should read with [Local], and be quick:
+	// it is called concurrently, several times for a call and once for each batch of a watch, and possibly before OpenWith returns.
+	//
+	// A client reads nothing that was written after the change that shuts it out, and no write is applied that it begins after that
+	// change was acknowledged. For this the node asks the leader before each of a client's writes, which adds a round trip.
+	// Peers are not checked: who may join as a node is up to Config.TLS and Config.Permissions. Default: no check.
+	CheckClients func(ctx context.Context, s *Store) error
+}
+
+// OpenWith is [Open] with options.
+func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
-	s := &Store{done: make(chan struct{})}
+	s := &Store{done: make(chan struct{}), checkClients: opts.CheckClients}
 	s.life = newLifecycle(cfg.Logger.With("node", cfg.Name), s.disconnectAndTearDown)
 	s.node = newRaftNode(cfg, s.life)
 	if err := s.assembleParts(); err != nil {

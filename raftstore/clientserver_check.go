@@ -1,0 +1,43 @@
+package raftstore
+
+import (
+	"context"
+	"fmt"
+)
+
+// checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as each does after a restart, would
+// permit too much, so it catches up first. Calls that work without a leader cannot; those that read keys check again once they have read.
+func (c *clientCall) checkBeforeCall(ctx context.Context) error {
+	if c.store.checkClients == nil {
+		return nil
+	}
+	err := c.checkByReplica(ctx)
+	switch c.Kind {
+	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder, callHash, callPeers, callStats:
+		return err
+	}
+	if err == nil {
+		_, err = c.store.reads.linearizableView(ctx)
+	}
+	if err == nil {
+		err = c.checkByReplica(ctx)
+	}
+	return err
+}
+
+// checkByReplica goes by a state that is at least as new as all that the call has read.
+func (c *clientCall) checkByReplica(ctx context.Context) error {
+	if c.store.checkClients == nil {
+		return nil
+	}
+	err := c.store.checkClients(ctx, c.store)
+	switch {
+	case err == nil:
+		return nil
+	case c.store.life.isStopping(): // the client goes on with another node
+		return c.store.life.stopReason()
+	case ctx.Err() != nil:
+		return ctx.Err()
+	}
+	return fmt.Errorf("%w: %s", ErrDenied, err.Error()) // not wrapped: a client would take ErrNotFound for its call's outcome
+}
