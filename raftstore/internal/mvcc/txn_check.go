@@ -52,10 +52,11 @@ func (t *Txn) checkBranches(path string, parts *int, bad func(path, reason strin
 			bad(path+"If["+strconv.Itoa(i)+"].Is", "is unknown")
 		}
 	}
-	return [2]writeSet{checkOps(t.Then, path+"Then", parts, bad), checkOps(t.Else, path+"Else", parts, bad)}
+	isNested := path != ""
+	return [2]writeSet{checkOps(t.Then, path+"Then", isNested, parts, bad), checkOps(t.Else, path+"Else", isNested, parts, bad)}
 }
 
-func checkOps(ops []Op, path string, parts *int, bad func(path, reason string)) (w writeSet) {
+func checkOps(ops []Op, path string, isNested bool, parts *int, bad func(path, reason string)) (w writeSet) {
 	for i := range ops {
 		o, at := &ops[i], func(field string) string { return path + "[" + strconv.Itoa(i) + "]." + field }
 		switch o.Kind {
@@ -80,7 +81,7 @@ func checkOps(ops []Op, path string, parts *int, bad func(path, reason string)) 
 				one := writeSet{puts: map[string]bool{o.Key: true}}
 				w.reportOverlaps(one, at("Key"), bad)
 				w.addWrites(one)
-			} else {
+			} else if isNested { // or nothing can overlap it
 				w.puts = map[string]bool{o.Key: true}
 			}
 		case DeleteKey:
