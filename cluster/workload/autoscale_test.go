@@ -150,3 +150,50 @@ func TestAutoscalerWithoutATargetSaysSo(t *testing.T) {
 		expect(Stalled)
 	})
 }
+
+func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
+	const other = "StatefulSet/default/other"
+	const plain = "podManagementPolicy: Parallel, " + claimTemplateText
+	const deleting = "persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}, " + plain
+	begin := func(l *upgradeLab, spec, otherSpec string) {
+		l.leadWith(FromManifest)
+		l.putAutoscaler("web")
+		l.put("StatefulSet", spec+", replicas: 1", "web:1")
+		text := strings.Replace(unreadManifest("StatefulSet", otherSpec, "web:1"), "name: web", "name: other", 1)
+		l.check(l.Manifests.Put(l.Context(), other, yamlToJSON(l, text)))
+		l.settle()
+	}
+	expect := func(l *upgradeLab, after string, want int) {
+		l.Helper()
+		if l.settle(); l.status(databaseKey).Replicas != want {
+			l.Fatalf("after %s: %+v", after, l.status(databaseKey))
+		}
+	}
+	for spec, afterSameNumber := range map[string]int{plain: 1, deleting: 4} {
+		inUpgradeLab(t, "for another set", manifestPrefix, func(l *upgradeLab) {
+			begin(l, spec, "replicas: 4")
+			l.stepDown() // so the controller sees both writes at once, as after an Apply
+			l.put("StatefulSet", spec+", replicas: 1", "web:2")
+			l.putAutoscaler("other")
+			l.leadWith(FromManifest)
+			expect(l, "an update with a slip", 4)
+			l.putAutoscaler("web")
+			l.settle()
+			l.putAutoscaler("other")
+			l.put("StatefulSet", spec+", replicas: 1", "web:3")
+			expect(l, "a later update", afterSameNumber)
+			l.put("StatefulSet", spec+", replicas: 2", "web:3")
+			expect(l, "another number", 2)
+		})
+	}
+	inUpgradeLab(t, "right after an update", manifestPrefix, func(l *upgradeLab) {
+		begin(l, deleting, deleting+", replicas: 5")
+		text := "{apiVersion: autoscaling/v2, kind: HorizontalPodAutoscaler, metadata: {name: web}, spec: {scaleTargetRef: {kind: StatefulSet, name: other}, maxReplicas: 2}}"
+		l.refusedAt("spec.scaleTargetRef")(l.Manifests.Put(l.Context(), autoscalerKey, yamlToJSON(l, text)))
+		l.stepDown()
+		l.put("StatefulSet", deleting+", replicas: 1", "web:2")
+		l.check(l.Manifests.Delete(l.Context(), autoscalerKey))
+		l.leadWith(FromManifest)
+		expect(l, "its deletion", 4)
+	})
+}

@@ -198,7 +198,7 @@ func (c autoscalerCache) applyAutoscaler(ctx context.Context, key string, writte
 }
 
 // admitAutoscaler is the Admit of a row under autoscalerPrefix.
-func admitAutoscaler(key string, row any) error {
+func admitAutoscaler(tx *raftstore.Tx, key string, row any) error {
 	v := newValidator(autoscalerKind, key)
 	if v.checkSize("", row, maxRowBytes); len(v.Faults) > 0 {
 		return v.Err()
@@ -207,8 +207,11 @@ func admitAutoscaler(key string, row any) error {
 	if err := checkManifestKey(key, data); err != nil {
 		return err
 	}
-	_, err := decodeAutoscaler(data)
-	return err
+	a, err := decodeAutoscaler(data)
+	if err != nil {
+		return err
+	}
+	return checkNewTarget(tx, a)
 }
 
 // UnreadFields returns the paths of the fields that take no effect in a manifest for [Tables.Manifests], which takes the kinds of

@@ -101,7 +101,7 @@ func (o Owner[T]) admitRow(tx *raftstore.Tx, key string, old, row *T) error {
 		if row == nil {
 			return nil
 		}
-		return admitAutoscaler(key, *row)
+		return admitAutoscaler(tx, key, *row)
 	}
 	var before *Set
 	if old != nil {

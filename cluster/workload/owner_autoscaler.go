@@ -12,39 +12,84 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// findOwnAutoscaler returns the key of the autoscaler that names a set or, having done so, names a row that does not exist.
-func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet) (string, error) {
+// findOwnAutoscaler returns the key of the autoscaler that names a set or, having done so, still keeps the set's replicas from having
+// an effect. Then until says for how long.
+func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet) (key, until string, err error) {
 	if rows := c.autoscalers.By("target", m.key); len(rows) > 0 {
-		return rows[0].Value.key, nil
+		return rows[0].Value.key, "", nil
 	}
-	last, exists := c.autoscalers.Get(strings.TrimPrefix(m.status.Memory.Autoscaler, autoscalerKind+"/"))
-	if !exists {
-		return "", nil
+	if key = m.status.Memory.Autoscaler; key == "" {
+		return "", "", nil
 	}
-	_, err := c.Store.Get(ctx, manifestPrefix+last.Value.target, raftstore.Local())
-	if errors.Is(err, raftstore.ErrNotFound) {
-		return last.Value.key, nil
+	last, exists := c.autoscalers.Get(strings.TrimPrefix(key, autoscalerKind+"/"))
+	if exists {
+		if _, err := c.Store.Get(ctx, manifestPrefix+last.Value.target, raftstore.Local()); err != nil {
+			return key, "while " + key + " has no target", ignoreNotFound(err)
+		}
 	}
-	return "", err
+	switch written := m.isRewritten(); {
+	case written && c.changesReplicas(ctx, m):
+	case exists && m.set.DeleteClaimsOnScaleDown: // each later Apply of the same text would repeat a slip
+		return key, "until the number is changed, since " + key + " names another set", nil
+	case exists && (!written || m.row.Mod <= last.Revision):
+		return key, untilApplied, nil
+	case !exists && written: // the controller sees two writes at once, and the row's may have been the first
+		if _, err := c.Store.Get(ctx, manifestPrefix+key, raftstore.AtRevision(m.row.Mod)); !errors.Is(err, raftstore.ErrNotFound) {
+			return key, untilApplied, ctx.Err()
+		}
+	}
+	return "", "", nil
+}
+
+const untilApplied = "until the manifest is applied again"
+
+// isRewritten reports whether the row has a valid version that no plan has seen.
+func (m *managedSet) isRewritten() bool {
+	return m.invalid == nil && (m.status.Observed != m.row.Mod || m.status.State == Invalid)
+}
+
+// changesReplicas reports whether the row is known to ask for another number than its version of the last plan.
+func (c *ownerController) changesReplicas(ctx context.Context, m *managedSet) bool {
+	n := len(m.status.Templates)
+	if n == 0 {
+		return false
+	}
+	r, unread := readRevision(ctx, c.Store, m.owner, m.status.Templates[n-1].Hash)
+	before, invalid := c.decode(m.key, r.Row)
+	return unread == nil && invalid == nil && !m.set.omitsReplicas() && (before.Replicas != m.set.Replicas || before.omitsReplicas())
 }
 
 // keepScaledReplicas returns a manifest's set with the number that an autoscaler has left, until its row is written again. So an
-// autoscaler that is deleted removes no pods and no claims. While its own autoscaler lacks a target, a write does not count either:
-// without that slip, its replicas would have had no effect, unless they are 0.
-func (m *managedSet) keepScaledReplicas(s Set, ownAutoscaler string) Set {
-	unchanged := m.invalid != nil || m.status.Observed == m.row.Mod && m.status.State != Invalid
-	slipped := ownAutoscaler != "" && s.Replicas > 0 && m.status.Replicas > 0
+// autoscaler that is deleted removes no pods and no claims. With the until of findOwnAutoscaler a write does not count either:
+// without the slip, its replicas would have had no effect, unless they are 0.
+func (m *managedSet) keepScaledReplicas(s Set, until string) Set {
+	slipped := until != "" && s.Replicas > 0 && m.status.Replicas > 0
 	scales := s.Kind == Deployment || s.Kind == StatefulSet
-	if !scales || s.Autoscale != nil || s.omitsReplicas() || !unchanged && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
+	if !scales || s.Autoscale != nil || s.omitsReplicas() || m.isRewritten() && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
 		return s
 	}
-	until := "until the manifest is applied again"
-	if slipped {
-		until = "while " + ownAutoscaler + " has no target"
+	if !slipped {
+		until = untilApplied
 	}
 	s.Replicas = m.status.Replicas
 	s.Unread = append(slices.Clip(s.Unread), fmt.Sprintf("spec.replicas: the %d of an autoscaler stay %s", s.Replicas, until))
 	return s
+}
+
+// checkNewTarget refuses to turn an autoscaler from one set to another that would lose claims by it, since the name may be a slip. The
+// way back is open.
+func checkNewTarget(tx *raftstore.Tx, a autoscaler) error {
+	stored, _ := tx.Get(manifestPrefix + a.key) // an error of the store also fails the transaction
+	before, invalid := decodeAutoscaler(stored.Value)
+	if invalid != nil || before.target == a.target {
+		return nil //nolint:nilerr // it is new
+	}
+	row, status := readStatusTx(tx, manifestPrefix+a.target)
+	if s, invalid := FromManifest(row.Value); invalid != nil || !s.DeleteClaimsOnScaleDown || status.Replicas <= a.Min || status.Memory.Autoscaler == a.key {
+		return nil //nolint:nilerr // no claim is at stake
+	}
+	return fieldError(autoscalerKind, a.key, "spec.scaleTargetRef", fmt.Sprintf(
+		"changes from %s to %s, whose claims it could delete; if that is meant, delete the autoscaler first", before.target, a.target))
 }
 
 // checkScaledReplicas refuses a rollback that would end keepScaledReplicas and thereby delete claims.

@@ -364,10 +364,11 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, m.key, m.row.Mod, m.set); err != nil {
 			return in, nil, err
 		}
-		if in.Status.Memory.Autoscaler, err = c.findOwnAutoscaler(ctx, m); err != nil {
+		var until string
+		if in.Status.Memory.Autoscaler, until, err = c.findOwnAutoscaler(ctx, m); err != nil {
 			return in, nil, err
 		}
-		in.Set = m.keepScaledReplicas(in.Set, in.Status.Memory.Autoscaler)
+		in.Set = m.keepScaledReplicas(in.Set, until)
 	}
 	room := maxBytesPerWrite
 	if m.stored.Observed != m.row.Mod {

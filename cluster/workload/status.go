@@ -77,7 +77,7 @@ type Memory struct {
 	Claims []string `json:"claims,omitempty"` // StatefulSet: the names of Set.Claims, sorted
 	Peak   [2]int   `json:"peak,omitzero"`    // the most pods that were ready, and available, since the rollout's last step
 
-	Autoscaler string `json:"autoscaler,omitempty"` // of a manifest: the key of the one that scales it, or did until it lost its target
+	Autoscaler string `json:"autoscaler,omitempty"` // of a manifest: the key of the one that scales it, or did until it named another
 
 	// CronJob: its schedule and zone, and since when their times count.
 	Schedule string    `json:"schedule,omitempty"`
