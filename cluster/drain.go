@@ -95,15 +95,17 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 	if err := w.deleteNodeRow(ctx, name); err != nil {
 		return err
 	}
-	if w.Members != nil { // gossip may be slower than the lease to notice, and forgets a failed member by itself
-		if err := w.Members.Forget(ctx, name); err != nil && !errors.Is(err, membership.ErrAlive) {
+	if w.parts.Store != nil { // first: see memberAsPeer
+		if err := w.Store.Forget(ctx, name); err != nil {
 			return err
 		}
 	}
-	if w.parts.Store == nil {
-		return nil
+	if w.Members != nil { // gossip may be slower than the lease to notice, and forgets a failed member by itself
+		if err := w.Members.Forget(ctx, name); !errors.Is(err, membership.ErrAlive) {
+			return err
+		}
 	}
-	return w.Store.Forget(ctx, name)
+	return nil
 }
 
 // deleteNodeRow drains a node that is Down, which overrides the eviction pause, and deletes its row once it is Lost.

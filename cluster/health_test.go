@@ -48,8 +48,8 @@ func TestNodeHasTheLabelsOfItsPlatform(t *testing.T) {
 
 func TestPendingPodSaysWhatItWaitsFor(t *testing.T) {
 	for want, configure := range map[string]func(*cluster.Config){
-		"no node runs pods: none has Config.Run": func(c *cluster.Config) { c.Run = nil },
-		"it waits for the claim a/data":          nil,
+		"no node runs pods: none has Config.Run":              func(c *cluster.Config) { c.Run = nil },
+		"it waits for the claim a/data, which does not exist": nil,
 	} {
 		simulate(t, cluster.LocalConfig{Nodes: 1, Configure: configure}, func(s *simulation) {
 			n := s.Node("n1")

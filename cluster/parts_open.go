@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -80,13 +81,21 @@ func firstNonEmpty[M ~map[string]V, V any](a, b M) M {
 	return b
 }
 
-// memberAsPeer is a member as the store's discovery sees it.
-func memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
+// memberAsPeer is a member as the store's discovery sees it. One that has left is of no interest once the store has removed it: the
+// store would refuse a new node of that name, which may reach it sooner than gossip.
+func (w *wiring) memberAsPeer(m membership.Member) (raftstore.Peer, bool) {
+	if m.State == membership.Left && !w.isPeer(m.Name) {
+		return raftstore.Peer{}, false
+	}
 	addr, ok := m.Attributes.Offers[storeOffer]
 	return raftstore.Peer{
 		Name: m.Name, Boot: m.Boot, Addr: addr, Gone: m.State == membership.Left, State: raftstore.PeerState(m.State),
 		Degraded: m.Degraded, ViewAgrees: m.Agreed, Zone: m.Attributes.Labels[clusterparts.LabelZone],
 	}, ok
+}
+
+func (w *wiring) isPeer(name string) bool {
+	return slices.ContainsFunc(w.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name })
 }
 
 func (w *wiring) openPodNetwork() (err error) {

@@ -14,7 +14,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
@@ -72,17 +71,6 @@ func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf f
 			return rev, cache(w.caches.Load()).WaitRevision(ctx, rev)
 		},
 	}
-}
-
-// markProvisioned does nothing if the row has changed, since the volumes then look at it again.
-func (w *wiring) markProvisioned(ctx context.Context, key string, rev uint64) error {
-	claims := table.New[workload.Claim](w.Store, schema.Claims) // without Admit
-	_, err := claims.Update(ctx, key, func(c *workload.Claim) error { c.Status.Provisioned = true; return nil },
-		raftstore.If(raftstore.Cond{Key: schema.Claims + key, Number: rev}))
-	if errors.Is(err, raftstore.ErrConflict) || errors.Is(err, raftstore.ErrNotFound) {
-		return nil
-	}
-	return err
 }
 
 func (w *wiring) othersRunPods() bool {

@@ -148,6 +148,7 @@ func (w *wiring) wireTables() error {
 		Store: w.Store, Nodes: w.Nodes, Node: w.name, Addr: w.addr, RunsPods: w.cfg.Run != nil, Timings: w.timings,
 		Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, Attributes: w.currentAttributes, Members: w.Members,
 		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
+		BeforeJoin: w.reconcileClaims,
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
 				w.volumes.WarnOfStrays()
@@ -180,7 +181,7 @@ func (w *wiring) startLoops() {
 	}
 	if w.Members != nil && w.parts.Store != nil {
 		w.keepRunning("discovery", func(ctx context.Context) error {
-			return w.Store.Discover(ctx, clusterparts.Map(w.Members.Watch, memberAsPeer))
+			return w.Store.Discover(ctx, clusterparts.Map(w.Members.Watch, w.memberAsPeer))
 		})
 	}
 	logs := &podlog.Server{Logs: w.podLogs, Ended: w.hasPlacementEnded, KeepAlive: w.timings.Lease}

@@ -38,6 +38,8 @@ type ClaimStatus struct {
 	Deleting bool   `json:"deleting,omitempty"` // that node removes the directory once no pod uses it, and then the row
 	// Provisioned means that the node has made the directory. If that is missing later, its data is lost, and pods wait for it.
 	Provisioned bool `json:"provisioned,omitempty"`
+	// New means that the node has yet to make the directory. A claim that an earlier version has placed has neither this nor Provisioned.
+	New bool `json:"new,omitempty"`
 }
 
 // Key is namespace/name.
@@ -133,29 +135,20 @@ func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstor
 	}, opts...)
 }
 
-// missingClaimError is the key of a claim that a pod needs. Its text becomes the pod's message.
-type missingClaimError string
-
-func (e missingClaimError) Error() string {
-	return "it waits for the claim " + string(e) + ", which does not exist"
-}
-
-func (missingClaimError) Unwrap() error { return raftstore.ErrNotFound }
-
 // bindTx ties a claim to the node that one of its pods is being placed on.
 func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 	if _, err := tx.Get(claimPrefix + key); errors.Is(err, raftstore.ErrNotFound) {
-		return missingClaimError(key)
+		return schema.MissingClaimError(key)
 	}
 	return t.raw.UpdateTx(tx, key, func(c *Claim) error {
 		switch {
 		case c.Status.Deleting:
 			return fmt.Errorf("workload: claim %s is being deleted", key)
-		case c.Shared:
-		case c.Status.Node != "" && c.Status.Node != node:
+		case c.Shared || c.Status.Node == node:
+		case c.Status.Node != "":
 			return fmt.Errorf("workload: claim %s is on %s", key, c.Status.Node)
 		default:
-			c.Status.Node = node
+			c.Status.Node, c.Status.New = node, true
 		}
 		return nil
 	})

@@ -37,6 +37,8 @@ type Config struct {
 	AttributesChanged <-chan struct{}
 	Members           *membership.Members
 
+	// BeforeJoin is called before the node first writes its row, until it has succeeded.
+	BeforeJoin func(context.Context) error
 	// WaitLocally waits until the node's data planes and its agent have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
 	// CaughtUp is called in each session when they have, before the node is called Up, and Ready once they know that it is.
@@ -59,6 +61,7 @@ type Heartbeat struct {
 	stopped  chan struct{}
 	away     chan raftstore.LeaseInfo // the lease that takes over from the sessions
 	behind   bool                     // the last session has failed to catch up
+	prepared bool                     // BeforeJoin has succeeded
 
 	mu         sync.Mutex
 	session    uint64
@@ -145,6 +148,12 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 	}()
 	if err := h.cfg.Store.WaitReady(ctx); err != nil {
 		return err
+	}
+	if !h.prepared {
+		if err := h.cfg.BeforeJoin(ctx); err != nil {
+			return err
+		}
+		h.prepared = true
 	}
 	if h.behind { // with a lease the node would keep pods that it cannot run
 		if err := h.cfg.WaitLocally(ctx, h.cfg.Store.Revision()); err != nil {

@@ -195,10 +195,14 @@ func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unch
 	})
 }
 
-// releaseClaims removes the deleted claims of a node that has been forgotten.
+// releaseClaims removes the deleted claims of a node that has been forgotten. It leaves a note, since the machine may come back
+// with their directories.
 func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
 	for _, row := range r.view.Claims.All() {
 		if row.Value.Status.Node == node && row.Value.Status.Deleting {
+			if _, err := r.env.Store.Put(ctx, schema.AbandonedKey(node, row.Key), nil, unchanged); err != nil {
+				return err
+			}
 			if _, err := r.env.Claims.Release(ctx, row.Key, node, unchanged); err != nil {
 				return err
 			}

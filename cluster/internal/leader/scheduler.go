@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"iter"
 	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -57,10 +59,18 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
 			_, err := env.Pods.Bind(ctx, to, env.Fenced())
 			if err != nil {
-				c.explainPending(ctx, env, to.Pod, cmp.Or(c.describeMissingClaim(to.Pod), err.Error()))
+				c.explainPending(ctx, env, to.Pod, err.Error())
 			}
 			return err
 		}
+	}
+	bind, clusterID := cfg.Bind, env.Store.Stats().Cluster
+	cfg.Bind = func(ctx context.Context, to scheduler.Placement) error {
+		if err := c.checkNewClaims(to.Pod, clusterID); err != nil {
+			c.explainPending(ctx, env, to.Pod, err.Error())
+			return err
+		}
+		return bind(ctx, to)
 	}
 	if cfg.Evict == nil {
 		cfg.Evict = func(ctx context.Context, pod scheduler.PodRef, why string) error {
@@ -169,10 +179,31 @@ func (c schedulerController) describeMissingClaim(pod scheduler.PodRef) string {
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
 		if _, exists := c.view.Claims.Get(key); !exists {
-			return "it waits for the claim " + key
+			return schema.MissingClaimError(key).Error()
 		}
 	}
 	return ""
+}
+
+// checkNewClaims refuses to give a claim its first node while a node has not joined since a restore. That one may have the claim's
+// directory, and says so before it joins.
+func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID string) error {
+	row, ok := c.view.Pods.Get(pod.String())
+	if !ok {
+		return nil
+	}
+	for _, name := range row.Value.Claims {
+		key := row.Value.Namespace + "/" + name
+		if claim, _ := c.view.Claims.Get(key); claim.Value.Shared || claim.Value.Status.Node != "" {
+			continue
+		}
+		for _, node := range c.view.Nodes.All() {
+			if s := node.Value.Status; s.RunsPods && s.Cluster != "" && s.Cluster != clusterID {
+				return fmt.Errorf("it waits for node %s, which may have data of the claim %s from before the restore: open that node, or Forget it", node.Key, key)
+			}
+		}
+	}
+	return nil
 }
 
 // explainPending puts the reason why a pod has no node into its status. If that fails, the pod only lacks its message.

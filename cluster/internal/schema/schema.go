@@ -27,7 +27,21 @@ const (
 	Claims    = prefix + "claims/"    // package workload's
 	Statuses  = prefix + "status/"    // package workload's, by the store key of a set's row
 	Objects   = prefix + "objects/"   // by the store key of a row
+	abandoned = prefix + "abandoned/"
 )
+
+// AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes it if it
+// comes back.
+func AbandonedKey(node, claimKey string) string { return abandoned + node + "/" + claimKey }
+
+// MissingClaimError is the key of a claim that a pod needs. Its text becomes the pod's message.
+type MissingClaimError string
+
+func (e MissingClaimError) Error() string {
+	return "it waits for the claim " + string(e) + ", which does not exist"
+}
+
+func (MissingClaimError) Unwrap() error { return raftstore.ErrNotFound }
 
 // ObjectKey returns the store key for the object, as its author wrote it, that the row with a store key was derived from. The
 // garbage collector deletes it when that row does not exist.

@@ -7,9 +7,9 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -26,7 +26,7 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 		dir := v.dirOf(row.Value)
 		switch _, err = os.Stat(dir); {
 		case !errors.Is(err, fs.ErrNotExist):
-		case row.Value.Status.Provisioned || hasUsed(p, row.Revision):
+		case row.Value.Status.Provisioned || mayHaveBeenUsed(row, p):
 			return fmt.Sprintf("claim %s has lost its data: bring %s back on node %s, or create it empty", row.Value.Key(), dir, v.cfg.Node), nil
 		default:
 			err = makeDurably(dir)
@@ -39,10 +39,11 @@ func (v *Volumes) Provision(p *workload.Pod) (lost string, err error) {
 	return "", nil
 }
 
-// hasUsed is for a claim that an earlier version has made without a note, as in its backup. It reports whether the claim, whose row
-// has that revision, was on this node before the pod came, and the pod has been ready before.
-func hasUsed(p *workload.Pod, claimRevision uint64) bool {
-	return claimRevision < p.Status.Placement && !p.Status.ReadySince.IsZero()
+// mayHaveBeenUsed is for a claim without the note that it has a directory, which earlier versions do not write. One of theirs is known
+// to be new only if it came to this node with the pod, and the pod has not run yet.
+func mayHaveBeenUsed(claim mirror.Row[workload.Claim], p *workload.Pod) bool {
+	cameEarlier := claim.Revision <= p.Status.Placement
+	return p.Status.Phase == workload.Running || cameEarlier && (!claim.Value.Status.New || !p.Status.ReadySince.IsZero())
 }
 
 // makeDurably sees to it that a power cut does not look like a loss.
@@ -50,6 +51,11 @@ func makeDurably(dir string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
+	syncParents(dir)
+	return nil
+}
+
+func syncParents(dir string) {
 	for range 2 {
 		dir = filepath.Dir(dir)
 		if parent, err := os.Open(dir); err == nil {
@@ -57,7 +63,6 @@ func makeDurably(dir string) error {
 			parent.Close()
 		}
 	}
-	return nil
 }
 
 // markProvisioned notes in their rows which claims have a directory, also those that an earlier version has made. No pod waits for it.
@@ -80,18 +85,6 @@ func (v *Volumes) markProvisioned(ctx context.Context) {
 				retry.Sleep(ctx, time.Second)
 				chans.Signal(v.unmarked)
 			}
-		}
-	}
-}
-
-// WarnOfStrays names the directories that belong to no claim on this node, as after a restore from an older backup. A new claim of
-// that name gets the data only if it comes to this node. It is called once the claims are known.
-func (v *Volumes) WarnOfStrays() {
-	entries, _ := os.ReadDir(v.cfg.Dir) // there may be none
-	for _, entry := range entries {
-		key := strings.Replace(entry.Name(), "_", "/", 1)
-		if _, here := v.claims.Get(key); !here && key != entry.Name() {
-			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept", "claim", key, "dir", filepath.Join(v.cfg.Dir, entry.Name()))
 		}
 	}
 }

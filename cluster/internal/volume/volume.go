@@ -5,12 +5,10 @@ import (
 	"context"
 	"log/slog"
 	"os"
-	"path/filepath"
 	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
-	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -63,9 +61,7 @@ func (v *Volumes) Dirs(p *workload.Pod) (dirs map[string]string) {
 	return dirs
 }
 
-func (v *Volumes) dirOf(c workload.Claim) string {
-	return filepath.Join(v.cfg.Dir, poddir.Name(c.Key()))
-}
+func (v *Volumes) dirOf(c workload.Claim) string { return v.dirOfKey(c.Key()) }
 
 // Run follows the claims until ctx or their watch ends, and removes the directories of those that were deleted. A claim that is
 // merely missing keeps its data, since that is also how an emptied or restored store looks.
