@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -16,15 +17,10 @@ import (
 
 // ErrPodMoved ends a log that is followed when its pod leaves the node to go on elsewhere, as after a drain or a preemption. Another
 // call of [Node.Logs] follows it there.
-var ErrPodMoved = errors.New("cluster: the pod has moved")
+var ErrPodMoved = state.ErrPodMoved
 
-// LogOptions choose the part of a log that [Node.Logs] reads. The zero value is all that is kept of it so far.
-type LogOptions struct {
-	// Tail is how many of the last lines to begin with; not negative. Default: all.
-	Tail int
-	// Follow goes on with what the pod writes later, across its restarts, until it has finished, is deleted or has moved.
-	Follow bool
-}
+// LogOptions choose the part of a log that [Node.Logs] reads.
+type LogOptions = state.LogOptions
 
 // Logs reads the log of the pod with that key, on whichever node it is: what was written to Running.Log and, with [Processes], to
 // standard output and standard error. A log covers all runs of the pod on its present node, and goes when the pod does. The log of a

@@ -21,6 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
+	"github.com/clusterparts/clusterparts/cluster/internal/relay"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
@@ -119,6 +120,7 @@ func (w *wiring) open() (err error) {
 
 func (w *wiring) wireBarrier() error {
 	w.peers = &peer.Endpoint{Port: w.port, Cluster: w.cfg.Cluster, Node: w.name, TLS: w.cfg.TLS, DialTimeout: w.timings.Lease}
+	w.peers.Clients = map[string]peer.ClientHandler{relay.Logs: w.serveLogsToClient}
 	w.barrier = barrier.NewClient(barrier.ClientConfig{Peers: w.peers, WaitLocally: w.waitLocally, Patience: w.cfg.Failover, Logger: w.log})
 	w.hub = barrier.NewHub(w.name, 2*w.timings.Lease, w.log) // a dead node is Down by then
 	return nil
@@ -186,7 +188,7 @@ func (w *wiring) startLoops() {
 	}
 	logs := &podlog.Server{Logs: w.podLogs, Ended: w.hasPlacementEnded, KeepAlive: w.timings.Lease}
 	w.loops.Go(func() {
-		w.peers.Serve(w.ctx, map[string]peer.Handler{barrier.Request: w.hub.Accept, podlog.Request: logs.Accept})
+		w.peers.Serve(w.ctx, map[string]peer.Handler{barrier.Request: w.hub.Accept, podlog.Request: w.onlyForNodes(logs.Accept)})
 	})
 	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
 		w.keepRunning("pressure", w.pressure.Run)

@@ -38,6 +38,9 @@ var rooms = map[string]string{
 	"internal/leader":    "workload state internal/schema internal/timing internal/view",
 	"internal/page":      "workload state internal/view",
 
+	"internal/relay": "state internal/peer",
+	"remote":         "state internal/peer internal/podlog internal/relay",
+
 	"kerneltest": "",
 }
 

@@ -27,10 +27,13 @@ type envelope struct {
 	Cluster string `json:"cluster"`
 	From    string `json:"from"`
 	To      string `json:"to"`
+
+	Client map[string]json.RawMessage `json:"client"`
 }
 
 type reply struct {
 	Error string `json:"error,omitempty"`
+	Node  string `json:"node,omitempty"` // for a client
 }
 
 const maxLineBytes = 4096
@@ -75,6 +78,7 @@ type Endpoint struct {
 	Cluster, Node string
 	TLS           *tls.Config // nil: none
 	DialTimeout   time.Duration
+	Clients       map[string]ClientHandler // by the request's name
 }
 
 // Serve answers requests with the handlers of their names. When ctx ends it closes their connections, and it returns once the port
@@ -104,20 +108,25 @@ func (e *Endpoint) serveConnection(ctx context.Context, raw net.Conn, handlers m
 	if c.ReceiveLine(&request) != nil {
 		return
 	}
-	serve, err := e.acceptRequest(c, request, handlers)
+	var accepted reply
+	serve, err := e.acceptRequest(c, request, handlers, &accepted)
 	if err != nil {
-		_ = c.SendLine(reply{err.Error()})
-	} else if c.SendLine(reply{}) == nil {
+		_ = c.SendLine(reply{Error: err.Error()})
+	} else if c.SendLine(accepted) == nil {
 		_ = c.SetDeadline(time.Time{})
 		_ = retry.CatchPanic(func() error { return serve(ctx, c) }) // the client sees the connection end
 	}
 }
 
-func (e *Endpoint) acceptRequest(c *Conn, request []byte, handlers map[string]Handler) (func(context.Context, *Conn) error, error) {
+func (e *Endpoint) acceptRequest(c *Conn, request []byte, handlers map[string]Handler, accepted *reply) (func(context.Context, *Conn) error, error) {
 	var head envelope
 	var members map[string]json.RawMessage
 	if err := cmp.Or(json.Unmarshal(request, &head), json.Unmarshal(request, &members)); err != nil {
 		return nil, err
+	}
+	if head.Client != nil {
+		accepted.Node = e.Node
+		return e.acceptClient(c, head.Client)
 	}
 	if head.Cluster != e.Cluster || head.To != e.Node {
 		return nil, errors.New("this is another node, or another cluster")
@@ -130,7 +139,7 @@ func (e *Endpoint) acceptRequest(c *Conn, request []byte, handlers map[string]Ha
 			return handle(head.From, args)
 		}
 	}
-	return nil, errors.New("this version does not know the request")
+	return nil, ErrUnknownRequest
 }
 
 // checkCertificateName verifies that the other end is the node it is taken for, unless all nodes share one certificate.
@@ -151,7 +160,11 @@ func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, nam
 	}
 	stop := context.AfterFunc(ctx, func() { raw.Close() })
 	c := newConn(raw, func() { stop(); raw.Close() })
-	if err := e.greet(c, to, map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args}); err != nil {
+	answer, err := e.greet(c, to, map[string]any{"cluster": e.Cluster, "from": e.Node, "to": to, name: args})
+	if err == nil && answer.Error != "" {
+		err = errors.New(answer.Error)
+	}
+	if err != nil {
 		c.Close()
 		return nil, fmt.Errorf("cluster: asking %s: %w", to, err)
 	}
@@ -175,32 +188,30 @@ func (e *Endpoint) connect(ctx context.Context, to string, addr netip.AddrPort) 
 	return e.Port.Network(Requests).DialContext(ctx, "tcp", addr.String())
 }
 
-// greet secures a new connection, sends the request and reads the reply.
-func (e *Endpoint) greet(c *Conn, to string, request any) error {
+// greet secures a new connection, sends the request and reads the reply. A client passes "" for the node.
+func (e *Endpoint) greet(c *Conn, to string, request any) (answer reply, err error) {
 	_ = c.SetDeadline(time.Now().Add(greetingTimeout))
 	if e.TLS != nil {
 		cfg, err := certs.Dialling(e.TLS, c.Conn, to)
 		if err != nil {
-			return err
+			return answer, err
 		}
 		secure := tls.Client(c.Conn, cfg)
 		if err := secure.Handshake(); err != nil {
-			return err
+			return answer, err
 		}
 		c.Conn = secure
 		c.reader.Reset(secure)
 	}
-	var answer reply
-	err := e.checkCertificateName(c, to)
+	if to != "" {
+		err = e.checkCertificateName(c, to)
+	}
 	if err == nil {
 		err = c.SendLine(request)
 	}
 	if err == nil {
 		err = c.ReceiveLine(&answer)
 	}
-	if err == nil && answer.Error != "" {
-		err = errors.New(answer.Error)
-	}
 	_ = c.SetDeadline(time.Time{})
-	return err
+	return answer, err
 }

@@ -1,0 +1,118 @@
+// Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their checks, Wait
+// and Apply, and the logs of pods. It needs no setup on the nodes, and does not link package cluster.
+//
+//	c, err := remote.Open(client.Config{Servers: []string{"10.0.0.1:7000"}, TLS: tlsConfig})
+//	defer c.Close()
+//	_, err = c.Sets.Put(ctx, "default/build", job)
+//	log, err := c.Logs(ctx, podKey, state.LogOptions{Follow: true})
+//
+// Everything goes through the node that serves the store's client, with that client's TLS and under the nodes' raftstore.Permissions.
+// So the program needs a way to one node only. Package [client] says how it chooses that node.
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
+	"github.com/clusterparts/clusterparts/cluster/internal/relay"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
+)
+
+// Client is a connection to a cluster. All methods are safe for concurrent use.
+type Client struct {
+	state.Tables
+	// Store is the client of the cluster's store, for the program's own keys. Close closes it.
+	Store *client.Client
+
+	cfg    client.Config
+	ctx    context.Context // ends at Close
+	cancel context.CancelFunc
+}
+
+// Open returns at once, and connects in the background; calls wait for that. Its errors are those of [client.Open].
+func Open(cfg client.Config) (*Client, error) {
+	cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second)
+	if cfg.Network == nil {
+		cfg.Network = clusterparts.SystemNetwork{}
+	}
+	store, err := client.Open(cfg)
+	if err != nil {
+		return nil, err
+	}
+	c := &Client{Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}), Store: store, cfg: cfg}
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	return c, nil
+}
+
+// Close ends all calls and logs with clusterparts.ErrClosed. The error is always nil.
+func (c *Client) Close() error {
+	c.cancel()
+	return c.Store.Close()
+}
+
+// Logs reads the log of the pod with that key, as cluster.Node.Logs does. It needs the permission to read the pod's row.
+//
+// The reader returns io.EOF only after the last byte, and with Follow state.ErrPodMoved in its place if the pod goes on elsewhere. Its
+// error matches io.ErrUnexpectedEOF if the stream breaks, as when the node that serves it is lost or silent for 10 s; another call
+// then goes through another node. The end of ctx ends the stream too, with ctx's cause. Close the reader; that may be done during a Read.
+//
+// Errors: *clusterparts.FieldError for an invalid key or Tail; raftstore.ErrNotFound if there is no such pod; raftstore.ErrDenied;
+// raftstore.ErrVersion if the serving node is too old; those of the store, and of connecting. A node with cluster.Parts.OwnStore
+// serves no logs to clients.
+func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error) {
+	if err := (podlog.Query{Pod: podKey, Tail: opts.Tail}).Validate(); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(c.ctx, func() { cancel(clusterparts.ErrClosed) })
+	release := func() { stop(); cancel(nil) }
+	conn, err := c.askAboutPod(ctx, podKey, relay.Logs, func(cluster string) any {
+		return relay.LogQuery{Cluster: cluster, Pod: podKey, Tail: opts.Tail, Follow: opts.Follow}
+	})
+	if err != nil {
+		err = cmp.Or(context.Cause(ctx), err)
+		release()
+		return nil, fmt.Errorf("remote: asking for the log of %s: %w", podKey, err)
+	}
+	return relay.Receive(ctx, conn, release)
+}
+
+// askAboutPod sends a request to the client's server. It tries for as long as the client may need to leave one that is lost.
+func (c *Client) askAboutPod(ctx context.Context, podKey, request string, args func(cluster string) any) (*peer.Conn, error) {
+	for began := time.Now(); ; {
+		if _, err := c.Store.Get(ctx, c.Pods.Prefix()+podKey); err != nil { // it waits for a server
+			return nil, err
+		}
+		server := c.Store.Stats()
+		conn, err := c.askServer(ctx, server.Addr, request, args(server.Cluster))
+		if errors.Is(err, peer.ErrUnknownRequest) {
+			return nil, fmt.Errorf("%w: %s does not know the request", raftstore.ErrVersion, server.Server)
+		}
+		if err == nil || time.Since(began) > 2*c.cfg.Timeout || !retry.Sleep(ctx, c.cfg.Timeout/10) {
+			return conn, err
+		}
+	}
+}
+
+func (c *Client) askServer(ctx context.Context, addr, request string, args any) (*peer.Conn, error) {
+	if addr == "" {
+		return nil, errors.New("the server was lost")
+	}
+	dialing, cancel := context.WithTimeout(ctx, c.cfg.Timeout)
+	defer cancel()
+	raw, err := c.cfg.Network.DialContext(dialing, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	return peer.AskAsClient(ctx, raw, c.cfg.TLS, request, args)
+}

@@ -1,0 +1,16 @@
+package state
+
+import "errors"
+
+// ErrPodMoved ends a log that is followed when its pod leaves the node to go on elsewhere, as after a drain or a preemption. Another
+// call of Logs follows it there.
+var ErrPodMoved = errors.New("cluster: the pod has moved")
+
+// LogOptions choose the part of a log that the Logs of a node or of a remote.Client reads. The zero value is all that is kept of it
+// so far.
+type LogOptions struct {
+	// Tail is how many of the last lines to begin with; not negative. Default: all.
+	Tail int
+	// Follow goes on with what the pod writes later, across its restarts, until it has finished, is deleted or has moved.
+	Follow bool
+}
