@@ -55,7 +55,7 @@ func (w *wiring) wirePods() (err error) {
 		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Volumes: w.volumes.Dirs, Logger: w.log,
 		Guards:    podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
-		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods,
+		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
 	})
 	return err
 }

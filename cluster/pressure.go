@@ -11,8 +11,8 @@ import (
 )
 
 // PressureConfig says how much room a node keeps for itself. With less it has the condition DiskPressure or MemoryPressure, which keeps
-// new pods away, and kills the pod that is furthest beyond its request for "ephemeral-storage" or "memory". The condition ends when
-// there is a quarter more than needed, and Config.Failover has passed. The zero value works.
+// new pods away, and kills pods that are beyond their request for "ephemeral-storage" or "memory", the lowest priority first. The
+// condition ends when there is a quarter more than needed, and Config.Failover has passed. The zero value works.
 type PressureConfig struct {
 	// Disk is the bytes that are to stay free on the disk of Config.Dir. Default: a tenth of it, and at most 1 GiB. A twentieth of the
 	// inodes stay free too, and at most 50,000.

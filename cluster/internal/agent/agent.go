@@ -52,6 +52,8 @@ type Config struct {
 	Provision func(*workload.Pod) (lost string, err error)
 	// SharedAddrs returns the machine's addresses. It is nil unless pods share them.
 	SharedAddrs func() []netip.Addr
+	// WriteConditions returns nil once the node's row has the conditions that the node has now.
+	WriteConditions func(context.Context) error
 	// OthersRunPods reports whether a pod has another node to go to.
 	OthersRunPods func() bool
 }

@@ -116,11 +116,20 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 	if e.markFreed(); p.Restart != workload.Never || w.record == nil {
 		ctx, cancel := w.whileVerdict(p, evicted)
 		defer cancel()
-		retry.Sleep(ctx, w.agent.cfg.Timings.Lease/6) // the scheduler is to hear of the node's condition first, or it sends the pod back
+		w.awaitConditions(ctx)
 		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}
 	w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Message: events.Shorten("Evicted: " + e.why), Time: time.Now().UTC()})
+}
+
+// awaitConditions returns when the node's row has its shortage, or ctx has ended. The scheduler sees a pod without a node only after
+// all earlier changes of nodes, so it does not send the pod back.
+func (w *worker) awaitConditions(ctx context.Context) {
+	wait := retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}
+	for w.agent.cfg.WriteConditions(ctx) != nil && retry.Sleep(ctx, wait.Next()) {
+		w.log.Debug("the conditions of the node are not stored", "pod", w.key) // the heartbeat says why
+	}
 }
 
 // delayEvicted is the first step. The pod will probably do the same to this node, and must not keep all of them short of room.

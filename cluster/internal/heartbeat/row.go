@@ -90,7 +90,7 @@ func (h *Heartbeat) followGossip(ctx context.Context) error {
 			break
 		}
 		if ev.Op == clusterparts.Put && ev.Key == h.cfg.Members.Self().Name {
-			if err := h.writeAttributes(ctx); err != nil {
+			if err := h.WriteAttributes(ctx); err != nil {
 				return err
 			}
 		}
@@ -105,14 +105,15 @@ func (h *Heartbeat) followAttributes(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-h.cfg.AttributesChanged:
-			if err := h.writeAttributes(ctx); err != nil {
+			if err := h.WriteAttributes(ctx); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-func (h *Heartbeat) writeAttributes(ctx context.Context) error {
+// WriteAttributes returns nil once the node's row has its present attributes.
+func (h *Heartbeat) WriteAttributes(ctx context.Context) error {
 	_, err := h.changeStatus(ctx, func(s *state.NodeStatus) { s.NodeAttributes = h.cfg.Attributes() })
 	return err
 }

@@ -24,66 +24,111 @@ type cause struct {
 	why string
 }
 
-// findLargest returns the pod that is furthest beyond what it has asked for. One whose eviction would hardly help is left alone: the
-// cause may be another program of the machine. For that reason all stay, while half of the room is left, if they could not end the
-// shortage together.
-func (s *shortage) findLargest(pods []Pod, resource string, use func(Pod) int64, explain func(used int64) string) (found *cause) {
-	largest, freeable := s.least/16, int64(0)
-	for _, p := range pods {
-		used, requested := use(p), p.Requests[resource]
-		if p.Finished() {
-			requested = 0
-		}
-		if used-requested > s.least/16 {
-			freeable += used
-		}
-		if used-requested > largest {
-			largest, found = used-requested, &cause{p.Pod, explain(used)}
-		}
-	}
-	if s.free >= s.least/2 && s.free+freeable < s.least {
-		return nil
-	}
-	return found
+// excess is a pod that uses more than it has asked for.
+type excess struct {
+	*workload.Pod
+	used, beyond int64
 }
 
+// goesBefore is a kubelet's order among such pods. The files of a finished one cost nobody anything.
+func (e *excess) goesBefore(other *excess) bool {
+	switch {
+	case e.Finished() != other.Finished():
+		return e.Finished()
+	case e.Priority != other.Priority:
+		return e.Priority < other.Priority
+	}
+	return e.beyond > other.beyond
+}
+
+// findVictim returns the first in that order. A pod whose eviction would hardly help is left alone: the cause may be another program
+// of the machine. For that reason all stay, while half of the room is left, if they could not end the shortage together.
+//
+// The pod that is furthest beyond its request is the cause. Others go in its place only if that can end the shortage, and only until
+// it takes the room that they have freed.
+func (s *shortage) findVictim(pods []Pod, resource string, use func(Pod) int64, explain func(used int64) string) *cause {
+	var all []*excess
+	var largest *excess
+	var freeable, freeableBefore int64
+	for _, p := range pods {
+		e := &excess{Pod: p.Pod, used: use(p)}
+		if e.beyond = e.used; !p.Finished() {
+			e.beyond -= p.Requests[resource]
+		}
+		if e.beyond <= s.trifle() {
+			continue
+		}
+		if all, freeable = append(all, e), freeable+e.used; largest == nil || e.beyond > largest.beyond {
+			largest = e
+		}
+	}
+	if largest == nil || s.free >= s.least/2 && s.free+freeable < s.least {
+		return nil
+	}
+	first := largest
+	for _, e := range all {
+		if e.goesBefore(largest) {
+			freeableBefore += e.used
+		}
+		if e.goesBefore(first) {
+			first = e
+		}
+	}
+	if s.spared.pod != largest.Key() {
+		s.spared.pod, s.spared.used = largest.Key(), largest.used
+	}
+	if s.free+freeableBefore < s.least || largest.used-s.spared.used > s.trifle() {
+		first = largest
+	}
+	return &cause{first.Pod, explain(first.used)}
+}
+
+// trifle is an amount that makes no difference to a shortage.
+func (s *shortage) trifle() int64 { return s.least / 16 }
+
 func (m *Monitor) findMemoryCause(_ context.Context, pods []Pod) *cause {
-	return m.memory.findLargest(pods, "memory", func(p Pod) int64 { return p.Usage().Memory },
+	return m.memory.findVictim(pods, "memory", func(p Pod) int64 { return p.Usage().Memory },
 		func(used int64) string { return "it used " + formatBytes(used) + " of memory" })
 }
 
 func (m *Monitor) findInodeCause(ctx context.Context, pods []Pod) *cause {
-	return m.inodes.findLargest(pods, "", func(p Pod) int64 { _, files := m.measureTree(ctx, p.Dir); return files },
+	return m.inodes.findVictim(pods, "", func(p Pod) int64 { _, files := m.measureTree(ctx, p.Dir); return files },
 		func(used int64) string { return fmt.Sprint("it had ", used, " files") })
 }
 
-// findDiskCause turns to claims only when half of the room is gone. Stopping their pod frees nothing, but keeps the rest.
 func (m *Monitor) findDiskCause(ctx context.Context, pods []Pod) *cause {
-	found := m.disk.findLargest(pods, "ephemeral-storage", func(p Pod) int64 {
+	found := m.disk.findVictim(pods, "ephemeral-storage", func(p Pod) int64 {
 		bytes, _ := m.measureTree(ctx, p.Dir)
 		return bytes + p.Usage().Disk
 	}, func(used int64) string { return "it used " + formatBytes(used) + " of the disk" })
 	if found != nil {
 		return found
 	}
-	before := m.claimsAtFirst
-	m.claimsAtFirst = map[string]int64{}
-	found = m.disk.findLargest(pods, "", func(p Pod) (grown int64) {
+	return m.findGrowingClaims(ctx, pods)
+}
+
+// findGrowingClaims returns a pod only when half of the room is gone. Stopping it frees nothing, but keeps the rest; so priority does
+// not count. On a full disk any growth does, since it comes out of the store's reserve.
+func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cause) {
+	before, largest := m.claimsAtFirst, m.disk.trifle()
+	if m.claimsAtFirst = map[string]int64{}; m.disk.free < m.disk.trifle() {
+		largest = 0
+	}
+	for _, p := range pods {
+		var size int64
 		for _, dir := range p.Volumes {
 			bytes, _ := m.measureTree(ctx, dir)
-			grown += bytes
+			size += bytes
 		}
 		first, known := before[p.Key()]
 		if !known {
-			first = grown
+			first = size
 		}
 		// A claim can fill the disk between two measurements. It was no larger before than all that was on the disk.
-		first = min(first, grown, m.usedBeforeShortage)
-		m.claimsAtFirst[p.Key()] = first
-		return grown - first
-	}, func(grown int64) string { return "its claims grew by another " + formatBytes(grown) })
-	if m.disk.free >= m.disk.least/2 {
-		return nil
+		first = min(first, size, m.usedBeforeShortage)
+		if m.claimsAtFirst[p.Key()] = first; size-first > largest && m.disk.free < m.disk.least/2 {
+			largest, found = size-first, &cause{p.Pod, "its claims grew by another " + formatBytes(size-first)}
+		}
 	}
 	return found
 }

@@ -58,6 +58,11 @@ type shortage struct {
 	reason      string // empty: there is none
 	seen        time.Time
 	nextSearch  time.Time
+	fruitless   bool     // the last search has found no pod
+	spared      struct { // the cause, when it was first found
+		pod  string
+		used int64
+	}
 }
 
 const (
@@ -88,7 +93,10 @@ func (m *Monitor) Run(ctx context.Context) error {
 		}
 		select {
 		case <-ticker.C:
-		case <-m.full:
+		case <-m.full: // the reserve is going, so a search is worth its cost
+			if m.disk.fruitless {
+				m.disk.nextSearch = time.Time{}
+			}
 		case <-ctx.Done():
 		}
 	}
@@ -127,7 +135,7 @@ func (s *shortage) observe(size, free, least int64, hold time.Duration, describe
 			s.reason = "it has had less than " + describe()
 		}
 	case s.free-least >= least/4 && time.Since(s.seen) >= hold:
-		s.reason = ""
+		s.reason, s.spared.pod = "", ""
 	}
 }
 
@@ -144,7 +152,7 @@ func (m *Monitor) evictCause(ctx context.Context) bool {
 			continue
 		}
 		found := r.find(ctx, m.cfg.Pods())
-		if found == nil || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
+		if r.fruitless = found == nil; r.fruitless || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
 			r.nextSearch = time.Now().Add(10 * time.Since(began))
 			continue
 		}

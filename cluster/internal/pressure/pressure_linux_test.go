@@ -95,3 +95,25 @@ func TestMeasureFindsTheDiskOfAMissingDirectory(t *testing.T) {
 		t.Errorf("%+v", room)
 	}
 }
+
+func TestReserveOutlastsAProgramThatTakesAllThatIsFree(t *testing.T) {
+	const size, writes = 4 << 20, 256
+	dir := t.TempDir()
+	if allocateFile(filepath.Join(dir, "reserve"), size); reserveIn(dir).size() != size {
+		t.Skip("the file system cannot allocate")
+	}
+	synctest.Test(t, func(t *testing.T) {
+		m, reserved := New(Config{Dir: dir, Measure: func() Room { return Room{} }}), int64(size)
+		f, err := m.Guard(t.Context(), fullDisk{wal.OS(), func() int64 { return reserved - m.reserve.size() }}).Create(filepath.Join(dir, "log"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		for i := range writes {
+			if _, err := f.WriteAt(make([]byte, 1<<10), 0); err != nil {
+				t.Fatalf("write %d: %v", i, err)
+			}
+			reserved = m.reserve.size()
+		}
+	})
+}

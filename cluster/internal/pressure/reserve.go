@@ -21,8 +21,9 @@ type reserve struct {
 	mu   *sync.Mutex // held across the changes of the file's size
 }
 
-// releaseStep is small, since what the store does not use at once goes to whoever fills the disk.
-const releaseStep = 512 << 10
+// What the store does not use at once goes to whoever fills the disk. So a write gets little more than its size, and twice as much
+// more each time that it fails again, up to releaseStep.
+const firstReleaseStep, releaseStep = 8 << 10, 512 << 10
 
 func reserveIn(dir string) reserve { return reserve{filepath.Join(dir, "reserve"), new(sync.Mutex)} }
 
@@ -67,12 +68,12 @@ func (r reserve) release(bytes int64) bool {
 func (m *Monitor) Guard(ctx context.Context, inner wal.FS) wal.FS {
 	return guardedFS{inner, func(bytes int, write func() error) error {
 		const pause, patience = 50 * time.Millisecond, 40
-		for pauses := 0; ; {
+		for pauses, step := 0, int64(firstReleaseStep); ; step = min(2*step, releaseStep) {
 			err := write()
 			if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 				return err
 			}
-			if m.wake(); m.reserve.release(int64(bytes) + releaseStep) {
+			if m.wake(); m.reserve.release(int64(bytes) + step) {
 				continue
 			}
 			if pauses++; pauses > patience || !retry.Sleep(ctx, pause) {
