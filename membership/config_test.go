@@ -185,3 +185,21 @@ func TestLogger(t *testing.T) {
 		t.Errorf("levels are not parsed:\n%s", out)
 	}
 }
+
+func TestACrashIsOneWarning(t *testing.T) {
+	var b bytes.Buffer
+	simulate(t, 1, lan, func(c *cluster) {
+		c.edit = func(cfg *membership.Config) {
+			if cfg.Name == nodeName(0) {
+				cfg.Logger = slog.New(slog.NewTextHandler(&b, &slog.HandlerOptions{Level: slog.LevelWarn}))
+			}
+		}
+		c.form(3, 1, 0, 3*time.Second)
+		c.nodes[2].crash()
+		time.Sleep(time.Minute)
+		c.nodes[0].close()
+	})
+	if out := b.String(); strings.Count(out, "\n") != 1 || !strings.Contains(out, `msg="a member has failed" member=n000 name=n002`) {
+		t.Errorf("the log has:\n%s", out)
+	}
+}

@@ -1,6 +1,9 @@
 package membership
 
-import "time"
+import (
+	"log/slog"
+	"time"
+)
 
 const (
 	inboxBatchDelay        = 5 * time.Millisecond // events that arrive within this time are applied together
@@ -131,7 +134,11 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 // publishChanges recomputes the named members and sends the changes to watchers. m.mu must be held.
 func (m *Members) publishChanges(names map[string]bool, now time.Time) {
 	for name := range names {
+		was := m.view.members[name]
 		if c, ok := m.view.refreshMember(name, now); ok {
+			if was != nil && was.State.Up() && !c.deleted && c.member.State == Failed {
+				m.logs.logAttrs(slog.LevelWarn, "a member has failed", slog.String("name", name), slog.String("addr", c.member.Addr.String()))
+			}
 			if c.deleted {
 				m.feed.Delete(c.name, 0)
 			} else {

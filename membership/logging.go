@@ -118,15 +118,21 @@ func (e *memberlistLogWriter) Write(b []byte) (int, error) {
 }
 
 // parseMemberlistLine splits a line into level and text. memberlist's errors are mostly about other members, so they become
-// warnings; its info lines become debug lines, as does its warning about a member that waits for its checks.
+// warnings; its info lines become debug lines, as does its warning about a member that waits for its checks. So do
+// its failures to reach a member, which come with each probe of a dead one: Members warns once, when that has failed.
 func parseMemberlistLine(s string) (slog.Level, string) {
 	tag, text, ok := strings.Cut(s, "] ")
 	if !ok || !strings.HasPrefix(tag, "[") {
 		return slog.LevelWarn, s
 	}
 	text = strings.TrimPrefix(text, "memberlist: ")
-	if tag == "[DEBUG" || tag == "[INFO" || strings.HasSuffix(text, errUnchecked.Error()) {
+	if tag == "[DEBUG" || tag == "[INFO" || strings.HasSuffix(text, errUnchecked.Error()) || isAboutUnreachedMember(text) {
 		return slog.LevelDebug, text
 	}
 	return slog.LevelWarn, text
+}
+
+func isAboutUnreachedMember(text string) bool {
+	return strings.HasPrefix(text, "Failed to send ") || strings.HasPrefix(text, "Failed to forward ack") ||
+		strings.HasPrefix(text, "Failed fallback TCP ping") || strings.HasPrefix(text, "Push/Pull with ")
 }
