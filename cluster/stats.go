@@ -82,7 +82,7 @@ func (w *wiring) stats() Stats {
 		s.CertificateExpiry = new(*expiry)
 	}
 	if v := w.caches.Load(); v != nil {
-		s.Sets = countSets(w.ctx, w.Store, v, w.name)
+		s.Sets = w.sets.countSets(w.ctx, w.Store, v, w.name)
 		s.Pods, s.Lagging = v.Pods.Len(), w.hub.Lagging()
 		countNodesAndPods(&s, v)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"strings"
+	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
@@ -18,20 +19,41 @@ type SetStats struct {
 	Restarts int // the sum of PodStatus.Restarts over its pods on this node
 }
 
+// statusCounts is what Stats needs of one version of a workload.Status.
+type statusCounts struct {
+	Kind            workload.Kind
+	Replicas, Ready int
+
+	revision raftstore.Revision
+}
+
+// setCounter decodes a status again only when it has changed. It is safe for concurrent use.
+type setCounter struct {
+	mu   sync.Mutex
+	last map[string]statusCounts // by the store's key
+}
+
 // countSets reads the local replica, since only the node that leads has a cache of the statuses. Jobs are left out: they want no
 // number of ready pods, and each would begin new series.
-func countSets(ctx context.Context, store *raftstore.Store, v *view.View, node string) map[string]SetStats {
+func (c *setCounter) countSets(ctx context.Context, store *raftstore.Store, v *view.View, node string) map[string]SetStats {
 	restarts := map[string]int{}
 	for _, row := range v.Pods.By(workload.ByNode, node) {
 		restarts[row.Value.Owner] += row.Value.Status.Restarts
 	}
-	sets := map[string]SetStats{}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	sets, before := map[string]SetStats{}, c.last
+	c.last = make(map[string]statusCounts, len(before))
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: schema.Statuses}, raftstore.Local()) {
-		var s struct { // of a workload.Status
-			Kind            workload.Kind
-			Replicas, Ready int
+		s := before[kv.Key]
+		if err == nil && s.revision != kv.Mod {
+			s = statusCounts{revision: kv.Mod}
+			err = json.Unmarshal(kv.Value, &s)
 		}
-		if err != nil || json.Unmarshal(kv.Value, &s) != nil || s.Kind == workload.Job || s.Kind == workload.CronJob {
+		if err != nil {
+			continue
+		}
+		if c.last[kv.Key] = s; s.Kind == workload.Job || s.Kind == workload.CronJob {
 			continue
 		}
 		owner := kv.Key[len(schema.Statuses):]

@@ -44,6 +44,7 @@ type wiring struct {
 	pageOnce sync.Once
 	addons   atomic.Pointer[[]attachedAddon]
 	troubles troubles
+	sets     setCounter
 
 	certificateExpiry atomic.Pointer[time.Time] // nil without TLS
 

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/sorting"
 )
 
 // The rules in this file hold for writes only. A stored row that breaks them stays valid, and can be put again.
@@ -47,7 +49,7 @@ func (v *validator) checkChange(before, s *Set, isManifest bool, ended func() bo
 const claimsCannotChange = "cannot change; delete the set first, which leaves its claims unless it is set to delete them"
 
 func sortClaims(claims []Claim) []Claim {
-	return slices.SortedFunc(slices.Values(claims), func(a, b Claim) int { return strings.Compare(a.Name, b.Name) })
+	return sorting.Collect(slices.Values(claims), func(a, b Claim) int { return strings.Compare(a.Name, b.Name) })
 }
 
 // durations are the durations of an object, by path.
