@@ -38,6 +38,7 @@ func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
 				set.Pod.Grace = grace
 				must(n.Services.Put(s.ctx, "default/web", webService()))(s.t)
 				s.rollOut(n, "default/web", set)
+				check(s.t, n.WaitRevision(s.ctx, n.Store.Revision()))
 				conn := must(n.Dialer.DialContext(s.ctx, "tcp", "web.default:http"))(s.t)
 				defer conn.Close()
 				must(n.Sets.Delete(s.ctx, "default/web"))(s.t)
