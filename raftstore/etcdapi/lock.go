@@ -204,32 +204,30 @@ func (s lockService) joinQueue(ctx context.Context, name []byte, lease int64, va
 	return result.Responses[len(result.Responses)-1].GetResponseRange().Kvs[0], result.Succeeded, nil
 }
 
-// awaitTurn watches only the key just ahead, so that a release wakes one.
+// awaitTurn reads and watches only the key just ahead, so that a release wakes one.
 func (s lockService) awaitTurn(ctx context.Context, name []byte, own *mvccpb.KeyValue, isWaiting *bool) (*pb.ResponseHeader, error) {
-	last := firstInQueue(name)
-	last.SortOrder, last.MaxCreateRevision, last.Limit, last.KeysOnly = pb.RangeRequest_DESCEND, own.CreateRevision, 0, true
+	justAhead := firstInQueue(name)
+	justAhead.SortOrder, justAhead.MaxCreateRevision, justAhead.KeysOnly = pb.RangeRequest_DESCEND, own.CreateRevision-1, true
 	for {
-		queue, err := s.kv.Range(ctx, last)
+		queue, err := s.kv.Range(ctx, justAhead)
 		if err != nil {
 			return nil, err
 		}
-		var ahead []byte
-		isQueued := false
-		for _, kv := range queue.Kvs {
-			if string(kv.Key) == string(own.Key) {
-				isQueued = true
-			} else if ahead == nil && kv.CreateRevision < own.CreateRevision {
-				ahead = kv.Key
-			}
-		}
+		// That read has brought the replica up to date, and a key that is still there was there then.
+		isQueued, err := s.kv.store.Holds(ctx,
+			[]raftstore.Cond{{Key: string(own.Key), Field: raftstore.Create, Number: uint64(own.CreateRevision)}}, raftstore.Local())
 		switch {
+		case errors.As(err, new(*raftstore.CompactedError)):
+			continue
+		case err != nil:
+			return nil, err
 		case !isQueued:
 			return nil, errSessionExpired
-		case ahead == nil:
+		case len(queue.Kvs) == 0:
 			return queue.Header, nil
 		}
 		*isWaiting = true
-		for batch, err := range s.kv.store.History(ctx, toRange(ahead, nil), uint64(queue.Header.Revision)+1, raftstore.NoPuts()) {
+		for batch, err := range s.kv.store.History(ctx, toRange(queue.Kvs[0].Key, nil), uint64(queue.Header.Revision)+1, raftstore.NoPuts()) {
 			if err != nil && !errors.As(err, new(*raftstore.CompactedError)) {
 				return nil, err
 			} else if len(batch.Changes) > 0 {

@@ -1,7 +1,6 @@
 package etcdapi
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -36,11 +35,9 @@ func (s kvService) runLocalTxn(ctx context.Context, t raftstore.Txn) (raftstore.
 }
 
 func (s kvService) readAtRevision(ctx context.Context, t *raftstore.Txn, now raftstore.Revision) (result raftstore.TxnResult, err error) {
-	result.Revision, result.Succeeded = now, true
-	for i := 0; i < len(t.If) && result.Succeeded; i++ {
-		if result.Succeeded, err = s.holdsAtRevision(ctx, &t.If[i], now); err != nil {
-			return result, err
-		}
+	result.Revision = now
+	if result.Succeeded, err = s.store.Holds(ctx, t.If, raftstore.AtRevision(now)); err != nil {
+		return result, err
 	}
 	ops := t.Then
 	if !result.Succeeded {
@@ -57,25 +54,4 @@ func (s kvService) readAtRevision(ctx context.Context, t *raftstore.Txn, now raf
 		result.Results = append(result.Results, raftstore.OpResult{KVs: page.KVs, Count: page.Count, More: page.More})
 	}
 	return result, nil
-}
-
-// holdsAtRevision decides as the store does: for every key of the range, or else for one absent key.
-func (s kvService) holdsAtRevision(ctx context.Context, c *raftstore.Cond, at raftstore.Revision) (bool, error) {
-	keys, isEmpty := *c.Range, true
-	keys.KeysOnly = c.Field != raftstore.Value
-	for kv, err := range s.store.Range(ctx, keys, raftstore.AtRevision(at)) {
-		if isEmpty = false; err != nil || !matchesKey(c, &kv) {
-			return false, err
-		}
-	}
-	return !isEmpty || c.Field != raftstore.Value && matchesKey(c, &raftstore.KV{}), nil
-}
-
-func matchesKey(c *raftstore.Cond, kv *raftstore.KV) bool {
-	order := bytes.Compare(kv.Value, c.Bytes)
-	if c.Field != raftstore.Value {
-		numbers := [...]uint64{raftstore.Mod: kv.Mod, raftstore.Create: kv.Create, raftstore.Version: kv.Version, raftstore.OfLease: uint64(kv.Lease)}
-		order = cmp.Compare(int64(numbers[c.Field]), int64(c.Number))
-	}
-	return [...]bool{raftstore.Equal: order == 0, raftstore.NotEqual: order != 0, raftstore.Less: order < 0, raftstore.Greater: order > 0}[c.Is]
 }

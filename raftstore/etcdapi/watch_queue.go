@@ -7,6 +7,8 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 const (
@@ -46,18 +48,11 @@ func newResponseQueue() responseQueue {
 	return responseQueue{filled: make(chan struct{}, 1), overflowed: make(chan struct{}, 1)}
 }
 
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 func (q *responseQueue) grow(queued *queuedResponse, bytes int) {
 	queued.bytes += bytes
 	if q.bytes += bytes; q.bytes >= maxQueuedBytes {
 		q.isFull = true
-		signal(q.overflowed)
+		chans.Signal(q.overflowed)
 	}
 }
 
@@ -65,7 +60,7 @@ func (q *responseQueue) addResponse(response *pb.WatchResponse) *queuedResponse 
 	queued := &queuedResponse{WatchResponse: response}
 	q.responses = append(q.responses, queued)
 	q.grow(queued, responseOverhead)
-	signal(q.filled)
+	chans.Signal(q.filled)
 	return queued
 }
 

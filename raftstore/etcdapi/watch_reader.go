@@ -11,6 +11,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -67,7 +68,7 @@ func (w *watchStream) detachReader(ended *watch) {
 	w.changed.Broadcast()
 }
 
-func (r *reader) askStoreForProgress() { signal(r.requestProgress) }
+func (r *reader) askStoreForProgress() { chans.Signal(r.requestProgress) }
 
 func (w *watchStream) followHistory(ctx context.Context, r *reader, from raftstore.Revision) {
 	opts := []raftstore.WatchOption{raftstore.ProgressOn(r.requestProgress), raftstore.InOpOrder()}
