@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/clusterparts/clusterparts/promtext"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // serverMetrics has the counters that only /metrics shows.
@@ -29,7 +30,10 @@ type serverMetrics struct {
 }
 
 // latencyBounds are the buckets of etcd's grpc_server_handling_seconds.
-var latencyBounds = [...]float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10}
+var latencyBounds = [...]time.Duration{
+	5 * time.Millisecond, 10 * time.Millisecond, 25 * time.Millisecond, 50 * time.Millisecond, 100 * time.Millisecond,
+	250 * time.Millisecond, 500 * time.Millisecond, time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second,
+}
 
 type methodMetrics struct {
 	labels      string
@@ -63,7 +67,7 @@ func (m *methodMetrics) countStart() time.Time {
 
 func (m *methodMetrics) countEnd(began time.Time, err error) {
 	took := time.Since(began)
-	bucket, _ := slices.BinarySearch(latencyBounds[:], took.Seconds())
+	bucket, _ := slices.BinarySearch(latencyBounds[:], took)
 	m.latencies[bucket].Add(1)
 	m.nanoseconds.Add(int64(took))
 	m.handled[min(status.Code(err), codes.Unauthenticated)].Add(1)
@@ -88,7 +92,7 @@ func (e *exposition) addMetric(series, kind string, value any, help string) {
 	fmt.Fprintln(e, series, value)
 }
 
-// serveMetrics leaves out those of etcd's metrics that the store does not measure, so that their panels stay empty.
+// serveMetrics leaves out those of etcd's metrics that have no meaning here, so that their panels stay empty.
 func (s *Server) serveMetrics(w http.ResponseWriter, _ *http.Request) {
 	var e exposition
 	node, own, m := s.store.Stats(), s.Stats(), &s.metrics
@@ -118,6 +122,7 @@ func (s *Server) serveMetrics(w http.ResponseWriter, _ *http.Request) {
 	e.addMetric("etcd_debugging_mvcc_events_total", counter, own.Events, "Events queued for them.")
 	e.addMetric("etcd_network_client_grpc_received_bytes_total", counter, m.receivedBytes.Load(), "Bytes from gRPC's clients, with HTTP/2's framing.")
 	e.addMetric("etcd_network_client_grpc_sent_bytes_total", counter, m.sentBytes.Load(), "Bytes to gRPC's clients, with HTTP/2's framing.")
+	e.addDiskAndPeers(s.store.IOStats())
 	e.addMethods(m.methods)
 	e.addProcess()
 	e.Write(promtext.Encode("raftstore", node))
@@ -148,16 +153,51 @@ func (e *exposition) addMethods(byName map[string]*methodMetrics) {
 		if m.started.Load() == 0 {
 			continue
 		}
-		var count uint64
+		l := raftstore.Latencies{Bounds: latencyBounds[:], Sum: time.Duration(m.nanoseconds.Load())}
 		for i := range m.latencies {
-			bound := "+Inf"
-			if count += m.latencies[i].Load(); i < len(latencyBounds) {
-				bound = fmt.Sprint(latencyBounds[i])
-			}
-			fmt.Fprintf(e, "grpc_server_handling_seconds_bucket{%s,le=%q} %d\n", m.labels, bound, count)
+			l.Counts = append(l.Counts, m.latencies[i].Load())
 		}
-		seconds := time.Duration(m.nanoseconds.Load()).Seconds()
-		fmt.Fprintf(e, "grpc_server_handling_seconds_sum{%s} %g\ngrpc_server_handling_seconds_count{%[1]s} %[3]d\n", m.labels, seconds, count)
+		e.addHistogram("grpc_server_handling_seconds", m.labels, l)
+	}
+}
+
+// addHistogram takes labels without braces, or "".
+func (e *exposition) addHistogram(name, labels string, l raftstore.Latencies) {
+	var count uint64
+	for i, n := range l.Counts {
+		bound := "+Inf"
+		if count += n; i < len(l.Bounds) {
+			bound = fmt.Sprint(float64(l.Bounds[i]) / float64(time.Second))
+		}
+		fmt.Fprintf(e, "%s_bucket{%s} %d\n", name, strings.TrimPrefix(labels+`,le="`+bound+`"`, ","), count)
+	}
+	if labels != "" {
+		labels = "{" + labels + "}"
+	}
+	fmt.Fprintf(e, "%s_sum%s %g\n%[1]s_count%[2]s %[4]d\n", name, labels, l.Sum.Seconds(), count)
+}
+
+// addDiskAndPeers names a peer by its ID in the member list.
+func (e *exposition) addDiskAndPeers(stats raftstore.IOStats) {
+	const fsync = "etcd_disk_wal_fsync_duration_seconds"
+	e.beginFamily(fsync, "histogram", "The time to write entries to the log and make them durable.")
+	e.addHistogram(fsync, "", stats.LogWrites)
+
+	names := slices.Sorted(maps.Keys(stats.Peers))
+	addCounter := func(family, label, help string, value func(raftstore.PeerTraffic) uint64) {
+		e.beginFamily(family, "counter", help)
+		for _, name := range names {
+			fmt.Fprintf(e, "%s{%s=\"%x\"} %d\n", family, label, numericID(name), value(stats.Peers[name]))
+		}
+	}
+	addCounter("etcd_network_peer_sent_bytes_total", "To", "Bytes to a peer.", func(p raftstore.PeerTraffic) uint64 { return p.SentBytes })
+	addCounter("etcd_network_peer_received_bytes_total", "From", "Bytes from a peer.", func(p raftstore.PeerTraffic) uint64 { return p.ReceivedBytes })
+	addCounter("etcd_network_peer_sent_failures_total", "To", "Heartbeats and appends that this node, as leader, could not deliver.",
+		func(p raftstore.PeerTraffic) uint64 { return p.Failures })
+	const roundTrip = "etcd_network_peer_round_trip_time_seconds"
+	e.beginFamily(roundTrip, "histogram", "Round trips between the leader and a follower.")
+	for _, name := range names {
+		e.addHistogram(roundTrip, fmt.Sprintf(`To="%x"`, numericID(name)), stats.Peers[name].RoundTrips)
 	}
 }
 

@@ -63,7 +63,20 @@ func TestProbesAndMetricsOnAPortOfTheirOwn(t *testing.T) {
 			"etcd_server_has_leader 1", "etcd_debugging_mvcc_current_revision 3", `etcd_network_client_grpc_sent_bytes_total [1-9]\d+`,
 			"grpc_server_started_total{" + put + "} 3", `grpc_server_handled_total{grpc_code="OK",` + put + "} 2",
 			`grpc_server_handled_total{grpc_code="InvalidArgument",` + put + "} 1", "grpc_server_handling_seconds_bucket{" + put + `,le="\+Inf"} 3`,
-			"raftstore_voters 3",
+			"raftstore_voters 3", "grpc_server_handling_seconds_bucket{" + put + `,le="0.005"} 3`,
+			`etcd_disk_wal_fsync_duration_seconds_bucket{le="0.001"} [1-9]\d*`, `etcd_disk_wal_fsync_duration_seconds_count [1-9]\d*`,
+		}
+		members := must(c.MemberList(l.ctx, &pb.MemberListRequest{})).Members
+		peer := members[1]
+		if l.Leader() == l.Node("n2") { // followers do not talk to each other
+			peer = members[2]
+		}
+		time.Sleep(time.Second)
+		for _, line := range []string{
+			`sent_bytes_total{To="%x"} [1-9]\d+`, `received_bytes_total{From="%x"} [1-9]\d+`, `sent_failures_total{To="%x"} \d+`,
+			`round_trip_time_seconds_bucket{To="%x",le="0.000125"} 0`, `round_trip_time_seconds_bucket{To="%x",le="0.001"} [1-9]\d*`,
+		} {
+			wanted = append(wanted, "etcd_network_peer_"+fmt.Sprintf(line, peer.ID))
 		}
 		if runtime.GOOS == "linux" {
 			wanted = append(wanted, `process_resident_memory_bytes [1-9].*`, `process_max_fds [1-9].*`, `process_start_time_seconds 1\..*e\+09`)
