@@ -216,3 +216,15 @@ func (s *Server) authorizeLease(ctx context.Context, id raftstore.LeaseID, kind 
 	}
 	return err
 }
+
+var errStoreIsGuarded = errors.New("etcd's authentication is enabled, so only etcd's API serves keys; for a backup use etcdctl snapshot save")
+
+// CheckStoreClients is for [raftstore.OpenOptions]. While authentication is enabled it shuts package client out of the store's own
+// port, which knows no roles. Give it to every node. It needs no Server.
+func CheckStoreClients(ctx context.Context, store *raftstore.Store) error {
+	a, _, err := readRow[struct{ Enabled bool }](ctx, store, accountsKey, raftstore.Local())
+	if err == nil && a.Enabled {
+		return errStoreIsGuarded
+	}
+	return err
+}

@@ -9,8 +9,8 @@
 // texts. The keys are the store's own, so Go programs can use them beside, in process or through package client. The command etcdkv
 // is such a node, takes etcd's flags, and moves keys in and out.
 //
-// Users, roles and passwords are managed as in etcd. They guard this API, and not the store's own port or its Go API, where their
-// row can be read and deleted too.
+// Users, roles and passwords are managed as in etcd. They guard this API, and not the store's Go API, where their row can be read and
+// deleted too. Nor do they guard the store's own port, unless the store is opened with [CheckStoreClients], as etcdkv's is.
 //
 // As in etcd, a node serves no keys before it has reached a leader once, and the response to a range or transaction is built in
 // memory, however large it is.
@@ -52,6 +52,6 @@
 //   - NOSPACE lasts exactly as long as puts are refused, and cannot be disarmed. Defragment does nothing.
 //   - Hashes are equal on all nodes, but differ from etcd's, and cover no history.
 //   - A snapshot has a backup of the store, which etcdutl cannot read: see [BackupInSnapshot]. Downgrade is refused.
-//   - /metrics lacks etcd's histograms of the disk and its metrics of peers, which the store does not measure. It adds the Stats of
-//     the store and the server, as raftstore_* and etcdapi_*.
+//   - /metrics has what etcd's dashboard and alerts read, except etcd_disk_backend_commit_duration_seconds: no database stands behind
+//     the log. etcdkv's README says what each measures. It adds the Stats of the store and the server, as raftstore_* and etcdapi_*.
 package etcdapi

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/internal/certs"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 )
 
 func must[T any](v T, err error) T {
@@ -218,4 +221,45 @@ func TestWatchIsToldOfARestoreAndOfACopy(t *testing.T) {
 	expectRun(t, line+" -from-user root", `^0 copied 1 keys .*\n.*told to read again\ncopied 1 users and 1 roles`)
 	expectAnswer(t, nil, copied+"/v3/watch", resume, `"compact_revision"`)
 	expectAnswer(t, nil, copied+"/v3/auth/role/get", `{"role":"r"}`, `"perm":[{"permType":"WRITE","key":"YQ=="}]`)
+}
+
+func TestPortOfTheNodesServesNoKeysWhileAuthenticationIsEnabled(t *testing.T) {
+	t.Chdir(t.TempDir())
+	nodes, clients := startNode(t, anyPorts+"--listen-client-urls http://127.0.0.1:0")
+	url, store := "http://"+clients, must(client.Open(client.Config{Servers: []string{nodes}}))
+	defer store.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must(store.Put(ctx, "k", nil))
+
+	enableUsers(t, nil, url)
+	_, readErr := store.Get(ctx, "k", raftstore.Local())
+	_, _, writeErr := store.DeleteRange(ctx, raftstore.Range{})
+	if !errors.Is(readErr, raftstore.ErrDenied) || !errors.Is(writeErr, raftstore.ErrDenied) {
+		t.Errorf("reading: %v; deleting: %v", readErr, writeErr)
+	}
+	expectRun(t, "backup -file backup -server "+nodes, `^1 .*authentication is enabled.*snapshot save`)
+
+	login := post(nil, url+"/v3/auth/authenticate", `{"name":"root","password":"secret"}`, `"token"`)
+	disable := must(http.NewRequestWithContext(ctx, "POST", url+"/v3/auth/disable", strings.NewReader("{}")))
+	disable.Header.Set("Authorization", regexp.MustCompile(`"token":"([^"]*)`).FindStringSubmatch(login)[1])
+	must((&http.Transport{DisableKeepAlives: true}).RoundTrip(disable)).Body.Close()
+	must(store.Get(ctx, "k"))
+}
+
+func TestPermitOpensThePortOfTheNodesToItsNames(t *testing.T) {
+	t.Chdir(t.TempDir())
+	ca := must(certs.NewAuthority("all", time.Hour))
+	cert, key, err := ca.Issue("root", time.Hour, "127.0.0.1")
+	must(0, err)
+	authority, _, err := ca.PEM()
+	for name, text := range map[string][]byte{"crt": cert, "key": key, "ca": must(authority, err), "permit": []byte(`[{"Name": "root", "Write": [""]}]`)} {
+		must(0, os.WriteFile(name, text, 0o600))
+	}
+	const files = " -cert crt -key key -ca ca "
+	for flags, want := range map[string]string{"-dir a": `^1 .*authentication is enabled`, "-dir b -permit permit": `^0 revision`} {
+		nodes, clients := startNode(t, "serve -name root -listen 127.0.0.1:0 -etcd 127.0.0.1:0"+files+flags)
+		enableUsers(t, must(raftstore.LoadTLS("crt", "key", "ca", nil)), "https://"+clients)
+		expectRun(t, "backup -file backup -server "+nodes+files, want)
+	}
 }

@@ -154,7 +154,11 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 			return fmt.Errorf("the address for etcd's API: %w", err)
 		}
 	}
-	if api.Store, err = raftstore.Open(node); err != nil {
+	var guard raftstore.OpenOptions
+	if node.Permissions == nil { // or else the operator has said who may do what on that port
+		guard.CheckClients = etcdapi.CheckStoreClients
+	}
+	if api.Store, err = raftstore.OpenWith(node, guard); err != nil {
 		return err
 	}
 	server, err := etcdapi.Open(api)
