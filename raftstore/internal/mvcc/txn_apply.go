@@ -134,9 +134,9 @@ func (s *State) conditionHolds(c *Cond) bool {
 }
 
 // Holds reports whether a condition other than Unchanged holds at a readable revision.
-func (k keyspace) Holds(c *Cond, rev uint64) bool {
+func (r keyspace) Holds(c *Cond, rev uint64) bool {
 	ok, found := true, false
-	k.walkSpan(c.Span, rev, false, func(v Version) bool {
+	r.walkSpan(c.Span, rev, false, func(v Version) bool {
 		found, ok = true, c.matchesVersion(v)
 		return ok
 	})
