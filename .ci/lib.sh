@@ -57,11 +57,16 @@ step() {
 	fi
 }
 
-# start NAME: a step that runs beside the following ones, until await NAME shows its output.
-# It gets a process group of its own, so that it ends with the script.
+# start [-idle] NAME...: steps that run one after the other beside the following ones, until await with the first NAME shows their
+# output; with -idle at the lowest priority. They get a process group of their own, so that they end with the script.
 start() {
+	local niceness=0 name
+	[ "$1" != -idle ] || { niceness=19 && shift; }
 	set -m
-	step "$1" >"$scratch/$1.log" 2>&1 </dev/null &
+	{
+		[ $niceness = 0 ] || renice -n $niceness -p $BASHPID >/dev/null
+		for name; do step "$name"; done
+	} >"$scratch/$1.log" 2>&1 </dev/null &
 	background[$1]=$!
 	set +m
 }

@@ -92,7 +92,7 @@ func exclusiveSet(version int) workload.Set {
 // Links have latency, so a cut a moment after an update meets each step of a pod's life. The simulation counts the copies. One unit
 // is ten cuts: scale 5 makes 1,000.
 func TestAtMostOneNeverRunsTwice(t *testing.T) {
-	for seed := range scale.Seeds(t, 20) {
+	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		limit := []time.Duration{2 * time.Second, 3 * time.Second, 5 * time.Second}[rng.IntN(3)]
 		simulate(t, cluster.LocalConfig{Node: cluster.Config{Failover: limit, Run: counter(t)}}, func(s *simulation) {
@@ -101,7 +101,7 @@ func TestAtMostOneNeverRunsTwice(t *testing.T) {
 			}
 			set := exclusiveSet(0)
 			set.Pod.Grace = limit
-			for round := range 10 {
+			for round := range scale.ForRace(10, 5) {
 				s.rollOut(s.Node("n1"), "default/room", set)
 				victim := s.pod(s.Node("n1"), "default/room-1").Status.Node
 				switch set.Pod.Image = strconv.Itoa(round); rng.IntN(3) {

@@ -4,6 +4,7 @@
 //	gate pin RELEASE [PACKAGE...]   records the API of these packages, or of all that no release has yet
 //	gate affected [BASE]            lists the folders of the packages that the changes since a commit can affect, or all
 //	gate clocks DIR                 says which tests of a package may run beside others under the race detector
+//	gate vet OS/ARCH PACKAGE...     go vet for another system, without compiling for it
 //	gate report FILE                prints the output of go test -json as go test would, and adds the results to FILE
 //	gate summary FILE...            lists the skipped tests of such files and counts all; in CI, a missing tool is a failure
 package main
@@ -38,6 +39,8 @@ func run(args []string) error {
 		return printAffected(os.Stdout, args[0])
 	case command == "clocks" && len(args) == 1:
 		return printClocks(os.Stdout, os.DirFS(args[0]))
+	case command == "vet" && len(args) >= 2:
+		return vetFor(os.Stdout, ".", args[0], args[1:])
 	case command == "report" && len(args) == 1:
 		return report(os.Stdout, os.Stdin, args[0])
 	case command == "summary":
