@@ -345,7 +345,7 @@ func TestReadReplicas(t *testing.T) {
 }
 
 // loadDivisor thins out the write load below full scale.
-func loadDivisor() int { return fullOrQuick(1, scale.ForRace(12, 36)) }
+func loadDivisor() int { return fullOrQuick(1, 12) }
 
 // startWriteLoad puts through all nodes that are up, again and again, until stop, which returns what was acknowledged.
 func startWriteLoad(ctx context.Context, c *raftstoretest.Cluster) (stop func() map[string]bool) {
