@@ -30,6 +30,7 @@ type object struct {
 	body        any    // the kind's spec with defaults; if err is set, the part of it that could be decoded
 	manifest    []byte // compact JSON
 	err         error
+	remains     routeRemains // of an invalid route
 }
 
 // objectID identifies an object. Its namespace is empty if the kind has none.
@@ -207,7 +208,7 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 	if o.err = errs.Err(); o.err == nil {
 		o.manifest = compactManifest(data, given, typ)
 	} else {
-		recoverHostnames(body, data)
+		o.remains = readRemains(body, data, errs.Faults)
 	}
 	return Object{o}, o.err
 }

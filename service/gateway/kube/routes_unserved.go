@@ -1,8 +1,6 @@
 package kube
 
 import (
-	"cmp"
-	"encoding/json"
 	"slices"
 	"strings"
 
@@ -17,16 +15,17 @@ import (
 type unservedRule struct {
 	ruleActions
 	matches   []gateway.Match
-	isWidened bool // it matches more than was written
+	isWidened bool // it matches more than was written, and so with less precedence
 }
 
 // closeGuardedRules adds the routes that answer 500. served is the last valid value of an invalid route, or nil.
 func (t *translator) closeGuardedRules(r *routeState, served *object) {
+	t.attachToNamedParents(r)
 	var names []string
 	for _, l := range r.unserved {
 		names = append(names, l.names...)
 	}
-	if len(names) == 0 {
+	if len(names) == 0 && r.err == nil {
 		return
 	}
 	annotations := t.readAnnotations(r.object)
@@ -49,19 +48,57 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 			continue
 		}
 		path := indexPath("spec.rules", i)
-		t.warn(r.object, path, "%s; its requests are refused (500)", reason)
+		switch {
+		case len(names) == 0:
+			t.warn(r.object, path, "%s; no listener is known to take it, so other routes may take its requests", reason)
+			continue
+		case rule.isWidened || r.remains.hasLostPlace || r.remains.mayHideMatches(i):
+			t.warn(r.object, path, "%s; what can be read of its requests is refused (500), but other routes may take some", reason)
+		default:
+			t.warn(r.object, path, "%s; its requests are refused (500)", reason)
+		}
 		route := failingRoute(gateway.Route{
 			Name: indexPath(r.key+"/", i) + suffix, Listeners: slices.Clone(names), Hosts: toStrings(r.hostnames), Matches: rule.matches,
 		}, r.String()+": "+path+" "+reason)
-		switch spec := &t.result.Spec; {
-		case r.kind != kindHTTPRoute && r.kind != kindGRPCRoute:
-			spec.Streams = append(spec.Streams, gateway.StreamRoute{Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, Backends: route.Backends})
-			return // the first rule takes all traffic
-		case rule.isWidened: // it has lost precedence with what could not be read
-			t.winnersOfTies = append(t.winnersOfTies, route)
-		default:
-			spec.Routes = append(spec.Routes, route)
+		t.addUnservedRoute(r, route, rule.isWidened)
+		if len(r.remains.hosts) > 0 { // in addition, since a wrong guess must not narrow the route
+			route.Name, route.Hosts = route.Name+"-hosts", toStrings(r.remains.hosts)
+			t.addUnservedRoute(r, route, rule.isWidened)
 		}
+		if !r.isHTTP() {
+			return // the first rule takes all traffic
+		}
+	}
+}
+
+func (r *routeState) isHTTP() bool { return r.kind == kindHTTPRoute || r.kind == kindGRPCRoute }
+
+func (t *translator) addUnservedRoute(r *routeState, route gateway.Route, winsTies bool) {
+	switch spec := &t.result.Spec; {
+	case !r.isHTTP():
+		spec.Streams = append(spec.Streams, gateway.StreamRoute{Name: route.Name, Listeners: route.Listeners, Hosts: route.Hosts, Backends: route.Backends})
+	case winsTies:
+		t.winnersOfTies = append(t.winnersOfTies, route)
+	default:
+		spec.Routes = append(spec.Routes, route)
+	}
+}
+
+// attachToNamedParents finds the listeners of a route whose parentRefs cannot be read, among those that admit it.
+func (t *translator) attachToNamedParents(r *routeState) {
+	words := r.remains.parentWords
+	if len(words) == 0 {
+		return
+	}
+	var named []objectID
+	for id := range t.parents {
+		if slices.Contains(words, id.name) && (id.namespace == r.namespace || slices.Contains(words, id.namespace)) {
+			named = append(named, id)
+		}
+	}
+	slices.SortFunc(named, func(a, b objectID) int { return strings.Compare(a.String(), b.String()) })
+	for _, id := range named {
+		t.attachRoute(r, &parentReference{}, t.parents[id])
 	}
 }
 
@@ -89,7 +126,7 @@ func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 // rule that is unknown here.
 func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) bool {
 	if len(rule.Filters) > 0 || slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool { return len(b.Filters) > 0 }) ||
-		t.options.ExtendRoute != nil && (r.kind == kindHTTPRoute || r.kind == kindGRPCRoute) {
+		t.options.ExtendRoute != nil && r.isHTTP() || r.remains.hasStrayFilter {
 		return true
 	}
 	own := indexPath("spec.rules", index)
@@ -110,30 +147,42 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 	var streams []streamRule
 	switch spec := r.body.(type) {
 	case *httpRouteSpec:
-		for _, written := range spec.Rules {
+		for i, written := range spec.Rules {
 			rule := unservedRule{ruleActions: written.ruleActions}
-			for _, m := range written.Matches {
-				match := gateway.Match{Headers: rule.readValues(m.Headers, true), Query: rule.readValues(m.QueryParams, false)}
+			for j, m := range written.Matches {
+				at := r.remains.matchAt(i, j)
+				match := gateway.Match{
+					Headers: rule.readValues(m.Headers, at.child("headers"), true), Query: rule.readValues(m.QueryParams, at.child("queryParams"), false),
+				}
+				if rule.isWidened = rule.isWidened || at.hasFault(); at.hasFault("headers", "queryParams", "method") ||
+					m.Path.Value == "/" && r.remains.mayHideMatches(i) {
+					m.Path = m.Path.blurred()
+				}
 				if match.Method = strings.ToUpper(string(m.Method)); match.Method != "" && !slices.Contains(httpMethods, match.Method) {
 					match.Method, rule.isWidened = "", true
 				}
 				rule.addMatch(match, m.Path)
 			}
+			rule.addStrayPaths(r.remains.pathsOf(i), written.Matches)
 			rules = append(rules, rule)
 		}
 	case *grpcRouteSpec:
-		for _, written := range spec.Rules {
+		for i, written := range spec.Rules {
 			rule := unservedRule{ruleActions: written.ruleActions}
-			for _, m := range written.Matches {
-				match := m.path
-				if m.Method != nil && (match.Path+match.Prefix+match.Regexp == "" || checkServableMatch(match) != "") {
+			for j, m := range written.Matches {
+				match, at := m.path, r.remains.matchAt(i, j)
+				if rule.isWidened = rule.isWidened || at.hasFault(); at.hasFault("headers") || m.Method == nil && r.remains.mayHideMatches(i) ||
+					m.Method != nil && (match.Path+match.Prefix+match.Regexp == "" || checkServableMatch(match) != "") {
 					match, rule.isWidened = gateway.Match{Regexp: ".*"}, true
-					if service := m.Method.Service; service != "" && m.Method.Type != matchRegexp && grpcServicePattern.MatchString(service) {
-						match = gateway.Match{Prefix: "/" + strings.TrimPrefix(service, ".")}
+					if m := m.Method; m != nil && m.Service != "" && m.Type == matchExact && grpcServicePattern.MatchString(m.Service) {
+						match = gateway.Match{Prefix: "/" + strings.TrimPrefix(m.Service, ".")}
 					}
 				}
-				match.Headers = rule.readValues(m.Headers, true)
+				match.Headers = rule.readValues(m.Headers, at.child("headers"), true)
 				rule.matches = append(rule.matches, match)
+			}
+			if len(written.Matches) == 0 && r.remains.mayHideMatches(i) {
+				rule.matches, rule.isWidened = []gateway.Match{{Regexp: ".*"}}, true
 			}
 			rules = append(rules, rule)
 		}
@@ -150,9 +199,28 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 		rules = append(rules, rule)
 	}
 	if len(rules) == 0 && r.err != nil { // they could not be decoded
-		return []unservedRule{{}}
+		rule := unservedRule{matches: []gateway.Match{{Regexp: ".*"}}, isWidened: true}
+		rule.addStrayPaths(r.remains.strayPaths, nil)
+		return []unservedRule{rule}
 	}
 	return rules
+}
+
+// blurred returns the path without a type, so that it stands for all paths with its literal beginning.
+func (m pathMatch) blurred() pathMatch {
+	if m.Type == matchRegexp && m.Value != "/" {
+		return m
+	}
+	return pathMatch{Value: m.Value}
+}
+
+// addStrayPaths adds the paths that were written but not decoded. Without them, an open "/api" would take a lost "/api/admin".
+func (rule *unservedRule) addStrayPaths(paths []string, decoded []httpMatch) {
+	for _, path := range paths {
+		if !slices.ContainsFunc(decoded, func(m httpMatch) bool { return string(m.Path.Value) == path }) {
+			rule.addMatch(gateway.Match{}, pathMatch{Value: nonEmpty(strings.TrimPrefix(path, "^"))})
+		}
+	}
 }
 
 // addMatch takes a path that cannot be used for all paths with its literal beginning.
@@ -177,8 +245,8 @@ func (rule *unservedRule) addMatch(match gateway.Match, path pathMatch) {
 }
 
 // readValues lets any value do for one that cannot be used, and leaves out a condition whose name cannot.
-func (rule *unservedRule) readValues(written []valueMatch, areHeaders bool) (matches []gateway.ValueMatch) {
-	for _, m := range written {
+func (rule *unservedRule) readValues(written []valueMatch, at place, areHeaders bool) (matches []gateway.ValueMatch) {
+	for i, m := range written {
 		match := m.toValueMatch()
 		if areHeaders && slices.ContainsFunc(matches, func(m gateway.ValueMatch) bool { return strings.EqualFold(m.Name, match.Name) }) {
 			continue
@@ -187,40 +255,10 @@ func (rule *unservedRule) readValues(written []valueMatch, areHeaders bool) (mat
 			rule.isWidened = true
 			continue
 		}
-		if m.Type != matchExact && (m.Type != matchRegexp || checkRegexp(match.Regexp) != "") {
+		if at.element(i).hasFault() {
 			match, rule.isWidened = gateway.ValueMatch{Name: match.Name}, true
 		}
 		matches = append(matches, match)
 	}
 	return matches
-}
-
-// recoverHostnames gives an invalid route the hosts that it means, where they have capitals, a port or a final dot. If none can be
-// recovered, it stands for any host.
-func recoverHostnames(body any, data []byte) {
-	var hosts *[]hostname
-	switch spec := body.(type) {
-	case *httpRouteSpec:
-		hosts = &spec.Hostnames
-	case *grpcRouteSpec:
-		hosts = &spec.Hostnames
-	case *tlsRouteSpec:
-		hosts = &spec.Hostnames
-	default:
-		return
-	}
-	var document struct {
-		Spec struct{ Hostnames, Hostname json.RawMessage }
-	}
-	_ = json.Unmarshal(data, &document) // it fills in what fits
-	list := cmp.Or(string(document.Spec.Hostnames), string(document.Spec.Hostname))
-	var written []string
-	_ = json.Unmarshal([]byte("["+strings.Trim(list, "[]")+"]"), &written) // also one name that is no list
-	*hosts = nil
-	for _, text := range written {
-		name, _, _ := strings.Cut(strings.ToLower(strings.TrimSpace(text)), ":")
-		if name = strings.TrimSuffix(name, "."); checkHostname(name) == "" {
-			*hosts = append(*hosts, hostname(name))
-		}
-	}
 }

@@ -1,10 +1,14 @@
 package kube
 
 import (
+	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
@@ -103,4 +107,92 @@ func TestInvalidObjectKeepsWhatAHookMayGuard(t *testing.T) {
 	b.applyInvalid(routeDocument("HTTPRoute r", "rules: [{matches: [{path: {value: /admin}}], backendRefs: [{name: a}]}]"))
 	b.applyInvalid(strings.Replace(ingressOf("i", "x Prefix /admin b"), "spec: {", "spec: {tsl: [], ", 1))
 	b.expectAnswers("http://x:81/admin => 500", "http://x:81/ => a", "http://x/admin => 500", "http://x/ => a")
+}
+
+func TestGuardedRuleWhoseMatchesCannotBeRead(t *testing.T) {
+	b := newTestbed(t, Options{})
+	b.startServices("a", "b")
+	b.apply(plainGateway)
+	for host, spec := range map[string]string{
+		"no-list":  "hostnames: [no-list], rules: [{matches: {path: {value: /admin}}, ",
+		"singular": "hostnames: [singular], rules: [{match: [{path: {value: /admin}}], ",
+		"scalar":   "hostnames: [scalar], rules: [{matches: [{path: /admin}], ",
+		"indented": "rules: [{hostnames: [indented], matches: [{path: {value: /admin}}], ",
+		"url":      "hostnames: ['https://url'], rules: [{matches: [{path: {value: /admin}}], ",
+	} {
+		b.apply(routeDocument("HTTPRoute a-"+host, "hostnames: ["+host+"], "+backendRules("a")))
+		b.applyInvalid(routeDocument("HTTPRoute "+host, spec+loginFilter+", backendRefs: [{name: a, port: 80}]}]"))
+		b.expectAnswers("http://" + host + "/admin/users => 500")
+	}
+}
+
+// damageEach calls try after each slip in each part of a JSON value, and undoes it. isLossy: what the part said is gone.
+func damageEach(path string, value any, try func(slip string, isLossy bool)) {
+	replace := func(path string, old any, set func(any)) {
+		slips := map[string]any{"in a list": []any{old}, "in an object": map[string]any{"x": old}, "a number": 1.5, "null": nil, "a text": "?"}
+		if list, is := old.([]any); is {
+			slips["no list"] = list[0]
+		}
+		for name, damaged := range slips {
+			set(damaged)
+			try(path+" "+name, name == "a number" || name == "null" || name == "a text")
+		}
+		set(old)
+		damageEach(path, old, try)
+	}
+	switch value := value.(type) {
+	case []any:
+		for i, old := range value {
+			replace(indexPath(path, i), old, func(v any) { value[i] = v })
+		}
+	case map[string]any:
+		for _, key := range slices.Sorted(maps.Keys(value)) {
+			old := value[key]
+			delete(value, key)
+			try(path+"."+key+" missing", true)
+			for _, typo := range []string{key[:len(key)-1], key[:1] + key[2:]} {
+				value[typo] = old
+				try(path+"."+key+" as "+typo, false)
+				delete(value, typo)
+			}
+			replace(path+"."+key, old, func(v any) { value[key] = v })
+		}
+	}
+}
+
+func TestNoSlipOpensAGuardedRouteSilently(t *testing.T) {
+	const headers = "headers: [{type: RegularExpression, name: Role, value: 'a.*'}]"
+	for _, c := range []struct{ kind, open, match, path string }{
+		{kindHTTPRoute, "{path: {value: /api}}", "path: {type: PathPrefix, value: /api/admin}", "/api/admin/users"},
+		{kindHTTPRoute, "{path: {value: /api}}", "path: {type: Exact, value: /api/admin}, method: GET, queryParams: [{name: q, value: v}]", "/api/admin?q=v"},
+		{kindHTTPRoute, "{path: {value: /shop}}", "path: {type: RegularExpression, value: '/admin/.*'}, " + headers, "/admin/users"},
+		{kindGRPCRoute, "{method: {service: a.Shop}}", "method: {type: Exact, service: a.Admin, method: Drop}, " + headers, "/a.Admin/Drop"},
+	} {
+		b := newTestbed(t, Options{})
+		b.startServices("a")
+		const backend = "backendRefs: [{name: a, port: 80}]"
+		b.apply(plainGateway + routeDocument(c.kind+" open @2020", "hostnames: [x], rules: [{"+backend+"}, {matches: ["+c.open+"], "+backend+"}]"))
+		var route map[string]any
+		text := routeDocument(c.kind+" guarded", "hostnames: [x], rules: [{name: r, matches: [{"+c.match+"}], "+loginFilter+", "+backend+"}]")
+		if err := json.Unmarshal(splitDocuments(text)[0], &route); err != nil {
+			t.Fatal(err)
+		}
+		body := map[string]any{"spec": route["spec"]}
+		delete(route, "spec")
+		damageEach("", body, func(slip string, isLossy bool) {
+			whole := maps.Clone(route)
+			maps.Copy(whole, body)
+			o, err := Decode(must(json.Marshal(whole)))
+			if err == nil || slip == ".spec missing" || strings.HasPrefix(slip, ".spec ") && isLossy {
+				return // it means something else now, or nothing
+			}
+			if b.SetObject(o) == nil || b.Sync(0) != nil {
+				t.Fatalf("%s: want an invalid object and valid routes", slip)
+			}
+			isAdmitted := slices.ContainsFunc(b.Warnings(), func(w clusterparts.FieldError) bool { return strings.Contains(w.Reason, "other routes may take") })
+			if got, _ := b.send("http://x" + c.path + " Role:admin"); got != "500" && (!isLossy || !isAdmitted) {
+				t.Errorf("%s, %s: got %s with %v", c.match, slip, got, b.Warnings())
+			}
+		})
+	}
 }
