@@ -114,6 +114,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 		in.clients = a.readClientAuth()
 		return in
 	}
+	hasOwnBackend := a.text("default-backend") != ""
 	a.addDefaults()
 	in.settings, in.backend, in.access = a.readRouteSettings(in.isNginx), a.readBackendSettings(), a.readAccess()
 	if in.backend.FastCGI != nil {
@@ -123,7 +124,7 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	in.forcesHTTPS, in.redirectsToHTTPS = a.flag("force-ssl-redirect", false), a.flag("ssl-redirect", in.isNginx)
 	in.redirect, in.appRoot, in.clients = a.readRedirect(), a.readAppRoot(), a.readClientAuth()
 	in.rewrite, in.rewriteRedirect = a.readRewrite()
-	in.errors = a.readErrorSettings()
+	in.errors = a.readErrorSettings(hasOwnBackend)
 	if a.text("auth-url") != "" {
 		in.external = map[string]*gateway.ExternalAuth{}
 		for _, host := range in.spec.servedHosts() {
@@ -201,7 +202,7 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 			backend = gateway.Backend{Invalid: p.message}
 		}
 	}
-	if s := l.backend.Service; s != nil && l.ingress.errors.service != nil && t.services[objectID{kindService, l.ingress.namespace, s.Name}] == nil {
+	if s := l.backend.Service; s != nil && l.ingress.errors.isFallback && t.services[objectID{kindService, l.ingress.namespace, s.Name}] == nil {
 		t.warn(l.ingress.object, l.backendField, "its requests go to the default-backend: %s", backend.Invalid)
 		return withSettings(*l.ingress.errors.service, settings)
 	}

@@ -182,7 +182,7 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 		route.Sticky, route.Retry, route.Mirrors, route.BufferRequestBody = nil, nil, nil, 0
 		return route
 	}
-	if in.errors.service != nil {
+	if in.errors.isFallback {
 		route.Fallback = new(withSettings(*in.errors.service, b.host.backendSettingsOf(in)))
 	}
 	if p.isRewritten() && in.rewrite != nil {

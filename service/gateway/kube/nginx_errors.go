@@ -13,10 +13,15 @@ type errorSettings struct {
 	statuses     []int
 	service      *gateway.Backend // nil: none
 	keepBackends bool
+
+	// isFallback: service also stands in for a Service without endpoints. As in ingress-nginx, only an Ingress's own annotation asks
+	// for that; the operator's default would turn every outage into its 404.
+	isFallback bool
 }
 
-func (a *annotationSet) readErrorSettings() errorSettings {
+func (a *annotationSet) readErrorSettings(hasOwnBackend bool) errorSettings {
 	settings := errorSettings{service: a.readDefaultBackend(), keepBackends: a.flag("disable-proxy-intercept-errors", false)}
+	settings.isFallback = hasOwnBackend && settings.service != nil
 	for _, text := range a.list("custom-http-errors") {
 		if status, _ := strconv.Atoi(text); status >= 400 && status <= 599 {
 			settings.statuses = append(settings.statuses, status)

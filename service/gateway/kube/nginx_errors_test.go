@@ -39,6 +39,8 @@ func TestOperatorsDefaultBackendServesAllNamespaces(t *testing.T) {
 	b := newNginxTestbed(t, Options{DefaultAnnotations: map[string]string{"default-backend": "other/pages", "custom-http-errors": "404"}})
 	b.startService("other/pages", 1, nil)
 	b.startHandler("lost", http.NotFound)
-	b.apply(ingressOf("i", "shop Prefix / lost"))
-	b.expectAnswers("http://shop/ => pages")
+	b.startService("default/empty", 0, nil)
+	b.apply(ingressOf("i", "shop Prefix / lost") + ingressOf("empty", "empty Prefix / empty") + ingressOf("gone", "gone Prefix / gone") +
+		ingressOf("own", "own Prefix / empty", "default-backend=a") + ingressOf("page", "page Prefix / empty", "custom-http-errors=503"))
+	b.expectAnswers("http://shop/ => pages", "http://empty/ => 503", "http://gone/ => 500", "http://own/ => a", "http://page/ => pages")
 }

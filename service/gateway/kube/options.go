@@ -53,7 +53,8 @@ type Options struct {
 	Waive []string
 
 	// DefaultAnnotations are annotations of ingress-nginx, by their names without the prefix, that each Ingress has unless it has its
-	// own. They take the place of that controller's ConfigMap: {"ssl-redirect": "true", "proxy-body-size": "1m"}. Default: none.
+	// own. They take the place of that controller's ConfigMap: {"ssl-redirect": "true", "proxy-body-size": "1m"}. A default-backend
+	// given here only makes the pages of custom-http-errors, and does not stand in for a Service without endpoints. Default: none.
 	DefaultAnnotations map[string]string
 
 	// ExternalHosts are the hosts beyond the Services' endpoints that manifests may make the gateway call, by an ExternalName or by a
