@@ -108,7 +108,8 @@ func (t *translator) placeLiterals(h *virtualHost) (placements []placement) {
 			t.warn(in.object, l.pathField, "is taken as a prefix, not as a pattern")
 		}
 		placements = append(placements, placement{location: l, match: match})
-		if !in.isOpen() && reason == "" && l.pathType != matchExact && h.hasPath(l.path+"/", pathPrefix) && !h.hasPath(l.path, matchExact) {
+		keepsOwnPath := (in.isNginx || !in.isOpen()) && reason == "" && l.pathType != matchExact
+		if keepsOwnPath && h.hasPath(l.path+"/", pathPrefix) && !h.hasPath(l.path, matchExact) {
 			// "/a/" would take "/a" too, as the longer prefix. In nginx it does not.
 			placements = append(placements, placement{location: l, suffix: "=", match: gateway.Match{Path: path}})
 		}

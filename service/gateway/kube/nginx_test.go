@@ -369,3 +369,9 @@ func FuzzAnnotations(f *testing.F) {
 	f.Add(uint64(1))
 	f.Fuzz(func(t *testing.T, seed uint64) { mixAnnotations(t, secrets, seed) })
 }
+
+func TestPrefixKeepsItsOwnPathBesideOneWithAFinalSlash(t *testing.T) {
+	b := newNginxTestbed(t, Options{})
+	b.apply(ingressOf("bare", "x Prefix /shop a", "ssl-redirect=false") + ingressOf("slash", "x Prefix /shop/ b", "ssl-redirect=false"))
+	b.expectAnswers("http://x/shop => a", "http://x/shop/ => b")
+}
