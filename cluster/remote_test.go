@@ -45,10 +45,15 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			{Name: "n1", Write: []string{""}},
 			{Name: "n2", Write: []string{""}},
 			{Name: "tool", Write: []string{workload.Prefix + "pods/a/"}, ClientOnly: true},
+			{ // as in docs/cluster.md
+				Name: "ci", Write: []string{"/cluster/manifests/Job/ci/"}, ClientOnly: true,
+				Read: []string{"/cluster/status//cluster/manifests/Job/ci/", "/cluster/pods/ci/"},
+			},
 		}
 		run := func(ctx context.Context, r cluster.Running) error {
-			fmt.Fprintf(r.Log, "first\non %s\n", r.Status.Node)
-			<-ctx.Done()
+			if fmt.Fprintf(r.Log, "first\non %s\n", r.Status.Node); r.Namespace != "ci" {
+				<-ctx.Done()
+			}
 			return nil
 		}
 		nodes := map[string]*cluster.Node{}
@@ -98,6 +103,14 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		if _, err = c.Logs(ctx, "a/p", state.LogOptions{Tail: -1}); !errors.As(err, new(*clusterparts.FieldError)) {
 			t.Errorf("a negative Tail: %v", err)
 		}
+
+		ci := must(remote.Open(client.Config{Servers: []string{addrOf("n1")}, OnlyServers: true, TLS: tlsOf("ci"), Network: outside}))(t)
+		defer ci.Close()
+		_, _, err = ci.Apply(ctx, []byte(`{"apiVersion": "batch/v1", "kind": "Job", "metadata": {"namespace": "ci", "name": "build"},
+			"spec": {"template": {"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}}}}`))
+		check(t, err)
+		must(ci.Manifests.Wait(ctx, "Job/ci/build"))(t)
+		check(t, must(ci.Logs(ctx, must(ci.Manifests.Pods(ctx, "Job/ci/build"))(t)[0].Key(), state.LogOptions{}))(t).Close())
 
 		// The node checks that itself, also if the client calls itself a node.
 		ask := func(q relay.LogQuery) error {
