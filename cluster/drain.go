@@ -95,6 +95,9 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 	if err := w.deleteNodeRow(ctx, name); err != nil {
 		return err
 	}
+	if err := w.withdrawDirectories(ctx, name, func(string) bool { return true }); err != nil {
+		return err
+	}
 	if w.parts.Store != nil { // first: see memberAsPeer
 		if err := w.Store.Forget(ctx, name); err != nil {
 			return err

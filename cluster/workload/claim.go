@@ -40,6 +40,10 @@ type ClaimStatus struct {
 	Provisioned bool `json:"provisioned,omitempty"`
 	// New means that the node has yet to make the directory. A claim that an earlier version has placed has neither this nor Provisioned.
 	New bool `json:"new,omitempty"`
+	// Adopted means that the node has found the directory without a claim, as after a restore, and no pod has been placed with it since.
+	Adopted bool `json:"adopted,omitempty"`
+	// AlsoOn names, separated by commas, the other nodes that have found a directory for an adopted claim. Its pods wait while there are any.
+	AlsoOn string `json:"alsoOn,omitempty"`
 }
 
 // Key is namespace/name.
@@ -144,7 +148,10 @@ func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 		switch {
 		case c.Status.Deleting:
 			return fmt.Errorf("workload: claim %s is being deleted", key)
+		case c.Status.AlsoOn != "":
+			return schema.RivalDirectoriesError(key, c.Status.Node, c.Status.AlsoOn)
 		case c.Shared || c.Status.Node == node:
+			c.Status.Adopted = false
 		case c.Status.Node != "":
 			return fmt.Errorf("workload: claim %s is on %s", key, c.Status.Node)
 		default:

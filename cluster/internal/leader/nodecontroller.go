@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -198,14 +199,39 @@ func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unch
 // releaseClaims removes the deleted claims of a node that has been forgotten. It leaves a note, since the machine may come back
 // with their directories.
 func (r *nodeReconciler) releaseClaims(ctx context.Context, node string, unchanged raftstore.WriteOption) error {
+	noted := false
 	for _, row := range r.view.Claims.All() {
 		if row.Value.Status.Node == node && row.Value.Status.Deleting {
-			if _, err := r.env.Store.Put(ctx, schema.AbandonedKey(node, row.Key), nil, unchanged); err != nil {
+			if _, err := r.env.Store.Put(ctx, schema.AbandonedKey(node, row.Key), []byte(r.env.Store.Stats().Cluster), unchanged); err != nil {
 				return err
 			}
 			if _, err := r.env.Claims.Release(ctx, row.Key, node, unchanged); err != nil {
 				return err
 			}
+			noted = true
+		}
+	}
+	if !noted {
+		return nil
+	}
+	return r.dropOldNotes(ctx)
+}
+
+// maxNotes bounds the notes for machines that never come back. A directory without its note is adopted, so nothing is lost.
+const maxNotes = 1000
+
+func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
+	var notes []raftstore.Cond
+	for kv, err := range r.env.Store.Range(ctx, raftstore.Range{Prefix: schema.Abandoned}) {
+		if err != nil {
+			return err
+		}
+		notes = append(notes, raftstore.Cond{Key: kv.Key, Number: kv.Mod})
+	}
+	slices.SortFunc(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
+	for _, note := range notes[:max(0, len(notes)-maxNotes)] {
+		if _, err := r.env.Store.Delete(ctx, note.Key, raftstore.If(r.env.Held.Fence(), note)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
+			return err
 		}
 	}
 	return nil

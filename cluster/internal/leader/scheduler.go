@@ -156,7 +156,7 @@ func avoidUnfitNodes(p *workload.Pod) scheduler.Pod {
 
 func (c schedulerController) describeDiagnosis(pod scheduler.PodRef, why scheduler.Diagnosis) string {
 	if why.Nodes > 0 || c.election.cfg.Scheduler.Nodes != nil {
-		return cmp.Or(c.describeMissingClaim(pod), why.String())
+		return cmp.Or(c.describeClaimFault(pod), why.String())
 	}
 	text := "no node runs pods: none has Config.Run"
 	for _, row := range c.view.Nodes.All() {
@@ -170,23 +170,26 @@ func (c schedulerController) describeDiagnosis(pod scheduler.PodRef, why schedul
 	return text
 }
 
-// describeMissingClaim returns "" if the pod has all its claims.
-func (c schedulerController) describeMissingClaim(pod scheduler.PodRef) string {
+// describeClaimFault returns "" if the pod has all its claims, each in one place.
+func (c schedulerController) describeClaimFault(pod scheduler.PodRef) string {
 	row, ok := c.view.Pods.Get(pod.String())
 	if !ok {
 		return ""
 	}
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
-		if _, exists := c.view.Claims.Get(key); !exists {
+		switch claim, exists := c.view.Claims.Get(key); {
+		case !exists:
 			return schema.MissingClaimError(key).Error()
+		case claim.Value.Status.AlsoOn != "":
+			return schema.RivalDirectoriesError(key, claim.Value.Status.Node, claim.Value.Status.AlsoOn).Error()
 		}
 	}
 	return ""
 }
 
-// checkNewClaims refuses to give a claim its first node while a node has not joined since a restore. That one may have the claim's
-// directory, and says so before it joins.
+// checkNewClaims refuses a new or adopted claim its first pod while a node has not joined since a restore. That one may have the
+// claim's data, and says so before it joins.
 func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID string) error {
 	row, ok := c.view.Pods.Get(pod.String())
 	if !ok {
@@ -194,7 +197,7 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 	}
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
-		if claim, _ := c.view.Claims.Get(key); claim.Value.Shared || claim.Value.Status.Node != "" {
+		if claim, _ := c.view.Claims.Get(key); claim.Value.Shared || claim.Value.Status.Node != "" && !claim.Value.Status.Adopted {
 			continue
 		}
 		for _, node := range c.view.Nodes.All() {

@@ -27,12 +27,18 @@ const (
 	Claims    = prefix + "claims/"    // package workload's
 	Statuses  = prefix + "status/"    // package workload's, by the store key of a set's row
 	Objects   = prefix + "objects/"   // by the store key of a row
-	abandoned = prefix + "abandoned/"
+	Abandoned = prefix + "abandoned/" // see AbandonedKey
 )
 
 // AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes it if it
-// comes back.
-func AbandonedKey(node, claimKey string) string { return abandoned + node + "/" + claimKey }
+// comes back. The value is the ID of the store's cluster: a note out of a backup may be older than the directory.
+func AbandonedKey(node, claimKey string) string { return Abandoned + node + "/" + claimKey }
+
+// RivalDirectoriesError becomes the message of a pod whose claim has a directory on several nodes.
+func RivalDirectoriesError(claimKey, node, others string) error {
+	return errors.New("the claim " + claimKey + " has a directory on each of " + node + "," + others +
+		": on all but one of them move it out of Dir/claims, and open the node again")
+}
 
 // MissingClaimError is the key of a claim that a pod needs. Its text becomes the pod's message.
 type MissingClaimError string

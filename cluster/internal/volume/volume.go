@@ -107,6 +107,13 @@ func (v *Volumes) remove(ctx context.Context, c workload.Claim) {
 		if v.cfg.InUse(ctx, c) {
 			continue
 		}
+		// Before the node joined, it may have called off a deletion that came out of a backup.
+		if v.claims.CatchUp(ctx, 0) != nil {
+			continue
+		}
+		if row, _ := v.claims.Get(c.Key()); !row.Value.Status.Deleting {
+			return
+		}
 		err := os.RemoveAll(v.dirOf(c))
 		if err == nil {
 			err = v.cfg.Release(ctx, c.Key())
