@@ -74,10 +74,13 @@ func (s *shortage) findVictim(pods []Pod, resource string, use func(Pod) int64, 
 			first = e
 		}
 	}
-	if s.spared.pod != largest.Key() {
-		s.spared.pod, s.spared.used = largest.Key(), largest.used
+	spared := map[placement]int64{placementOf(largest.Pod): largest.used}
+	for _, p := range pods {
+		if used, ok := s.spared[placementOf(p.Pod)]; ok {
+			spared[placementOf(p.Pod)] = used
+		}
 	}
-	if s.free+freeableBefore < s.least || largest.used-s.spared.used > s.trifle() {
+	if s.spared = spared; s.free+freeableBefore < s.least || largest.used-spared[placementOf(largest.Pod)] > s.trifle() {
 		first = largest
 	}
 	return &cause{first.Pod, explain(first.used)}

@@ -58,12 +58,17 @@ type shortage struct {
 	reason      string // empty: there is none
 	seen        time.Time
 	nextSearch  time.Time
-	fruitless   bool     // the last search has found no pod
-	spared      struct { // the cause, when it was first found
-		pod  string
-		used int64
-	}
+	fruitless   bool // the last search has found no pod
+	// spared is what each cause used when another pod first went in its place. It outlasts the shortage, as a slow leak does.
+	spared map[placement]int64
 }
+
+type placement struct {
+	pod      string
+	revision uint64
+}
+
+func placementOf(p *workload.Pod) placement { return placement{p.Key(), p.Status.Placement} }
 
 const (
 	period        = time.Second
@@ -135,7 +140,7 @@ func (s *shortage) observe(size, free, least int64, hold time.Duration, describe
 			s.reason = "it has had less than " + describe()
 		}
 	case s.free-least >= least/4 && time.Since(s.seen) >= hold:
-		s.reason, s.spared.pod = "", ""
+		s.reason = ""
 	}
 }
 
