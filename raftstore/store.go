@@ -30,7 +30,7 @@ type Store struct {
 	snapshots *snapshotter
 	checker   *consistency.Checker
 
-	checkClients func(context.Context, *Store) error // may be nil
+	options *OpenOptions // a pointer keeps Store comparable
 }
 
 // Open starts a node from its directory and returns once it listens. [Store.WaitReady] waits for the cluster.
@@ -57,7 +57,7 @@ func OpenWith(cfg Config, opts OpenOptions) (*Store, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
-	s := &Store{done: make(chan struct{}), checkClients: opts.CheckClients}
+	s := &Store{done: make(chan struct{}), options: &opts}
 	s.life = newLifecycle(cfg.Logger.With("node", cfg.Name), s.disconnectAndTearDown)
 	s.node = newRaftNode(cfg, s.life)
 	if err := s.assembleParts(); err != nil {
