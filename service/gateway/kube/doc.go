@@ -31,7 +31,10 @@
 //     policy of an unknown kind makes its routes answer 500, unless it is known to be harmless, named in Options.Waive, or [Handled].
 //   - A route that is invalid, or in conflict with one of the other kind, does not leave its requests to other routes if it may guard
 //     them: by a filter, an unknown field, such an annotation or policy, or Options.ExtendRoute. These rules answer 500, for more
-//     requests where a match cannot be read. Beside a last valid value, only the rules do so that would answer 500 if they were valid.
+//     requests where a match cannot be read. Beside a last valid value, only the rules do so that would answer 500 if they were valid,
+//     that add a redirect or a change of the request's headers, or whose filters cannot be read.
+//   - The last valid value of an Ingress answers 500 if the invalid one adds or changes a guard, or has one that cannot be read. So do
+//     the paths that are new in an invalid Ingress with a guard.
 //
 // # Where the specifications leave a choice
 //

@@ -86,13 +86,26 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 			defaultClass = o.name // the youngest wins, as in the API server
 		}
 	}
+	classOf := func(o *object) string {
+		return cmp.Or(o.annotations[annotationClass], string(o.body.(*ingressSpec).IngressClassName), defaultClass)
+	}
 	for _, o := range t.byKind[kindIngress] {
-		class := cmp.Or(o.annotations[annotationClass], string(o.body.(*ingressSpec).IngressClassName), defaultClass)
+		invalid := t.refused[o.objectID]
+		if invalid != nil && !isOurs[classOf(o)] && isOurs[classOf(invalid)] {
+			o = invalid // its last valid value is another controller's
+		}
+		class := classOf(o)
 		switch served, isKnown := isOurs[class]; {
 		case served:
-			in := t.readIngress(o, strings.Contains(class, "nginx") || t.options.ControllerName == nginxController)
+			hasNginxClass := strings.Contains(class, "nginx") || t.options.ControllerName == nginxController
+			in := t.readIngress(o, hasNginxClass)
 			if o.err == nil || in.canary == nil && (in.isGuarded() || in.clients != nil || t.options.ExtendRoute != nil) {
 				ours = append(ours, in)
+			}
+			if invalid != nil && invalid != o {
+				if newer := t.closeNewGuards(in, invalid, hasNginxClass); newer != nil {
+					ours = append(ours, newer)
+				}
 			}
 		case o.err != nil:
 		case class == "":

@@ -26,7 +26,8 @@ func (a *annotationSet) readErrorSettings(hasOwnBackend bool) errorSettings {
 		if status, _ := strconv.Atoi(text); status >= 400 && status <= 599 {
 			settings.statuses = append(settings.statuses, status)
 		} else {
-			a.reject("custom-http-errors", "%q must be a status from 400 to 599", text)
+			path := "metadata.annotations." + a.values["custom-http-errors"].key
+			a.translator.warn(a.object, path, "%q is left out: it must be a status from 400 to 599", text)
 		}
 	}
 	return settings

@@ -3,6 +3,7 @@ package kube
 import (
 	"fmt"
 	"net/http"
+	"strings"
 	"testing"
 )
 
@@ -33,6 +34,16 @@ func TestCustomErrorsAndDefaultBackend(t *testing.T) {
 	b.expectFacts("!warning Ingress default/both", "warning Ingress default/gone spec.rules[0].http.paths[0].backend",
 		"warning Ingress default/far metadata.annotations."+nginxPrefix+"default-backend",
 		"warning Ingress default/far metadata.annotations."+nginxPrefix+"custom-http-errors")
+}
+
+func TestBadStatusOfCustomErrorsLeavesTheOthers(t *testing.T) {
+	b := newNginxTestbed(t, Options{})
+	b.startHandler("lost", http.NotFound)
+	b.apply(ingressOf("i", "x Prefix / lost", "custom-http-errors=404,5xx", "default-backend=a"))
+	b.expectAnswers("http://x/ => a")
+	if w := b.Warnings(); len(w) != 1 || !strings.HasPrefix(w[0].Reason, `"5xx" is left out`) {
+		t.Errorf("got %v, want a warning of 5xx alone", w)
+	}
 }
 
 func TestOperatorsDefaultBackendServesAllNamespaces(t *testing.T) {

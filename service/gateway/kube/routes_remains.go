@@ -20,6 +20,22 @@ type routeRemains struct {
 	rulePaths      [][]string // by rule
 	strayPaths     []string   // outside the list of rules
 	hasStrayFilter bool       // outside the list of rules
+
+	ruleFilters  [][]string // by rule, those of guardingFilters that it names anywhere
+	strayFilters []string   // outside the list of rules
+}
+
+// guardingFilters are the types of filter that can keep a request, or a part of it, from a backend.
+var guardingFilters = []string{"ExtensionRef", "ExternalAuth", filterRedirect, filterRequestHeaders}
+
+// appendNamedFilters goes by a filter's type and by the field with its settings, since either may be the damaged one.
+func appendNamedFilters(types []string, keys, text string) []string {
+	for _, typ := range guardingFilters {
+		if (strings.EqualFold(text, typ) || strings.Contains(keys, strings.ToLower(typ))) && !slices.Contains(types, typ) {
+			types = append(types, typ)
+		}
+	}
+	return types
 }
 
 // readRemains also replaces the route's hostnames by those that it means. If there are none, it stands for any host.
@@ -44,10 +60,11 @@ func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains
 	spec, _ := document["spec"].(map[string]any)
 	if rules, isList := spec["rules"].([]any); isList {
 		delete(spec, "rules")
-		r.rulePaths = make([][]string, len(rules))
+		r.rulePaths, r.ruleFilters = make([][]string, len(rules)), make([][]string, len(rules))
 		for i, rule := range rules {
 			walkTexts(rule, "", func(keys, text string) {
 				r.rulePaths[i] = appendIfPath(r.rulePaths[i], keys, text)
+				r.ruleFilters[i] = appendNamedFilters(r.ruleFilters[i], keys, text)
 				if strings.HasPrefix(keys, ".host") && recoverHostname(text) != "" { // indented too far
 					r.hosts = append(r.hosts, recoverHostname(text))
 				}
@@ -60,6 +77,7 @@ func readRemains(body any, data []byte, faults []manifest.Fault) (r routeRemains
 	hasLostParent := root.child("spec.parentRefs").hasFault() || spec["parentRefs"] == nil && r.hasLostPlace
 	walkTexts(document, "", func(keys, text string) {
 		r.strayPaths = appendIfPath(r.strayPaths, keys, text)
+		r.strayFilters = appendNamedFilters(r.strayFilters, keys, text)
 		r.hasStrayFilter = r.hasStrayFilter || strings.Contains(keys, "filter")
 		if hasLostParent && !containsOneOf(keys, "filter", "backend", "match") {
 			r.parentWords = append(r.parentWords, strings.Split(text, "/")...)

@@ -1,9 +1,11 @@
 package kube
 
 import (
+	"reflect"
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -37,14 +39,15 @@ func (t *translator) closeGuardedRules(r *routeState, served *object) {
 		value, had := served.annotations[why.annotation]
 		return !had || value != r.annotations[why.annotation]
 	})
-	suffix := "/unserved"
+	suffix, servedRules := "/unserved", []unservedRule(nil)
 	if served != nil {
-		suffix += "-newer"
+		suffix, servedRules = suffix+"-newer", newRouteState(served).readUnservedRules()
 	}
 	const reason = "is not served, and may restrict access"
 	for i, rule := range r.readUnservedRules() {
 		// With a last valid value, that stands for the route, unless the newer one asks for a check.
-		if !isAnnotated && !t.hasForeignGuard(r, &rule) && (served != nil || !t.mayHaveGuard(r, i, &rule)) {
+		mayGuard := served == nil && t.mayHaveGuard(r, i, &rule) || served != nil && r.mayAddFilter(i, &rule, servedRules)
+		if !isAnnotated && !mayGuard && !t.hasForeignGuard(r, &rule) {
 			continue
 		}
 		path := indexPath("spec.rules", i)
@@ -141,6 +144,33 @@ func (t *translator) mayHaveGuard(r *routeState, index int, rule *unservedRule) 
 		}
 	}
 	return false
+}
+
+// mayAddFilter reports whether a rule has filters of which not even the type can be read, or names one that guards and that the same
+// rule of the last valid value lacks.
+func (r *routeState) mayAddFilter(index int, rule *unservedRule, served []unservedRule) bool {
+	named := r.remains.strayFilters
+	if index < len(r.remains.ruleFilters) {
+		named = slices.Concat(named, r.remains.ruleFilters[index])
+	}
+	same := slices.IndexFunc(served, func(old unservedRule) bool { return reflect.DeepEqual(old.matches, rule.matches) })
+	if same < 0 && rule.isWidened { // its matches do not tell which it is
+		same = index
+	}
+	if slices.ContainsFunc(named, func(typ string) bool { return same < 0 || same >= len(served) || !served[same].hasFilter(typ) }) {
+		return true
+	}
+	own := indexPath("spec.rules", index)
+	return slices.ContainsFunc(appendFieldErrors(nil, "", r.err), func(fault clusterparts.FieldError) bool {
+		field := strings.ToLower(fault.Path[strings.LastIndexByte(fault.Path, '.')+1:])
+		return strings.Contains(field, "filter") && (strings.HasPrefix(fault.Path, own) || !strings.HasPrefix(fault.Path, "spec.rules["))
+	})
+}
+
+func (rule *unservedRule) hasFilter(typ string) bool {
+	isOfType := func(f filterSpec) bool { return f.Type == typ }
+	return slices.ContainsFunc(rule.Filters, isOfType) ||
+		slices.ContainsFunc(rule.BackendRefs, func(b filteredBackend) bool { return slices.ContainsFunc(b.Filters, isOfType) })
 }
 
 func (r *routeState) readUnservedRules() (rules []unservedRule) {

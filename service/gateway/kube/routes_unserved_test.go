@@ -83,8 +83,18 @@ func TestLastValidRouteDoesNotHideANewGuard(t *testing.T) {
 	b.apply(plainGateway + route("filters: []"))
 	b.applyInvalid(route("filters: [{type: URLRewrite}]"))
 	b.expectAnswers("http://x/admin => a")
-	b.applyInvalid(route(loginFilter + ", timeouts: 1"))
-	b.expectAnswers("http://x/admin => 500", "http://x/ => a")
+	const removal = "filters: [{type: RequestHeaderModifier, requestHeaderModifier: {remove: [Role]}}]"
+	for _, filters := range []string{
+		loginFilter + ", timeouts: 1", removal + ", timeouts: 1", "filters: {type: ExtensionRef}", "filters: login", "filters: [login]",
+		"filter: [{type: Login}]", strings.Replace(loginFilter, "filters", "flters", 1), "extensionRef: {name: login}",
+		"filters: [{type: RequestRedirect, requestRedirect: {statusCode: 200}}]",
+	} {
+		b.applyInvalid(route(filters))
+		b.expectAnswers("http://x/admin => 500", "http://x/ => a")
+	}
+	b.apply(route(removal))
+	b.applyInvalid(route(removal + ", timeout: 1"))
+	b.expectAnswers("http://x/admin => a")
 }
 
 func TestUnservedRoutesOfOtherKindsKeepWhatTheyGuard(t *testing.T) {
