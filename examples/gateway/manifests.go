@@ -17,10 +17,7 @@ import (
 )
 
 // input is the manifests, which can be reloaded.
-type input struct {
-	*manifests.Input
-	invalid []kube.Object // of the read in progress
-}
+type input struct{ *manifests.Input }
 
 // namedObject has the key by which manifests.Input finds an object's last valid version: the one without the kind.
 type namedObject struct{ kube.Object }
@@ -34,10 +31,10 @@ func newInput(paths []string, stdin io.Reader, stderr io.Writer) (in *input, err
 		"Pod": manifests.As[clusterparts.Pod],
 	}
 	for _, kind := range kube.Kinds() {
-		kinds[kind] = in.decodeObject
+		kinds[kind] = decodeObject
 	}
 	if in.Input, err = manifests.NewInput("gateway", paths, kinds, stdin, stderr); err == nil {
-		in.OtherKinds = decodeForeignPolicy
+		in.OtherKinds, in.KeepsFiles = decodeForeignPolicy, true
 	}
 	return in, err
 }
@@ -50,19 +47,23 @@ func decodeForeignPolicy(m manifests.Object) clusterparts.Keyed {
 	return nil
 }
 
-// decodeObject also keeps invalid objects. Package kube needs them to fail closed: without its BackendTLSPolicy, a backend would get
-// plain text.
-func (in *input) decodeObject(m manifests.Object) (clusterparts.Keyed, error) {
+func decodeObject(m manifests.Object) (clusterparts.Keyed, error) {
 	o, err := kube.DecodeAs(m.APIVersion, m.Kind, m.Data)
-	if err != nil && o.Key() != "" {
-		in.invalid = append(in.invalid, o)
-	}
 	return namedObject{o}, m.LocateFaults(err)
+}
+
+// invalidObjects are what package kube needs to fail closed: without its BackendTLSPolicy, a backend would get plain text.
+func (in *input) invalidObjects() (objects []kube.Object) {
+	for _, v := range in.Invalid() {
+		if o, is := v.(namedObject); is && o.Object.Key() != "" {
+			objects = append(objects, o.Object)
+		}
+	}
+	return objects
 }
 
 // readSnapshot reads the manifests, and reports their faults on standard error. Invalid objects come after the valid ones.
 func (in *input) readSnapshot(ctx context.Context) (kube.Snapshot, error) {
-	in.invalid = nil
 	all, err := in.Read(ctx, false)
 	if err != nil {
 		return kube.Snapshot{}, err
@@ -91,7 +92,7 @@ func (in *input) readSnapshot(ctx context.Context) (kube.Snapshot, error) {
 		return kube.Snapshot{}, err
 	}
 	services, err := clusterparts.Collect(ctx, tracker.Watch)
-	snapshot.Objects, snapshot.Services = append(snapshot.Objects, in.invalid...), slices.Collect(maps.Values(services))
+	snapshot.Objects, snapshot.Services = append(snapshot.Objects, in.invalidObjects()...), slices.Collect(maps.Values(services))
 	return snapshot, err
 }
 

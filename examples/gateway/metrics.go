@@ -87,7 +87,7 @@ type metrics struct {
 type manifestMetrics struct {
 	kube.Stats `prom:"omit=Refused"` // it would count an invalid object again at each reload
 	Faults     int64                 // in the files as last read
-	Problems   int                   // valid objects that are not served as they are written
+	Problems   int                   // reasons why objects are not served as they are written
 }
 
 type backendMetrics struct {

@@ -159,7 +159,7 @@ func (s *server) loadManifests(ctx context.Context) error {
 	case len(s.held.Listeners) > 0:
 		s.held, err = gateway.Spec{}, s.translateAgain()
 	}
-	hasService, hasObject := map[string]bool{}, map[string]bool{}
+	hasService := map[string]bool{}
 	for _, service := range next.Services {
 		hasService[service.Key()] = true
 		if err := s.controller.SetService(service); err != nil {
@@ -167,8 +167,11 @@ func (s *server) loadManifests(ctx context.Context) error {
 		}
 	}
 	s.faults.Store(int64(s.in.Faults()))
+	before, after := versionsByKey(s.served.Objects), versionsByKey(next.Objects)
 	for _, o := range next.Objects {
-		hasObject[o.Key()] = true
+		if slices.Equal(before[o.Key()], after[o.Key()]) { // to set an invalid one again would compile all routes
+			continue
+		}
 		if setErr := s.controller.SetObject(o); o.Err() == nil { // the faults of the others have been printed
 			err = errors.Join(err, setErr)
 		}
@@ -176,7 +179,7 @@ func (s *server) loadManifests(ctx context.Context) error {
 	previous := s.served
 	s.served = next
 	for _, o := range previous.Objects {
-		if !hasObject[o.Key()] {
+		if after[o.Key()] == nil {
 			err = errors.Join(err, s.controller.DeleteObject(o.Key()))
 		}
 	}
@@ -187,6 +190,15 @@ func (s *server) loadManifests(ctx context.Context) error {
 		}
 	}
 	return errors.Join(err, s.syncGateway())
+}
+
+// versionsByKey has two for an object that is invalid and has a last valid version.
+func versionsByKey(objects []kube.Object) map[string][]kube.Object {
+	versions := make(map[string][]kube.Object, len(objects))
+	for _, o := range objects {
+		versions[o.Key()] = append(versions[o.Key()], o)
+	}
+	return versions
 }
 
 // syncGateway prints the problems that are new, and the listeners if they have changed.

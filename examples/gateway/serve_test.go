@@ -170,6 +170,29 @@ func TestServeFollowsEdits(t *testing.T) {
 	}
 }
 
+func TestEditsOfAnIngressAndItsEndpoints(t *testing.T) {
+	t.Parallel()
+	annotated := func(annotations string) string {
+		return readSample(t, "ingress.yaml", "metadata: {", "metadata: {annotations: {"+annotations+"}, ")
+	}
+	g := startGateway(t, map[string]string{"services.yaml": readShop(t)["services.yaml"], "ingress.yaml": annotated("")}, "-ingress")
+	front, page := g.waitForURLs(t)
+	edit := func(name, text, response string, metrics ...string) {
+		t.Helper()
+		before := len(g.stderr.String())
+		g.writeFile(t, name, text)
+		waitForMatch(t, func() string { return g.stderr.String()[before:] }, "reloaded;")
+		expectResponse(t, front, response)
+		expectResponse(t, page+"/metrics", metrics...)
+	}
+	const prefix, reloads = "nginx.ingress.kubernetes.io/", "\ngateway_manifests_reloads_total 2\n"
+	edit("ingress.yaml", annotated(prefix+"auth-type: basic, "+prefix+"auth-secret: users, "+prefix+"ssl-redirect: false"), "500 ", reloads)
+	edit("services.yaml", readShop(t)["services.yaml"], "500 ", reloads) // other endpoints compile no routes, even beside an invalid object
+	edit("ingress.yaml", annotated("nginx.ingres.kubernetes.io/auth-type: basic"), "500 ",
+		"\ngateway_manifests_faults 0\n", "\ngateway_manifests_problems 1\n")
+	edit("ingress.yaml", annotated(""), "200 web", "\ngateway_manifests_problems 0\n")
+}
+
 func TestMetricsPageAndJSONLog(t *testing.T) {
 	t.Parallel()
 	log := filepath.Join(t.TempDir(), "access.log")

@@ -31,6 +31,10 @@ type Input struct {
 	// OtherKinds decodes the objects that Kinds has no decoder for, and returns nil for one that is not used. Default: none is.
 	OtherKinds func(Object) clusterparts.Keyed
 
+	// KeepsFiles has Read return the same values as before for a file with the same bytes, without parsing it. The program must then
+	// not change them.
+	KeepsFiles bool
+
 	program string
 	paths   []string
 	kinds   Kinds
@@ -40,6 +44,8 @@ type Input struct {
 	lastValid map[string]clusterparts.Keyed // by kind and key; nil before the first read
 	faults    int                           // problems since the last read began
 	isPartial bool                          // the last read could not parse some input
+	invalid   []clusterparts.Keyed
+	files     map[fileVersion][]decoded // of the last read, with KeepsFiles
 }
 
 // NewInput returns an Input for the paths. It fails if one does not exist, so that a typo cannot lead to a partial
@@ -75,6 +81,9 @@ func (in *Input) Faults() int { return in.faults }
 
 // IsPartial reports whether the last call of Read could not parse some input.
 func (in *Input) IsPartial() bool { return in.isPartial }
+
+// Invalid returns the values that decoders returned with an error, for the input of the last call of Read.
+func (in *Input) Invalid() []clusterparts.Keyed { return in.invalid }
 
 // Read returns the effective objects, by kind and key. On a reload, empty input is an error, because the files may be half
 // written. With careful, empty or partly unreadable input is an error on the first read too. After an error the previous
@@ -131,41 +140,33 @@ type reading struct {
 	renamed bool // the name of a rejected object may be wrong
 }
 
-// readObjects decodes each object as soon as it is parsed, so that its text can be freed.
 func (in *Input) readObjects() *reading {
-	in.faults = 0
+	in.faults, in.invalid = 0, nil
 	r := &reading{objects: map[string]clusterparts.Keyed{}, from: map[string]string{}, others: map[string][]string{}, rank: map[string]int{}}
-	for obj, err := range All(in.stdin, in.paths...) {
-		if err != nil {
+	for d := range in.decodeFiles() {
+		if d.isUnread {
 			r.unread = true
-			in.Fault(err)
-			continue
-		}
-		if r.count++; in.kinds[obj.Kind] != nil && !obj.isForeignKind() {
-			in.decodeObject(r, obj)
-		} else if in.OtherKinds != nil {
-			group, _, _ := strings.Cut(obj.APIVersion, "/")
-			if v := in.OtherKinds(obj); v != nil {
-				r.addVersion(obj.Kind+"."+group+" "+v.Key(), v, obj.Source)
-			}
+			in.Fault(d.err)
+		} else if r.count++; d.kind != "" {
+			in.addObject(r, d)
 		}
 	}
 	return r
 }
 
-// decodeObject adds an object to r, falling back on its last valid value.
-func (in *Input) decodeObject(r *reading, obj Object) {
-	v, err := in.kinds[obj.Kind](obj)
-	if err == nil {
-		r.addVersion(obj.Kind+" "+v.Key(), v, obj.Source)
+// addObject adds an object to r, falling back on its last valid value.
+func (in *Input) addObject(r *reading, d decoded) {
+	if d.err == nil {
+		r.addVersion(d.kind+" "+d.value.Key(), d.value, d.source)
 		return
 	}
-	in.Fault(err)
-	key, renamed := rejectedObjectKey(err)
+	in.Fault(d.err)
+	in.invalid = append(in.invalid, d.value)
+	key, renamed := rejectedObjectKey(d.err)
 	last := in.lastValid[key]
 	r.renamed = r.renamed || renamed && last == nil
-	if r.addVersion(key, last, obj.Source) {
-		in.Fault(fmt.Errorf("%s: %s keeps its last valid version", obj.Source, key))
+	if r.addVersion(key, last, d.source) {
+		in.Fault(fmt.Errorf("%s: %s keeps its last valid version", d.source, key))
 	}
 }
 

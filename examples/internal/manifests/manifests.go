@@ -50,12 +50,15 @@ func (o Object) LocateFaults(err error) error {
 // searched recursively, in name order, for .yaml, .yml and .json files; hidden files (such as editor locks) and pipes are
 // skipped. Unreadable input yields an error with its location, and iteration continues.
 func All(stdin io.Reader, paths ...string) iter.Seq2[Object, error] {
-	if len(paths) == 0 {
-		paths = []string{"-"}
-	}
 	return func(yield func(Object, error) bool) {
-		for _, p := range paths {
-			for o, err := range readPath(stdin, p) {
+		for f, err := range readFiles(stdin, paths) {
+			if err != nil {
+				if !yield(Object{}, err) {
+					return
+				}
+				continue
+			}
+			for o, err := range Parse(f.name, f.text) {
 				if !yield(o, err) {
 					return
 				}
@@ -64,31 +67,34 @@ func All(stdin io.Reader, paths ...string) iter.Seq2[Object, error] {
 	}
 }
 
-func readPath(stdin io.Reader, p string) iter.Seq2[Object, error] {
-	return func(yield func(Object, error) bool) {
-		if p == "-" {
-			b, err := readStdin(stdin)
-			if err != nil {
-				yield(Object{}, fmt.Errorf("reading standard input: %w", err))
-				return
-			}
-			Parse("stdin", b)(yield)
-			return
-		}
-		files, err := listManifestFiles(p)
-		if err != nil && !yield(Object{}, err) {
-			return
-		}
-		for _, f := range files {
-			b, err := os.ReadFile(f)
-			if err != nil {
-				if !yield(Object{}, err) {
+// file is a file or standard input.
+type file struct {
+	name string
+	text []byte
+}
+
+func readFiles(stdin io.Reader, paths []string) iter.Seq2[file, error] {
+	if len(paths) == 0 {
+		paths = []string{"-"}
+	}
+	return func(yield func(file, error) bool) {
+		for _, p := range paths {
+			if p == "-" {
+				text, err := readStdin(stdin)
+				if err != nil {
+					err = fmt.Errorf("reading standard input: %w", err)
+				}
+				if !yield(file{"stdin", text}, err) {
 					return
 				}
 				continue
 			}
-			for o, err := range Parse(f, b) {
-				if !yield(o, err) {
+			names, err := listManifestFiles(p)
+			if err != nil && !yield(file{}, err) {
+				return
+			}
+			for _, name := range names {
+				if text, err := os.ReadFile(name); !yield(file{name, text}, err) {
 					return
 				}
 			}
