@@ -184,17 +184,19 @@ func restartAsNode(name, dir, listen string) error {
 	return nil
 }
 
-// storeRunningSet writes the rows that a service, its set's pods and one node would have.
+// storeRunningSet writes the rows that a service, its set's pods and one node would have. The node is Away, so that nobody waits
+// for it. The leader connects to the TCP ports of such a node's pods, so these have UDP and addresses that stay on this machine.
 func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Revision, error) {
 	name, labels := fmt.Sprint("app", i), clusterparts.Labels{"app": fmt.Sprint("app", i)}
 	plan, err := workload.Plan(workload.Input{Key: "default/" + name, Owner: "/apps/" + name, Now: time.Now().UTC(), Set: workload.Set{Replicas: 100, Pod: workload.Pod{
-		Labels: labels, Command: []string{"/bin/web", "-port", "$(PORT)"}, Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}},
-		Requests: map[string]int64{"cpu": 250, "memory": 1 << 28},
+		Labels: labels, Command: []string{"/bin/web", "-port", "$(PORT)"}, Requests: map[string]int64{"cpu": 250, "memory": 1 << 28},
+		Ports: []clusterparts.PodPort{{Name: "quic", Port: 8080, Protocol: clusterparts.UDP}},
 	}}})
 	if err != nil {
 		return 0, err
 	}
-	if _, err := n.Services.Put(ctx, "default/"+name, clusterparts.Service{Headless: true, Selector: labels, Ports: []clusterparts.ServicePort{{Port: 8080}}}); err != nil {
+	service := clusterparts.Service{Headless: true, Selector: labels, Ports: []clusterparts.ServicePort{{Port: 8080, Protocol: clusterparts.UDP}}}
+	if _, err := n.Services.Put(ctx, "default/"+name, service); err != nil {
 		return 0, err
 	}
 	return n.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -205,11 +207,11 @@ func storeRunningSet(ctx context.Context, n *cluster.Node, i int) (raftstore.Rev
 		node := fmt.Sprint("worker", i)
 		put("/apps/"+name, nil)
 		put(workload.Prefix+"leases/"+node, nil)
-		put(n.Nodes.Prefix()+node, cluster.NodeInfo{Name: node, Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true}})
+		put(n.Nodes.Prefix()+node, cluster.NodeInfo{Name: node, Status: cluster.NodeStatus{State: cluster.Away, RunsPods: true, Failover: time.Hour}})
 		for j, p := range plan.Create {
 			s := &p.Status
 			s.Node, s.Placement, s.Phase, s.Ready, s.ReadySince = node, tx.Revision(), workload.Running, true, s.Created
-			s.Addrs = []netip.Addr{netip.AddrFrom4([4]byte{10, byte(i >> 8), byte(i), byte(j + 2)})}
+			s.Addrs = []netip.Addr{netip.AddrFrom4([4]byte{127, byte(72 + i>>8), byte(i), byte(j + 2)})}
 			put(n.Pods.Prefix()+p.Key(), p)
 			tx.Put(p.PlacementFence().Key, p.PlacementFence().Bytes)
 		}

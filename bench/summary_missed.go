@@ -8,11 +8,10 @@ var knownLimits = []struct {
 	reason string
 }{
 	{selector{"embed", "stripped binary", ""}, "The rest is spread evenly. About 0.3 MB each are runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder."},
-	{selector{"embed", "CPU of go build", ""}, "Two thirds of it is the linker."},
 	{selector{"service-tracker", "one pod of 5,000 changes, p50", ""}, "Both copy one slice; the larger service also copies its list of 50."},
 	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
-	{selector{"gateway", "p99 while all are replaced", ""},
-		"The route compiler yields to requests, but a collection of the 200 MB heap stalls the only core for 11 to 23 ms, with or without a reload."},
+	{selector{"gateway", "256 clients, 100 B", "ReverseProxy"},
+		"The profile is flat. The peer keeps no log, checks no limit, and sends neither X-Request-ID nor X-Real-IP."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
 	{selector{"netpolicy", "stress: load", ""}, "Sending while encoding would save only 31 ms."},
 }
