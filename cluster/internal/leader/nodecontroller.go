@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -14,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"golang.org/x/sync/errgroup"
@@ -228,7 +228,7 @@ func (r *nodeReconciler) dropOldNotes(ctx context.Context) error {
 		}
 		notes = append(notes, raftstore.Cond{Key: kv.Key, Number: kv.Mod})
 	}
-	slices.SortFunc(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
+	sorting.Func(notes, func(a, b raftstore.Cond) int { return cmp.Compare(a.Number, b.Number) })
 	for _, note := range notes[:max(0, len(notes)-maxNotes)] {
 		if _, err := r.env.Store.Delete(ctx, note.Key, raftstore.If(r.env.Held.Fence(), note)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
 			return err
