@@ -70,8 +70,8 @@ func (m *Members) sleepUnlessClosed(d time.Duration) bool {
 	}
 }
 
-// runJoinRound makes one round of join attempts. Before the first successful join it tries the seeds and saved peers.
-// Afterwards it tries one member that is down or reaped, and one seed that is not a member.
+// runJoinRound makes one round of join attempts. Before the first successful join it tries the seeds and saved peers,
+// then a member that it knows from gossip. Afterwards it tries one member that is down or reaped, and one seed that is not a member.
 func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	faults := m.count.joinFaults.Load()
 	seeds := m.resolveSeeds()
@@ -83,15 +83,18 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 	m.followRoutes(seeds)
 	up, down, _ := m.addrsByState()
 	down = append(down, reaped...)
-	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool {
-		return a == m.node.Load().advertise || a == m.Addr() || slices.Contains(up, a)
-	})
+	seeds = slices.DeleteFunc(seeds, func(a netip.AddrPort) bool { return m.isOwnAddr(a) || joined && slices.Contains(up, a) })
 	sorting.Func(seeds, netip.AddrPort.Compare)
 	seeds = sampleAddrs(slices.Compact(seeds), 32)
 	if !joined {
 		m.joinAddrs(seeds)
 		if m.count.joinFaults.Load() == faults && !m.inbox().sawOtherMember.Load() {
 			m.recordNoOtherSeed(lookedUp)
+		}
+		if !m.inbox().sawOtherMember.Load() {
+			// Gossip to a previous boot's address may have brought the whole view, and equal views start no push/pull.
+			up, _, _ = m.addrsByState()
+			m.joinAddrs(sampleAddrs(slices.DeleteFunc(up, m.isOwnAddr), 1))
 		}
 		return
 	}
@@ -106,6 +109,10 @@ func (m *Members) runJoinRound(saved, reaped []netip.AddrPort) {
 		m.count.rejoins.Add(1)
 		m.joinAddrs(try)
 	}
+}
+
+func (m *Members) isOwnAddr(a netip.AddrPort) bool {
+	return a == m.node.Load().advertise || a == m.Addr()
 }
 
 // resolveSeeds returns the addresses of all seeds that resolve.

@@ -3,6 +3,7 @@ package membership_test
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -243,4 +244,51 @@ func TestPeersFileIsRetried(t *testing.T) {
 		_, err := os.Stat(file)
 		c.must(err)
 	})
+}
+
+// gatedDialer is a host whose dials fail while blocked is set.
+type gatedDialer struct {
+	*memnet.Host
+	blocked *atomic.Bool
+}
+
+func (g gatedDialer) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	if g.blocked.Load() {
+		return nil, errors.New("blocked")
+	}
+	return g.Host.DialContext(ctx, network, address)
+}
+
+// Gossip to its old address can give a restarted member the whole view. Then no repair starts a push/pull, and it has to join
+// by itself.
+func TestJoinsMemberKnownFromGossip(t *testing.T) {
+	for _, seed := range []string{"dead", "a", ""} {
+		t.Run("seed="+seed, func(t *testing.T) {
+			simulate(t, 1, lan, func(c *cluster) {
+				var blocked atomic.Bool
+				c.edit = func(cfg *membership.Config) { cfg.Network = gatedDialer{c.net.Host(cfg.Name), &blocked} }
+				c.net.Host("dead").Crash(memnet.Silent)
+				a := c.open("a", "a", nil)
+				x := c.open("x", "x", []string{c.addr("a")})
+				c.within(time.Second, "formed", c.converged)
+				blocked.Store(true)
+				x.close()
+				var seeds []string
+				if seed != "" {
+					seeds = []string{c.addr(seed)}
+				}
+				x = c.open("x", "x", seeds)
+				c.must(a.Set(func(a *membership.Attributes) { a.Cordoned = true })) // something to gossip about
+				time.Sleep(20 * time.Second)
+				if m, _ := x.Member("a"); !m.State.Up() {
+					t.Fatalf("gossip has not reached x: %+v", x.All())
+				}
+				if seed != "" && x.Stats().Synced {
+					t.Errorf("synced without a push/pull: %v", x.JoinError())
+				}
+				blocked.Store(false)
+				c.until(10*time.Second, "joined", func() bool { s := x.Stats(); return s.Synced && !s.Alone })
+			})
+		})
+	}
 }
