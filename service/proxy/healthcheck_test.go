@@ -3,6 +3,7 @@ package proxy
 import (
 	"io"
 	"net"
+	"net/http"
 	"regexp"
 	"slices"
 	"strings"
@@ -67,5 +68,12 @@ func TestHealthCheckCountsEndpointsThatServeAPort(t *testing.T) {
 	s.Slices[0].Ports, s.Slices[1].Ports[0].Name, s.Slices[1].Ports[1].Protocol = nil, "other", ""
 	if got := countLocalEndpoints(&s, ""); got != [2]int64{} {
 		t.Errorf("without a port of the service: %v", got)
+	}
+	c := &healthCheck{failing: new(atomic.Bool)}
+	c.local[0].Store(countLocalEndpoints(&s, "")[0])
+	response := c.answer(&http.Request{}, ipv4Conn{}.LocalAddr())
+	defer response.Body.Close()
+	if body, _ := io.ReadAll(response.Body); response.StatusCode != http.StatusServiceUnavailable || !strings.Contains(string(body), `"localEndpoints":0`) {
+		t.Errorf("the answer is %d %s", response.StatusCode, body)
 	}
 }

@@ -637,3 +637,23 @@ func TestUserspaceCounts(t *testing.T) {
 		n.Close()
 	})
 }
+
+// unprivilegedHost may listen on no port.
+type unprivilegedHost struct{ *memnet.Host }
+
+func (unprivilegedHost) Listen(_ context.Context, network, _ string) (net.Listener, error) {
+	return nil, &net.OpError{Op: "listen", Net: network, Err: syscall.EACCES}
+}
+
+func TestUserspaceNamesAPortThatNeedsPrivilege(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, vip := newMemNetwork(t)
+		p, s := openUser(t, Config{Network: unprivilegedHost{n.Host("proxy")}}), serviceAt(vip, 80, "")
+		if err := p.Apply(t.Context(), []clusterparts.Service{s}); err != nil {
+			t.Fatal(err)
+		}
+		if got := p.Problems(); len(got) != 1 || got[0].Service != s.Key() || !strings.Contains(got[0].Reason, vip+":80: the port needs root") {
+			t.Errorf("problems %v", got)
+		}
+	})
+}

@@ -34,14 +34,17 @@ func TestPodKeepsItsEtcWhenTheMachineChanges(t *testing.T) {
 		if err := unshareMounts(); err != nil {
 			return err
 		}
-		if err := errors.Join(bind(etc, "/etc"), mountEmpty("/run", ""), os.MkdirAll("/run/systemd/resolve/socket", 0o755), makeNamespaces(r, nil, nil, false)); err != nil {
+		if err := errors.Join(bind(etc, "/etc"), mountEmpty("/run", ""), mountEmpty("/var/run", "")); err != nil {
+			return err
+		}
+		if err := errors.Join(os.MkdirAll("/run/systemd/resolve/socket", 0o755), os.MkdirAll("/var/run/nscd/socket", 0o755), makeNamespaces(r, nil, nil, false)); err != nil {
 			return err
 		}
 		replaced := make(chan error)
 		go func() { replaced <- errors.Join(replace("resolv.conf", "new\n"), replace("motd", "new\n")) }()
 		err := <-replaced
 		if err == nil {
-			out, err = exec.Command("/bin/sh", "-c", "cd /etc; cat resolv.conf motd nsswitch.conf hosts hostname sub/link; ls /run/systemd/resolve").Output()
+			out, err = exec.Command("/bin/sh", "-c", "cd /etc; cat resolv.conf motd nsswitch.conf hosts hostname sub/link; ls /run/systemd/resolve; ls /var/run/nscd").Output()
 		}
 		return err
 	}))

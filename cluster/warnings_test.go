@@ -1,0 +1,19 @@
+package cluster_test
+
+import (
+	"testing"
+	"time"
+)
+
+func TestSoundStartWithTLSGivesNoWarning(t *testing.T) {
+	atSite(t, func(s *site) {
+		time.Sleep(siteFailover)
+		for name, n := range s.nodes {
+			for _, e := range n.Events() {
+				if e.Reason == "Warning" { // what the node and its parts have logged
+					t.Errorf("%s: %+v", name, e)
+				}
+			}
+		}
+	})
+}
