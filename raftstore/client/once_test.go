@@ -60,6 +60,25 @@ func TestWriteWhoseReplyIsLostIsSettled(t *testing.T) {
 	})
 }
 
+// If the lost commit were taken for a conflict, the function would run again, on its own result.
+func TestUpdateWhoseReplyIsLostRunsOnce(t *testing.T) {
+	inLab(t, 3, func(l *lab) {
+		server := l.followerName()
+		c := l.connectTo(server)
+		before, runs := must(c.Put(l.ctx, "k", []byte("a"))), 0
+		rev, err := c.Update(l.ctx, func(tx *raftstore.Tx) error {
+			kv, err := tx.Get("k")
+			tx.Put("k", []byte(string(kv.Value)+"b"))
+			runs++
+			l.Cut(server, "app")
+			return err
+		})
+		if got := must(l.Leader().Get(l.ctx, "k")); err != nil || runs != 1 || rev != before+1 || string(got.Value) != "ab" || c.Stats().Server == server {
+			l.Errorf("%d runs give %q, %d revisions later, %v; %+v", runs, got.Value, rev-before, err, c.Stats())
+		}
+	})
+}
+
 func TestWriteThatCannotBeSettledHasAnUnknownOutcome(t *testing.T) {
 	inLab(t, 1, func(l *lab) {
 		c := l.connectTo("n0")
