@@ -43,6 +43,9 @@ func TestContenders(t *testing.T) {
 		var waiting []Contender
 		for range 60 {
 			key, lease := keys[rng.Intn(len(keys))], int64(rng.Intn(leases+1))
+			if lease > 0 && rng.Intn(2) == 0 { // by chance alone, a queue of several contenders would be rare
+				key = Key("l", lease)
+			}
 			op := mvcc.Op{Kind: mvcc.PutKey, Key: key, Lease: lease, Value: fmt.Append(nil, rng.Intn(2))}
 			if rng.Intn(3) == 0 {
 				op = mvcc.Op{Kind: mvcc.DeleteKey, Span: mvcc.KeySpan(key)}
