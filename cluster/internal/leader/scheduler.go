@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 	"github.com/clusterparts/clusterparts/scheduler/loop"
 )
@@ -41,16 +42,12 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its pods are
 	// the node controller's business.
 	cfg.LostAfter, cfg.ConfirmWithin = 24*time.Hour, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
-	nodes, pods := watchNodesBeforePods(v)
-	if cfg.Nodes != nil { // then nobody reads those nodes
-		pods = v.Pods.Watch
-	}
-	fillWatch(&cfg.Nodes, clusterparts.Map(nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
+	nodes := fillInput(&cfg.Nodes, v.Nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
-	}))
+	})
+	claims, volumes := fillInput(&cfg.Claims, v.Claims, claimForScheduler), fillInput(&cfg.Volumes, v.Claims, volumeForScheduler)
+	pods := watchPodsLast(v.Pods.Watch, nodes, claims, volumes)
 	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return avoidUnfitNodes(p), !p.Finished() }))
-	fillWatch(&cfg.Claims, clusterparts.Map(v.Claims.Watch, claimForScheduler))
-	fillWatch(&cfg.Volumes, clusterparts.Map(v.Claims.Watch, volumeForScheduler))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
 	fillWatch(&cfg.Quotas, e.cfg.Quotas)
@@ -232,13 +229,18 @@ func volumeForScheduler(c workload.Claim) (scheduler.Volume, bool) {
 	return v, true
 }
 
-// watchNodesBeforePods returns two watches, of which the second holds a pod without a node back until the first has delivered that
-// pod's revision. Otherwise a pod that is made after Cordon has returned could still be placed on that node.
-func watchNodesBeforePods(v *view.View) (clusterparts.Watch[state.NodeInfo], clusterparts.Watch[*workload.Pod]) {
+// awaitInput returns when the scheduler has been given one of its inputs up to a revision.
+type awaitInput func(context.Context, raftstore.Revision) error
+
+// fillInput feeds an input from a cache, unless the application has set it. There is nothing to wait for then.
+func fillInput[T, U any](field *clusterparts.Watch[U], cache *table.Cache[T], convert func(T) (U, bool)) awaitInput {
+	if *field != nil {
+		return func(context.Context, raftstore.Revision) error { return nil }
+	}
 	var delivered watch.Revision
-	nodes := func(ctx context.Context) iter.Seq2[clusterparts.Event[state.NodeInfo], error] {
-		return func(yield func(clusterparts.Event[state.NodeInfo], error) bool) {
-			for ev, err := range v.Nodes.Watch(ctx) {
+	*field = func(ctx context.Context) iter.Seq2[clusterparts.Event[U], error] {
+		return func(yield func(clusterparts.Event[U], error) bool) {
+			for ev, err := range clusterparts.Map(cache.Watch, convert)(ctx) {
 				if !yield(ev, err) {
 					return
 				}
@@ -248,11 +250,21 @@ func watchNodesBeforePods(v *view.View) (clusterparts.Watch[state.NodeInfo], clu
 			}
 		}
 	}
-	pods := func(ctx context.Context) iter.Seq2[clusterparts.Event[*workload.Pod], error] {
+	return func(ctx context.Context, rev raftstore.Revision) error {
+		return errors.Join(cache.WaitRevision(ctx, rev), delivered.Wait(ctx, rev))
+	}
+}
+
+// watchPodsLast holds a pod without a node back until the scheduler has the other inputs of that pod's revision. Otherwise a pod that
+// is made after Cordon has returned could still be placed on that node, and one that is made with its claim be said to lack it.
+func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, claims, volumes awaitInput) clusterparts.Watch[*workload.Pod] {
+	return func(ctx context.Context) iter.Seq2[clusterparts.Event[*workload.Pod], error] {
 		return func(yield func(clusterparts.Event[*workload.Pod], error) bool) {
-			for ev, err := range v.Pods.Watch(ctx) {
+			for ev, err := range pods(ctx) {
 				if err == nil && ev.Op == clusterparts.Put && ev.Value.Status.Node == "" {
-					err = errors.Join(v.Nodes.WaitRevision(ctx, ev.Revision), delivered.Wait(ctx, ev.Revision))
+					if err = nodes(ctx, ev.Revision); len(ev.Value.Claims) > 0 {
+						err = errors.Join(err, claims(ctx, ev.Revision), volumes(ctx, ev.Revision))
+					}
 				}
 				if !yield(ev, err) || err != nil {
 					return
@@ -260,5 +272,4 @@ func watchNodesBeforePods(v *view.View) (clusterparts.Watch[state.NodeInfo], clu
 			}
 		}
 	}
-	return nodes, pods
 }
