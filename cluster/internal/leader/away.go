@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"golang.org/x/sync/errgroup"
@@ -27,8 +28,9 @@ import (
 // A policy may keep the leader from a pod, and a pod may have no TCP port. So silence counts against a pod only if it has answered
 // before, or if its machine does not even refuse a connection to the node's port.
 type awayController struct {
-	cfg  *Config
-	view *view.View
+	cfg    *Config
+	view   *view.View
+	probes *prober
 }
 
 // absence is what the probes have shown since a node went away.
@@ -78,19 +80,17 @@ func (c *awayController) Run(ctx context.Context, env *workload.Env) error {
 	})
 }
 
-// findDeadPods probes the node's machine and its ready pods once, all at the same time.
+// findDeadPods probes the node's machine and its ready pods once.
 func (c *awayController) findDeadPods(ctx context.Context, a *absence, node state.NodeInfo, timeout time.Duration) (dead []*workload.Pod) {
-	probing, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
 	rows := c.view.Pods.By(workload.ByNode, node.Name)
-	answers := make([]bool, len(rows))
+	answers, machineLives := make([]bool, len(rows)), false
 	var wg sync.WaitGroup
+	c.probes.start(ctx, &wg, c.cfg.Network, node.Status.Addr, timeout, func(err error) { machineLives = !isSilence(err) })
 	for i, row := range rows {
-		if row.Value.Status.Ready {
-			wg.Go(func() { answers[i] = c.probePod(probing, row.Value) })
+		if to, ok := firstTCPPort(row.Value); ok && row.Value.Status.Ready {
+			c.probes.start(ctx, &wg, c.cfg.PodNetwork, to, timeout, func(err error) { answers[i] = err == nil })
 		}
 	}
-	machineLives := !isSilence(connect(probing, c.cfg.Network, node.Status.Addr))
 	if wg.Wait(); ctx.Err() != nil {
 		return nil
 	}
@@ -109,17 +109,16 @@ func (c *awayController) findDeadPods(ctx context.Context, a *absence, node stat
 	return dead
 }
 
-// probePod reports whether the pod's first TCP port accepts a connection.
-func (c *awayController) probePod(ctx context.Context, p *workload.Pod) bool {
+func firstTCPPort(p *workload.Pod) (_ netip.AddrPort, ok bool) {
 	for i, port := range p.Ports {
 		if cmp.Or(port.Protocol, clusterparts.TCP) == clusterparts.TCP && len(p.Status.Addrs) > 0 {
 			if i < len(p.Status.Ports) { // it shares the node's address
 				port.Port = p.Status.Ports[i]
 			}
-			return connect(ctx, c.cfg.PodNetwork, netip.AddrPortFrom(p.Status.Addrs[0], port.Port)) == nil
+			return netip.AddrPortFrom(p.Status.Addrs[0], port.Port), true
 		}
 	}
-	return false
+	return netip.AddrPort{}, false
 }
 
 // isSilence reports whether a connection has failed for want of any answer, and not by a refusal or a fault on this side.
@@ -128,10 +127,44 @@ func isSilence(err error) bool {
 	return netErr != nil && netErr.Timeout() || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.EHOSTDOWN)
 }
 
-func connect(ctx context.Context, network clusterparts.Network, to netip.AddrPort) error {
-	conn, err := network.DialContext(ctx, "tcp", to.String())
-	if err == nil {
-		conn.Close()
+// A whole cluster can be away at once, and the leader has other work then.
+const maxProbesPerSecond, maxProbesInFlight = 1000, 1024
+
+// prober keeps the probes of all nodes within those limits. Callers are served in the order in which they came.
+type prober struct {
+	inFlight chan struct{}
+
+	mu   sync.Mutex
+	next time.Time // the earliest start of another probe
+}
+
+func newProber() *prober { return &prober{inFlight: make(chan struct{}, maxProbesInFlight)} }
+
+// start waits for its turn, and then connects in a goroutine of wg. The timeout begins only then, so that waiting is not taken for
+// silence. done is not called if ctx ends first.
+func (p *prober) start(ctx context.Context, wg *sync.WaitGroup, network clusterparts.Network, to netip.AddrPort, timeout time.Duration, done func(error)) {
+	select {
+	case p.inFlight <- struct{}{}:
+	case <-ctx.Done():
+		return
 	}
-	return err
+	p.mu.Lock()
+	now := time.Now()
+	wait := max(p.next.Sub(now), 0)
+	p.next = now.Add(wait + time.Second/maxProbesPerSecond)
+	p.mu.Unlock()
+	if !retry.Sleep(ctx, wait) {
+		<-p.inFlight
+		return
+	}
+	wg.Go(func() {
+		defer func() { <-p.inFlight }()
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		conn, err := network.DialContext(ctx, "tcp", to.String())
+		if err == nil {
+			conn.Close()
+		}
+		done(err)
+	})
 }

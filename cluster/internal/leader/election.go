@@ -117,7 +117,7 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 		return
 	}
 	self, _ := json.Marshal(e.cfg.Self) // plain fields
-	controllers := append([]workload.Controller{&nodeController{e.cfg.Timings.Failover, v}, &awayController{&e.cfg, v}}, e.cfg.Controllers...)
+	controllers := append([]workload.Controller{&nodeController{e.cfg.Timings.Failover, v}, &awayController{&e.cfg, v, newProber()}}, e.cfg.Controllers...)
 	if e.cfg.Scheduler != nil {
 		controllers = append(controllers, schedulerController{e, v})
 	}
