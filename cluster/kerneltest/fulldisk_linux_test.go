@@ -100,7 +100,7 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 		for _, name := range names {
 			s.eventually("the pod on "+name+" is evicted", func() error {
 				row, err := n1.Pods.Get(ctx, "default/hog-"+name)
-				if status := row.Value.Status; err == nil && status.Node != "" {
+				if status := row.Value.Status; err == nil && (status.Node != "" || status.Evictions != 1) {
 					err = fmt.Errorf("%+v", status)
 				}
 				return err

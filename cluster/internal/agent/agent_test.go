@@ -60,30 +60,38 @@ func (f *feed) sync(context.Context, uint64) (uint64, error) {
 func (f *feed) Everywhere() uint64                           { return 0 }
 func (f *feed) WaitEverywhere(context.Context, uint64) error { return nil }
 
+var prefix = netip.MustParsePrefix("127.64.1.0/24")
+
+// startAgent starts one that follows f and writes to reports. running says whether the pod does.
+func startAgent(t *testing.T, f *feed, reports agent.Reports) (a *agent.Agent, dirs poddir.Root, running *atomic.Bool) {
+	dirs, running = poddir.Root(t.TempDir()), new(atomic.Bool)
+	network, _ := podnet.Open(podnet.Config{PodNetwork: state.PodNetwork{Mode: state.Loopback, NodeBits: 8}, Barrier: f})
+	a, err := agent.New(agent.Config{
+		Node: "w1", Timings: timing.For(time.Minute), Probe: runner.ProbeTCP, Describe: func(*runner.Running) {},
+		Run: func(ctx context.Context, _ runner.Running) error {
+			running.Store(true)
+			defer running.Store(false)
+			<-ctx.Done()
+			return nil
+		},
+		Pods: mirror.Source[*workload.Pod]{Watch: f.pods.Watch, Sync: f.sync}, Reports: reports, WaitSettled: f.WaitEverywhere,
+		LeaseEnd: func() time.Time { return time.Now().Add(time.Second) }, Volumes: func(*workload.Pod) map[string]string { return nil },
+		WriteConditions: func(context.Context) error { return nil },
+		Network:         network, Dirs: dirs, Logs: &podlog.Logs{Root: dirs}, Logger: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(a.Close)
+	go a.Follow(t.Context())
+	a.Start([]netip.Prefix{prefix})
+	return a, dirs, running
+}
+
 func TestAgentRunsAPodFromAWatchAlone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, dirs, log := &feed{pod: workload.Pod{Namespace: "default", Name: "p"}}, poddir.Root(t.TempDir()), slog.New(slog.DiscardHandler)
-		network, _ := podnet.Open(podnet.Config{PodNetwork: state.PodNetwork{Mode: state.Loopback, NodeBits: 8}, Barrier: f})
-		var running atomic.Bool
-		a, err := agent.New(agent.Config{
-			Node: "w1", Timings: timing.For(time.Minute), Probe: runner.ProbeTCP, Describe: func(*runner.Running) {},
-			Run: func(ctx context.Context, _ runner.Running) error {
-				running.Store(true)
-				defer running.Store(false)
-				<-ctx.Done()
-				return nil
-			},
-			Pods: mirror.Source[*workload.Pod]{Watch: f.pods.Watch, Sync: f.sync}, Reports: f, WaitSettled: f.WaitEverywhere,
-			LeaseEnd: func() time.Time { return time.Now().Add(time.Second) }, Volumes: func(*workload.Pod) map[string]string { return nil },
-			Network: network, Dirs: dirs, Logs: &podlog.Logs{Root: dirs}, Logger: log,
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer a.Close()
-		go a.Follow(t.Context())
-		prefix := netip.MustParsePrefix("127.64.1.0/24")
-		a.Start([]netip.Prefix{prefix})
+		f := &feed{pod: workload.Pod{Namespace: "default", Name: "p"}}
+		_, dirs, running := startAgent(t, f, f)
 
 		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
 		synctest.Wait()
@@ -94,6 +102,47 @@ func TestAgentRunsAPodFromAWatchAlone(t *testing.T) {
 		synctest.Wait()
 		if s := f.pod.Status; running.Load() || s.Node != "" || dirs.Count() != 0 {
 			t.Errorf("it is deleted, and has the status %+v", s)
+		}
+	})
+}
+
+// slowFeed holds back the next report once hold is set, until the pod is evicted.
+type slowFeed struct {
+	*feed
+	hold    atomic.Bool
+	evicted chan struct{}
+}
+
+func (f *slowFeed) Report(ctx context.Context, p *workload.Pod, change func(*workload.PodStatus)) error {
+	if f.hold.Swap(false) {
+		<-f.evicted
+	}
+	return f.feed.Report(ctx, p, change)
+}
+
+func (f *slowFeed) Evict(ctx context.Context, p *workload.Pod, _ string) error {
+	defer close(f.evicted)
+	return f.feed.Report(ctx, p, func(s *workload.PodStatus) { s.Stop = workload.Move })
+}
+
+func (*slowFeed) Release(ctx context.Context, _ *workload.Pod, _ string) (uint64, error) {
+	<-ctx.Done() // so that the row can be looked at
+	return 0, ctx.Err()
+}
+
+func TestLateReportDoesNotUndoAnEviction(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &slowFeed{feed: &feed{pod: workload.Pod{Namespace: "default", Name: "p"}}, evicted: make(chan struct{})}
+		a, _, _ := startAgent(t, f.feed, f)
+		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
+		synctest.Wait()
+		f.hold.Store(true)
+		f.feed.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Ready = false }) // as the leader may; the agent corrects it
+		synctest.Wait()
+		a.EvictForRoom(t.Context(), a.Evictable()[0].Pod, "it has used too much")
+		time.Sleep(time.Second)
+		if s := f.pod.Status; s.Stop == "" || s.Evictions != 1 || s.Ready {
+			t.Errorf("it is evicted, and has the status %+v", s)
 		}
 	})
 }

@@ -31,11 +31,10 @@ type attempts struct {
 func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note func(*workload.PodStatus)) {
 	why = events.Shorten(why)
 	w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, why; note(s) })
-	status, reports := w.currentStatus(), w.agent.cfg.Reports
 	for wait := (retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}); ctx.Err() == nil; {
-		err := reports.Report(ctx, p, func(s *workload.PodStatus) { copyNodeFields(s, status) })
+		err := w.report(ctx, p)
 		if err == nil {
-			err = reports.Evict(ctx, p, why)
+			err = w.agent.cfg.Reports.Evict(ctx, p, why)
 		}
 		if err == nil {
 			<-ctx.Done()

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"context"
 	"errors"
 	"reflect"
 	"time"
@@ -55,20 +56,29 @@ func (w *worker) rowLags() bool {
 	return !reflect.DeepEqual(wanted, stored)
 }
 
+// report stores what the node knows when the row is read. What it knew before could undo a write that has overtaken this one.
+func (w *worker) report(ctx context.Context, p *workload.Pod) error {
+	return w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) {
+		if status := w.currentStatus(); status.Placement == p.Status.Placement {
+			copyNodeFields(s, status)
+		}
+	})
+}
+
 func (w *worker) reportStatus() {
 	ctx := w.agent.ctx
 	backoff := retry.Backoff{First: 20 * time.Millisecond, Max: w.agent.cfg.Timings.Lease}
 	for wait := time.Duration(0); ; {
 		alive := wait == 0 && ctx.Err() == nil || retry.Sleep(ctx, wait)
 		w.mu.Lock()
-		p, status := w.pod, w.status
+		p := w.pod
 		w.reporting = alive && w.rowLags()
 		lags := w.reporting
 		w.mu.Unlock()
 		if !lags {
 			return
 		}
-		err := w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) { copyNodeFields(s, status) })
+		err := w.report(ctx, p)
 		if err == nil || errors.Is(err, workload.ErrMoved) {
 			backoff.Reset()
 			wait, err = 0, w.agent.pods.CatchUp(ctx, 0)

@@ -74,7 +74,9 @@ func (l *Log) RecordPod(key string, old, p *workload.Pod) {
 	case s.Stop != "" && s.Stop != before.Stop:
 		e.Reason = "Stopping"
 	case s.Node == "" && before.Node != "":
-		e.Reason = "Evicted"
+		if e.Reason = "Evicted"; before.Stop != "" { // the scheduler may have replaced the message by now
+			e.Message = before.Message
+		}
 	case s.Restarts > before.Restarts && s.Exit != nil:
 		e.Reason, e.Message, e.Warning = "Restarted", s.Exit.Message, true
 	case s.Ready && !before.Ready:
