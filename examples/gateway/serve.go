@@ -61,7 +61,7 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 	switch {
 	case opt.accessLog == "off":
 	case opt.json:
-		opt.gateway.AccessLog = slog.New(slog.NewJSONHandler(accessLog, nil))
+		opt.gateway.AccessLog = slog.New(gateway.NewJSONHandler(accessLog))
 	default:
 		opt.gateway.AccessLog = slog.New(gateway.NewCombinedHandler(accessLog))
 	}

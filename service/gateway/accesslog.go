@@ -39,6 +39,9 @@ func (a logAttrs) addOutcome(o outcome, state *routeState, backend *upstream, en
 
 // writeAccessLog goes to the handler directly: the logger would look up the caller's line for each record.
 func (g *Gateway) writeAccessLog(start time.Time, message string, attrs logAttrs) {
+	if h, ok := g.accessLog.(*jsonHandler); ok && h.tryWriteLine(start, message, attrs) {
+		return
+	}
 	ctx := context.Background()
 	if g.accessLog.Enabled(ctx, slog.LevelInfo) {
 		record := slog.NewRecord(start, slog.LevelInfo, message, 0)
@@ -56,7 +59,7 @@ func (x *exchange) logRequest(o outcome) {
 		target += "?" + query
 	}
 	var room [21]slog.Attr
-	attrs := logAttrs(room[:0]).addText("client", x.client.String()).addText("method", r.Method).addText("host", r.Host).
+	attrs := logAttrs(room[:0]).addText("client", x.clientText()).addText("method", r.Method).addText("host", r.Host).
 		addText("target", target).addText("protocol", r.Proto)
 	attrs = append(attrs, slog.Int("status", o.status)).addText("grpc_status", x.response.grpcStatus).
 		addOutcome(o, x.state, x.backend, x.endpoint, x.tries, x.reason).addText("consumer", x.consumerName()).

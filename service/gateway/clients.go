@@ -29,6 +29,7 @@ type clientConn struct {
 	requests, cancelled atomic.Int64
 	tunnel              atomic.Pointer[tunnel] // nil: it is none
 	login               loginSlot
+	peer                atomic.Pointer[peerAddr] // nil before the first request
 
 	verifyOnce  sync.Once
 	certificate *x509.Certificate // the client's, if it is valid

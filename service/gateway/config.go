@@ -47,7 +47,7 @@ type Config struct {
 	// TempDir holds the files for Route.BufferRequestBody. They have no names there, except on Windows. Default: [os.TempDir].
 	TempDir string
 
-	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes. It is
+	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes, and [NewJSONHandler]. It is
 	// called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap. Default: none.
 	AccessLog *slog.Logger
 

@@ -92,7 +92,7 @@ func (x *exchange) trySendErrorPage(status int) bool {
 	if b == nil {
 		return false
 	}
-	ctx, ok := x.watchdog.watchAnew(x.ctx, x.request.Context())
+	ctx, ok := x.watchdog.watchAnew(x.ctx)
 	if !ok || x.gateway.ctx.Err() != nil {
 		return false
 	}

@@ -20,6 +20,7 @@ type exchange struct {
 	watchdog watchdog
 	ctx      context.Context // ends with a refusal as its cause, or when the client goes
 
+	peer         *peerAddr
 	client       netip.Addr // behind trusted proxies
 	isPeerProxy  bool       // the peer is a trusted proxy
 	scheme, host string     // as the client asked; host is normalized

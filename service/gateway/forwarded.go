@@ -65,10 +65,39 @@ func parseAddr(s string) netip.Addr {
 	return addr.Unmap().WithZone("")
 }
 
+// peerAddr is the address at the other end of a connection, with its text.
+type peerAddr struct {
+	netip.Addr
+	text string
+}
+
+// findPeer parses and formats the address once for each connection.
+func (x *exchange) findPeer() (peer *peerAddr) {
+	if x.conn != nil {
+		peer = x.conn.peer.Load()
+	}
+	if peer == nil {
+		addr := parseAddr(x.request.RemoteAddr)
+		if peer = (&peerAddr{addr, addr.String()}); x.conn != nil {
+			x.conn.peer.Store(peer)
+		}
+	}
+	return peer
+}
+
+// clientText is x.client as text.
+func (x *exchange) clientText() string {
+	if x.peer != nil && x.client == x.peer.Addr {
+		return x.peer.text
+	}
+	return x.client.String()
+}
+
 // cleanHeaders finds out who the client is, and removes what must not be matched or passed on.
 func (x *exchange) cleanHeaders() {
 	g, r := x.gateway, x.request
-	x.client, x.scheme = parseAddr(r.RemoteAddr), "http"
+	x.peer = x.findPeer()
+	x.client, x.scheme = x.peer.Addr, "http"
 	if r.TLS != nil {
 		x.scheme = "https"
 	}
@@ -115,9 +144,9 @@ func (x *exchange) publicPort() uint16 {
 // addForwardedHeaders tells the backend about the client. What a trusted proxy has said stays.
 func (x *exchange) addForwardedHeaders() {
 	r := x.request
-	peer, hops, client, id := parseAddr(r.RemoteAddr), "", "", ""
+	peer, hops, client, id := x.peer.Addr, "", "", ""
 	if peer.IsValid() {
-		hops = peer.String()
+		hops = x.peer.text
 	}
 	if client = hops; x.client != peer {
 		client = x.client.String()

@@ -84,9 +84,14 @@ func (c *headerChanges) applyTo(h http.Header) {
 
 // isToken reports whether s can be the name of a header, cookie or method (RFC 9110 section 5.6.2).
 func isToken(s string) bool {
-	const separators = `"(),/:;<=>?@[\]{}`
-	return s != "" && !strings.ContainsFunc(s, func(r rune) bool { return r <= ' ' || r >= 0x7f || strings.ContainsRune(separators, r) })
+	isOdd := byte(0)
+	for i := range len(s) {
+		isOdd |= oddInToken[s[i]]
+	}
+	return s != "" && isOdd == 0
 }
+
+var oddInToken = markBytesExcept("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789!#$%&'*+-.^_`|~")
 
 func isHeaderValue(s string) bool {
 	return !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f })

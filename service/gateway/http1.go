@@ -78,7 +78,8 @@ func (c *http1Conn) hasReadAhead() bool {
 // roundTrip closes the connection or returns it to the pool, at the latest when the response's body is closed. For a response 101
 // that body is an *upgradedConn.
 func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
-	body := &http1Body{conn: c, stopAbort: context.AfterFunc(ctx, c.closeSocket)}
+	body := &http1Body{conn: c}
+	body.abortWith(ctx, req.watchdog)
 	c.hasLogin = c.hasLogin || req.logsIn()
 	var mayContinue chan bool
 	if req.expectsContinue() && !req.body.isBuffered() {
@@ -102,7 +103,7 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	}
 	switch body.source, body.isBroken = response.Body, body.isBroken || response.Close; {
 	case isSwitched:
-		body.stopAbort()
+		body.stopAbort(c)
 		response.Body = &upgradedConn{c.conn, c.socket, bufferedBytes(c.reader)}
 	case response.Body == http.NoBody:
 		body.releaseConn(true)
@@ -296,12 +297,28 @@ func writeBody(w *bufio.Writer, body *requestBody) error {
 
 // http1Body is the body of a response, and owns the connection until its end.
 type http1Body struct {
-	conn      *http1Conn // nil once it has been released
-	source    io.Reader
-	stopAbort func() bool
-	written   chan error // the result of a write that runs beside the read; nil: it is over
-	isBroken  bool       // the connection cannot be used again
-	login     *loginSlot // takes a connection with a login
+	conn     *http1Conn // nil once it has been released
+	source   io.Reader
+	stop     func() bool
+	watchdog *watchdog  // nil: it has not adopted conn
+	written  chan error // the result of a write that runs beside the read; nil: it is over
+	isBroken bool       // the connection cannot be used again
+	login    *loginSlot // takes a connection with a login
+}
+
+// abortWith closes the connection when ctx ends.
+func (b *http1Body) abortWith(ctx context.Context, w *watchdog) {
+	if b.stop = w.adoptConn(ctx, b.conn); b.stop != nil {
+		b.watchdog = w
+	} else {
+		b.stop = context.AfterFunc(ctx, b.conn.closeSocket)
+	}
+}
+
+// stopAbort reports whether it has come in time.
+func (b *http1Body) stopAbort(c *http1Conn) bool {
+	isOpen := b.watchdog == nil || b.watchdog.releaseConn(c)
+	return b.stop() && isOpen
 }
 
 func (b *http1Body) Read(p []byte) (int, error) {
@@ -344,7 +361,7 @@ func (b *http1Body) releaseConn(isComplete bool) {
 	}
 	b.conn = nil
 	switch {
-	case !b.stopAbort() || !isComplete || b.isBroken || !b.isRequestWritten() || c.hasReadAhead():
+	case !b.stopAbort(c) || !isComplete || b.isBroken || !b.isRequestWritten() || c.hasReadAhead():
 		c.closeSocket()
 	case c.hasLogin:
 		c.idleSince = time.Now()

@@ -38,6 +38,8 @@ func (c *compiler) compileRequestKey(field string, k RequestKey) RequestKey {
 // valueIn returns the key of a request, or "" if it has none.
 func (k RequestKey) valueIn(x *exchange) (value string) {
 	switch {
+	case k.Address && x.client.Is4():
+		value = x.clientText()
 	case k.Address:
 		value = addressKey(x.client)
 	case k.Consumer:

@@ -3,15 +3,17 @@ package gateway
 import (
 	"io"
 	"net/http"
+	"net/textproto"
+	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
 
-// headerSpellings is Config.HeaderSpellings.
-type headerSpellings struct {
-	byName  map[string]string // canonical
-	isSpelt map[string]bool   // the same names, as Header.WriteSubset takes them
-}
+// headerSpellings is Config.HeaderSpellings. It is a list, since each message goes through all of it.
+type headerSpellings []headerSpelling
+
+type headerSpelling struct{ canonical, spelt string }
 
 func checkHeaderSpellings(faults *validation.FieldErrors, spellings []string) {
 	for i, spelling := range spellings {
@@ -21,37 +23,52 @@ func checkHeaderSpellings(faults *validation.FieldErrors, spellings []string) {
 	}
 }
 
-func newHeaderSpellings(spellings []string) headerSpellings {
-	s := headerSpellings{map[string]string{"Soapaction": "SOAPAction"}, map[string]bool{}}
-	for _, spelling := range spellings {
-		s.byName[http.CanonicalHeaderKey(spelling)] = spelling
+func newHeaderSpellings(spellings []string) (all headerSpellings) {
+	for _, spelt := range slices.Concat([]string{"SOAPAction"}, spellings) {
+		canonical := http.CanonicalHeaderKey(spelt)
+		all = append(slices.DeleteFunc(all, func(s headerSpelling) bool { return s.canonical == canonical }), headerSpelling{canonical, spelt})
 	}
-	for name := range s.byName {
-		s.isSpelt[name] = true
-	}
-	return s
+	return all
 }
 
-// writeHeader is for a writer that keeps its error, or has none.
+// writeHeader is Header.Write with the spellings, and quicker. It is for a writer that keeps its error, or has none.
 //
 //nolint:errcheck // see above
-func (s headerSpellings) writeHeader(w io.Writer, h http.Header) {
-	var exclude map[string]bool
-	for name, spelling := range s.byName {
-		if values := h[name]; len(values) > 0 {
-			http.Header{spelling: values}.Write(w)
-			exclude = s.isSpelt
+func (all headerSpellings) writeHeader(w io.StringWriter, h http.Header) {
+	names := make([]string, 0, 32)
+	for name := range h {
+		if isToken(name) {
+			names = append(names, name)
 		}
 	}
-	h.WriteSubset(w, exclude)
+	slices.Sort(names)
+	for _, name := range names {
+		values := h[name]
+		for _, s := range all {
+			if s.canonical == name {
+				name = s.spelt
+			}
+		}
+		for _, value := range values {
+			if strings.IndexByte(value, '\n') >= 0 || strings.IndexByte(value, '\r') >= 0 {
+				value = lineEndsAsSpaces.Replace(value)
+			}
+			w.WriteString(name)
+			w.WriteString(": ")
+			w.WriteString(textproto.TrimString(value))
+			w.WriteString("\r\n")
+		}
+	}
 }
 
+var lineEndsAsSpaces = strings.NewReplacer("\n", " ", "\r", " ")
+
 // respell is for the header of a response. The canonical names stay without values, or the server would add its own Date.
-func (s headerSpellings) respell(h http.Header) {
-	for name, spelling := range s.byName {
-		if values := h[name]; len(values) > 0 {
-			h[name] = nil
-			h[spelling] = values
+func (all headerSpellings) respell(h http.Header) {
+	for _, s := range all {
+		if values := h[s.canonical]; len(values) > 0 {
+			h[s.canonical] = nil
+			h[s.spelt] = values
 		}
 	}
 }

@@ -69,10 +69,8 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	if c.timeout > 0 {
 		a.ctx, a.cancel = context.WithTimeoutCause(ctx, c.timeout, errBackendTimeout)
 	} else if c.mayReplaceSilentEndpoint() {
-		var giveUp context.CancelCauseFunc
-		a.ctx, giveUp = context.WithCancelCause(ctx)
-		c.watchdog.setTryToGiveUp(giveUp)
-		defer c.watchdog.setTryToGiveUp(nil)
+		a.ctx = c.watchdog.beginTryToGiveUp(ctx)
+		defer c.watchdog.endTryToGiveUp()
 	}
 	isUsualProtocol := c.upstream.usesHTTP2(&c.outbound) == c.upstream.usesHTTP2(&outbound{})
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)

@@ -12,6 +12,8 @@ import (
 // progress only moves a deadline that the timer looks at when it fires.
 type watchdog struct {
 	mu         sync.Mutex
+	parent     context.Context
+	ctx        context.Context // of the request
 	cancel     context.CancelCauseFunc
 	client     http.ResponseWriter // for its deadlines; nil once the request has ended
 	timer      *time.Timer
@@ -26,6 +28,13 @@ type watchdog struct {
 
 	giveUpTry  context.CancelCauseFunc // what the first idle timeout ends instead of the request; nil: there is no such try
 	hasGivenUp bool
+
+	// The first child of a context costs a map and a channel. So the first try and its connection follow parent, as ctx does, and
+	// the watchdog ends them itself.
+	firstTry       context.Context // nil: none yet
+	cancelFirstTry context.CancelCauseFunc
+	backend        *http1Conn // nil: none
+	backendCtx     context.Context
 }
 
 // longAgo is a deadline that interrupts a read or write.
@@ -33,9 +42,57 @@ var longAgo = time.Unix(1, 0)
 
 // startWatching returns the context of the request.
 func (w *watchdog) startWatching(parent context.Context, client http.ResponseWriter, start time.Time) (ctx context.Context) {
-	w.client, w.start = client, start
-	ctx, w.cancel = context.WithCancelCause(parent)
-	return ctx
+	w.parent, w.client, w.start = parent, client, start
+	w.ctx, w.cancel = context.WithCancelCause(parent)
+	return w.ctx
+}
+
+// cancelLocked ends the request's context, with all that counts as derived from it.
+func (w *watchdog) cancelLocked(cause error) {
+	if w.cancel(cause); w.firstTry != nil {
+		w.cancelFirstTry(cause)
+	}
+	w.closeBackendLocked()
+}
+
+func (w *watchdog) closeBackendLocked() {
+	if w.backend != nil {
+		go w.backend.closeSocket() // it waits for the request, which may be waiting for w.mu
+		w.backend = nil
+	}
+}
+
+// followParent is needed because a context ends its children in any order.
+func (w *watchdog) followParent() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.cancelLocked(context.Cause(w.parent))
+}
+
+// adoptConn closes a connection when ctx ends, unless releaseConn comes first. It returns nil if it does not know ctx, or has a
+// connection already. It accepts nil.
+func (w *watchdog) adoptConn(ctx context.Context, c *http1Conn) (stop func() bool) {
+	if w == nil {
+		return nil
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.backend != nil || ctx != w.ctx && ctx != w.firstTry || ctx.Err() != nil {
+		return nil
+	}
+	w.backend, w.backendCtx = c, ctx
+	return context.AfterFunc(w.parent, w.followParent)
+}
+
+// releaseConn reports whether the adopted connection is still open.
+func (w *watchdog) releaseConn(c *http1Conn) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	isOpen := w.backend == c
+	if isOpen {
+		w.backend = nil
+	}
+	return isOpen
 }
 
 func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
@@ -51,7 +108,7 @@ func (w *watchdog) setTimeouts(t Timeouts, limits *Limits) {
 
 // watchAnew returns the context for a second answer, whose timeouts begin now. It fails if the first one has ended for another reason
 // than a backend's slowness.
-func (w *watchdog) watchAnew(old, parent context.Context) (ctx context.Context, ok bool) {
+func (w *watchdog) watchAnew(old context.Context) (ctx context.Context, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.client == nil {
@@ -62,7 +119,8 @@ func (w *watchdog) watchAnew(old, parent context.Context) (ctx context.Context, 
 			return nil, false
 		}
 		http.NewResponseController(w.client).SetWriteDeadline(time.Time{}) //nolint:errcheck // then abortLocked has set none
-		ctx, w.cancel = context.WithCancelCause(parent)
+		ctx, w.cancel = context.WithCancelCause(w.parent)
+		w.ctx = ctx
 	}
 	w.start = time.Now()
 	return ctx, true
@@ -82,7 +140,9 @@ func (w *watchdog) checkDeadlines() {
 	case w.isReading:
 		w.abortLocked(errSlowUpload)
 	case w.giveUpTry != nil && !w.hasGivenUp && !w.isWriting:
-		w.giveUpTry(errIdle)
+		if w.giveUpTry(errIdle); w.backendCtx != nil && w.backendCtx.Err() != nil {
+			w.closeBackendLocked()
+		}
 		w.hasGivenUp, w.idleAt = true, now+w.idle
 		w.timer.Reset(w.nextDeadline() - now)
 	default:
@@ -90,10 +150,26 @@ func (w *watchdog) checkDeadlines() {
 	}
 }
 
-func (w *watchdog) setTryToGiveUp(giveUp context.CancelCauseFunc) {
+// beginTryToGiveUp returns a context that ends with ctx, and at the first idle timeout unless endTryToGiveUp comes before that.
+func (w *watchdog) beginTryToGiveUp(ctx context.Context) (try context.Context) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.giveUpTry = giveUp
+	if w.firstTry != nil || ctx != w.ctx || ctx.Err() != nil {
+		try, w.giveUpTry = context.WithCancelCause(ctx)
+		return try
+	}
+	w.firstTry, w.cancelFirstTry = context.WithCancelCause(w.parent)
+	w.giveUpTry = w.cancelFirstTry
+	return w.firstTry
+}
+
+func (w *watchdog) endTryToGiveUp() {
+	if w.parent.Err() != nil { // the try may have heard of it before the request
+		w.followParent()
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.giveUpTry = nil
 }
 
 func (w *watchdog) abortRequest(why *refusal) {
@@ -106,7 +182,7 @@ func (w *watchdog) abortRequest(why *refusal) {
 
 // abortLocked leaves a client alone that is not being waited for, so that it can be told the status.
 func (w *watchdog) abortLocked(why *refusal) {
-	w.cancel(why)
+	w.cancelLocked(why)
 	if w.isReading {
 		http.NewResponseController(w.client).SetReadDeadline(longAgo) //nolint:errcheck // nothing else can interrupt it
 	}
@@ -173,7 +249,9 @@ func (w *watchdog) releaseClient() {
 // stopWatching ends the request's context.
 func (w *watchdog) stopWatching() {
 	w.releaseClient()
-	w.cancel(nil)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.cancelLocked(nil)
 }
 
 // setLastDeadlines bounds what the server does after the handler has returned.

@@ -105,7 +105,7 @@ func withGateway(s settings, use func(*gateway.Gateway) error) error {
 		return err
 	}
 	defer log.Close()
-	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(slog.NewJSONHandler(gateway.NewLogBuffer(log), nil))})
+	g, err := gateway.Open(gateway.Config{Routes: routes, AccessLog: slog.New(gateway.NewJSONHandler(gateway.NewLogBuffer(log)))})
 	if err != nil {
 		return err
 	}
