@@ -221,7 +221,7 @@ func (c *compiler) compileBackend(spec *Backend, matches []Match, isUDP bool) ba
 			c.lastBackend = nil
 		}
 	}
-	b.upstream = c.lastUpstream
+	b.upstream, c.routes.upstreamUses = c.lastUpstream, append(c.routes.upstreamUses, c.lastUpstream)
 	return b
 }
 
@@ -263,8 +263,12 @@ func (c *compiler) numberUpstream(target servicePort, settings *upstreamSettings
 	index, known := c.upstreamIndex[key]
 	if !known {
 		u := &c.upstreamSlab.allocate(1)[0]
-		index, *u = int32(len(all)), upstreamSpec{key, settings}
-		c.upstreamIndex[key], c.routes.upstreams = index, append(all, u)
+		if *u = (upstreamSpec{key, settings}); c.placeUpstream != nil {
+			index = c.placeUpstream(u)
+		} else {
+			index, c.routes.upstreams = int32(len(all)), append(all, u)
+		}
+		c.upstreamIndex[key] = index
 	}
 	return index
 }

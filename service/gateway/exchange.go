@@ -164,7 +164,7 @@ func (x *exchange) findMatcher() (*matcher, *refusal) {
 		x.request.Header["Upgrade"] = []string{x.upgrade}
 		defer delete(x.request.Header, "Upgrade")
 	}
-	return x.listener.table.routeRequest(x.request, x.host)
+	return x.snapshot.tableOf(x.listener).routeRequest(x.request, x.host)
 }
 
 func (x *exchange) findListener() (*listener, *refusal) {

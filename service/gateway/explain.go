@@ -3,6 +3,7 @@ package gateway
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"net"
 	"net/http"
 	"net/netip"
@@ -73,7 +74,7 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 	if l == nil || l.isStream() {
 		return "", false
 	}
-	m, refused := l.table.routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)))
+	m, refused := rs.tableOf(l).routeRequest(r, normalizeHost(cmp.Or(r.Host, r.URL.Host)))
 	if refused != nil {
 		return "", false
 	}
@@ -94,7 +95,7 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 		return Explanation{Status: errNoListener.status, Reason: "no listener for the scheme, host and port"}
 	}
 	e := Explanation{Listener: l.name}
-	x := &exchange{gateway: g, request: r, listener: l, host: normalizeHost(r.Host), path: rawPath(r.URL)}
+	x := &exchange{gateway: g, snapshot: &snapshot{Routes: rs}, request: r, listener: l, host: normalizeHost(r.Host), path: rawPath(r.URL)}
 	x.cleanHeaders()
 	winner, refused := x.findMatcher()
 	if refused == nil {
@@ -213,7 +214,7 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 		level  int
 		reason string
 	}
-	misses := make([]miss, rs.countRoutes())
+	misses := make([]miss, rs.countIndexes())
 	for i := range misses {
 		misses[i] = miss{rs.routeAt(i), missesListener, "it is not on this listener"}
 	}
@@ -222,17 +223,23 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 			old.level, old.reason = level, reason
 		}
 	}
-	for m := range l.table.matchersIn(l.table.slots) {
-		note(m, missesHost, "the host is not among its hosts")
+	table := rs.tableOf(l)
+	for _, t := range slices.AppendSeq([]*routeTable{table}, maps.Values(table.replaced)) {
+		for m := range t.matchersIn(t.slots) {
+			if t != table || rs.routeAt(int(m.index)) == rs.firstRouteAt(int(m.index)) { // or else it has been removed
+				note(m, missesHost, "the host is not among its hosts")
+			}
+		}
 	}
 	var candidates []*matcher
-	for paths, severalLabels := range l.table.byHost.lookUp(host) {
-		for m := range l.table.matchersIn(l.table.slots[paths.from:paths.to]) {
+	table.visitHost(host, func(h hostPaths, severalLabels bool) bool {
+		for m := range h.matchersIn(h.ownSlots()) {
 			if !severalLabels || !m.oneLabel {
 				candidates = append(candidates, m)
 			}
 		}
-	}
+		return true
+	})
 	slices.SortStableFunc(candidates, func(a, b *matcher) int { return cmp.Compare(a.path, b.path) }) // the slots' order is random
 	for _, m := range candidates {
 		level, reason := m.explainMiss(r, path)
@@ -240,7 +247,7 @@ func (rs *Routes) explainOthers(l *listener, r *http.Request, host, path, winner
 	}
 	slices.SortStableFunc(misses, func(a, b miss) int { return cmp.Compare(b.level, a.level) })
 	for _, m := range misses {
-		if !m.route.isStream && m.route.name != winner {
+		if m.route != nil && !m.route.isStream && m.route.name != winner {
 			others = append(others, Mismatch{m.route.name, m.reason})
 		}
 	}

@@ -75,7 +75,7 @@ type snapshot struct {
 }
 
 func newSnapshot(routes *Routes) *snapshot {
-	return &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.countRoutes())}
+	return &snapshot{Routes: routes, states: make([]atomic.Pointer[routeState], routes.countIndexes())}
 }
 
 var errClosed = fmt.Errorf("gateway: %w", clusterparts.ErrClosed)

@@ -108,17 +108,16 @@ func (c *compiler) checkHostPattern(field string, index int, pattern string) str
 	return pattern
 }
 
-// hostList numbers the host patterns of all routes. Number 0 is any host.
+// hostList finds the number that a pattern has in Routes.hostPatterns.
 type hostList struct {
-	patterns []string       // normal
-	numbers  textMap[int32] // by pattern
-	last     int32
+	numbers textMap[int32] // by pattern
+	last    int32
 }
 
 // numberHost checks a route's pattern when it first occurs.
 func (c *compiler) numberHost(index int, pattern string) int32 {
-	all := &c.hosts
-	if pattern == all.patterns[all.last] && all.last != 0 { // the routes of a host mostly stand together
+	all, rs := &c.hosts, c.routes
+	if pattern == rs.hostPatterns[all.last] && all.last != 0 { // the routes of a host mostly stand together
 		return all.last
 	}
 	number, known := all.numbers.get(pattern)
@@ -129,7 +128,7 @@ func (c *compiler) numberHost(index int, pattern string) int32 {
 			return 0
 		}
 		if number, known = all.numbers.get(normal); !known {
-			number, all.patterns = int32(len(all.patterns)), append(all.patterns, normal)
+			number, rs.hostPatterns = int32(len(rs.hostPatterns)), append(rs.hostPatterns, normal)
 			all.numbers.put(normal, number)
 		}
 	}

@@ -13,8 +13,8 @@ type listener struct {
 	protocol   Protocol
 	port       *port
 	publicPort uint16
-	tls        *serverTLS // nil: the gateway does not terminate TLS
-	table      *routeTable
+	tls        *serverTLS  // nil: the gateway does not terminate TLS
+	table      *routeTable // as NewRoutes has made it; see Routes.tableOf
 }
 
 func (l *listener) isStream() bool { return l.protocol != HTTP && l.protocol != HTTPS }
@@ -47,7 +47,7 @@ func (c *compiler) compileListeners(specs []Listener) {
 	if len(specs) == 0 {
 		specs = []Listener{{}}
 	}
-	c.routes.listeners, c.routes.portByKey, c.attached = map[string]*listener{}, map[portKey]*port{}, map[*listener][]int32{}
+	c.routes.listeners, c.routes.portByKey = map[string]*listener{}, map[portKey]*port{}
 	for i := range specs {
 		c.compileListener(i, &specs[i])
 	}

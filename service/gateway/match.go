@@ -100,12 +100,12 @@ type valueCondition struct {
 // compileMatchers must be called for each route, in their order.
 func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Match) {
 	rs := c.routes
-	rs.firstMatchers, c.firstHosts = append(rs.firstMatchers, int32(rs.matchers.length)), append(c.firstHosts, int32(len(c.hostNumbers)))
+	rs.firstMatchers, rs.firstHosts = append(rs.firstMatchers, int32(rs.matchers.length)), append(rs.firstHosts, int32(len(rs.hostNumbers)))
 	for i, host := range hosts {
-		c.hostNumbers = append(c.hostNumbers, c.numberHost(i, host))
+		rs.hostNumbers = append(rs.hostNumbers, c.numberHost(i, host))
 	}
 	if len(hosts) == 0 {
-		c.hostNumbers = append(c.hostNumbers, 0)
+		rs.hostNumbers = append(rs.hostNumbers, 0)
 	}
 	for i := range max(1, len(matches)) {
 		s := selector{kind: anyPath, oneLabel: oneLabel}
@@ -117,9 +117,21 @@ func (c *compiler) compileMatchers(hosts []string, oneLabel bool, matches []Matc
 	c.ownMatchers = int32(rs.matchers.length)
 }
 
-func (c *compiler) hostsOf(route int32) []int32 {
-	from, to := spanOf(c.firstHosts, route, int32(len(c.hostNumbers)))
-	return c.hostNumbers[from:to]
+func (rs *Routes) hostsOf(route int32) []int32 {
+	from, to := spanOf(rs.firstHosts, route, int32(len(rs.hostNumbers)))
+	return rs.hostNumbers[from:to]
+}
+
+func (rs *Routes) patternsOf(route int32) (patterns []string) {
+	for _, host := range rs.hostsOf(route) {
+		patterns = append(patterns, rs.hostPatterns[host])
+	}
+	return patterns
+}
+
+func (rs *Routes) upstreamsOf(route int32) []int32 {
+	from, to := spanOf(rs.firstUses, route, int32(len(rs.upstreamUses)))
+	return rs.upstreamUses[from:to]
 }
 
 // matchersOf returns a range of Routes.matchers.

@@ -52,6 +52,7 @@ const counterTimeout = 2 * time.Second
 // limit is a compiled RateLimit or Quota.
 type limit struct {
 	id       string // of its counts; it leaves the number of requests out, so that changing that keeps them
+	name     string // empty: it has none
 	by       RequestKey
 	requests int64
 	per      time.Duration
@@ -59,6 +60,13 @@ type limit struct {
 	burst int64 // of a rate limit
 
 	isQuota, isMonthly, failOpen bool
+}
+
+func (l *limit) kind() string {
+	if l.isQuota {
+		return "quota"
+	}
+	return "rate"
 }
 
 // limitOwner is the route or consumer that has a limit.
@@ -109,11 +117,8 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 	case l.by.Consumer && !owner.hasAuth:
 		c.Add("By.Consumer", "needs a route with Auth")
 	}
-	kind, period := "rate", l.per.String()
-	if l.isQuota {
-		kind = "quota"
-	}
-	if l.isMonthly {
+	kind, period := l.kind(), l.per.String()
+	if l.name = name; l.isMonthly {
 		period = "month"
 	}
 	if name == "" {

@@ -20,24 +20,65 @@ type Routes struct {
 	matchers      pagedList[matcher] // of all tables; the first is not used
 	firstMatchers []int32            // by route: Spec.Routes, then Spec.Streams
 	names         routeNames
-	upstreams     []*upstreamSpec // each distinct backend once
+	upstreams     []*upstreamSpec // each distinct backend once; Replace leaves nil in the place of one that has gone
 	consumers     consumerIndex
+	edits         *routeEdits // nil: it is as NewRoutes has made it
+
+	// What each route of NewRoutes has, for Replace to take it out.
+	hostPatterns              []string // normal; number 0 is any host
+	hostNumbers, upstreamUses []int32
+	firstHosts, firstUses     []int32 // by route, in those two
 
 	keyParameters []string              // hold API keys in some route
 	keySets       map[keySetSource]bool // the JWKS that are fetched
-	warnings      []Warning             // sorted
+	warnings      []hostWarning         // sorted
 }
 
-func (rs *Routes) countRoutes() int { return len(rs.firstMatchers) }
+// countIndexes includes those that Replace has left free.
+func (rs *Routes) countIndexes() int {
+	if rs.edits != nil {
+		return rs.edits.indexes
+	}
+	return len(rs.firstMatchers)
+}
 
+func (rs *Routes) countRoutes() int {
+	if rs.edits != nil {
+		return rs.edits.indexes - len(rs.edits.free)
+	}
+	return len(rs.firstMatchers)
+}
+
+func (rs *Routes) countUpstreams() (n int) {
+	for _, u := range rs.upstreams {
+		if u != nil {
+			n++
+		}
+	}
+	return n
+}
+
+// routeAt returns nil for a free index.
 func (rs *Routes) routeAt(index int) *route {
+	if rs.edits != nil {
+		if added, isEdited := rs.edits.routes[int32(index)]; added != nil {
+			return &added.route
+		} else if isEdited {
+			return nil
+		}
+	}
+	return rs.firstRouteAt(index)
+}
+
+// firstRouteAt returns the route that NewRoutes has given the index.
+func (rs *Routes) firstRouteAt(index int) *route {
 	return &rs.matchers.at(int(rs.firstMatchers[index])).route
 }
 
 // route is a compiled Route or StreamRoute, of which each of its matchers has a copy. It is small, because there may be very many.
 type route struct {
 	name     string
-	index    int32 // in Routes.firstMatchers
+	index    int32 // for Routes.routeAt
 	isStream bool
 	*action
 }
@@ -80,26 +121,12 @@ type policy struct {
 // NewRoutes checks spec as a whole and compiles it. The error joins a [*clusterparts.FieldError] for each invalid field. Afterwards spec
 // may be changed, except for the keys and chains inside certificates.
 func NewRoutes(spec Spec) (*Routes, error) {
-	count := len(spec.Routes) + len(spec.Streams)
-	c := &compiler{
-		FieldErrors:   validation.FieldErrors{Object: "gateway.Spec"},
-		routes:        &Routes{keySets: map[keySetSource]bool{}, firstMatchers: make([]int32, 0, count)},
-		unattached:    [2][]int32{make([]int32, 0, len(spec.Routes))},
-		hosts:         hostList{patterns: []string{""}},
-		hostNumbers:   make([]int32, 0, count),
-		firstHosts:    make([]int32, 0, count),
-		upstreamIndex: map[upstreamKey]int32{},
-		namedLimits:   map[string]limit{},
-		plainPolicy:   &policy{},
-		pacer:         pacer{resumed: time.Now()},
-	}
+	c := newCompiler("gateway.Spec", len(spec.Routes)+len(spec.Streams))
 	defer c.stopPacing()
-	c.routes.matchers.appendItem(matcher{})
-	c.plainSettings = c.compileSettings(&Backend{}, false)
 	c.compileListeners(spec.Listeners)
 	c.compileConsumers(spec.Consumers)
 	for i := range spec.Routes {
-		c.compileRoute(i, &spec.Routes[i])
+		c.compileRoute("Routes", i, &spec.Routes[i])
 	}
 	for i := range spec.Streams {
 		c.compileStreamRoute(i, &spec.Streams[i])
@@ -109,9 +136,28 @@ func NewRoutes(spec Spec) (*Routes, error) {
 		return nil, err
 	}
 	c.buildRouteTables()
-	slices.SortFunc(c.routes.warnings, compareWarnings)
-	c.routes.warnings = slices.Compact(c.routes.warnings)
+	c.routes.warnings = c.sortedWarnings()
 	return c.routes, nil
+}
+
+func newCompiler(object string, routes int) *compiler {
+	list := func() []int32 { return make([]int32, 0, routes) }
+	c := &compiler{
+		FieldErrors: validation.FieldErrors{Object: object},
+		routes: &Routes{
+			keySets: map[keySetSource]bool{}, firstMatchers: list(),
+			hostPatterns: []string{""}, hostNumbers: list(), upstreamUses: list(), firstHosts: list(), firstUses: list(),
+		},
+		attached:      map[*listener][]int32{},
+		unattached:    [2][]int32{list()},
+		upstreamIndex: map[upstreamKey]int32{},
+		namedLimits:   map[string]limit{},
+		plainPolicy:   &policy{},
+		pacer:         pacer{resumed: time.Now()},
+	}
+	c.routes.matchers.appendItem(matcher{})
+	c.plainSettings = c.compileSettings(&Backend{}, false)
+	return c
 }
 
 // compiler is the state of one NewRoutes. Each of its methods reports faults relative to the value that it compiles.
@@ -126,13 +172,12 @@ type compiler struct {
 
 	// What selects the routes, until the tables are built.
 	hosts           hostList
-	hostNumbers     []int32
-	firstHosts      []int32        // by route, in hostNumbers
 	ownMatchers     int32          // how many of Routes.matchers are not copies
 	recentSelectors [512]*selector // by the hash of the path
 	pathTables      []pathTable    // by the number of the host, while one routeTable is built
 
 	upstreamIndex map[upstreamKey]int32
+	placeUpstream func(*upstreamSpec) int32 // nil: at the end of Routes.upstreams
 	plainSettings *upstreamSettings
 	namedLimits   map[string]limit
 	plainPolicy   *policy
@@ -142,6 +187,7 @@ type compiler struct {
 	lastUpstream int32
 	lastRoute    *Route
 	lastPolicy   *policy
+	lastUses     []int32 // the upstreams of lastPolicy
 	lastAction   *action
 
 	backendBuffer backendSet // of the route that is being compiled
@@ -209,7 +255,9 @@ func (c *compiler) newRoute(name string) route {
 	if name == "" {
 		c.Add("Name", "is required")
 	}
-	return route{name: name, index: int32(c.routes.countRoutes())}
+	rs := c.routes
+	rs.firstUses = append(rs.firstUses, int32(len(rs.upstreamUses)))
+	return route{name: name, index: int32(rs.countIndexes())}
 }
 
 // finishRoute gives the route its action, and stores it in its matchers. It copies backends.
@@ -224,8 +272,8 @@ func (c *compiler) finishRoute(r *route, backends backendSet, p *policy) {
 	}
 }
 
-func (c *compiler) compileRoute(i int, spec *Route) {
-	defer c.prefixFaults(len(c.Faults), "Routes", i)
+func (c *compiler) compileRoute(field string, i int, spec *Route) {
+	defer c.prefixFaults(len(c.Faults), field, i)
 	r := c.newRoute(spec.Name)
 	c.attachRoute(&r, spec.Listeners)
 	c.compileMatchers(spec.Hosts, spec.OneLabelWildcards, spec.Matches)
@@ -233,10 +281,11 @@ func (c *compiler) compileRoute(i int, spec *Route) {
 	switch {
 	case !spec.hasPolicy():
 	case len(c.Faults) == 0 && c.lastRoute != nil && spec.canSharePolicy(c.lastRoute):
-		p = c.lastPolicy
+		p, c.routes.upstreamUses = c.lastPolicy, append(c.routes.upstreamUses, c.lastUses...)
 	default:
+		uses := len(c.routes.upstreamUses)
 		p = c.compilePolicy(spec)
-		c.lastRoute, c.lastPolicy = spec, p
+		c.lastRoute, c.lastPolicy, c.lastUses = spec, p, c.routes.upstreamUses[uses:]
 	}
 	c.finishRoute(&r, backends, p)
 	c.warnOfUnknownConsumers(&r)

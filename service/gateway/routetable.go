@@ -20,6 +20,8 @@ type routeTable struct {
 	indexMask uint32
 	matchers  pagedList[matcher] // a copy of Routes.matchers
 	longest   int                // length of the longest path
+
+	replaced map[hostKey]*routeTable // by Routes.Replace; each has the routes of that pattern under any host
 }
 
 // pathTable is the part of routeTable.slots that is one host's hash table. It has the first matcher of each path, and a free slot.
@@ -30,7 +32,14 @@ type pathTable struct {
 }
 
 // findRoute returns the matcher that takes a request with that normal host and path, or nil. Stream routes need no request.
-func (t *routeTable) findRoute(r *http.Request, host, path string) *matcher {
+func (t *routeTable) findRoute(r *http.Request, host, path string) (found *matcher) {
+	if len(t.replaced) > 0 {
+		t.visitHost(host, func(h hostPaths, severalLabels bool) bool {
+			found = h.findMatcher(h.pathTable, r, path, severalLabels)
+			return found == nil
+		})
+		return found
+	}
 	for paths, severalLabels := range t.byHost.lookUp(host) {
 		if m := t.findMatcher(paths, r, path, severalLabels); m != nil {
 			return m
@@ -143,7 +152,7 @@ func (r *route) isInterchangeable(other *route) bool {
 
 // buildRouteTables gives each listener its table. Listeners with the same routes share one.
 func (c *compiler) buildRouteTables() {
-	c.pathTables = make([]pathTable, len(c.hosts.patterns))
+	c.pathTables = make([]pathTable, len(c.routes.hostPatterns))
 	for kind, listeners := range [][]*listener{c.httpListeners, c.streamListeners} {
 		tables := map[string]*routeTable{}
 		for _, l := range listeners {
@@ -176,7 +185,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 			m := c.routes.matchers.at(int(i))
 			path := m.path
 			t.longest = max(t.longest, len(path))
-			for _, host := range c.hostsOf(route) {
+			for _, host := range c.routes.hostsOf(route) {
 				byHost[host].lengths |= 1 << (uint(len(path)) % 32)
 				if slot, tag := t.findSlot(byHost[host], path); *slot == 0 {
 					*slot = tag | uint32(i)
@@ -190,13 +199,13 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 		c.stepAndMaybePause()
 		first := c.routes.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*p.slot))))
 		*p.slot = *p.slot&^t.indexMask | uint32(c.routes.matchers.length-1)
-		c.warnOfHiddenGuards(c.hosts.patterns[p.host], first)
+		c.warnOfHiddenGuards(c.routes.hostPatterns[p.host], first)
 	}
 	t.byHost.exact.reserveRoom(len(usedHosts))
 	var copies strings.Builder // of the hosts, which then lie together in memory
 	for _, host := range usedHosts {
 		c.stepAndMaybePause()
-		pattern := c.hosts.patterns[host]
+		pattern := c.routes.hostPatterns[host]
 		if copies.Cap()-copies.Len() < len(pattern) {
 			copies.Reset()
 			copies.Grow(max(len(pattern), min(32*len(usedHosts), 16<<10)))
@@ -214,7 +223,7 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 	for _, route := range routes {
 		c.stepAndMaybePause()
 		from, to := c.matchersOf(route)
-		for _, host := range c.hostsOf(route) {
+		for _, host := range c.routes.hostsOf(route) {
 			if c.pathTables[host].to == 0 {
 				usedHosts = append(usedHosts, host)
 			}
@@ -228,9 +237,11 @@ func (c *compiler) sizePathTables(t *routeTable, routes []int32) (usedHosts []in
 		total = c.pathTables[host].to
 	}
 	t.slots = make([]uint32, total)
-	t.indexMask = 1<<bits.Len32(uint32(c.routes.matchers.length)+total) - 1 // each slot may need a chain of its own
+	t.indexMask = maskFor(c.routes.matchers.length + int(total)) // each slot may need a chain of its own
 	return usedHosts
 }
+
+func maskFor(largest int) uint32 { return 1<<bits.Len(uint(largest)) - 1 }
 
 // chainByPrecedence returns the best of all matchers, with the others behind it.
 func chainByPrecedence(all []matcher) matcher {

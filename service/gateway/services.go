@@ -63,31 +63,51 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 	if g.upstreams == nil {
 		g.upstreams, g.byService = map[upstreamKey]*upstream{}, map[string][]*upstream{}
 	}
-	previous := g.snapshot.Load().upstreams
+	previous := g.snapshot.Load()
 	next.upstreams = make([]*upstream, len(next.Routes.upstreams))
-	for i, spec := range next.Routes.upstreams {
-		pace.stepAndMaybePause()
-		var u *upstream
-		if i < len(previous) && previous[i].upstreamKey == spec.upstreamKey { // most keep their place
-			u = previous[i]
-		} else if u = g.upstreams[spec.upstreamKey]; u == nil {
-			u = g.newUpstream(spec)
-			if g.upstreams[spec.upstreamKey] = u; spec.service != "" && spec.invalid == "" {
-				g.byService[spec.service] = append(g.byService[spec.service], u)
-			}
+	// After Routes.Replace nearly all are the same, and are then not even looked at.
+	before, after := previous.Routes.upstreams, next.Routes.upstreams
+	isSame := func(i int) bool { return i < len(before) && i < len(after) && before[i] == after[i] }
+	copy(next.upstreams, previous.upstreams)
+	for i, spec := range after {
+		if isSame(i) {
+			continue
 		}
-		next.upstreams[i], u.isAdopted = u, true
+		if next.upstreams[i] = nil; spec != nil {
+			pace.stepAndMaybePause()
+			next.upstreams[i] = g.findOrAddUpstream(spec, previous.upstreams, i)
+			next.upstreams[i].isAdopted = true
+		}
 	}
-	for _, u := range previous {
+	for i, u := range previous.upstreams {
+		if u == nil || isSame(i) {
+			continue
+		}
 		if pace.stepAndMaybePause(); !u.isAdopted {
 			unused = append(unused, u)
 			g.forgetUpstream(u)
 		}
 	}
-	for _, u := range next.upstreams {
-		u.isAdopted = false
+	for i, u := range next.upstreams {
+		if u != nil && !isSame(i) {
+			u.isAdopted = false
+		}
 	}
 	return unused
+}
+
+func (g *Gateway) findOrAddUpstream(spec *upstreamSpec, previous []*upstream, place int) *upstream {
+	if place < len(previous) && previous[place] != nil && previous[place].upstreamKey == spec.upstreamKey { // most keep their place
+		return previous[place]
+	}
+	u := g.upstreams[spec.upstreamKey]
+	if u == nil {
+		u = g.newUpstream(spec)
+		if g.upstreams[spec.upstreamKey] = u; spec.service != "" && spec.invalid == "" {
+			g.byService[spec.service] = append(g.byService[spec.service], u)
+		}
+	}
+	return u
 }
 
 func (g *Gateway) forgetUpstream(u *upstream) {

@@ -61,7 +61,7 @@ type counters struct {
 func (g *Gateway) Stats() Stats {
 	c, routes := &g.counters, g.Routes()
 	s := Stats{
-		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: len(routes.upstreams), ConfiguredRoutes: routes.countRoutes(),
+		Ready: g.Ready(), Listeners: len(routes.listeners), Backends: routes.countUpstreams(), ConfiguredRoutes: routes.countRoutes(),
 		Reloads: c.reloads.Load(), Unmatched: c.unmatched.Load(),
 		Connections: g.clients.countOpen(), Accepted: g.clients.accepted.Load(), Dropped: g.clients.dropped.Load(),
 		HandshakesFailed: c.handshakesFailed.Load(), InFlight: int(c.inFlight.Load()), Tunnels: int(c.tunnels.Load()),

@@ -230,6 +230,9 @@ type EndpointState struct {
 func (g *Gateway) Endpoints() []EndpointState {
 	var all []EndpointState
 	for _, u := range g.snapshot.Load().upstreams {
+		if u == nil {
+			continue
+		}
 		u.mu.Lock()
 		for _, e := range u.endpoints {
 			all = append(all, EndpointState{

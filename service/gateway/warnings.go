@@ -21,9 +21,25 @@ func (w Warning) String() string { return "route " + w.Route + ": " + w.Text }
 
 // Warnings returns, sorted by route, each match of a guarded route that never gets a request because another route has the same
 // host, path and conditions, and each name in Auth.Consumers that no request can have. [Gateway.SetRoutes] logs those that are new.
-func (rs *Routes) Warnings() []Warning { return slices.Clone(rs.warnings) }
+func (rs *Routes) Warnings() (all []Warning) {
+	for _, w := range rs.warnings {
+		all = append(all, w.Warning)
+	}
+	return all
+}
 
-func compareWarnings(a, b Warning) int {
+// hostWarning tells Replace when a warning is out of date.
+type hostWarning struct {
+	Warning
+	host string // the pattern under which Winner wins
+}
+
+func (c *compiler) sortedWarnings() []hostWarning {
+	slices.SortFunc(c.routes.warnings, compareWarnings)
+	return slices.Compact(c.routes.warnings)
+}
+
+func compareWarnings(a, b hostWarning) int {
 	return cmp.Or(cmp.Compare(a.Route, b.Route), cmp.Compare(a.Text, b.Text))
 }
 
@@ -45,7 +61,8 @@ func (c *compiler) warnOfUnknownConsumers(r *route) {
 	}
 	for _, name := range r.auth.Consumers {
 		if c.routes.consumers.byName[name] == nil {
-			c.routes.warnings = append(c.routes.warnings, Warning{Route: r.name, Text: fmt.Sprintf("Auth.Consumers names %q, and there is no such consumer", name)})
+			text := fmt.Sprintf("Auth.Consumers names %q, and there is no such consumer", name)
+			c.routes.warnings = append(c.routes.warnings, hostWarning{Warning: Warning{Route: r.name, Text: text}})
 		}
 	}
 }
@@ -71,7 +88,7 @@ func (c *compiler) warnOfHiddenGuards(host string, first *matcher) {
 			winners[own] = m
 		} else if m.isGuarded() && winner.index != m.index {
 			text := fmt.Sprintf("its guard is never asked for %s%s%s: route %s takes those requests", host, cmp.Or(m.path, "/"), own.conditions, winner.name)
-			rs.warnings = append(rs.warnings, Warning{Route: m.name, Winner: winner.name, Text: text})
+			rs.warnings = append(rs.warnings, hostWarning{Warning{Route: m.name, Winner: winner.name, Text: text}, host})
 		}
 	}
 }
