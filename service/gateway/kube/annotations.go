@@ -39,6 +39,7 @@ func (t *translator) firstStanding(refusals []*refusal, source *object, handled 
 		if r.source == source && r.annotation != "" && slices.Contains(handled, r.annotation) || r.isMetBy != nil && r.isMetBy(route) {
 			continue
 		}
+		t.noteShared(r)
 		if first = cmp.Or(first, r); !r.isReported {
 			scope := "its requests are"
 			if r.isHostWide {

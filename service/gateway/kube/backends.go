@@ -71,7 +71,7 @@ func (b *ruleBuilder) resolveService(id objectID, number uint16, name string) (g
 }
 
 func (b *ruleBuilder) findServicePort(id objectID, number uint16, name string) (*clusterparts.ServicePort, *problem) {
-	service := b.services[id]
+	service := b.serviceFor(b.route.object, id)
 	if service == nil {
 		return nil, problemf("BackendNotFound", "%v does not exist", id)
 	}

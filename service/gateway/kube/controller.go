@@ -1,6 +1,7 @@
 package kube
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,6 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -34,7 +34,6 @@ type Config struct {
 // the Set and Delete methods and then Sync. It has no goroutine of its own, and is safe for concurrent use.
 type Controller struct {
 	gateway  *gateway.Gateway
-	options  Options
 	log      *slog.Logger
 	statuses watch.Set[Status]
 	changed  chan struct{} // wakes Follow; holds one signal
@@ -43,15 +42,19 @@ type Controller struct {
 	applying     sync.Mutex        // held across SetRoutes and the hooks, so that an older snapshot never replaces a newer one
 	published    map[string]Status // what statuses holds
 	listenErrors map[string]error  // of the routes that are served
-	appliedAt    time.Time
+	appliedAt    time.Time         // when all was last translated
+	translator   *translator       // of the routes that are served; nil: the next change translates all
+	routes       *gateway.Routes
 
 	mu       sync.Mutex
+	options  Options
 	objects  map[string]Object // the last valid value of each
 	refused  map[string]Object // invalid values that came after it
 	services map[string]clusterparts.Service
-	isStale  bool // the gateway's routes may not be those of these objects and services
+	isStale  bool              // all must be translated again
+	changes  map[objectID]bool // the objects and services that have changed since the last Sync; empty while isStale
 	rejected *validation.Rejections
-	warnings []clusterparts.FieldError
+	warnings map[string][]clusterparts.FieldError // by object
 	reloads  uint64
 }
 
@@ -76,6 +79,7 @@ func NewController(cfg Config) (*Controller, error) {
 	return &Controller{
 		gateway: cfg.Gateway, options: options, log: cfg.Logger, changed: make(chan struct{}, 1), closed: make(chan struct{}),
 		objects: map[string]Object{}, refused: map[string]Object{}, services: map[string]clusterparts.Service{}, isStale: true,
+		published: map[string]Status{}, warnings: map[string][]clusterparts.FieldError{},
 		rejected: validation.NewRejections(cfg.Logger, "object refused; its last valid value stays"),
 	}, nil
 }
@@ -92,16 +96,19 @@ func (c *Controller) SetObject(o Object) error {
 		return o.Err()
 	}
 	key := o.Key()
-	_, wasRefused := c.refused[key]
+	earlier, wasRefused := c.refused[key]
+	if wasRefused && earlier.decoded.objectID != o.decoded.objectID { // slashes in invalid names can give two objects one key
+		c.isStale, c.changes = true, nil
+	}
 	if err := c.rejected.Record(key, o.Err()); err != nil {
 		c.refused[key] = o
-		c.markStale()
+		c.markChanged(o.decoded.objectID)
 		return err
 	}
 	if old, had := c.objects[key]; wasRefused || !had || !old.decoded.hasContentOf(o.decoded) {
 		c.objects[key] = o
 		delete(c.refused, key)
-		c.markStale()
+		c.markChanged(o.decoded.objectID)
 	}
 	return nil
 }
@@ -113,11 +120,11 @@ func (c *Controller) DeleteObject(key string) error {
 	if c.isClosed() {
 		return errClosed
 	}
-	if c.objects[key].decoded != nil || c.refused[key].decoded != nil {
+	if o := cmp.Or(c.objects[key].decoded, c.refused[key].decoded); o != nil {
 		delete(c.objects, key)
 		delete(c.refused, key)
 		c.rejected.Forget(key)
-		c.markStale()
+		c.markChanged(o.objectID)
 	}
 	return nil
 }
@@ -140,7 +147,7 @@ func (c *Controller) SetService(s clusterparts.Service) error {
 		c.services[s.Key()] = clusterparts.Service{
 			Namespace: s.Namespace, Name: s.Name, ExternalName: s.ExternalName, Ports: slices.Clone(s.Ports), Annotations: guards,
 		}
-		c.markStale()
+		c.markChanged(objectID{kindService, s.Namespace, s.Name})
 	}
 	return nil
 }
@@ -155,16 +162,35 @@ func (c *Controller) DeleteService(key string) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, had := c.services[key]; had {
+	if s, had := c.services[key]; had {
 		delete(c.services, key)
-		c.markStale()
+		c.markChanged(objectID{kindService, s.Namespace, s.Name})
 	}
 	return nil
 }
 
-// markStale needs mu.
-func (c *Controller) markStale() {
-	c.isStale = true
+// SetExtendSpec replaces Options.ExtendSpec, with none if extend is nil, and makes the next Sync translate all objects again. Call it
+// also, with the same function, when something has changed that a function among the Options depends on.
+// The only error is that the Controller is closed.
+func (c *Controller) SetExtendSpec(extend func(*gateway.Spec) error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isClosed() {
+		return errClosed
+	}
+	c.options.ExtendSpec, c.isStale, c.changes = extend, true, nil
+	c.wakeFollower()
+	return nil
+}
+
+// markChanged needs mu.
+func (c *Controller) markChanged(id objectID) {
+	if !c.isStale {
+		if c.changes == nil {
+			c.changes = map[objectID]bool{}
+		}
+		c.changes[id] = true
+	}
 	c.wakeFollower()
 }
 
@@ -172,6 +198,7 @@ func (c *Controller) wakeFollower() { chans.Signal(c.changed) }
 
 // Sync makes the gateway serve the objects and services as they are now, and then publishes their status as complete up to
 // revision rev, which may be 0. Without a change it costs nothing, except that it tries again to bind what could not be bound.
+// Changes of HTTPRoutes, GRPCRoutes, Ingresses and services mostly cost what the routes of their hosts cost; DESIGN.md has the limits.
 //
 // A bad object or an address that cannot be bound is no error: it shows in the status or in Warnings, and all else is served. After
 // an error, which comes from ExtendSpec, from options that do not fit the gateway, or from a closed gateway, the old routes and
@@ -185,17 +212,10 @@ func (c *Controller) syncRoutes(rev uint64, rebindAfter time.Duration) error {
 	if c.isClosed() {
 		return errClosed
 	}
-	if snapshot, isDue := c.takeSnapshot(len(c.listenErrors) > 0 && time.Since(c.appliedAt) >= rebindAfter); isDue {
-		c.appliedAt = snapshot.Time
-		translation, err := c.applySnapshot(snapshot)
-		if err != nil {
-			c.mu.Lock()
-			defer c.mu.Unlock()
-			c.isStale = true
+	if len(c.listenErrors) > 0 && time.Since(c.appliedAt) >= rebindAfter || !c.tryApplyChanges(rev) {
+		if err := c.applyAll(rev); err != nil {
 			return err
 		}
-		c.publishStatuses(translation.Statuses, rev)
-		c.recordWarnings(translation.Warnings)
 	}
 	if err := c.gateway.Sync(rev); err != nil {
 		return err
@@ -204,17 +224,33 @@ func (c *Controller) syncRoutes(rev uint64, rebindAfter time.Duration) error {
 	return nil
 }
 
-func (c *Controller) takeSnapshot(evenIfUnchanged bool) (snapshot Snapshot, isDue bool) {
+func (c *Controller) takeSnapshot() (Snapshot, Options) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !c.isStale && !evenIfUnchanged {
-		return Snapshot{}, false
-	}
-	c.isStale = false
+	c.isStale, c.changes = false, nil
 	objects := slices.AppendSeq(make([]Object, 0, len(c.objects)+len(c.refused)), maps.Values(c.objects))
-	return Snapshot{
-		Objects: slices.AppendSeq(objects, maps.Values(c.refused)), Services: slices.Collect(maps.Values(c.services)), Time: time.Now(),
-	}, true
+	services := slices.AppendSeq(make([]clusterparts.Service, 0, len(c.services)), maps.Values(c.services))
+	return Snapshot{Objects: slices.AppendSeq(objects, maps.Values(c.refused)), Services: services, Time: time.Now()}, c.options
+}
+
+// takeChanges is false if all must be translated again.
+func (c *Controller) takeChanges() (changes map[objectID]change, ok bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isStale || len(c.changes) == 0 {
+		return nil, !c.isStale
+	}
+	changes = make(map[objectID]change, len(c.changes))
+	for id := range c.changes {
+		key := Key(id.kind, id.namespace, id.name)
+		next := change{valid: c.objects[key].decoded, refused: c.refused[key].decoded}
+		if s, exists := c.services[id.qualifiedName()]; exists && id.kind == kindService {
+			next.service = &s
+		}
+		changes[id] = next
+	}
+	c.changes = nil
+	return changes, true
 }
 
 // Follow's timing. The delay gathers the objects of one write, and the interval is for ports that another program lets go of.
@@ -302,8 +338,10 @@ func (c *Controller) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Sta
 func (c *Controller) Warnings() []clusterparts.FieldError {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	warnings := slices.Clone(c.warnings)
-	slices.SortStableFunc(warnings, func(a, b clusterparts.FieldError) int { return strings.Compare(a.Object, b.Object) })
+	var warnings []clusterparts.FieldError
+	for _, object := range slices.Sorted(maps.Keys(c.warnings)) {
+		warnings = append(warnings, c.warnings[object]...)
+	}
 	return warnings
 }
 

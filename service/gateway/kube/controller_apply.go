@@ -3,43 +3,100 @@ package kube
 import (
 	"errors"
 	"fmt"
+	"iter"
 	"maps"
 	"net"
 	"net/netip"
 	"reflect"
+	"slices"
+	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
 
+// tryApplyChanges is false if all must be translated again, which then also finds and reports any error.
+func (c *Controller) tryApplyChanges(rev uint64) bool {
+	changes, ok := c.takeChanges()
+	if !ok || len(changes) == 0 {
+		return ok
+	}
+	if c.translator == nil {
+		return false
+	}
+	p := c.translator.retranslate(changes, time.Now())
+	if p == nil {
+		return false
+	}
+	routes, err := p.compile(c.routes)
+	if err != nil || routes != c.routes && c.gateway.SetRoutes(routes) != nil {
+		return false
+	}
+	var keys, names []string
+	for id := range p.members {
+		keys, names = append(keys, Key(id.kind, id.namespace, id.name)), append(names, id.String())
+	}
+	c.publishStatuses(p.Statuses, slices.Values(keys), rev)
+	c.recordWarnings(p.Warnings, names, len(p.members) > 0)
+	c.routes = routes
+	return true
+}
+
+func (c *Controller) applyAll(rev uint64) error {
+	snapshot, options := c.takeSnapshot()
+	c.appliedAt, c.translator = snapshot.Time, nil
+	translation, err := c.applySnapshot(snapshot, options)
+	if err != nil {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.isStale, c.changes = true, nil
+		return err
+	}
+	c.publishStatuses(translation.Statuses, maps.Keys(c.published), rev)
+	var names []string
+	for _, w := range slices.Concat(c.Warnings(), translation.Warnings) {
+		names = append(names, w.Object)
+	}
+	c.recordWarnings(translation.Warnings, names, true)
+	if c.translator != nil {
+		c.translator.prepareForChanges()
+	}
+	return nil
+}
+
 // applySnapshot makes the gateway serve all of a snapshot that can be bound.
-func (c *Controller) applySnapshot(snapshot Snapshot) (*Translation, error) {
+func (c *Controller) applySnapshot(snapshot Snapshot, options Options) (*Translation, error) {
 	before := c.listenErrors
-	translation, err := c.serveBindable(snapshot)
+	translation, err := c.serveBindable(snapshot, options)
 	if err != nil || len(c.listenErrors) == 0 || maps.EqualFunc(before, c.listenErrors, func(_, _ error) bool { return true }) {
 		return translation, err
 	}
 	// A socket of the old routes, which is closed now, may have been in the way.
-	if again, err := c.serveBindable(snapshot); err == nil {
+	if again, err := c.serveBindable(snapshot, options); err == nil {
 		return again, nil
 	}
 	return translation, nil
 }
 
 // serveBindable translates again without the listeners that the gateway cannot bind, until it takes the routes.
-func (c *Controller) serveBindable(snapshot Snapshot) (*Translation, error) {
+func (c *Controller) serveBindable(snapshot Snapshot, options Options) (*Translation, error) {
 	snapshot.ListenErrors = map[string]error{}
+	hasHooks := options.ExtendRoute != nil || options.ExtendSpec != nil
 	for {
-		translation, err := Translate(snapshot, c.options)
+		t, err := translateAll(snapshot, options, !hasHooks)
 		if err != nil {
 			return nil, err
 		}
+		translation, warnings := t.result, len(t.result.Warnings)
 		routes, err := compileTranslation(translation)
 		if err != nil {
 			return nil, fmt.Errorf("kube: compiling routes: %w", err)
 		}
 		if err = c.gateway.SetRoutes(routes); err == nil {
-			c.listenErrors = snapshot.ListenErrors
+			c.listenErrors, c.routes, c.translator = snapshot.ListenErrors, routes, t
+			if hasHooks || len(translation.Warnings) > warnings { // t would not know these routes
+				c.translator = nil
+			}
 			return translation, nil
 		}
 		known := len(snapshot.ListenErrors)
@@ -79,37 +136,48 @@ func compileTranslation(t *Translation) (*gateway.Routes, error) {
 	return gateway.NewRoutes(t.Spec)
 }
 
-func (c *Controller) publishStatuses(statuses map[string]Status, rev uint64) {
+// publishStatuses deletes those of the keys that have no status any more.
+func (c *Controller) publishStatuses(statuses map[string]Status, keys iter.Seq[string], rev uint64) {
 	for key, status := range statuses {
 		before, had := c.published[key]
-		if status.keepTransitionTimes(before); had && reflect.DeepEqual(status, before) {
-			statuses[key] = before
-		} else {
+		if status.keepTransitionTimes(before); !had || !reflect.DeepEqual(status, before) {
+			c.published[key] = status
 			c.statuses.Put(key, status, rev)
 		}
 	}
-	for key := range c.published {
+	for key := range keys {
 		if _, stays := statuses[key]; !stays {
+			delete(c.published, key)
 			c.statuses.Delete(key, rev)
 		}
 	}
-	c.published = statuses
 }
 
-// recordWarnings logs those that are new, except the faults that SetObject has logged.
-func (c *Controller) recordWarnings(warnings []clusterparts.FieldError) {
+// recordWarnings replaces the warnings of some objects. It logs those that are new, except the faults that SetObject has logged.
+func (c *Controller) recordWarnings(warnings []clusterparts.FieldError, objects []string, isReload bool) {
 	c.mu.Lock()
-	logged := make(map[clusterparts.FieldError]bool, len(c.warnings))
-	for _, w := range c.warnings {
-		logged[w] = true
-	}
-	for _, o := range c.refused {
-		for _, w := range appendFieldErrors(nil, o.decoded.String(), o.Err()) {
+	logged, isReplaced := map[clusterparts.FieldError]bool{}, map[string]bool{}
+	for _, object := range objects {
+		for _, w := range c.warnings[object] {
 			logged[w] = true
 		}
+		isReplaced[object] = true
+		delete(c.warnings, object)
 	}
-	c.warnings = warnings
-	c.reloads++
+	for _, o := range c.refused {
+		if name := o.decoded.String(); isReplaced[name] {
+			for _, w := range appendFieldErrors(nil, name, o.Err()) {
+				logged[w] = true
+			}
+		}
+	}
+	warnings = slices.DeleteFunc(warnings, func(w clusterparts.FieldError) bool { return !isReplaced[w.Object] })
+	for _, w := range warnings {
+		c.warnings[w.Object] = append(c.warnings[w.Object], w)
+	}
+	if isReload {
+		c.reloads++
+	}
 	c.mu.Unlock()
 	for _, w := range warnings {
 		if !logged[w] {

@@ -98,6 +98,9 @@ func (t *translator) policiesOn(id objectID, labels map[string]string, section s
 		for key, value := range p.MatchLabels {
 			isTarget = isTarget && (id.kind == kindService || labels[key] == value) // a Controller does not keep a service's labels
 		}
+		if isTarget && p.isHarmless {
+			t.noteShared(p.refusal)
+		}
 		switch {
 		case isTarget && !p.isHarmless:
 			refusals = append(refusals, p.refusal)

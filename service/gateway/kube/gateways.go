@@ -164,7 +164,7 @@ func (t *translator) translateListenerSet(o *object) {
 	id := spec.ParentRef.targetID(o.namespace)
 	owner := t.parents[id]
 	if owner == nil || !spec.ParentRef.refersTo(gatewayGroup, kindGateway) {
-		if o.err == nil && t.objects[id] == nil {
+		if t.noteRead(o, id); o.err == nil && t.objects[id] == nil {
 			t.warn(o, "spec.parentRef", "%v does not exist", id)
 		}
 		return

@@ -43,6 +43,7 @@ func (t *translator) translateIngresses() {
 	ingresses := t.selectIngresses()
 	listeners, addresses := t.addIngressListeners(ingresses)
 	status := &LoadBalancer{}
+	t.servedListeners, t.ingressStatus = listeners, status
 	for _, a := range t.advertisedAddresses(addresses) {
 		if a.Type == addressIP {
 			status.Ingress = append(status.Ingress, LoadBalancerIngress{IP: a.Value})
@@ -50,6 +51,14 @@ func (t *translator) translateIngresses() {
 			status.Ingress = append(status.Ingress, LoadBalancerIngress{Hostname: a.Value})
 		}
 	}
+	if len(listeners) > 0 {
+		t.warnOfGlobalGuards()
+	}
+	t.serveIngresses(ingresses)
+}
+
+func (t *translator) serveIngresses(ingresses []*ingress) {
+	listeners, status := t.servedListeners, t.ingressStatus
 	for _, in := range ingresses {
 		if in.err != nil {
 			continue
@@ -61,8 +70,8 @@ func (t *translator) translateIngresses() {
 	if len(listeners) == 0 {
 		return
 	}
-	t.warnOfGlobalGuards()
 	hosts := t.groupByHost(ingresses, listeners)
+	t.wildcardsWithClients = hosts.wildcardsWithClients
 	for _, h := range hosts.inOrder {
 		t.addHostListeners(h)
 	}

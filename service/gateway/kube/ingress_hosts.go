@@ -87,7 +87,7 @@ func (l *location) isRewritten() bool {
 func (l *location) isExpression() bool { return l.ingress.isRegex || l.isRewritten() }
 
 func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Listener) *virtualHosts {
-	hosts := &virtualHosts{listeners: listeners, byName: map[string]*virtualHost{}}
+	hosts := &virtualHosts{listeners: listeners, byName: map[string]*virtualHost{}, wildcardsWithClients: t.wildcardsWithClients}
 	for _, in := range ingresses {
 		for i, rule := range in.spec.Rules {
 			if in.canary != nil || in.err != nil && rule.Host != "" && cmp.Or(checkNotIP(rule.Host), checkHostname(rule.Host)) != "" {

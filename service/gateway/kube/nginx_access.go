@@ -39,10 +39,14 @@ var globalGuards = map[string]string{
 	"enable-modsecurity": "", "http-snippet": "", "server-snippet": "", "location-snippet": "", "plugins": "",
 }
 
+func isNginxConfigMap(o *object) bool {
+	return o.labels["app.kubernetes.io/name"] == "ingress-nginx" || strings.HasSuffix(o.name, "ingress-nginx-controller")
+}
+
 // warnOfGlobalGuards does not refuse: anybody who may write a ConfigMap could then close all Ingresses.
 func (t *translator) warnOfGlobalGuards() {
 	for _, o := range t.byKind[kindConfigMap] {
-		if o.err != nil || o.labels["app.kubernetes.io/name"] != "ingress-nginx" && !strings.HasSuffix(o.name, "ingress-nginx-controller") {
+		if o.err != nil || !isNginxConfigMap(o) {
 			continue
 		}
 		data := o.body.(*keyMaterial).data

@@ -45,7 +45,7 @@ func (a *annotationSet) readDefaultBackend() *gateway.Backend {
 		id.namespace, id.name = namespace, name
 	}
 	port := uint16(0)
-	if s := t.services[id]; s != nil && len(s.Ports) > 0 {
+	if s := t.serviceFor(a.object, id); s != nil && len(s.Ports) > 0 {
 		port = s.Ports[0].Port
 	}
 	backend, p := t.newIngressBuilder(a.object, false).resolveService(id, port, "")

@@ -99,8 +99,10 @@ func (a *annotationSet) size(name string) int64 {
 	return int64(n << shift)
 }
 
-func (a *annotationSet) list(name string) []string {
-	return strings.FieldsFunc(a.text(name), func(r rune) bool { return r == ',' || r <= ' ' })
+func (a *annotationSet) list(name string) []string { return splitList(a.text(name)) }
+
+func splitList(text string) []string {
+	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r <= ' ' })
 }
 
 // ranges reads the first of two names for the same thing that is set.
@@ -230,7 +232,7 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 func (t *translator) backendOfHost(o *object, host string, port uint16) (gateway.Backend, error) {
 	if labels := strings.SplitN(host, ".", 4); len(labels) >= 3 && labels[2] == "svc" {
 		id := objectID{kindService, labels[1], labels[0]}
-		if t.services[id] != nil || len(labels) == 3 || labels[3] == "cluster.local" {
+		if t.serviceFor(o, id) != nil || len(labels) == 3 || labels[3] == "cluster.local" {
 			backend, p := t.newIngressBuilder(o, false).resolveService(id, port, "")
 			if p != nil {
 				return backend, errors.New(p.message)

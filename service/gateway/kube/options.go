@@ -17,7 +17,8 @@ const DefaultControllerName = "clusterparts.github.io/gateway"
 
 // Options say what manifests do not. The zero value serves the Gateways of this controller's classes on all addresses of the host.
 //
-// The functions are called again for each translation, one call at a time. They must not call the Controller's Sync or Close.
+// The functions are called again for each translation of all objects, one call at a time. They must not call the Controller's Sync or
+// Close. What ExtendRoute and ExtendSpec depend on is unknown, so with either a Controller translates all objects for each change.
 type Options struct {
 	// ControllerName selects the GatewayClasses and IngressClasses that are served. Default: DefaultControllerName.
 	ControllerName string

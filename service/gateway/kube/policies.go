@@ -17,7 +17,7 @@ type tlsPolicy struct {
 	rejection     *problem // connections to its targets fail
 	targetProblem *problem // it does not apply to one of its targets
 	unresolved    *problem
-	users         map[*gatewayState]bool
+	users         map[*gatewayState]int // how often its routes lead to a target; never 0
 }
 
 // policyKey is a service's port, or all of its ports if the name is empty.
@@ -31,7 +31,7 @@ func (t *translator) indexPolicies() {
 	t.policyByTarget, t.servicePolicies = map[policyKey]*tlsPolicy{}, map[objectID][]*tlsPolicy{}
 	for _, o := range t.byKind[kindBackendTLSPolicy] {
 		spec := o.body.(*backendTLSPolicySpec)
-		policy := &tlsPolicy{object: o, rejection: problemIfInvalid(o, "Invalid"), users: map[*gatewayState]bool{}}
+		policy := &tlsPolicy{object: o, rejection: problemIfInvalid(o, "Invalid"), users: map[*gatewayState]int{}}
 		t.policies = append(t.policies, policy)
 		if o.err == nil {
 			t.warnOfKeys(o, "spec.options", spec.Options)
@@ -73,7 +73,7 @@ func (t *translator) attachPolicy(policy *tlsPolicy, index int, target *policyTa
 	key := policyKey{objectID{kindService, policy.namespace, string(target.Name)}, string(target.SectionName)}
 	t.servicePolicies[key.service] = append(t.servicePolicies[key.service], policy)
 	isTarget := func(port clusterparts.ServicePort) bool { return key.portName == "" || port.Name == key.portName }
-	switch winner, service := t.policyByTarget[key], t.services[key.service]; {
+	switch winner, service := t.policyByTarget[key], t.serviceFor(policy.object, key.service); {
 	case winner != nil:
 		policy.targetProblem = problemf("Conflicted", "%v has the same target and takes precedence", winner.objectID)
 		return

@@ -77,6 +77,9 @@ func (t *translator) attachToParents(r *routeState, defaults []*gatewayState) (a
 	for i := range refs {
 		ref := &refs[i]
 		id := ref.targetID(r.namespace)
+		if t.parents[id] == nil {
+			t.noteRead(r.object, id)
+		}
 		switch p := t.parents[id]; {
 		case *ref.Group != gatewayGroup:
 		case p == nil && r.err == nil && t.objects[id] == nil:
@@ -177,7 +180,7 @@ func (t *translator) reportRoute(r *routeState, attachments []attachment) {
 	}
 	if unsupported == nil {
 		for _, l := range r.listeners {
-			l.attachedRoutes++
+			l.attachedRoutes += t.sign
 		}
 	}
 	parents := make([]ParentStatus, len(attachments))

@@ -112,7 +112,7 @@ func (t *translator) hasForeignGuard(r *routeState, rule *unservedRule) bool {
 	}
 	isGuarded := func(b filteredBackend) bool {
 		id := b.targetID(r.namespace)
-		if s := t.services[id]; s != nil {
+		if s := t.serviceFor(r.object, id); s != nil {
 			for _, port := range s.Ports {
 				if t.checkServiceGuards(id, port.Name) != nil {
 					return true

@@ -17,7 +17,7 @@ func (t *translator) translateRules(r *routeState) {
 	routes, streams := t.buildRules(r, &gatewayState{}, true)
 	groups := []listenerGroup{{listeners: r.listeners}}
 	if len(r.policies) > 0 {
-		groups = r.groupListenersByTLS()
+		groups = r.groupListenersByTLS(t.sign)
 	}
 	annotations := t.readAnnotations(r.object)
 	for i, group := range groups {
@@ -78,12 +78,14 @@ type listenerGroup struct {
 }
 
 // groupListenersByTLS also tells the route's policies which Gateways use them.
-func (r *routeState) groupListenersByTLS() (groups []listenerGroup) {
+func (r *routeState) groupListenersByTLS(sign int) (groups []listenerGroup) {
 	for _, l := range r.listeners {
 		g, isPassthrough := l.owner.gateway, l.spec.Protocol == protocolTLS && l.tls == nil
 		if !isPassthrough {
 			for _, policy := range r.policies {
-				policy.users[g] = true
+				if policy.users[g] += sign; policy.users[g] == 0 {
+					delete(policy.users, g)
+				}
 			}
 		}
 		i := slices.IndexFunc(groups, func(other listenerGroup) bool {

@@ -52,6 +52,14 @@ type Translation struct {
 // nothing but its arguments, and takes time in proportion to their size. It fails only if the options are invalid or ExtendSpec
 // fails; no object can make it fail, nor gateway.NewRoutes afterwards.
 func Translate(snapshot Snapshot, options Options) (*Translation, error) {
+	t, err := translateAll(snapshot, options, false)
+	if err != nil {
+		return nil, err
+	}
+	return t.result, nil
+}
+
+func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*translator, error) {
 	options, err := checkOptions(options)
 	if err != nil {
 		return nil, err
@@ -59,7 +67,10 @@ func Translate(snapshot Snapshot, options Options) (*Translation, error) {
 	t := &translator{
 		options: options, now: snapshot.Time.UTC().Truncate(time.Second), listenErrors: snapshot.ListenErrors,
 		result:  &Translation{Statuses: make(map[string]Status, len(snapshot.Objects))},
-		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{}, warned: map[clusterparts.FieldError]bool{},
+		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{}, warned: map[clusterparts.FieldError]bool{}, sign: +1,
+	}
+	if notesReaders {
+		t.readers = make(map[objectID][]*object, len(snapshot.Services))
 	}
 	t.indexSnapshot(snapshot)
 	t.indexGrants()
@@ -75,10 +86,10 @@ func Translate(snapshot Snapshot, options Options) (*Translation, error) {
 			return nil, fmt.Errorf("kube: extending the spec: %w", err)
 		}
 	}
-	return t.result, nil
+	return t, nil
 }
 
-// translator is the state of one Translate.
+// translator is the state of one Translate. A Controller keeps it for the changes that follow.
 type translator struct {
 	options      Options
 	now          time.Time
@@ -103,6 +114,18 @@ type translator struct {
 	httpsListeners   []gateway.Listener // for Ingresses, with their certificates; also those that are not served
 	winnersOfTies    []gateway.Route    // they go before all routes of the Gateway API
 	warned           map[clusterparts.FieldError]bool
+
+	servedListeners      []gateway.Listener // of Options.IngressListeners
+	ingressStatus        *LoadBalancer
+	wildcardsWithClients []*virtualHost
+
+	// For retranslate.
+	sign        int                    // what a route adds to the counts of listeners and policies
+	readers     map[objectID][]*object // it may have some that no longer are; nil: they are not noted
+	byHost      map[hostKey][]*object  // with invalid values
+	countByKind map[string]int         // of those in byHost
+	allowance   int                    // how many objects may still be translated again
+	needsAll    bool                   // the objects that were translated last have an effect beyond their hosts
 }
 
 func (t *translator) indexSnapshot(snapshot Snapshot) {
@@ -136,6 +159,7 @@ func (t *translator) indexSnapshot(snapshot Snapshot) {
 
 // validBody returns the body of an object, or nil if the object is missing or invalid.
 func (t *translator) validBody(id objectID) any {
+	t.noteRead(nil, id)
 	if o := t.objects[id]; o != nil && o.err == nil {
 		return o.body
 	}

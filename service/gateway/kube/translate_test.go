@@ -1,12 +1,14 @@
 package kube
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -392,24 +394,40 @@ func BenchmarkDecode(b *testing.B) {
 	}
 }
 
-// BenchmarkSync changes one of 10,000 routes: translation, compilation, the switch and the statuses.
+// BenchmarkSync changes one of 100,000 routes, each with its own object and service: translation, compilation, the switch and the
+// statuses.
 func BenchmarkSync(b *testing.B) {
-	gw := must(gateway.Open(gateway.Config{}))
-	defer gw.Close()
-	c := must(NewController(Config{Gateway: gw, Options: Options{
-		ClassName: "ours", ListenPort: func(uint16) uint16 { return 0 },
-		Addresses: func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil },
-	}}))
-	snapshot := manyRoutes(10_000)
-	for _, o := range snapshot.Objects {
-		c.SetObject(o)
+	for _, kind := range []string{kindHTTPRoute, kindIngress} {
+		b.Run(kind, func(b *testing.B) {
+			gw := must(gateway.Open(gateway.Config{}))
+			defer gw.Close()
+			c := must(NewController(Config{Gateway: gw, Options: Options{
+				ClassName: "ours", ListenPort: func(uint16) uint16 { return 0 }, IngressListeners: []gateway.Listener{{Name: "ingress"}},
+				Addresses: func(_, _ string) ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil },
+			}}))
+			numbered := map[string]func(int) []byte{kindHTTPRoute: numberedRoute, kindIngress: numberedIngress}[kind]
+			for _, o := range manyRoutes(0).Objects {
+				c.SetObject(o)
+			}
+			for i := range 100_000 {
+				c.SetObject(must(Decode(numbered(i))))
+				c.SetService(newService(fmt.Sprintf("team%d/web", i)))
+			}
+			c.Sync(0)
+			runtime.GC()
+			b.ReportAllocs()
+			for i := 0; b.Loop(); i++ {
+				changed := must(Decode(bytes.Replace(numbered(7), []byte("/api"), fmt.Append(nil, "/v", i), 1)))
+				if err := errors.Join(c.SetObject(changed), c.Sync(0)); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
 	}
-	for _, s := range snapshot.Services {
-		c.SetService(s)
-	}
-	for changed := snapshot.Objects[2]; b.Loop(); {
-		if err := errors.Join(c.DeleteObject(changed.Key()), c.SetObject(changed), c.Sync(0)); err != nil {
-			b.Fatal(err)
-		}
-	}
+}
+
+func numberedIngress(i int) []byte {
+	return fmt.Appendf(nil, `{"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "web", "namespace": "team%d"},
+		"spec": {"rules": [{"host": "team%[1]d.example.com", "http": {"paths": [
+		{"path": "/api", "pathType": "Prefix", "backend": {"service": {"name": "web", "port": {"number": 80}}}}]}}]}}`, i)
 }
