@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
@@ -14,44 +15,25 @@ var errHeld = errors.New("what cannot be read may guard the rest")
 
 // holdManifests is a reload while a file cannot be parsed. Any change could hand out what that file guards, so only endpoints
 // follow. A guard that has been added meanwhile must not wait either: its requests get 500.
-func (s *server) holdManifests(next kube.Snapshot) error {
-	wanted, err := kube.Translate(next, s.opt.kube)
+func (s *server) holdManifests(next contents) error {
+	wanted, err := kube.Translate(next.toSnapshot(), s.opt.kube)
 	if err != nil {
 		return err
 	}
-	s.held = wanted.Spec
-	isServed := map[string]bool{}
-	for _, service := range s.served.Services {
-		isServed[service.Key()] = true
-	}
-	for _, service := range next.Services {
-		if isServed[service.Key()] {
+	visitChanged(next.groups, s.served.groups, func(service clusterparts.Service, isServed bool) {
+		if isServed {
 			err = errors.Join(err, s.controller.SetService(service))
 		}
-	}
-	return errors.Join(err, s.translateAgain(), s.syncGateway(), errHeld)
-}
-
-// translateAgain makes the next Sync translate, which it does only if an object has been set.
-func (s *server) translateAgain() (err error) {
-	if len(s.served.Objects) == 0 {
+	})
+	s.isHeld = true
+	return errors.Join(err, s.controller.SetExtendSpec(func(spec *gateway.Spec) error {
+		closeHeldGuards(spec, &wanted.Spec)
 		return nil
-	}
-	key := s.served.Objects[0].Key()
-	err = s.controller.DeleteObject(key)
-	for _, o := range s.served.Objects {
-		if o.Key() == key {
-			s.controller.SetObject(o) //nolint:errcheck // its faults have been printed
-		}
-	}
-	return err
+	}), s.syncGateway(), errHeld)
 }
 
-// closeHeldGuards makes the requests of the guarded routes in s.held answer 500, unless spec has the same guard for them.
-func (s *server) closeHeldGuards(spec *gateway.Spec) {
-	if len(s.held.Routes)+len(s.held.Streams) == 0 {
-		return
-	}
+// closeHeldGuards makes the requests of the guarded routes in held answer 500, unless spec has the same guard for them.
+func closeHeldGuards(spec, held *gateway.Spec) {
 	refusal := []gateway.Backend{{Invalid: "its guard waits until all files can be read"}}
 	served, isListener := map[string]gateway.Route{}, map[string]bool{}
 	for _, r := range spec.Routes {
@@ -61,7 +43,7 @@ func (s *server) closeHeldGuards(spec *gateway.Spec) {
 		isListener[l.Name] = l.Protocol == "" || l.Protocol == gateway.HTTP || l.Protocol == gateway.HTTPS
 	}
 	var closed []gateway.Route
-	for _, r := range s.held.Routes {
+	for _, r := range held.Routes {
 		guard, isGuarded := guardOf(r)
 		if old, _ := guardOf(served[r.Name]); !isGuarded || reflect.DeepEqual(guard, old) {
 			continue
@@ -80,7 +62,7 @@ func (s *server) closeHeldGuards(spec *gateway.Spec) {
 		}
 	}
 	spec.Routes = append(closed, spec.Routes...) // the earlier wins a tie
-	for _, stream := range s.held.Streams {
+	for _, stream := range held.Streams {
 		i := slices.IndexFunc(spec.Streams, func(old gateway.StreamRoute) bool { return old.Name == stream.Name })
 		if i >= 0 && isRefused(stream.Backends) {
 			spec.Streams[i].Backends = refusal

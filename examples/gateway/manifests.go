@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"io"
 	"maps"
 	"slices"
@@ -11,13 +10,29 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
-	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
 )
 
 // input is the manifests, which can be reloaded.
-type input struct{ *manifests.Input }
+type input struct {
+	*manifests.Input
+	groups map[string]*serviceGroup // of the last read
+}
+
+// contents is what one read has found.
+type contents struct {
+	objects []kube.Object            // the invalid ones come after the valid ones
+	groups  map[string]*serviceGroup // by namespace
+}
+
+func (c contents) toSnapshot() kube.Snapshot {
+	snapshot := kube.Snapshot{Objects: c.objects, Time: time.Now()}
+	for _, g := range c.groups {
+		snapshot.Services = slices.AppendSeq(snapshot.Services, maps.Values(g.services))
+	}
+	return snapshot
+}
 
 // namedObject has the key by which manifests.Input finds an object's last valid version: the one without the kind.
 type namedObject struct{ kube.Object }
@@ -27,8 +42,9 @@ func (o namedObject) Key() string { return strings.TrimPrefix(o.Object.Key(), o.
 func newInput(paths []string, stdin io.Reader, stderr io.Writer) (in *input, err error) {
 	in = &input{}
 	kinds := manifests.Kinds{
-		"Service": manifests.As[clusterparts.Service], "EndpointSlice": manifests.As[clusterparts.EndpointSlice],
-		"Pod": manifests.As[clusterparts.Pod],
+		"Service":       asSource(func(s clusterparts.Service) string { return s.Namespace }),
+		"EndpointSlice": asSource(func(s clusterparts.EndpointSlice) string { return s.Namespace }),
+		"Pod":           asSource(func(p clusterparts.Pod) string { return p.Namespace }),
 	}
 	for _, kind := range kube.Kinds() {
 		kinds[kind] = decodeObject
@@ -62,47 +78,40 @@ func (in *input) invalidObjects() (objects []kube.Object) {
 	return objects
 }
 
-// readSnapshot reads the manifests, and reports their faults on standard error. Invalid objects come after the valid ones.
-func (in *input) readSnapshot(ctx context.Context) (kube.Snapshot, error) {
+// readContents reads the manifests, and reports their faults on standard error.
+func (in *input) readContents(ctx context.Context) (contents, error) {
 	all, err := in.Read(ctx, false)
 	if err != nil {
-		return kube.Snapshot{}, err
+		return contents{}, err
 	}
-	tracker, err := service.NewTracker(service.TrackerConfig{})
-	if err != nil {
-		return kube.Snapshot{}, err
+	if in.groups, err = groupServices(ctx, all, in.groups); err != nil {
+		return contents{}, err
 	}
-	snapshot := kube.Snapshot{Time: time.Now()}
-	for _, key := range slices.Sorted(maps.Keys(all)) {
-		switch v := all[key].(type) {
-		case namedObject:
-			snapshot.Objects = append(snapshot.Objects, v.Object)
-		case clusterparts.Service:
-			err = errors.Join(err, tracker.SetService(v))
-		case clusterparts.EndpointSlice:
-			err = errors.Join(err, tracker.SetSlice(v))
-		case clusterparts.Pod:
-			err = errors.Join(err, tracker.SetPod(v))
+	var faulty []string
+	for namespace, g := range in.groups {
+		if g.faults != nil {
+			faulty = append(faulty, namespace)
 		}
 	}
-	if err != nil {
-		in.Fault(err)
+	for _, namespace := range slices.Sorted(slices.Values(faulty)) {
+		in.Fault(in.groups[namespace].faults)
 	}
-	if err := tracker.Sync(0); err != nil {
-		return kube.Snapshot{}, err
+	var objects []kube.Object
+	for _, v := range all {
+		if o, is := v.(namedObject); is {
+			objects = append(objects, o.Object)
+		}
 	}
-	services, err := clusterparts.Collect(ctx, tracker.Watch)
-	snapshot.Objects, snapshot.Services = append(snapshot.Objects, in.invalidObjects()...), slices.Collect(maps.Values(services))
-	return snapshot, err
+	return contents{append(objects, in.invalidObjects()...), in.groups}, nil
 }
 
 // translateManifests reads the manifests once, for a command that does not listen.
 func (in *input) translateManifests(ctx context.Context, opt options) (*kube.Translation, report, error) {
-	snapshot, err := in.readSnapshot(ctx)
+	read, err := in.readContents(ctx)
 	if err != nil {
 		return nil, report{}, err
 	}
-	t, err := kube.Translate(snapshot, opt.kube)
+	t, err := kube.Translate(read.toSnapshot(), opt.kube)
 	if err != nil {
 		return nil, report{}, err
 	}
@@ -114,7 +123,7 @@ func (in *input) translateManifests(ctx context.Context, opt options) (*kube.Tra
 	if err != nil {
 		return nil, report{}, err
 	}
-	r := newReport(snapshot.Objects, findStatus, slices.Concat(t.Warnings, warningsOfRoutes(routes)), opt.kube)
+	r := newReport(read.objects, findStatus, slices.Concat(t.Warnings, warningsOfRoutes(routes)), opt.kube)
 	r.addNotes(t.Notes)
 	return t, r, nil
 }

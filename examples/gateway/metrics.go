@@ -41,7 +41,7 @@ func (s *server) serveMetricsPage(address string) (*http.Server, error) {
 		}
 		serveJSON(w, endpoints)
 	})
-	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) { serveJSON(w, s.report.Load()) })
+	mux.HandleFunc("GET /status", func(w http.ResponseWriter, _ *http.Request) { serveJSON(w, s.report.Load().whole()) })
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { serveHealth(w, s.gateway.Err() == nil) })
 	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) { serveHealth(w, s.gateway.Ready()) })
 	page := &http.Server{Addr: l.Addr().String(), Handler: mux, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: 2 * time.Minute}
@@ -103,7 +103,7 @@ type endpointMetrics struct {
 func (s *server) collectMetrics() metrics {
 	m := metrics{
 		Stats: s.gateway.Stats(), Backend: map[string]backendMetrics{},
-		Manifests: manifestMetrics{Stats: s.controller.Stats(), Faults: s.faults.Load(), Problems: len(s.report.Load().listProblems())},
+		Manifests: manifestMetrics{Stats: s.controller.Stats(), Faults: s.faults.Load(), Problems: len(s.report.Load().problems)},
 	}
 	for _, e := range s.gateway.Endpoints() {
 		if m.Backend[e.Backend].Endpoint == nil {

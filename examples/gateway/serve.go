@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,9 +13,11 @@ import (
 	"net/netip"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/examples/internal/manifests"
 	"github.com/clusterparts/clusterparts/service/gateway"
 	"github.com/clusterparts/clusterparts/service/gateway/kube"
@@ -32,13 +36,15 @@ type server struct {
 	gateway    *gateway.Gateway
 	controller *kube.Controller
 
-	served      kube.Snapshot
-	held        gateway.Spec              // what the files say, while one of them cannot be parsed
+	served      contents
+	versions    map[string][]kube.Object  // of served.objects, by key
+	isHeld      bool                      // a file cannot be parsed
+	reloads     uint64                    // of the controller, at the last report
 	listeners   map[string]netip.AddrPort // as last printed
 	hasSessions bool                      // some route has had sticky sessions
 
 	// The metrics page reads these.
-	report atomic.Pointer[report]
+	report atomic.Pointer[liveReport]
 	faults atomic.Int64 // of the last read
 }
 
@@ -67,16 +73,11 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 	}
 
 	s := &server{in: in, opt: opt, stdout: stdout}
-	s.report.Store(&report{Objects: []objectReport{}})
+	s.report.Store(&liveReport{whole: func() report { return report{Objects: []objectReport{}} }})
 	if s.gateway, err = gateway.Open(opt.gateway); err != nil {
 		return err
 	}
 	defer s.gateway.Close()
-	opt.kube.ExtendSpec = func(spec *gateway.Spec) error {
-		s.warnOfSessions(spec)
-		s.closeHeldGuards(spec)
-		return nil
-	}
 	if s.controller, err = kube.NewController(kube.Config{Gateway: s.gateway, Options: opt.kube}); err != nil {
 		return err
 	}
@@ -102,11 +103,19 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 	return nil
 }
 
-func (s *server) warnOfSessions(spec *gateway.Spec) {
-	if s.opt.gateway.CookieKey == nil && !s.hasSessions && slices.ContainsFunc(spec.Routes, func(r gateway.Route) bool { return r.Sticky != nil }) {
+func (s *server) warnOfSessions(o kube.Object) {
+	if s.opt.gateway.CookieKey == nil && !s.hasSessions && s.asksForSessions(o) {
 		s.hasSessions = true
 		s.in.Say("without -cookie-key-file, sticky sessions hold only on this instance and until it ends")
 	}
+}
+
+func (s *server) asksForSessions(o kube.Object) bool {
+	if o.Kind() == "Ingress" {
+		return cmp.Or(o.Annotation("nginx.ingress.kubernetes.io/affinity"), s.opt.kube.DefaultAnnotations["affinity"]) == "cookie"
+	}
+	manifest, _ := o.MarshalJSON() // an invalid one is not served
+	return bytes.Contains(manifest, []byte(`"sessionPersistence":{`))
 }
 
 // followFiles fails only at the start, if a file cannot be parsed or there is nothing to serve.
@@ -127,11 +136,13 @@ func (s *server) followFiles(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-bind.C:
-			err = s.syncGateway()
+			if err = s.controller.Sync(0); err == nil && s.controller.Stats().Reloads != s.reloads {
+				err = s.syncGateway()
+			}
 		case <-poll.C:
 			if files.Changed() {
 				if err = s.loadManifests(ctx); err == nil {
-					s.in.Say("reloaded; faults: %d, problems: %d", s.in.Faults(), len(s.report.Load().listProblems()))
+					s.in.Say("reloaded; faults: %d, problems: %d", s.in.Faults(), len(s.report.Load().problems))
 				}
 			}
 		}
@@ -143,7 +154,7 @@ func (s *server) followFiles(ctx context.Context) error {
 
 // loadManifests adds services before the routes that lead to them, and removes them after, so that no request falls between.
 func (s *server) loadManifests(ctx context.Context) error {
-	next, err := s.in.readSnapshot(ctx)
+	next, err := s.in.readContents(ctx)
 	if err != nil {
 		if ctx.Err() == nil { // otherwise the read may still be going on
 			s.faults.Store(int64(max(s.in.Faults(), 1)))
@@ -156,39 +167,39 @@ func (s *server) loadManifests(ctx context.Context) error {
 	case s.in.IsPartial():
 		s.faults.Store(int64(s.in.Faults()))
 		return s.holdManifests(next)
-	case len(s.held.Listeners) > 0:
-		s.held, err = gateway.Spec{}, s.translateAgain()
+	case s.isHeld:
+		s.isHeld, err = false, s.controller.SetExtendSpec(nil)
 	}
-	hasService := map[string]bool{}
-	for _, service := range next.Services {
-		hasService[service.Key()] = true
+	previous, before, after := s.served, s.versions, versionsByKey(next.objects)
+	s.served, s.versions = next, after
+	visitChanged(next.groups, previous.groups, func(service clusterparts.Service, _ bool) {
 		if err := s.controller.SetService(service); err != nil {
 			s.in.Fault(err)
 		}
-	}
+	})
 	s.faults.Store(int64(s.in.Faults()))
-	before, after := versionsByKey(s.served.Objects), versionsByKey(next.Objects)
-	for _, o := range next.Objects {
-		if slices.Equal(before[o.Key()], after[o.Key()]) { // to set an invalid one again would compile all routes
+	for key, versions := range after {
+		if slices.Equal(before[key], versions) { // to set an invalid one again would translate it again
 			continue
 		}
-		if setErr := s.controller.SetObject(o); o.Err() == nil { // the faults of the others have been printed
-			err = errors.Join(err, setErr)
+		for _, o := range versions {
+			if setErr := s.controller.SetObject(o); o.Err() == nil { // the faults of the others have been printed
+				err = errors.Join(err, setErr)
+			}
+			s.warnOfSessions(o)
 		}
 	}
-	previous := s.served
-	s.served = next
-	for _, o := range previous.Objects {
-		if after[o.Key()] == nil {
-			err = errors.Join(err, s.controller.DeleteObject(o.Key()))
+	for key := range before {
+		if after[key] == nil {
+			err = errors.Join(err, s.controller.DeleteObject(key))
 		}
 	}
-	err = errors.Join(err, s.syncGateway())
-	for _, service := range previous.Services {
-		if !hasService[service.Key()] {
+	err = errors.Join(err, s.controller.Sync(0))
+	visitChanged(previous.groups, next.groups, func(service clusterparts.Service, stays bool) {
+		if !stays {
 			err = errors.Join(err, s.controller.DeleteService(service.Key()))
 		}
-	}
+	})
 	return errors.Join(err, s.syncGateway())
 }
 
@@ -201,17 +212,38 @@ func versionsByKey(objects []kube.Object) map[string][]kube.Object {
 	return versions
 }
 
+// liveReport puts off the objects that have no problem, until somebody asks for them.
+type liveReport struct {
+	problems []string
+	whole    func() report
+}
+
+func (s *server) newLiveReport() *liveReport {
+	objects, warnings := s.served.objects, s.controller.Warnings()
+	var troubled []kube.Object
+	for _, o := range objects {
+		if status, hasStatus := s.controller.Status(o.Key()); o.Err() != nil || len(findProblems(o, status, hasStatus, s.opt.kube)) > 0 {
+			troubled = append(troubled, o)
+		}
+	}
+	return &liveReport{
+		problems: newReport(troubled, s.controller.Status, warnings, s.opt.kube).listProblems(),
+		whole:    sync.OnceValue(func() report { return newReport(objects, s.controller.Status, warnings, s.opt.kube) }),
+	}
+}
+
 // syncGateway prints the problems that are new, and the listeners if they have changed.
 func (s *server) syncGateway() error {
 	if err := s.controller.Sync(0); err != nil {
 		return err
 	}
-	r := newReport(s.served.Objects, s.controller.Status, s.controller.Warnings(), s.opt.kube)
+	s.reloads = s.controller.Stats().Reloads
+	r := s.newLiveReport()
 	isKnown := map[string]bool{}
-	for _, p := range s.report.Swap(&r).listProblems() {
+	for _, p := range s.report.Swap(r).problems {
 		isKnown[p] = true
 	}
-	for _, p := range r.listProblems() {
+	for _, p := range r.problems {
 		if !isKnown[p] {
 			s.in.Say("%s", p)
 		}
