@@ -197,14 +197,18 @@ func medianOfTurns(work string) measureFunc {
 	}
 }
 
-// measureReloadLatency compares the requests that are due during reloads with those before the first.
+// reloadCycles is how many cycles of the garbage collector each side of measureReloadLatency has.
+const reloadCycles = 2
+
+// measureReloadLatency compares the requests that are due during reloads with those that are not. On one core a garbage collection
+// sets the p99 of any window that it falls into, and they are seconds apart. So both sides get whole cycles, in turns.
 func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
 	lab, err := openProxyLab(manyHosts)
 	if err != nil {
 		return reloadLatency{}, err
 	}
 	defer func() { err = errors.Join(err, lab.close()) }()
-	if err := lab.addProxy(ctx, ourGateway, "reload"); err != nil {
+	if err := lab.addProxy(ctx, ourGateway, "reload-cycles"); err != nil {
 		return reloadLatency{}, err
 	}
 	saturating := loadRun{ourGateway, closedLoop}
@@ -214,23 +218,28 @@ func measureReloadLatency(ctx context.Context) (_ reloadLatency, err error) {
 	}
 	rate := highest[saturating].perSecond() / 2
 	var without, during phaseResult
-	if err := lab.withClients(ctx, ourGateway, latencyLoad, rate, func() (err error) {
-		if without, err = lab.generator.runFor(ctx, rate, proxyTurns*latencyTurn); err != nil {
-			return err
-		}
-		for range proxyTurns {
-			var isReloaded atomic.Bool
-			reloaded := make(chan error, 1)
+	if err := lab.withClients(ctx, ourGateway, latencyLoad, rate, func() error {
+		for turn := range 1 + 2*reloadCycles {
+			var reloads float64
+			var isOver atomic.Bool
+			ended := make(chan error, 1)
 			go func() {
-				_, err := lab.proxies[ourGateway].worker.runTurn()
-				isReloaded.Store(true)
-				reloaded <- err
+				var err error
+				reloads, err = lab.proxies[ourGateway].worker.runTurn()
+				isOver.Store(true)
+				ended <- err
 			}()
-			result, err := lab.generator.runPhase(ctx, rate, func(time.Duration) bool { return isReloaded.Load() })
-			if err := errors.Join(err, <-reloaded); err != nil {
+			result, err := lab.generator.runPhase(ctx, rate, func(time.Duration) bool { return isOver.Load() })
+			if err := errors.Join(err, <-ended); err != nil {
 				return err
 			}
-			during.add(result)
+			switch {
+			case turn == 0: // it began within a cycle
+			case reloads > 0:
+				during.add(result)
+			default:
+				without.add(result)
+			}
 		}
 		return nil
 	}); err != nil {

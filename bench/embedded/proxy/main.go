@@ -41,8 +41,9 @@ func main() {
 	runtime.GOMAXPROCS(1)
 	contender.Main(map[string]contender.Work{
 		"ours": withSettings(serveOurs), "reload": withSettings(serveAndReload), "bare": withSettings(serveBare),
-		"match":     withSettings(func(s settings) error { return timeMatches(s, s.hosts*routesPerHost) }),
-		"match-few": withSettings(func(s settings) error { return timeMatches(s, 100) }), "match-allocations": withSettings(countMatchAllocations),
+		"reload-cycles": withSettings(serveByCycles),
+		"match":         withSettings(func(s settings) error { return timeMatches(s, s.hosts*routesPerHost) }),
+		"match-few":     withSettings(func(s settings) error { return timeMatches(s, 100) }), "match-allocations": withSettings(countMatchAllocations),
 	})
 }
 
@@ -116,18 +117,55 @@ func serveOurs(s settings) error {
 	return withGateway(s, func(*gateway.Gateway) error { return runTurns(releaseGarbage) })
 }
 
+// newReloader returns a function that replaces all routes.
+func newReloader(s settings) func(*gateway.Gateway) error {
+	current, next := newSpec(s, 0), newSpec(s, 1)
+	return func(g *gateway.Gateway) error {
+		routes, err := gateway.NewRoutes(next)
+		if err != nil {
+			return err
+		}
+		current, next = next, current
+		return g.SetRoutes(routes)
+	}
+}
+
 // serveAndReload replaces all routes in each turn, whose figure is the milliseconds for checking, compiling and storing them.
 func serveAndReload(s settings) error {
-	current, next := newSpec(s, 0), newSpec(s, 1)
+	reload := newReloader(s)
 	return withGateway(s, func(g *gateway.Gateway) error {
 		return runTurns(func() (float64, error) {
 			start := time.Now()
-			routes, err := gateway.NewRoutes(next)
-			if err == nil {
-				err = g.SetRoutes(routes)
-			}
-			current, next = next, current
+			err := reload(g)
 			return time.Since(start).Seconds() * 1000, err
+		})
+	})
+}
+
+// longestCycle ends a turn when the requests have stopped.
+const longestCycle = time.Minute
+
+// serveByCycles ends each turn but the one at startup with a garbage collection that has come by itself. Every second one replaces
+// all routes until then, again and again. The figure is the number of reloads.
+func serveByCycles(s settings) error {
+	reload, turn := newReloader(s), -1
+	return withGateway(s, func(g *gateway.Gateway) error {
+		return runTurns(func() (reloads float64, err error) {
+			if turn++; turn == 0 {
+				return 0, nil
+			}
+			collected, end := context.WithTimeout(context.Background(), longestCycle)
+			defer end()
+			runtime.AddCleanup(new(*byte), func(end context.CancelFunc) { end() }, end)
+			for ; turn%2 == 1 && collected.Err() == nil; reloads++ {
+				if err := reload(g); err != nil {
+					return 0, err
+				}
+			}
+			if <-collected.Done(); errors.Is(collected.Err(), context.DeadlineExceeded) {
+				return 0, fmt.Errorf("no garbage collection within %v", longestCycle)
+			}
+			return reloads, nil
 		})
 	})
 }
