@@ -137,7 +137,7 @@ func (s *server) followFiles(ctx context.Context) error {
 			return nil
 		case <-bind.C:
 			if err = s.controller.Sync(0); err == nil && s.controller.Stats().Reloads != s.reloads {
-				err = s.syncGateway()
+				err = s.reportChanges()
 			}
 		case <-poll.C:
 			if files.Changed() {
@@ -232,11 +232,15 @@ func (s *server) newLiveReport() *liveReport {
 	}
 }
 
-// syncGateway prints the problems that are new, and the listeners if they have changed.
 func (s *server) syncGateway() error {
 	if err := s.controller.Sync(0); err != nil {
 		return err
 	}
+	return s.reportChanges()
+}
+
+// reportChanges prints the problems that are new, and the listeners if they have changed.
+func (s *server) reportChanges() error {
 	s.reloads = s.controller.Stats().Reloads
 	r := s.newLiveReport()
 	isKnown := map[string]bool{}

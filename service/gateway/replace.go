@@ -9,17 +9,21 @@ import (
 
 // Replace returns what [NewRoutes] would make of the Spec of rs, after the routes with the names in removed have been deleted from
 // Spec.Routes and added has been appended. So a new route loses ties to those that stay; to give it another place, remove and add the
-// routes of its hosts too. rs is not changed. The error joins a [*clusterparts.FieldError] for each name that no HTTP route has, and
-// for each invalid field.
+// routes of its hosts too. A route that is removed and added again must not lose its place unnoticed, since it may guard its requests:
+// it is refused if it ties with one that stays, as all expressions of a host may. rs is not changed. The error joins a
+// [*clusterparts.FieldError] for each such route, each name that no HTTP route has, and each invalid field.
 //
 // It compiles only added, and orders only the routes that have a host pattern in common with what comes or goes. Beyond that it
-// copies a few words for each backend and for each route that has been replaced since NewRoutes. What NewRoutes has compiled stays
-// in memory, so call that again when a large part has been replaced.
+// copies a few words for each backend and for each route that has been replaced since NewRoutes, and looks at each route if a new
+// limit or quota has a name. Until the next NewRoutes, what that has compiled stays in memory, and so do the fetched key sets of removed
+// routes; their Auth.APIKeyQuery stays out of the access log. So call it again when a large part has been replaced.
 func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	next, c := new(*rs), newCompiler("gateway.Routes", len(added))
 	defer c.stopPacing()
 	next.edits, next.upstreams = rs.cloneEdits(), slices.Clone(rs.upstreams)
-	r := replacement{compiler: c, old: rs, next: next, isGone: map[int32]bool{}, byHost: map[string]map[*listener][]matcher{}}
+	r := replacement{
+		compiler: c, old: rs, next: next, isGone: map[int32]bool{}, places: map[int32]int{}, byHost: map[string]map[*listener][]matcher{},
+	}
 	for i, name := range removed {
 		if index, exists := rs.findRoute(name, -1); !exists || rs.routeAt(index).isStream {
 			c.Addf(element("removed", i), "there is no HTTP route called %q", name)
@@ -31,7 +35,9 @@ func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	if err := c.Err(); err != nil {
 		return nil, err
 	}
-	r.rebuildHosts()
+	if r.rebuildHosts(); c.Err() != nil {
+		return nil, c.Err()
+	}
 	r.dropUnusedUpstreams()
 	return next, nil
 }
@@ -85,6 +91,7 @@ type replacement struct {
 	old, next *Routes
 	filled    int                                // next.upstreams has no gap before this
 	isGone    map[int32]bool                     // by the index in old
+	places    map[int32]int                      // in added, by the index in next
 	byHost    map[string]map[*listener][]matcher // the new matchers of each host pattern that changes
 }
 
@@ -129,7 +136,7 @@ func (r *replacement) compileAdded(added []Route) {
 		} else {
 			route.index, e.indexes = int32(e.indexes), e.indexes+1
 		}
-		e.routes[route.index], e.byName[route.name] = route, route.index
+		e.routes[route.index], e.byName[route.name], r.places[route.index] = route, route.index, i
 		r.noteMatchers(route, int32(i), spec.Listeners)
 	}
 	next.keyParameters, next.keySets = own.keyParameters, own.keySets
@@ -243,8 +250,9 @@ func (r *replacement) rebuildHosts() {
 				continue
 			}
 			isSame := len(all) == had && len(added[l]) == 0
-			table := r.buildHostTable(host, append(all, added[l]...)) // also for its warnings
-			if isSame {
+			all = append(all, added[l]...)
+			table := r.buildHostTable(host, all) // also for its warnings
+			if r.refuseLostPlaces(all); isSame {
 				continue
 			}
 			t := r.next.tableOf(l)
@@ -267,12 +275,34 @@ func (r *replacement) rebuildHosts() {
 	r.next.warnings = r.sortedWarnings()
 }
 
-// buildHostTable returns a table with one host. Of matchers that tie, the earlier in all wins: their indexes tell no order.
+// refuseLostPlaces takes the matchers of one host in their order, in which those that stay come first among equals.
+func (r *replacement) refuseLostPlaces(sorted []matcher) {
+	var winner matcher
+	for i, m := range sorted {
+		if i == 0 || compareWithoutIndex(winner, m) != 0 {
+			winner = m
+		}
+		place, isAdded := r.places[m.index]
+		if _, winnerIsAdded := r.places[winner.index]; !isAdded || winnerIsAdded {
+			continue
+		}
+		if _, existed := r.old.findRoute(m.name, -1); existed {
+			r.Addf(element("added", place), "ties with route %q; remove and add that one too, in the right order", winner.name)
+			return
+		}
+	}
+}
+
+func compareWithoutIndex(a, b matcher) int {
+	a.index, b.index = 0, 0
+	return cmp.Or(strings.Compare(a.path, b.path), comparePrecedence(a, b))
+}
+
+// buildHostTable sorts all, and returns a table with one host. Of matchers that tie, the earlier wins: their indexes tell no order.
 func (c *compiler) buildHostTable(host string, all []matcher) *routeTable {
 	slices.SortStableFunc(all, func(a, b matcher) int {
 		c.stepAndMaybePause()
-		a.index, b.index = 0, 0
-		return cmp.Or(strings.Compare(a.path, b.path), comparePrecedence(a, b))
+		return compareWithoutIndex(a, b)
 	})
 	t := &routeTable{slots: make([]uint32, len(all)+len(all)/3+1), indexMask: maskFor(len(all) + 1)}
 	t.matchers.appendItem(matcher{})

@@ -3,6 +3,7 @@ package gateway_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"net/http"
 	"net/http/httptest"
 	"runtime"
 	"slices"
@@ -28,12 +29,20 @@ func randomRoute(random *rand.Rand) gateway.Route {
 	}
 	for range random.IntN(3) {
 		r.Matches = append(r.Matches, pickOne(random, gateway.Match{Prefix: "/p"}, gateway.Match{Prefix: "/p/"}, gateway.Match{Path: "/p"},
-			gateway.Match{Prefix: "/p/q"}, gateway.Match{Regexp: "/.*q"}, gateway.Match{Prefix: "/p", Method: "GET"}, gateway.Match{Start: "/p"}))
+			gateway.Match{Prefix: "/p/q"}, gateway.Match{Regexp: "/.*q"}, gateway.Match{Prefix: "/p", Method: "GET"}, gateway.Match{Start: "/p"},
+			gateway.Match{Pattern: "^/p"}, gateway.Match{Pattern: "^/"}))
 	}
 	for range 1 + random.IntN(2) {
 		r.Backends = append(r.Backends, gateway.Backend{Addrs: []string{fmt.Sprint("b:", 1+random.IntN(20))}, Weight: random.IntN(2)})
 	}
+	other := gateway.Backend{Addrs: []string{fmt.Sprint("b:", 1+random.IntN(30))}}
 	switch random.IntN(10) {
+	case 2:
+		r.Fallback = &other
+	case 3:
+		r.Mirrors = []gateway.Mirror{{Backend: other}}
+	case 4:
+		r.ErrorPages = &gateway.ErrorPages{Statuses: []int{503}, Backend: &other}
 	case 0:
 		r.RateLimits = []gateway.RateLimit{{Name: "limit", Requests: 1 + random.Int64N(2)}}
 	case 1:
@@ -86,6 +95,10 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 				before := describeGateway(edited)
 				got, err := edited.Routes().Replace(removed, added)
 				want, wantErr := gateway.NewRoutes(next)
+				isBack := slices.ContainsFunc(added, func(r gateway.Route) bool { return slices.Contains(removed, r.Name) })
+				if isBack && strings.Contains(fmt.Sprint(err), "ties with route") {
+					wantErr = err
+				}
 				if (err == nil) != (wantErr == nil) || describeGateway(edited) != before {
 					l.Fatalf("seed %d, step %d: error %v, want %v; or the old routes have changed", seed, step, err, wantErr)
 				}
@@ -114,6 +127,35 @@ func TestReplaceNamesItsFaults(t *testing.T) {
 	_, err := must(gateway.NewRoutes(spec)).Replace([]string{"nothing", "stream"}, []gateway.Route{spec.Routes[0], {Name: "x", Hosts: []string{"/"}}})
 	for _, path := range []string{"removed[0]", "removed[1]", "added[0].Name", "added[1].Hosts[0]"} {
 		expectSubstring(t, "error", fmt.Sprint(err), path)
+	}
+}
+
+func TestReplaceTakesNoRouteOffItsRequests(t *testing.T) {
+	backends := []gateway.Backend{{Addrs: []string{"b:1"}}}
+	all := []gateway.Route{
+		{Name: "admin", Matches: []gateway.Match{{Pattern: "^/admin"}}, Access: sharedAccess, Backends: backends},
+		{Name: "open", Matches: []gateway.Match{{Pattern: "^/"}}, Backends: backends},
+	}
+	routes := must(gateway.NewRoutes(gateway.Spec{Routes: all}))
+	_, err := routes.Replace([]string{"admin"}, all[:1])
+	expectSubstring(t, "error", fmt.Sprint(err), `added[0]: ties with route "open"`)
+	name, _ := must(routes.Replace([]string{"admin", "open"}, all)).Match("", httptest.NewRequest("GET", "/admin", nil))
+	expect(t, "route", name, "admin")
+}
+
+func TestFirstPatternOfARouteWins(t *testing.T) {
+	backend := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.URL.Path) }))
+	defer backend.Close()
+	all := []gateway.Route{{
+		Name: "r", Matches: []gateway.Match{{Pattern: "^/a/(.*)"}, {Pattern: "^/(.*)"}}, Rewrite: &gateway.Rewrite{Target: "/$1"},
+		Backends: []gateway.Backend{{Addrs: []string{backend.Listener.Addr().String()}}},
+	}}
+	routes := must(gateway.NewRoutes(gateway.Spec{Routes: all}))
+	for _, routes := range []*gateway.Routes{routes, must(routes.Replace([]string{"r"}, all))} {
+		g, answer := must(gateway.Open(gateway.Config{Routes: routes})), httptest.NewRecorder()
+		g.ServeHTTP(answer, httptest.NewRequest("GET", "/a/x", nil))
+		g.Close()
+		expect(t, "path", answer.Body.String(), "/x")
 	}
 }
 

@@ -197,7 +197,7 @@ func (c *compiler) buildRouteTable(routes []int32) *routeTable {
 	}
 	for p, others := range rivals {
 		c.stepAndMaybePause()
-		first := c.routes.matchers.appendItem(chainByPrecedence(append(others, *t.matcherAt(*p.slot))))
+		first := c.routes.matchers.appendItem(chainByPrecedence(slices.Insert(others, 0, *t.matcherAt(*p.slot))))
 		*p.slot = *p.slot&^t.indexMask | uint32(c.routes.matchers.length-1)
 		c.warnOfHiddenGuards(c.routes.hostPatterns[p.host], first)
 	}

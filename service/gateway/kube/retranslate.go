@@ -36,8 +36,12 @@ func (t *translator) noteRead(reader *object, id objectID) {
 	if t.readers == nil {
 		return
 	}
-	if readers := t.readers[id]; len(readers) == 0 || readers[len(readers)-1] != reader {
-		t.readers[id] = append(readers, reader)
+	var by objectID // not the object, which would stay in memory when it has been replaced
+	if reader != nil {
+		by = reader.objectID
+	}
+	if readers := t.readers[id]; len(readers) == 0 || readers[len(readers)-1] != by {
+		t.readers[id] = append(readers, by)
 	}
 }
 
@@ -181,10 +185,10 @@ func (t *translator) findMembers(changes map[objectID]change) (members map[objec
 			return nil, false
 		}
 		for _, reader := range t.readers[id] {
-			if reader == nil || !isHostBound(reader.kind) {
+			if !isHostBound(reader.kind) {
 				return nil, false
 			}
-			join(reader.objectID)
+			join(reader)
 		}
 	}
 	type visit struct {

@@ -65,7 +65,8 @@ func (e editor) ingress() string {
 		e.rarely(10, ", tls: [{secretName: tls}]")+e.rarely(8, ", unknown: 1", ", ingressClassName: theirs"))
 	annotation := e.rarely(2, "server-alias: "+e.host(), `from-to-www-redirect: "true"`, `canary: "true"`, `use-regex: "true"`,
 		"server-snippet: x", "whitelist-source-range: 10.0.0.0/8", `limit-rps: "`+e.pick("1", "2")+`"`, "default-backend: b",
-		`auth-url: "http://a.default.svc"`, e.pick(`ssl-passthrough: "true"`, "auth-tls-secret: default/tls"))
+		`auth-url: "http://a.default.svc"`, "auth-type: basic, "+nginxPrefix+"auth-secret: users",
+		e.pick(`ssl-passthrough: "true"`, "auth-tls-secret: default/tls"))
 	if annotation = cmp.Or(e.rarely(6, "server-alias: "+e.host()), annotation); annotation == "" {
 		return text
 	}
@@ -74,6 +75,7 @@ func (e editor) ingress() string {
 
 func (e editor) rareObject() string {
 	return e.pick(grantDocument("other", "HTTPRoute", "default", "kind: Service"), keyDocuments(),
+		"{apiVersion: v1, kind: Secret, metadata: {name: users}, stringData: {"+e.pick("auth: 'u:{PLAIN}p'", "auth: odd", "other: x")+"}}",
 		"{apiVersion: v1, kind: Namespace, metadata: {name: other, labels: {in: "+e.pick("a", "b")+"}}}",
 		"{apiVersion: v1, kind: ConfigMap, metadata: {name: "+e.pick("idle", "ingress-nginx-controller")+"}, data: {plugins: x}}",
 		"{apiVersion: x.io/v1, kind: Guard, metadata: {name: g}, spec: {targetRef: {kind: "+e.pick("Service", "HTTPRoute")+", name: "+e.pick("b", "o1")+"}}}",
@@ -83,6 +85,12 @@ func (e editor) rareObject() string {
 // edit returns what it does to a controller.
 func (e editor) edit() func(*Controller) {
 	service := newService(e.pick("default/a", "default/b", "default/secure", "other/a"))
+	switch e.IntN(6) {
+	case 0:
+		service.Ports[0].Port = 81
+	case 1:
+		service.Ports, service.ExternalName = nil, "example.com"
+	}
 	text := e.pick(e.route(), e.ingress())
 	if e.IntN(12) == 0 {
 		text = e.rareObject()

@@ -70,7 +70,7 @@ func translateAll(snapshot Snapshot, options Options, notesReaders bool) (*trans
 		parents: map[objectID]*parent{}, ports: map[portKey]*sharedPort{}, warned: map[clusterparts.FieldError]bool{}, sign: +1,
 	}
 	if notesReaders {
-		t.readers = make(map[objectID][]*object, len(snapshot.Services))
+		t.readers = make(map[objectID][]objectID, len(snapshot.Services))
 	}
 	t.indexSnapshot(snapshot)
 	t.indexGrants()
@@ -120,12 +120,12 @@ type translator struct {
 	wildcardsWithClients []*virtualHost
 
 	// For retranslate.
-	sign        int                    // what a route adds to the counts of listeners and policies
-	readers     map[objectID][]*object // it may have some that no longer are; nil: they are not noted
-	byHost      map[hostKey][]*object  // with invalid values
-	countByKind map[string]int         // of those in byHost
-	allowance   int                    // how many objects may still be translated again
-	needsAll    bool                   // the objects that were translated last have an effect beyond their hosts
+	sign        int                     // what a route adds to the counts of listeners and policies
+	readers     map[objectID][]objectID // it may have some that no longer are; nil: they are not noted
+	byHost      map[hostKey][]*object   // with invalid values
+	countByKind map[string]int          // of those in byHost
+	allowance   int                     // how many objects may still be translated again
+	needsAll    bool                    // the objects that were translated last have an effect beyond their hosts
 }
 
 func (t *translator) indexSnapshot(snapshot Snapshot) {
