@@ -7,11 +7,9 @@ var knownLimits = []struct {
 	selector
 	reason string
 }{
-	{selector{"embed", "stripped binary", ""}, "The rest is spread evenly. About 0.3 MB each are runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder."},
+	{selector{"embed", "stripped binary", ""}, "It is spread evenly. Without runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder it is still 20.1 MB."},
 	{selector{"service-tracker", "one pod of 5,000 changes, p50", ""}, "Both copy one slice; the larger service also copies its list of 50."},
 	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
-	{selector{"gateway", "256 clients, 100 B", "ReverseProxy"},
-		"The profile is flat. The peer keeps no log, checks no limit, and sends neither X-Request-ID nor X-Real-IP."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
 	{selector{"netpolicy", "stress: load", ""}, "Sending while encoding would save only 31 ms."},
 }
