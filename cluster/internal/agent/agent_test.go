@@ -140,7 +140,7 @@ func TestLateReportDoesNotUndoAnEviction(t *testing.T) {
 		f.feed.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Ready = false }) // as the leader may; the agent corrects it
 		synctest.Wait()
 		a.EvictForRoom(t.Context(), a.Evictable()[0].Pod, "it has used too much")
-		time.Sleep(time.Second)
+		synctest.Wait()
 		if s := f.pod.Status; s.Stop == "" || s.Evictions != 1 || s.Ready {
 			t.Errorf("it is evicted, and has the status %+v", s)
 		}
