@@ -226,20 +226,10 @@ func (s *processRun) clearProcess(p *process) {
 		cancel()
 	}
 	p.Main.sendSignal(syscall.SIGKILL)
-	if !repeatUntilGone(func() bool { return p.killAndAwait(leaders) || p.Main.isAlive() || p.Shim.isAlive() }) {
+	if !repeatUntilGone(func() bool { return killSessions(leaders) || p.Main.isAlive() || p.Shim.isAlive() }) {
 		s.pod.Logger.Warn("processes of a pod do not end after SIGKILL", "pod", s.pod.Key(), "session", p.Shim.PID)
 	}
 	s.clearRemains(p, leaders)
-}
-
-// killAndAwait is killSessions, and then gives the pod's program a moment to go: each search asks all processes of the machine.
-func (p *process) killAndAwait(leaders []int) (found bool) {
-	if found = killSessions(leaders); found {
-		patience, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
-		defer cancel()
-		awaitForeignProcess(patience, p.Main)
-	}
-	return found
 }
 
 // clearRemains follows the end of the pod's sessions, whose leaders it gets if their numbers are sure to be the pod's.
