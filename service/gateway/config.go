@@ -47,8 +47,9 @@ type Config struct {
 	// TempDir holds the files for Route.BufferRequestBody. They have no names there, except on Windows. Default: [os.TempDir].
 	TempDir string
 
-	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes, and [NewJSONHandler]. It is
-	// called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap. Default: none.
+	// AccessLog gets a record for each request and each stream, when it ends; see [NewCombinedHandler] for the attributes. It is
+	// called by the request's goroutine, so it should not block; a [LogBuffer] makes a file cheap, and [NewJSONHandler] makes JSON
+	// cheaper. Default: none.
 	AccessLog *slog.Logger
 
 	// Logger gets lines on listeners, endpoints that fail or recover, refused services, and a sample of the requests that match no

@@ -220,6 +220,7 @@ func TestProtocolsOfBackends(t *testing.T) {
 		ingressOf("plain", "plain Prefix / a", "backend-protocol=HTTPS") + ingressOf("auto", "auto Prefix / a", "backend-protocol=AUTO_HTTP") +
 		ingressOf("right", "right Prefix / secure", append(verified, "proxy-ssl-name=inner.test")...) +
 		ingressOf("wrong", "wrong Prefix / secure", verified...) +
+		ingressOf("older", "older Prefix / secure", "secure-backends=true") + ingressOf("clear", "clear Prefix / a", "secure-backends=true") +
 		ingressOf("grpc", "grpc Prefix / grpc", "backend-protocol=GRPC", AnnotationGRPCWeb+"=true") +
 		gatewayDocument("gw", "listeners: [{name: http, port: 81, protocol: HTTP}]") +
 		annotated(routeDocument("GRPCRoute web", backendRules("grpc")), AnnotationGRPCWeb+"=true") +
@@ -227,7 +228,7 @@ func TestProtocolsOfBackends(t *testing.T) {
 		ingressOf("bypass", "bypass.test Prefix / secure", "ssl-passthrough=true") + ingressOf("admin", "bypass.test Prefix /admin a", loginURL))
 	b.expectAnswers("http://https/ => secure", "http://plain/ => 503", "http://auto/ => 500", "http://right/ => secure", "http://wrong/ => 503",
 		"http://grpc/ => HTTP/2.0 ", "https://through.test/ => secure", "http://through.test/ => secure", "https://bypass.test/admin => error",
-		"http://bypass.test/ => 500")
+		"http://bypass.test/ => 500", "http://older/ => secure", "http://clear/ => 503")
 	for _, url := range []string{"http://grpc/s/m", "http://x:81/s/m"} {
 		if got := b.post(url, "x", "Content-Type", "application/grpc-web"); !strings.HasPrefix(got, "200 HTTP/2.0 application/grpc") ||
 			strings.Contains(got, "grpc-web") {

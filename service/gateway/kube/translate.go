@@ -121,7 +121,7 @@ type translator struct {
 
 	// For retranslate.
 	sign        int                     // what a route adds to the counts of listeners and policies
-	readers     map[objectID][]objectID // it may have some that no longer are; nil: they are not noted
+	readers     map[objectID][]objectID // of each object or service, and possibly more; nil: they are not noted
 	byHost      map[hostKey][]*object   // with invalid values
 	countByKind map[string]int          // of those in byHost
 	allowance   int                     // how many objects may still be translated again
