@@ -64,7 +64,8 @@ func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 	var hosts []string
 	if spec, isIngress := o.body.(*ingressSpec); isIngress {
 		const alias = "server-alias"
-		hosts = append(spec.servedHosts(), splitList(o.annotations[nginxPrefix+alias]+","+t.options.DefaultAnnotations[alias])...)
+		aliases := strings.TrimSpace(o.annotations[nginxPrefix+alias]) + "," + strings.TrimSpace(t.options.DefaultAnnotations[alias])
+		hosts = append(spec.servedHosts(), splitList(aliases)...)
 		if spec.DefaultBackend != nil { // it may take all other hosts
 			hosts = append(hosts, "")
 		}

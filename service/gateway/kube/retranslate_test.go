@@ -169,6 +169,14 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 	}
 }
 
+func TestLaterIngressTakesItsHostFromAnAliasThatEndsInANoBreakSpace(t *testing.T) {
+	b := newNginxTestbed(t, Options{})
+	b.apply(ingressOf("open", "shop Prefix / a", "server-alias=admin\u00a0"))
+	b.expectAnswers("http://admin/ => a")
+	b.apply(ingressOf("private", "admin Prefix / b", loginURL))
+	b.expectAnswers("http://admin/ => 401")
+}
+
 func TestOneChangeCostsTheSameAmongManyRoutes(t *testing.T) {
 	for _, numbered := range []func(int) []byte{numberedRoute, numberedIngress} {
 		b := newTestbed(t, Options{IngressListeners: []gateway.Listener{{Addr: ":8000"}}})
