@@ -9,9 +9,12 @@ import (
 
 // Replace returns what [NewRoutes] would make of the Spec of rs, after the routes with the names in removed have been deleted from
 // Spec.Routes and added has been appended. So a new route loses ties to those that stay; to give it another place, remove and add the
-// routes of its hosts too. A route that is removed and added again must not lose its place unnoticed, since it may guard its requests:
-// it is refused if it ties with one that stays, as all expressions of a host may. rs is not changed. The error joins a
-// [*clusterparts.FieldError] for each such route, each name that no HTTP route has, and each invalid field.
+// routes of its hosts too. rs is not changed. The error joins a [*clusterparts.FieldError] for each name that no HTTP route has, and
+// for each invalid field.
+//
+// A route that one call removes and adds again may guard its requests. So it is refused if it ties with a route that stays: if they
+// have the same host, path and precedence, as all expressions of a host may, whether or not a request can match both. Nothing else
+// is checked for a lost place: among the added routes, their order decides.
 //
 // It compiles only added, and orders only the routes that have a host pattern in common with what comes or goes. Beyond that it
 // copies a few words for each backend and for each route that has been replaced since NewRoutes, and looks at each route if a new

@@ -18,6 +18,8 @@ func pickOne[T any](random *rand.Rand, all ...T) T { return all[random.IntN(len(
 
 var sharedAccess = &gateway.Access{External: &gateway.ExternalAuth{Backend: gateway.Backend{Addrs: []string{"auth:1"}}}}
 
+var sharedKey = newTokenKey("k")
+
 func randomRoute(random *rand.Rand) gateway.Route {
 	r := gateway.Route{
 		Name: fmt.Sprint("r", random.IntN(60)), OneLabelWildcards: random.IntN(4) == 0,
@@ -47,12 +49,16 @@ func randomRoute(random *rand.Rand) gateway.Route {
 		r.RateLimits = []gateway.RateLimit{{Name: "limit", Requests: 1 + random.Int64N(2)}}
 	case 1:
 		r.Auth = &gateway.Auth{APIKeyHeader: "Key", Consumers: []string{"nobody"}}
+	case 5, 6:
+		r.Auth = pickOne(random, &gateway.Auth{APIKeyHeader: "Key"}, &gateway.Auth{JWT: sharedKey.staticJWT()})
+		r.Auth.Consumers = pickOne(random, nil, []string{"ann"}, []string{"bob"})
+		r.Access, r.Backends, r.Handler = nil, nil, saying(r.Name).Handler
 	}
 	return r
 }
 
-// describeGateway returns all that can be seen of the routes without sending a request.
-func describeGateway(g *gateway.Gateway) string {
+// describeGateway returns all that can be seen of the routes without a backend.
+func describeGateway(g *gateway.Gateway, bearer string) string {
 	stats := g.Stats()
 	lines := []string{fmt.Sprint(stats.ConfiguredRoutes, stats.Backends, g.Routes().Warnings(), g.Endpoints())}
 	for _, host := range []string{"a.x", "b.x", "c.b.x", "d.c.b.x", "d.x", "y"} {
@@ -62,22 +68,38 @@ func describeGateway(g *gateway.Gateway) string {
 			slices.SortFunc(e.Others, func(a, b gateway.Mismatch) int { return strings.Compare(a.Route, b.Route) })
 			route, _ := g.Routes().Match("two", r)
 			lines = append(lines, fmt.Sprintf("%s %v %s", r.URL, []any{e.Route, e.Backends, e.Checks, e.Reason, e.Others}, route))
+			if e.Route != "" && len(e.Backends) == 0 && path == "/p" {
+				lines = append(lines, answerTo(g, r, "None: none"), answerTo(g, r, "Key: bob"), answerTo(g, r, bearer))
+			}
 		}
 	}
 	return strings.Join(lines, "\n")
 }
 
+func answerTo(g *gateway.Gateway, r *http.Request, header string) string {
+	name, value, _ := strings.Cut(header, ": ")
+	r, answer := r.Clone(r.Context()), httptest.NewRecorder()
+	r.Header.Set(name, value)
+	g.ServeHTTP(answer, r)
+	return fmt.Sprint(name, " ", answer.Code, " ", answer.Body)
+}
+
 func TestReplaceEqualsNewRoutes(t *testing.T) {
 	for seed := range scale.Seeds(t, 100) {
 		inLab(t, func(l *lab) {
-			random := rand.New(rand.NewPCG(seed, 0))
-			spec := gateway.Spec{Listeners: []gateway.Listener{{Name: "one"}, {Name: "two", Host: "two"}}}
+			random, bearer := rand.New(rand.NewPCG(seed, 0)), sharedKey.bearer(nil)
+			spec := gateway.Spec{
+				Listeners: []gateway.Listener{{Name: "one"}, {Name: "two", Host: "two"}, {Name: "tcp", Addr: ":1", Protocol: gateway.TCP}},
+				Streams:   []gateway.StreamRoute{{Name: "stream", Backends: to("b:1")}}, // HTTP routes with this backend come and go
+				Consumers: withKeys("ann", "bob"),
+			}
 			for range random.IntN(20) {
 				if spec.Routes = append(spec.Routes, randomRoute(random)); !isValid(spec) {
 					spec.Routes = spec.Routes[:len(spec.Routes)-1]
 				}
 			}
-			edited, whole := must(gateway.Open(gateway.Config{Routes: must(gateway.NewRoutes(spec))})), must(gateway.Open(gateway.Config{}))
+			edited := must(gateway.Open(gateway.Config{Network: l.net.Host("edited"), Routes: must(gateway.NewRoutes(spec))}))
+			whole := must(gateway.Open(gateway.Config{Network: l.net.Host("whole")}))
 			defer edited.Close()
 			defer whole.Close()
 			for step := range 20 {
@@ -92,14 +114,14 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 					added = append(added, randomRoute(random))
 				}
 				next.Routes = append(next.Routes, added...)
-				before := describeGateway(edited)
+				before := describeGateway(edited, bearer)
 				got, err := edited.Routes().Replace(removed, added)
 				want, wantErr := gateway.NewRoutes(next)
 				isBack := slices.ContainsFunc(added, func(r gateway.Route) bool { return slices.Contains(removed, r.Name) })
 				if isBack && strings.Contains(fmt.Sprint(err), "ties with route") {
 					wantErr = err
 				}
-				if (err == nil) != (wantErr == nil) || describeGateway(edited) != before {
+				if (err == nil) != (wantErr == nil) || describeGateway(edited, bearer) != before {
 					l.Fatalf("seed %d, step %d: error %v, want %v; or the old routes have changed", seed, step, err, wantErr)
 				}
 				if err != nil {
@@ -108,7 +130,7 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 				spec = next
 				edited.SetRoutes(got)
 				whole.SetRoutes(want)
-				if got, want := describeGateway(edited), describeGateway(whole); got != want {
+				if got, want := describeGateway(edited, bearer), describeGateway(whole, bearer); got != want {
 					l.Fatalf("seed %d, step %d: got\n%s\nwant\n%s", seed, step, got, want)
 				}
 			}
