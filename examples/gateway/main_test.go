@@ -72,6 +72,13 @@ func TestCheckNamesWhatIsWrong(t *testing.T) {
 			"-ingress", "not served as written", "auth-type",
 		},
 		{"foreign policy", edit() + foreignPolicy, "", "not enforced", "SecurityPolicy.gateway.envoyproxy.io shop/login: spec: is not enforced"},
+		{
+			"guard behind an open twin",
+			readSample(t, "ingress.yaml", "shop}", "shop, creationTimestamp: '2020-01-01T00:00:00Z'}") + "---\n" +
+				readSample(t, "ingress.yaml", "web, namespace: shop}", "private, namespace: shop, creationTimestamp: '2021-01-01T00:00:00Z', "+
+					"annotations: {nginx.ingress.kubernetes.io/whitelist-source-range: 192.0.2.0/24}}"),
+			"-ingress", "not served as written", "Ingress shop/private: spec.rules[0].http.paths[0].path: gets no requests: Ingress shop/web",
+		},
 		{"only services", "", "", "OBJECT", "nothing to serve"},
 	} {
 		args := append([]string{"check", "-", "testdata/shop/services.yaml"}, strings.Fields(c.flags)...)

@@ -322,6 +322,21 @@ func TestInstancesWithOneKeyShareSessions(t *testing.T) {
 	}
 }
 
+func TestIdleTimeoutEndsARequestThatIsNeverAnswered(t *testing.T) {
+	t.Parallel()
+	// Before the default timeout ends, the backend answers after all.
+	port := startBackend(t, func(_ http.ResponseWriter, r *http.Request) {
+		select {
+		case <-r.Context().Done():
+		case <-time.After(50 * time.Second):
+		}
+	})
+	files := readShop(t)
+	files["services.yaml"] = readSample(t, "shop/services.yaml", "9001", port)
+	g := startGateway(t, files, "-idle-timeout", "100ms")
+	expectResponse(t, "http://"+waitForMatch(t, g.stderr.String, `listens on (\S+)`), "504 ")
+}
+
 func TestServeDoesNotStartWithAFileThatCannotBeParsed(t *testing.T) {
 	t.Parallel()
 	g := &runningGateway{dir: t.TempDir()}
