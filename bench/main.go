@@ -42,7 +42,7 @@ func main() {
 		}
 		return
 	}
-	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 10 minutes an area")
+	quick := flag.Bool("quick", false, "3 rounds a row instead of 7, and at most 25 minutes an area")
 	asJSON := flag.Bool("json", false, "print one JSON object a row")
 	write := flag.Bool("write", false, "record the rows in ../docs/benchmarks/ and regenerate the summaries")
 	only := flag.String("run", "", "only rows whose \"work | peer\" matches this regular expression")
@@ -109,7 +109,7 @@ func chooseRows(all []row, areas []string, pattern string) ([]row, error) {
 func runBenchmarks(ctx context.Context, chosen []row, quick, asJSON, write bool) int {
 	rounds, limit := 7, time.Hour
 	if quick {
-		rounds, limit = quickRounds, 10*time.Minute
+		rounds, limit = quickRounds, 25*time.Minute
 	}
 	var results []result
 	if !asJSON {

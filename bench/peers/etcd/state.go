@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 
 	"github.com/clusterparts/clusterparts/bench/contender"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -16,7 +18,18 @@ func big(ctx context.Context, dir string) (contender.Big, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c, c.connect(leader)
+	return bigCluster{c}, c.connect(leader)
+}
+
+type bigCluster struct{ *cluster }
+
+// Put tries again after etcd's 7 s, which a defragmentation exceeds on a slow disk. The wait counts in the gap between puts.
+func (c bigCluster) Put(ctx context.Context, key string, value []byte) error {
+	for {
+		if err := c.cluster.Put(ctx, key, value); !errors.Is(err, rpctypes.ErrTimeout) {
+			return err
+		}
+	}
 }
 
 func (c *cluster) PutAll(ctx context.Context, keys []string, value []byte) error {
