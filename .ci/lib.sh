@@ -57,16 +57,13 @@ step() {
 	fi
 }
 
-# start [-idle] NAME...: steps that run one after the other beside the following ones, until await with the first NAME shows their
-# output; with -idle at the lowest priority. They get a process group of their own, so that they end with the script.
+# start NAME...: steps that run one after the other beside the following ones, until await with the first NAME shows their output.
+# They get a process group of their own, so that they end with the script. They keep its priority: at a lower one they starve on a
+# busy machine, and an ordinary user cannot raise it again.
 start() {
-	local niceness=0 name
-	[ "$1" != -idle ] || { niceness=19 && shift; }
+	local name
 	set -m
-	{
-		[ $niceness = 0 ] || renice -n $niceness -p $BASHPID >/dev/null
-		for name; do step "$name"; done
-	} >"$scratch/$1.log" 2>&1 </dev/null &
+	for name; do step "$name"; done >"$scratch/$1.log" 2>&1 </dev/null &
 	background[$1]=$!
 	set +m
 }
