@@ -64,6 +64,7 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 	}
 	s := &http2Socket{Conn: conn, socket: socket, pool: p, stopClose: context.AfterFunc(p.ctx, func() { socket.Close() })}
 	s.reader = bufio.NewReaderSize(conn, 16)
+	s.settled, s.settle = context.WithCancel(context.Background())
 	s.awaitPreface = sync.OnceValue(func() error {
 		timer := time.AfterFunc(p.endpoint.upstream.gateway.limits.Connect, func() { socket.Close() })
 		_, err := s.reader.Peek(1)
@@ -78,7 +79,7 @@ func (p *http2Pool) dialSocket(context.Context, string, string) (net.Conn, error
 var errNoPreface = errors.New("the endpoint has not begun HTTP/2 within Limits.Connect")
 
 // http2Socket lets nothing follow the client's preface until the server has begun its own. A server that stops listening resets
-// the connections that it has not yet accepted, and a request that was written to one could not be told from one that was applied.
+// the connections that it has not yet accepted. That fails the dial, so the requests that wait for it go to another endpoint.
 type http2Socket struct {
 	net.Conn
 	socket       net.Conn
@@ -87,9 +88,18 @@ type http2Socket struct {
 	awaitPreface func() error
 	pool         *http2Pool
 	frames       frameScanner
+
+	hasWritten bool
+	settled    context.Context // ends when the transport knows the server's settings, or never will
+	settle     context.CancelFunc
 }
 
+// Write is first called with the client's preface. Since requests wait, the next call acknowledges the server's settings.
 func (s *http2Socket) Write(p []byte) (int, error) {
+	if s.hasWritten {
+		s.settle()
+	}
+	s.hasWritten = true
 	n, err := s.Conn.Write(p)
 	if err != nil {
 		return n, err
@@ -116,7 +126,17 @@ func http2PayloadSize(header []byte) int64 { return int64(binary.BigEndian.Uint3
 
 func (s *http2Socket) Close() error {
 	s.stopClose()
+	s.settle()
 	return s.socket.Close()
+}
+
+// awaitSettings keeps a request from taking a stream by the limit that the transport assumes at first. Its headers could follow
+// the acknowledgement of a lower one, and a server may answer that with PROTOCOL_ERROR, after which no POST is repeated.
+func (s *http2Socket) awaitSettings(ctx context.Context) {
+	select {
+	case <-s.settled.Done():
+	case <-ctx.Done():
+	}
 }
 
 // release closes the sockets after the last user.
@@ -189,19 +209,22 @@ type http2Try struct {
 }
 
 // traceRequest returns a context that ends if the transport turns to a connection for a second time, as it does for a request
-// without a body, without a limit. ctx must end after the response.
+// without a body, without a limit and with pauses of seconds. ctx must end after the response.
 func (t *http2Try) traceRequest(ctx context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stopRepeat := func(string) {
-		if t.isStopped = t.isSent.Load(); t.isStopped {
+		if t.isStopped = t.hasConn; t.isStopped {
 			cancel(errNotRepeated)
 		}
 	}
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
 		GetConn: stopRepeat,
 		GotConn: func(info httptrace.GotConnInfo) {
-			t.hasConn, t.isReused = true, info.Reused
 			stopRepeat("")
+			t.hasConn, t.isReused = true, info.Reused
+			if socket, ok := info.Conn.(*http2Socket); ok {
+				socket.awaitSettings(ctx)
+			}
 		},
 		WroteHeaders:   func() { t.isSent.Store(true) },
 		Got1xxResponse: t.queueInterim,
@@ -241,7 +264,7 @@ func (t *http2Try) deliveryAfter(ctx context.Context, err error) delivery {
 		return notSent
 	case ctx.Err() != nil: // the headers may be on their way
 		return sent
-	case !isSent && !t.isReused:
+	case !isSent && !t.isReused && !errors.Is(err, errNotRepeated): // else others have filled the new connection
 		return notSent
 	case !isSent, errors.Is(err, errNotRepeated) && t.pool.protocolErrors.Load() == t.protocolErrors:
 		return declined

@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/net/http2/hpack"
+
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/service/gateway"
 )
@@ -115,7 +117,45 @@ func TestInvalidHTTP2ResponsesAreNotPassedOn(t *testing.T) {
 	})
 }
 
+func TestRequestWaitsForTheSettingsOfItsHTTP2Connection(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("slow", func(w *wire) {
+			w.hearBytes(len(http2Preface))
+			w.say("\x00") // an empty SETTINGS frame, in two parts
+			time.Sleep(time.Second)
+			f := &frameWire{w.say("\x00\x00\x04\x00\x00\x00\x00\x00"), hpack.NewDecoder(4096, nil)}
+			status := "400"
+			for frame := range f.hearFrames {
+				if frame.kind == frameSettings && frame.flags == flagAck {
+					status = "200"
+				} else if frame.kind == frameHeaders {
+					f.sendHeaders(frame.stream, flagEndStream, ":status", status)
+				}
+			}
+		})))
+		expect(l, "status", l.get("/").StatusCode, http.StatusOK)
+	})
+}
+
+func TestRequestsWaitOnceForAnEndpointThatDoesNotBeginHTTP2(t *testing.T) {
+	inLab(t, func(l *lab) {
+		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, l.startWireBackend("mute", func(w *wire) { w.hearBytes(1 << 10) })))
+		var clients sync.WaitGroup
+		for range 5 {
+			clients.Go(func() { expect(l, "status", l.get("/").StatusCode, http.StatusServiceUnavailable) })
+		}
+		clients.Wait()
+		expect(l, "retries", l.gateway.Stats().Retries, 0)
+	})
+}
+
 func TestMoreRequestsThanAnHTTP2BackendHasStreams(t *testing.T) {
+	for _, body := range []string{"", "body"} {
+		sendBurstToNarrowBackend(t, body)
+	}
+}
+
+func sendBurstToNarrowBackend(t *testing.T, body string) {
 	inLab(t, func(l *lab) {
 		listener := must(l.net.Host("narrow").Listen(l.Context(), "tcp", ":8080"))
 		server := &http.Server{Protocols: new(http.Protocols), HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 5}}
@@ -129,10 +169,15 @@ func TestMoreRequestsThanAnHTTP2BackendHasStreams(t *testing.T) {
 		l.serve(routeMakerFor(gateway.HTTP2)(gateway.Route{}, listener.Addr().String()))
 		l.net.SetLink("narrow", "gateway", memnet.Link{Latency: time.Millisecond})
 		var clients sync.WaitGroup
+		start := time.Now()
 		for range 40 {
-			clients.Go(func() { expect(l, "answer", l.send("POST", "/", "body").text, "body") })
+			clients.Go(func() {
+				r := l.send("POST", "/", body)
+				expect(l, "answer", fmt.Sprint(r.StatusCode, " ", r.text), "200 "+body)
+			})
 		}
 		clients.Wait()
+		expect(l, "whole seconds", time.Since(start).Truncate(time.Second), time.Second)
 	})
 }
 

@@ -195,7 +195,7 @@ const plainOK = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 // The parts of HTTP/2 that the tests need (RFC 9113 section 6).
 const (
 	frameData, frameHeaders, frameReset, frameSettings, frameGoAway = 0, 1, 3, 4, 7
-	flagEndStream, flagEndHeaders                                   = 1, 4
+	flagEndStream, flagAck, flagEndHeaders                          = 1, 1, 4
 	codeProtocolError, codeRefusedStream, codeCancel                = 1, 7, 8
 
 	http2Preface = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
