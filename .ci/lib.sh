@@ -112,15 +112,25 @@ install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
 		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
-			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client; do
+			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then
 			apt-get update -q >/dev/null
 			DEBIAN_FRONTEND=noninteractive apt-get install -y -q "${want[@]}" >/dev/null
 		fi
+		command -v docker-registry >/dev/null || extract_program docker-registry
 	fi
 }
+
+# extract_program NAME: takes the program from Debian's package of that name, whose installation would start a server.
+extract_program() (
+	cd "$scratch"
+	apt-get update -q >/dev/null
+	apt-get download -q "$1" >/dev/null 2>&1
+	dpkg -x "$1"_*.deb "$1"
+	install -D "$1/usr/bin/$1" "$(go env GOPATH)/bin/$1"
+)
 
 # The main module and the nested ones, one folder a line; bench/peers build the peers, in bench alone.
 modules() { git ls-files '*go.mod' | grep -v -e '^bench/peers/' -e 'testdata/' | xargs -n1 dirname; }

@@ -14,7 +14,7 @@ const (
 	root   = "../../.."
 )
 
-var userModules = []string{".", "prom", "raftstore/etcdapi"}
+var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container"}
 
 func run(t *testing.T, dir, program string, args ...string) string {
 	t.Helper()
@@ -52,13 +52,15 @@ func TestInstall(t *testing.T) {
 		t.Errorf("etcdkv is not built from a version of the main module:\n%s", info)
 	}
 
-	user := t.TempDir()
-	if err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+module+"/prom\"\n"), 0o600); err != nil {
-		t.Fatal(err)
+	for _, pkg := range []string{module + "/prom", module + "/cluster/container/image"} {
+		user := t.TempDir()
+		if err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		run(t, user, "go", "mod", "init", "example.com/user")
+		run(t, user, withOrigin, "go", "get", pkg+"@latest")
+		run(t, user, "go", "build", ".")
 	}
-	run(t, user, "go", "mod", "init", "example.com/user")
-	run(t, user, withOrigin, "go", "get", module+"/prom@latest")
-	run(t, user, "go", "build", ".")
 }
 
 // useEmptyModuleCache keeps this commit out of the usual cache. All other modules come from there, and nothing from the network.

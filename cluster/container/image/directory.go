@@ -1,0 +1,180 @@
+package image
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+)
+
+// The store's directory, in format version 1. Paths in this package are relative to it. What must work on a full disk, taking a lease
+// and giving anything up, writes no data.
+const (
+	formatFile = "format"  // formatText; it is also the lock
+	namesDir   = "names"   // a record in JSON for each name; its time of change is the last use
+	leasesDir  = "leases"  // empty files, LEASE@MANIFEST
+	blobsDir   = "blobs"   // by digest: verified, synced and then renamed
+	layersDir  = "layers"  // KEY/fs has a layer's files, and counts only beside KEY/size, which is written once they are synced
+	partialDir = "partial" // downloads that can go on
+	tempDir    = "temp"    // emptied by Open
+
+	formatText = "clusterparts images 1\n"
+)
+
+func digestFile(d digest.Digest) string { return strings.Replace(d.String(), ":", "-", 1) }
+
+func blobPath(d digest.Digest) string { return blobsDir + "/" + digestFile(d) }
+
+func leasePath(lease string, manifest digest.Digest) string {
+	return leasesDir + "/" + lease + "@" + digestFile(manifest)
+}
+
+func namePath(name imageName) string {
+	return fmt.Sprintf("%s/%x", namesDir, sha256.Sum256([]byte(name.String())))
+}
+
+// directory is the absolute path of the store's.
+type directory string
+
+func (d directory) abs(path string) string { return filepath.Join(string(d), path) }
+
+func (d directory) newTempPath() string { return d.abs(tempDir + "/" + rand.Text()) }
+
+// claim makes or checks the directory, and returns the file whose closing unlocks it.
+func (d directory) claim() (_ *os.File, err error) {
+	if err := os.MkdirAll(string(d), 0o700); err != nil {
+		return nil, err
+	}
+	if isOverlay(string(d)) {
+		return nil, fieldError("image.Config", "Dir", "lies on an overlayfs, which cannot hold layers; in a container, use a volume")
+	}
+	entries, err := d.list("")
+	if err != nil {
+		return nil, err
+	}
+	entries = slices.DeleteFunc(entries, func(name string) bool { return name == "lost+found" })
+	if len(entries) > 0 && !slices.Contains(entries, formatFile) { // the store would delete what it takes for its own
+		return nil, fieldError("image.Config", "Dir", "is neither empty nor a store of images")
+	}
+	lock, err := os.OpenFile(d.abs(formatFile), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err != nil {
+			lock.Close()
+		}
+	}()
+	if err := lockFile(lock); err != nil {
+		return nil, err
+	}
+	text := make([]byte, 64)
+	switch n, _ := lock.Read(text); {
+	case n == 0 && len(entries) <= 1:
+		if _, err := lock.WriteString(formatText); err != nil {
+			return nil, err
+		}
+		if err := errors.Join(lock.Sync(), d.sync("")); err != nil {
+			return nil, err
+		}
+	case string(text[:n]) != formatText:
+		return nil, fmt.Errorf("%w: %q, and this version reads %q", ErrVersion, strings.TrimSpace(string(text[:n])), strings.TrimSpace(formatText))
+	}
+	// Layers have setuid programs, and the files of private images.
+	if err := errors.Join(os.Chmod(string(d), 0o700), os.RemoveAll(d.abs(tempDir))); err != nil {
+		return nil, err
+	}
+	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir} {
+		if err := os.MkdirAll(d.abs(sub), 0o700); err != nil {
+			return nil, err
+		}
+	}
+	return lock, d.sync("")
+}
+
+// list returns the paths in a subdirectory.
+func (d directory) list(sub string) (paths []string, err error) {
+	entries, err := os.ReadDir(d.abs(sub))
+	for _, e := range entries {
+		paths = append(paths, filepath.Join(sub, e.Name()))
+	}
+	return paths, err
+}
+
+func (d directory) sync(sub string) error {
+	f, err := os.Open(d.abs(sub))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.Sync()
+}
+
+// fileSize returns -1 for a file that is missing.
+func (d directory) fileSize(path string) int64 {
+	info, err := os.Stat(d.abs(path))
+	if err != nil {
+		return -1
+	}
+	return info.Size()
+}
+
+// writeFile replaces a file. After a crash it has the old data or the new.
+func (d directory) writeFile(path string, data []byte) error {
+	temp, err := os.OpenFile(d.newTempPath(), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer temp.Close()
+	if _, err = temp.Write(data); err == nil {
+		err = d.moveInto(path, temp)
+	}
+	if err != nil {
+		_ = os.Remove(temp.Name()) // else Open does
+	}
+	return err
+}
+
+func (d directory) moveInto(path string, f *os.File) error {
+	if err := f.Sync(); err != nil {
+		return err
+	}
+	return os.Rename(f.Name(), d.abs(path))
+}
+
+func (d directory) removeFile(path string) error {
+	if err := os.Remove(d.abs(path)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// markLayer records that a layer is whole and synced. A mark that a crash damages only costs unpacking the layer again.
+func (d directory) markLayer(dir string, bytes int64) error {
+	return os.WriteFile(d.abs(dir+"/size"), fmt.Appendln(nil, bytes), 0o600)
+}
+
+func (d directory) readLayerMark(dir string) (bytes int64, isMarked bool) {
+	text, _ := os.ReadFile(d.abs(dir + "/size"))
+	number, isWhole := strings.CutSuffix(string(text), "\n")
+	bytes, err := strconv.ParseInt(number, 10, 64)
+	return bytes, isWhole && err == nil
+}
+
+// removeLayer takes the mark away first, so that no crash leaves half a layer with one.
+func (d directory) removeLayer(dir string) error {
+	if os.Remove(d.abs(dir+"/size")) == nil {
+		if err := d.sync(dir); err != nil {
+			return err
+		}
+	}
+	return os.RemoveAll(d.abs(dir))
+}

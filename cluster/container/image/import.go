@@ -1,0 +1,270 @@
+package image
+
+import (
+	"archive/tar"
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"path"
+	"strings"
+
+	"github.com/opencontainers/go-digest"
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
+)
+
+const (
+	maxArchiveEntries = 20_000
+	maxArchiveNames   = 1000
+)
+
+// ImportOptions are the optional arguments of [Store.Import].
+type ImportOptions struct {
+	// Name is given to the image in place of the names in the archive, which must then have only one image.
+	Name string
+}
+
+// Import reads the images of a tar file as "docker save", "podman save", "ctr images export" and skopeo write it: in Docker's form or as
+// an OCI layout, plain or compressed with gzip or zstd. It returns an Image for each name; a name that the store had is replaced.
+// Pull returns them from then on whatever its policy, and they stay until [Store.Remove].
+//
+// No name is set before all images are unpacked. If the disk fails among the names, those that are set are returned with the error.
+// ctx and Close take effect between two reads of archive.
+//
+// Errors: ErrInvalid, ErrPlatform, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and those of archive.
+func (s *Store) Import(ctx context.Context, archive io.Reader, o ImportOptions) (images []Image, err error) {
+	if archive == nil {
+		return nil, fieldError("image", "archive", "is nil")
+	}
+	if o.Name != "" {
+		if _, err := parseName(o.Name); err != nil {
+			return nil, err
+		}
+	}
+	err = s.call(ctx, "importing an archive", func(ctx context.Context) error {
+		return s.withSpool(func(sp *spool) error {
+			a := &spooledArchive{spool: sp, byPath: map[string]oci.Descriptor{}, links: map[string]string{}}
+			if err := a.read(ctx, archive); err != nil {
+				return err
+			}
+			entries, err := a.listImages(ctx)
+			if err != nil {
+				return err
+			}
+			list, err := nameImages(entries, o.Name)
+			if err == nil {
+				images, err = sp.importAll(ctx, list)
+			}
+			return err
+		})
+	})
+	return images, err
+}
+
+// spooledArchive has the files of an archive. Their paths never reach the file system.
+type spooledArchive struct {
+	*spool
+	byPath map[string]oci.Descriptor
+	links  map[string]string // Docker writes a layer that comes twice as a symbolic link
+}
+
+// archiveInput counts what is read, and tells the reader's errors from those of the format.
+type archiveInput struct {
+	io.Reader
+	bytes int64
+	err   error
+}
+
+func (in *archiveInput) Read(p []byte) (int, error) {
+	n, err := in.Reader.Read(p)
+	if in.bytes += int64(n); err != nil && err != io.EOF {
+		in.err = err
+	}
+	return n, err
+}
+
+func (a *spooledArchive) read(ctx context.Context, archive io.Reader) error {
+	in := &archiveInput{Reader: contextReader{ctx, archive}}
+	plain, err := decompress(in)
+	if err == nil {
+		defer plain.Close()
+		err = a.readEntries(tar.NewReader(contextReader{ctx, plain}), in)
+	}
+	switch {
+	case in.err != nil:
+		return in.err
+	case err == nil || isFinal(err) || errors.As(err, new(*fs.PathError)):
+		return err
+	}
+	return invalidf("it is not a tar file, plain or compressed with gzip or zstd: %v", err)
+}
+
+func (a *spooledArchive) readEntries(entries *tar.Reader, in *archiveInput) error {
+	cfg, written := &a.store.cfg, int64(0)
+	for range maxArchiveEntries {
+		h, err := entries.Next()
+		switch {
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return err
+		case h.Size > cfg.MaxImageBytes-written:
+			return tooLargef("the archive has more than the %d bytes of Config.MaxImageBytes", cfg.MaxImageBytes)
+		case len(h.Name)+len(h.Linkname) > 1024:
+			return invalidf("the archive has a path of %d bytes", len(h.Name)+len(h.Linkname))
+		}
+		switch name := path.Join("/", h.Name); h.Typeflag {
+		case tar.TypeSymlink:
+			a.links[name] = path.Join(path.Dir(name), h.Linkname)
+		case tar.TypeLink:
+			a.links[name] = path.Join("/", h.Linkname)
+		case tar.TypeReg, tar.TypeGNUSparse:
+			algorithm := digest.Algorithm(path.Base(path.Dir(name))) // blobs/sha512/…
+			if !algorithm.Available() {
+				algorithm = digest.Canonical
+			}
+			a.byPath[name], err = a.add(algorithm, func(w io.Writer) error {
+				for {
+					n, err := io.CopyN(w, entries, 4<<20)
+					if written += n; written > cfg.expansionLimit(in.bytes) {
+						return tooLargef("%d bytes of the archive unpack to %d; see Config.MaxExpansion", in.bytes, written)
+					}
+					if errors.Is(err, io.EOF) {
+						return nil
+					} else if err != nil {
+						return err
+					}
+				}
+			})
+			if err != nil {
+				return err
+			}
+		}
+	}
+	return tooLargef("the archive has more than %d entries", maxArchiveEntries)
+}
+
+func (a *spooledArchive) lookUp(name string) (oci.Descriptor, error) {
+	at := path.Join("/", name)
+	for range 8 {
+		if d, exists := a.byPath[at]; exists {
+			return d, nil
+		}
+		at = a.links[at]
+	}
+	return oci.Descriptor{}, invalidf("the archive has no file %q", name)
+}
+
+func (a *spooledArchive) readJSON(ctx context.Context, name string, into any) error {
+	d, err := a.lookUp(name)
+	if err != nil {
+		return err
+	}
+	data, err := a.readDocument(ctx, d, false)
+	if err == nil {
+		if err := json.Unmarshal(data, into); err != nil {
+			return invalidf("%s: %v", name, err)
+		}
+	}
+	return err
+}
+
+// archiveEntry is an image, and one name that its archive has for it, or "".
+type archiveEntry struct {
+	manifest oci.Descriptor
+	name     string
+}
+
+func (a *spooledArchive) listImages(ctx context.Context) ([]archiveEntry, error) {
+	if _, err := a.lookUp(oci.ImageIndexFile); err == nil {
+		return a.listLayout(ctx)
+	}
+	if _, err := a.lookUp("manifest.json"); err == nil {
+		return a.listDockerArchive(ctx)
+	}
+	return nil, invalidf(`the archive has neither index.json nor manifest.json; "docker save" writes such a file, "docker export" does not`)
+}
+
+func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry, err error) {
+	var index oci.Index
+	if err := a.readJSON(ctx, oci.ImageIndexFile, &index); err != nil {
+		return nil, err
+	}
+	for _, d := range index.Manifests {
+		name := d.Annotations["io.containerd.image.name"]
+		if ref := d.Annotations[oci.AnnotationRefName]; name == "" && strings.ContainsAny(ref, "/:") { // else it is only a tag
+			name = ref
+		}
+		isSignature := d.ArtifactType != "" || d.Annotations["io.containerd.manifest.subject"] != ""
+		if !isSignature || name != "" {
+			entries = append(entries, archiveEntry{d, name})
+		}
+	}
+	return entries, nil
+}
+
+func (a *spooledArchive) listDockerArchive(ctx context.Context) (entries []archiveEntry, err error) {
+	var images []struct {
+		Config           string
+		RepoTags, Layers []string
+	}
+	if err := a.readJSON(ctx, "manifest.json", &images); err != nil {
+		return nil, err
+	}
+	for _, image := range images {
+		if len(entries) > maxArchiveNames || len(image.Layers) > maxLayers {
+			return nil, tooLargef("the archive has more than %d names, or an image of more than %d layers", maxArchiveNames, maxLayers)
+		}
+		config, err := a.lookUp(image.Config)
+		if err != nil {
+			return nil, err
+		}
+		layers := make([]oci.Descriptor, len(image.Layers))
+		for i, name := range image.Layers {
+			if layers[i], err = a.lookUp(name); err != nil {
+				return nil, err
+			}
+			layers[i].MediaType = oci.MediaTypeImageLayer
+		}
+		manifest, err := a.addManifest(config, layers)
+		if err != nil {
+			return nil, err
+		}
+		if len(image.RepoTags) == 0 {
+			image.RepoTags = []string{""}
+		}
+		for _, name := range image.RepoTags {
+			entries = append(entries, archiveEntry{manifest, name})
+		}
+	}
+	return entries, nil
+}
+
+// nameImages gives the entries their own names, or the only image that of ImportOptions.
+func nameImages(entries []archiveEntry, override string) (list []namedManifest, err error) {
+	switch {
+	case len(entries) == 0:
+		return nil, invalidf("the archive has no image")
+	case len(entries) > maxArchiveNames:
+		return nil, tooLargef("the archive has more than %d names", maxArchiveNames)
+	case override != "":
+		for _, e := range entries {
+			if e.manifest.Digest != entries[0].manifest.Digest {
+				return nil, fieldError("image.ImportOptions", "Name", "is for an archive with one image, and this has several")
+			}
+		}
+		entries = []archiveEntry{{entries[0].manifest, override}}
+	}
+	for _, e := range entries {
+		if e.name == "" {
+			return nil, fieldError("image.ImportOptions", "Name", "is required, because the archive has an image without a full name")
+		}
+		name, err := parseName(e.name)
+		if err != nil {
+			return nil, invalidf("the archive has the name %q", e.name)
+		}
+		list = append(list, namedManifest{name, e.manifest})
+	}
+	return list, nil
+}

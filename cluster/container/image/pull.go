@@ -1,0 +1,178 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Policy says when a registry is asked. The values are those of Kubernetes' imagePullPolicy.
+type Policy string
+
+// The policies.
+const (
+	IfNotPresent Policy = "IfNotPresent" // only if the store lacks the name, or has it for other credentials
+	Always       Policy = "Always"       // each time; layers that the store has are not fetched again
+	Never        Policy = "Never"
+)
+
+// PullOptions are the optional arguments of [Store.Pull].
+type PullOptions struct {
+	Policy Policy // default: IfNotPresent
+
+	// Lease keeps the image's files until [Store.Release], even if its name is removed or moves on. A lease can have several images.
+	// It is 1 to 100 letters, digits, dots, dashes and underscores, and begins with a letter or digit. Default: none.
+	Lease string
+
+	// Credentials are the caller's own. Those that cover the image are tried in turn, and then the machine's, or none. Each is sent
+	// only to a registry or mirror that it covers, and to the token server which that names.
+	Credentials []Credential
+
+	// Progress is called twice a second while layers are fetched or unpacked, on the goroutine of Pull.
+	Progress func(Progress)
+}
+
+// Progress says how far a pull is.
+type Progress struct {
+	Bytes, TotalBytes   int64 // of the packed layers, with those that the store had
+	Layers, TotalLayers int   // unpacked
+}
+
+// String returns a text for a status, like "12.5 of 87.0 MB downloaded, 1 of 4 layers unpacked".
+func (p Progress) String() string {
+	return fmt.Sprintf("%.1f of %.1f MB downloaded, %d of %d layers unpacked", float64(p.Bytes)/1e6, float64(p.TotalBytes)/1e6, p.Layers, p.TotalLayers)
+}
+
+// Pull returns the image of a name like "redis", "registry.example/team/app:1.2" or "app@sha256:…", unpacked. It asks the mirrors and the
+// registry if the policy says so, but never for a name that was imported. Calls share their downloads from one registry.
+//
+// A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts without progress. If it fails
+// for that, or ctx ends, what has arrived stays for the next call: for an hour, unless room is short.
+//
+// Errors: ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and the network's.
+func (s *Store) Pull(ctx context.Context, name string, o PullOptions) (img Image, err error) {
+	parsed, err := parseName(name)
+	if !slices.Contains([]Policy{"", IfNotPresent, Always, Never}, o.Policy) {
+		err = errors.Join(err, fieldError("image.PullOptions", "Policy", "must be IfNotPresent, Always or Never"))
+	}
+	if o.Lease != "" {
+		err = errors.Join(err, checkLease("image.PullOptions", "Lease", o.Lease))
+	}
+	if err != nil {
+		return Image{}, err
+	}
+	err = s.call(ctx, "pulling "+parsed.String(), func(ctx context.Context) (err error) {
+		img, err = (&pull{Store: s, PullOptions: o, name: parsed}).run(ctx)
+		return err
+	})
+	return img, err
+}
+
+// pull is one call of Pull.
+type pull struct {
+	*Store
+	PullOptions
+	name    imageName
+	present *record // what the store has under the name, if anything
+}
+
+func (p *pull) run(ctx context.Context) (Image, error) {
+	var release func()
+	p.present, release = p.catalog.find(p.name, p.Credentials)
+	defer release()
+	switch r := p.present; {
+	case r != nil && (r.Imported || p.Policy != Always && r.admits(p.Credentials)):
+		img, err := p.usePresent(ctx, r)
+		if !errors.Is(err, errBlobMissing) || r.Imported || p.Policy == Never {
+			return img, err
+		}
+		p.present = nil
+	case p.Policy == Never && r != nil:
+		return Image{}, fmt.Errorf("%w: the store has it for other credentials, and the policy is Never", ErrDenied)
+	case p.Policy == Never:
+		return Image{}, fmt.Errorf("%w in the store, and the policy is Never", ErrNotFound)
+	}
+	p.pulls.Add(1)
+	img, err := p.askMirrorsAndRegistry(ctx)
+	if err != nil {
+		p.failedPulls.Add(1)
+	}
+	return img, err
+}
+
+// usePresent unpacks layers again if it must: after a crash of the machine, or in another user namespace.
+func (p *pull) usePresent(ctx context.Context, r *record) (Image, error) {
+	if err := p.install(ctx, nil, resolved{contents: r.contents}, p.Progress); err != nil {
+		return Image{}, err
+	}
+	return p.catalog.use(r, p.Lease)
+}
+
+// askMirrorsAndRegistry returns the registry's error, which alone says what is wrong with the image.
+func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error) {
+	for _, at := range p.cfg.endpoints(p.name) {
+		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || isDiskFull(err) || errors.Is(err, ErrTooLarge) {
+			break
+		}
+		if at.mirrorOf != "" {
+			p.cfg.Logger.Warn("a mirror has failed", "mirror", at.host, "image", p.name.String(), "error", err)
+		}
+	}
+	return img, err
+}
+
+func (p *pull) askWithEachCredential(ctx context.Context, at endpoint) (Image, error) {
+	var first error
+	for _, c := range credentialsFor(p.Credentials, at.host, at.repository) {
+		img, err := p.ask(ctx, p.openRepository(at, c.login), []string{c.fingerprint()})
+		if !errors.Is(err, ErrDenied) && !errors.Is(err, ErrNotFound) {
+			return img, err
+		}
+		if first == nil || errors.Is(err, ErrNotFound) { // which is the answer to somebody who has been let in
+			first = fmt.Errorf("as %s: %w", printable(c.Username), err)
+		}
+	}
+	img, err := p.ask(ctx, p.openRepository(at, p.cfg.machineLogin), nil)
+	if first != nil && errors.Is(err, ErrDenied) {
+		err = first
+	}
+	return img, err
+}
+
+// ask pulls from one repository, with the credential of that fingerprint.
+func (p *pull) ask(ctx context.Context, from *repository, accepted []string) (img Image, err error) {
+	finish := func(r *record) error {
+		r.Accepted = accepted
+		if err := p.catalog.setName(r); err != nil {
+			return err
+		}
+		img, err = p.catalog.use(r, p.Lease)
+		return err
+	}
+	// Registries count a GET of a manifest against their limit of pulls, and a HEAD not.
+	if old := p.present; old != nil && p.isWhole(old.contents) {
+		id, err := from.headManifest(ctx, p.name.tagOrDigest())
+		if err == nil && id == old.Digest {
+			return img, finish(newRecord(p.name, id, old.contents))
+		}
+		if err != nil && !isFinal(err) { // a GET tells the reason for a refusal
+			return img, err
+		}
+	}
+	id, manifest, err := from.readNamedManifest(ctx, p.name)
+	if err != nil {
+		return img, err
+	}
+	image, err := p.cfg.resolve(ctx, from, id, manifest)
+	if err != nil {
+		return img, err
+	}
+	err = p.holding(ctx, append(image.paths(), from.partialPaths(image.contents)...), func() error {
+		if err := p.install(ctx, from, image, p.Progress); err != nil {
+			return err
+		}
+		return finish(newRecord(p.name, id, image.contents))
+	})
+	return img, err
+}

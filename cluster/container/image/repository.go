@@ -1,0 +1,188 @@
+package image
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/opencontainers/go-digest"
+	oci "github.com/opencontainers/image-spec/specs-go/v1"
+	"oras.land/oras-go/v2/registry/remote/auth"
+	"oras.land/oras-go/v2/registry/remote/errcode"
+)
+
+const (
+	dockerHub     = "docker.io"
+	dockerHubHost = "registry-1.docker.io"
+
+	manifestTypes = oci.MediaTypeImageIndex + ", " + oci.MediaTypeImageManifest + ", " + dockerIndex + ", " + dockerManifest
+)
+
+// endpoint is a place that may have an image.
+type endpoint struct {
+	host, repository string
+	isPlain          bool   // without TLS
+	mirrorOf         string // the registry; "" for the registry itself
+}
+
+// endpoints lists the mirrors, and then the registry.
+func (s *settings) endpoints(name imageName) (list []endpoint) {
+	mirrors, hasEntry := s.mirrors[name.registry]
+	if !hasEntry {
+		mirrors = s.mirrors["*"]
+	}
+	for _, u := range mirrors {
+		below := strings.TrimPrefix(path.Join("/", u.Path, name.repository), "/")
+		list = append(list, endpoint{u.Host, strings.TrimPrefix(below, "v2/"), u.Scheme == "http", name.registry})
+	}
+	origin := endpoint{host: name.registry, repository: name.repository, isPlain: slices.Contains(s.PlainHTTP, name.registry)}
+	if origin.host == dockerHub {
+		origin.host = dockerHubHost
+	}
+	return append(list, origin)
+}
+
+func (e endpoint) isLoopback() bool {
+	host := (&url.URL{Host: e.host}).Hostname()
+	addr, _ := netip.ParseAddr(host)
+	return host == "localhost" || addr.IsLoopback()
+}
+
+// repository is an endpoint with one login. It is a source.
+type repository struct {
+	endpoint
+	store       *Store
+	client      *auth.Client // its tokens are not shared, so that no caller gets in with another's
+	turnedPlain atomic.Bool  // it is on loopback, and has answered without TLS
+}
+
+func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *repository {
+	return &repository{endpoint: at, store: s, client: &auth.Client{
+		Client: &http.Client{Transport: s.cfg.Transport}, Credential: login, Cache: auth.NewSingleContextCache(), ClientID: "clusterparts",
+		Header: http.Header{"User-Agent": {"clusterparts"}},
+	}}
+}
+
+// send makes one request for "manifests/…" or "blobs/…", and returns a successful response.
+func (r *repository) send(ctx context.Context, method, resource string, header http.Header) (*http.Response, error) {
+	u := url.URL{Scheme: "https", Host: r.host, Path: "/v2/" + r.repository + "/" + resource}
+	if r.isPlain || r.turnedPlain.Load() {
+		u.Scheme = "http"
+	}
+	if r.mirrorOf != "" {
+		u.RawQuery = url.Values{"ns": {r.mirrorOf}}.Encode()
+	}
+	request, err := http.NewRequestWithContext(ctx, method, u.String(), nil)
+	if err != nil {
+		return nil, err
+	}
+	request.Header = header
+	response, err := r.client.Do(request)
+	switch {
+	case errors.Is(err, http.ErrSchemeMismatch) && u.Scheme == "https" && r.isLoopback():
+		r.turnedPlain.Store(true)
+		return r.send(ctx, method, resource, header)
+	case err != nil:
+		return nil, r.explain(err)
+	case response.StatusCode == http.StatusOK || response.StatusCode == http.StatusPartialContent:
+		return response, nil
+	}
+	defer response.Body.Close()
+	var body struct{ Errors errcode.Errors }
+	_ = json.NewDecoder(io.LimitReader(response.Body, 8<<10)).Decode(&body) // it only adds words
+	return nil, r.refusal(response.StatusCode, body.Errors)
+}
+
+// explain leaves URLs out: after a redirect they carry a signature.
+func (r *repository) explain(err error) error {
+	if ofToken, ok := errors.AsType[*errcode.ErrorResponse](err); ok {
+		return r.refusal(ofToken.StatusCode, ofToken.Errors)
+	}
+	if ofRequest, ok := errors.AsType[*url.Error](err); ok {
+		err = ofRequest.Err
+	}
+	switch {
+	case errors.Is(err, auth.ErrBasicCredentialNotFound):
+		return fmt.Errorf("%w: %s wants credentials", ErrDenied, r.host)
+	case errors.Is(err, http.ErrSchemeMismatch):
+		return fmt.Errorf("%s speaks no TLS; Config.PlainHTTP would allow that: %w", r.host, err)
+	}
+	return fmt.Errorf("%s: %w", r.host, err)
+}
+
+var errRangeRefused = errors.New("the range is refused")
+
+func (r *repository) refusal(status int, reasons errcode.Errors) error {
+	answer := fmt.Sprintf("%s answers %d %s", r.host, status, http.StatusText(status))
+	if len(reasons) > 0 {
+		answer += ": " + printable(reasons[0].Message)
+	}
+	switch status {
+	case http.StatusUnauthorized, http.StatusForbidden:
+		return fmt.Errorf("%w: %s", ErrDenied, answer)
+	case http.StatusNotFound:
+		return fmt.Errorf("%w: %s", ErrNotFound, answer)
+	case http.StatusRequestedRangeNotSatisfiable:
+		return fmt.Errorf("%w: %s", errRangeRefused, answer)
+	}
+	return errors.New(answer)
+}
+
+// fetchDocument reads a small resource. A mirror has one attempt, because there is somebody else to ask.
+func (r *repository) fetchDocument(ctx context.Context, method, resource string) (data []byte, claimed digest.Digest, err error) {
+	attempts := 3
+	if r.mirrorOf != "" {
+		attempts = 1
+	}
+	err = repeat(ctx, attempts, func(ctx context.Context, watch *stallWatch) (bool, error) {
+		response, err := r.send(ctx, method, resource, http.Header{"Accept": {manifestTypes + ", */*"}})
+		if err != nil {
+			return false, err
+		}
+		defer response.Body.Close()
+		if response.ContentLength <= maxDocumentBytes {
+			data, err = io.ReadAll(io.LimitReader(io.TeeReader(response.Body, watch), maxDocumentBytes+1))
+		}
+		if max(response.ContentLength, int64(len(data))) > maxDocumentBytes {
+			return false, tooLargef("%s has more than %d bytes", resource, maxDocumentBytes)
+		}
+		claimed = digest.Digest(response.Header.Get("Docker-Content-Digest"))
+		return false, err
+	})
+	return data, claimed, err
+}
+
+// headManifest returns the digest that the registry claims, or "".
+func (r *repository) headManifest(ctx context.Context, tagOrDigest string) (digest.Digest, error) {
+	_, claimed, err := r.fetchDocument(ctx, http.MethodHead, "manifests/"+tagOrDigest)
+	return claimed, err
+}
+
+func (r *repository) readNamedManifest(ctx context.Context, name imageName) (digest.Digest, []byte, error) {
+	data, _, err := r.fetchDocument(ctx, http.MethodGet, "manifests/"+name.tagOrDigest())
+	if err != nil || name.digest == "" {
+		return digest.FromBytes(data), data, err
+	}
+	return name.digest, data, checkBytes(oci.Descriptor{Digest: name.digest}, 0, name.digest.Algorithm().FromBytes(data))
+}
+
+func (r *repository) readDocument(ctx context.Context, d oci.Descriptor, isManifest bool) ([]byte, error) {
+	kind := "blobs/"
+	if isManifest {
+		kind = "manifests/"
+	}
+	data, _, err := r.fetchDocument(ctx, http.MethodGet, kind+d.Digest.String())
+	if err != nil {
+		return nil, err
+	}
+	return data, checkBytes(d, int64(len(data)), d.Digest.Algorithm().FromBytes(data))
+}

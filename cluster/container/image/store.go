@@ -1,0 +1,166 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// Store has the images of one machine. All methods are safe for concurrent use.
+type Store struct {
+	cfg          settings
+	dir          directory
+	lock         *os.File
+	ownTransport *http.Transport // nil if it is the caller's
+	catalog      *catalog
+	locks        keyedLocks           // by path
+	unusedSince  map[string]time.Time // by path, as the collector has seen it; under its lock
+
+	life      context.Context
+	stop      context.CancelCauseFunc
+	closeOnce sync.Once
+	done      chan struct{}
+	startMu   sync.Mutex // orders calls.Add before calls.Wait
+	calls     sync.WaitGroup
+
+	pulls, failedPulls, downloaded, collected atomic.Uint64
+}
+
+// Stats holds the state of a Store, and its counters since Open.
+type Stats struct {
+	Images      int    // names
+	Leases      int    // leases that have not been released
+	Bytes       int64  // of the images with a name or a lease, packed and unpacked; what they share counts once
+	Pulls       uint64 // calls of Pull that asked a registry
+	FailedPulls uint64 // those of them that failed
+	Downloaded  uint64 // bytes of layers
+	Collected   uint64 // names that were removed to make room
+}
+
+// Open opens the store in a directory, or makes one. It forgets an image whose record or manifest is damaged, and logs that.
+//
+// Errors: *clusterparts.FieldError, ErrLocked, ErrVersion, ErrDiskFull; os.ErrPermission if the process is not root, at least of a user
+// namespace; errors.ErrUnsupported on other systems than Linux.
+func Open(config Config) (*Store, error) {
+	cfg, err := config.check()
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{cfg: cfg, dir: directory(cfg.Dir), done: make(chan struct{})}
+	if s.cfg.owners, err = readIDMaps(); err == nil {
+		s.lock, err = s.dir.claim()
+	}
+	if err == nil {
+		if s.catalog, err = loadCatalog(s.dir, &s.cfg); err != nil {
+			s.lock.Close()
+		}
+	}
+	if err != nil {
+		return nil, callError("opening "+cfg.Dir, err)
+	}
+	if cfg.Transport == nil {
+		s.ownTransport = &http.Transport{Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, IdleConnTimeout: 30 * time.Second,
+			TLSHandshakeTimeout: stallTime, MaxIdleConnsPerHost: parallelDownloads, MaxResponseHeaderBytes: 64 << 10,
+			HTTP2: &http.HTTP2Config{SendPingTimeout: stallTime / 2, PingTimeout: stallTime / 3}} // or a new request would reuse a dead connection
+		s.cfg.Transport = s.ownTransport
+	}
+	s.life, s.stop = context.WithCancelCause(context.Background())
+	s.calls.Go(s.collectRegularly)
+	return s, nil
+}
+
+// Close ends the calls that run, and waits for them. Images and leases stay on disk.
+func (s *Store) Close() error {
+	s.closeOnce.Do(func() {
+		s.startMu.Lock()
+		s.stop(clusterparts.ErrClosed)
+		s.startMu.Unlock()
+		s.calls.Wait()
+		if s.ownTransport != nil {
+			s.ownTransport.CloseIdleConnections()
+		}
+		unlockFile(s.lock)
+		close(s.done)
+	})
+	return nil
+}
+
+// Done is closed when the store is.
+func (s *Store) Done() <-chan struct{} { return s.done }
+
+// Err returns nil, or clusterparts.ErrClosed once Close has been called.
+func (s *Store) Err() error { return context.Cause(s.life) }
+
+// Stats returns a copy of the store's figures.
+func (s *Store) Stats() Stats {
+	stats := s.catalog.stats()
+	stats.Pulls, stats.FailedPulls, stats.Downloaded, stats.Collected = s.pulls.Load(), s.failedPulls.Load(), s.downloaded.Load(), s.collected.Load()
+	return stats
+}
+
+// call runs the body of a method, with a context that also ends with the store.
+func (s *Store) call(ctx context.Context, doing string, body func(context.Context) error) error {
+	s.startMu.Lock()
+	err := s.Err()
+	if err == nil {
+		s.calls.Add(1)
+		defer s.calls.Done()
+	}
+	s.startMu.Unlock()
+	if err != nil {
+		return callError(doing, err)
+	}
+	inner, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.life, cancel)()
+	switch err = body(inner); {
+	case err == nil:
+		return nil
+	case ctx.Err() != nil:
+		err = ctx.Err()
+	case inner.Err() != nil:
+		err = s.Err()
+	}
+	return callError(doing, err)
+}
+
+func callError(doing string, err error) error {
+	if isDiskFull(err) && !errors.Is(err, ErrDiskFull) {
+		err = ErrDiskFull // which file it was is of no use
+	}
+	return fmt.Errorf("image: %s: %w", doing, err)
+}
+
+// List returns the images by name, in the order of their names.
+func (s *Store) List() []Image { return s.catalog.list() }
+
+// Remove forgets a name, and deletes the files that no other name and no lease needs. Errors: ErrNotFound, *clusterparts.FieldError.
+func (s *Store) Remove(ctx context.Context, name string) error {
+	parsed, err := parseName(name)
+	if err != nil {
+		return err
+	}
+	return s.call(ctx, "removing "+parsed.String(), func(ctx context.Context) error {
+		paths, err := s.catalog.removeName(parsed)
+		return errors.Join(err, s.deleteUnused(ctx, paths))
+	})
+}
+
+// Release ends a lease on all its images; one that does not exist is no error. Their files stay until they are collected.
+// Errors: *clusterparts.FieldError.
+func (s *Store) Release(lease string) error {
+	if err := checkLease("image", "lease", lease); err != nil {
+		return err
+	}
+	return s.call(context.Background(), "releasing "+lease, func(context.Context) error { return s.catalog.release(lease) })
+}
+
+// Leases returns the leases in order, so that a program that has been started again can release those of containers that are gone.
+func (s *Store) Leases() []string { return s.catalog.leaseNames() }

@@ -1,0 +1,22 @@
+//go:build !linux
+
+package image
+
+import (
+	"context"
+	"errors"
+	"os"
+)
+
+// Open fails with the first of these.
+
+func readIDMaps() (idMaps, error)             { return idMaps{}, errors.ErrUnsupported }
+func lockFile(*os.File) error                 { return errors.ErrUnsupported }
+func unlockFile(*os.File)                     {}
+func isOverlay(string) bool                   { return false }
+func readDiskUsage(string) (diskUsage, error) { return diskUsage{}, errors.ErrUnsupported }
+func syncFileSystem(string) error             { return errors.ErrUnsupported }
+
+func unpackLayer(context.Context, directory, []layer, idMaps, allowance) (int64, error) {
+	return 0, errors.ErrUnsupported
+}

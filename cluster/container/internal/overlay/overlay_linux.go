@@ -1,0 +1,87 @@
+package overlay
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// OnThread calls f on a thread that has a working directory of its own and the umask 022, and ends with f. Goroutines that f starts
+// run elsewhere. A panic becomes an error.
+func OnThread(f func() error) error {
+	done := make(chan error, 1)
+	go func() {
+		runtime.LockOSThread()
+		if unix.Gettid() == unix.Getpid() { // the main thread never ends, and /proc/self shows its mounts
+			done <- OnThread(f)
+			runtime.UnlockOSThread()
+			return
+		}
+		defer func() {
+			if p := recover(); p != nil {
+				done <- fmt.Errorf("panic: %v", p)
+			}
+		}()
+		if err := unix.Unshare(unix.CLONE_FS); err != nil {
+			done <- os.NewSyscallError("unshare", err)
+			return
+		}
+		unix.Umask(0o022)
+		done <- f()
+	}()
+	return <-done
+}
+
+// Stack describes an overlay. Its paths are absolute.
+type Stack struct {
+	Layers      []string // lowest first; at least one
+	Upper, Work string   // on one file system
+	UserXattrs  bool     // the layers were made in a user namespace, where overlayfs needs user.overlay.* for trusted.overlay.*
+}
+
+// With mounts the stack on target in a new mount namespace, and calls f there, as [OnThread] does. The mount ends with f, unless f has
+// started a process.
+func (s Stack) With(target string, f func() error) error {
+	return OnThread(func() error {
+		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+			return os.NewSyscallError("unshare", err)
+		}
+		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+			return fmt.Errorf("keeping mounts from the host: %w", err)
+		}
+		if err := s.mount(target); err != nil {
+			return fmt.Errorf("mounting an overlay of %d layers: %w", len(s.Layers), err)
+		}
+		defer unix.Unmount(target, unix.MNT_DETACH) //nolint:errcheck // it also ends with the thread, a little later
+		return f()
+	})
+}
+
+// mount uses relative paths, because the kernel reads only one page of options.
+func (s Stack) mount(target string) error {
+	base := filepath.Dir(filepath.Dir(s.Layers[0]))
+	if err := unix.Chdir(base); err != nil {
+		return err
+	}
+	escape := strings.NewReplacer(`\`, `\\`, ",", `\,`, ":", `\:`)
+	shorten := func(path string) string { return escape.Replace(strings.TrimPrefix(path, base+"/")) }
+	var lower []string
+	for _, layer := range slices.Backward(s.Layers) {
+		lower = append(lower, shorten(layer))
+	}
+	// Without these three, an upper directory could not serve as a layer later.
+	options := "index=off,metacopy=off,redirect_dir=nofollow"
+	if s.UserXattrs {
+		options += ",userxattr"
+	}
+	options += ",lowerdir=" + strings.Join(lower, ":") + ",upperdir=" + shorten(s.Upper) + ",workdir=" + shorten(s.Work)
+	if len(options) >= 4096 {
+		return unix.E2BIG
+	}
+	return unix.Mount("overlay", target, "overlay", 0, options)
+}
