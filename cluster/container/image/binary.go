@@ -35,7 +35,8 @@ const programDir = "/usr/local/bin"
 // FromBinary makes an image of a program for Linux, and imports it as [Store.Import] does. The image has the program in /usr/local/bin
 // as its entry point, an empty /tmp, and the Files. The same input gives the same digest.
 //
-// The program must be linked statically (CGO_ENABLED=0), unless Files has its loader and libraries.
+// The program must be linked statically (CGO_ENABLED=0), unless Files has its loader and libraries; only the loader is
+// looked for.
 //
 // Errors: *clusterparts.FieldError, ErrPlatform, ErrTooLarge, ErrDiskFull, ctx's, and those of reading the files.
 func (s *Store) FromBinary(ctx context.Context, name, program string, o BinaryOptions) (img Image, err error) {
@@ -70,6 +71,8 @@ func (sp *spool) addProgram(ctx context.Context, program string, o BinaryOptions
 		return oci.Descriptor{}, err
 	} else if !info.Mode().IsRegular() {
 		return oci.Descriptor{}, fieldError("image", "program", "is not a regular file")
+	} else if err := sp.store.makeRoom(ctx, info.Size()); err != nil {
+		return oci.Descriptor{}, err
 	}
 	file, err := os.Open(program)
 	if err != nil {
@@ -124,16 +127,29 @@ func inspectProgram(program io.ReaderAt, files fs.FS) (architecture string, err 
 		}
 		text, _ := io.ReadAll(io.LimitReader(segment.Open(), 256))
 		loader := strings.Trim(string(text), "/\x00")
-		if files != nil {
-			if _, err := fs.Lstat(files, loader); err == nil {
-				continue
-			}
+		if !hasRegularFile(files, loader) {
+			return "", fieldError("image", "program", fmt.Sprintf("needs /%s, which is not in Files; build it with CGO_ENABLED=0", printable(loader)))
 		}
-		return "", fieldError("image", "program", fmt.Sprintf("needs /%s, which is not in Files; build it with CGO_ENABLED=0", printable(loader)))
 	}
 	architectures := map[elf.Machine]string{elf.EM_X86_64: "amd64", elf.EM_386: "386", elf.EM_AARCH64: "arm64", elf.EM_ARM: "arm",
 		elf.EM_RISCV: "riscv64", elf.EM_PPC64: "ppc64le", elf.EM_S390: "s390x", elf.EM_LOONGARCH: "loong64"}
 	return cmp.Or(architectures[header.Machine], header.Machine.String()), nil
+}
+
+// hasRegularFile follows a link as the container would: an absolute one stays within files.
+func hasRegularFile(files fs.FS, name string) bool {
+	for links := 0; files != nil && links < 8; links++ {
+		target, err := fs.ReadLink(files, name)
+		if err != nil {
+			info, err := fs.Stat(files, name)
+			return err == nil && info.Mode().IsRegular()
+		}
+		if !path.IsAbs(target) {
+			target = path.Join("/", path.Dir(name), target)
+		}
+		name = path.Clean(target)[1:]
+	}
+	return false
 }
 
 // layerWriter writes entries without times or owners, so that the digest depends on the contents alone. It lives for one call.
@@ -152,7 +168,7 @@ func (w layerWriter) addBase(files fs.FS) error {
 			return w.addEntry(files, name, entry)
 		})
 		if err != nil {
-			return err
+			return fmt.Errorf("BinaryOptions.Files: %w", err)
 		}
 	}
 	return w.entries.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: "tmp/", Mode: 0o1777})

@@ -1,11 +1,13 @@
 package image
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -15,7 +17,8 @@ import (
 
 // catalog knows the names, the leases and the unpacked layers, and so which files are needed.
 type catalog struct {
-	dir directory
+	dir       directory
+	userXattr bool
 
 	// namesMu is held while a record is written, so that the last one on disk is the last one in memory. It comes before mu.
 	namesMu sync.Mutex
@@ -37,6 +40,7 @@ type layerState struct {
 type record struct {
 	Name     string        `json:"name"`
 	Digest   digest.Digest `json:"digest"`
+	Platform string        `json:"platform"` // of the store at that time
 	Manifest digest.Digest `json:"manifest"` // for the platform
 	Imported bool          `json:"imported,omitempty"`
 	Accepted []string      `json:"accepted,omitempty"` // fingerprints of the credentials that may use it; none: everybody may
@@ -48,8 +52,8 @@ type record struct {
 
 const maxAccepted = 64
 
-func newRecord(name imageName, id digest.Digest, c *contents) *record {
-	return &record{Name: name.String(), Digest: id, Manifest: c.manifest, name: name, contents: c, lastUsed: time.Now()}
+func (s *settings) newRecord(name imageName, id digest.Digest, c *contents) *record {
+	return &record{Name: name.String(), Digest: id, Platform: s.Platform, Manifest: c.manifest, name: name, contents: c, lastUsed: time.Now()}
 }
 
 func (r *record) admits(credentials []Credential) bool {
@@ -92,7 +96,7 @@ func (c *catalog) hold(paths ...string) (release func()) {
 func (c *catalog) giveUp(path string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.holds[path] > 0 {
+	if c.holds[path] > 0 || c.holds[filepath.Dir(path)] > 0 {
 		return false
 	}
 	delete(c.layers, path)
@@ -110,6 +114,18 @@ func (c *catalog) layer(dir string) (state layerState, isWhole bool) {
 	defer c.mu.Unlock()
 	state, isWhole = c.layers[dir]
 	return state, isWhole
+}
+
+// isWhole reports whether all layers of an image are unpacked and synced.
+func (c *catalog) isWhole(image *contents) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.hasMarks(image)
+}
+
+// hasMarks is called with mu held.
+func (c *catalog) hasMarks(image *contents) bool {
+	return !slices.ContainsFunc(image.layers, func(l layer) bool { return !c.layers[l.dir].isMarked })
 }
 
 func (c *catalog) setLayer(dir string, state layerState) {
@@ -154,14 +170,11 @@ func (c *catalog) setName(r *record) error {
 		return nil
 	}
 	r.inherit(old)
-	if old != nil && old.Digest == r.Digest && old.Manifest == r.Manifest && old.Imported == r.Imported && slices.Equal(old.Accepted, r.Accepted) {
+	data, _ := json.Marshal(r) // these cannot fail
+	if oldData, _ := json.Marshal(old); bytes.Equal(data, oldData) {
 		return nil
 	}
-	data, err := json.Marshal(r)
-	if err == nil {
-		err = c.dir.writeFile(namePath(r.name), data)
-	}
-	if err != nil {
+	if err := c.dir.writeFile(namePath(r.name), data); err != nil {
 		return err
 	}
 	c.mu.Lock()
@@ -175,33 +188,50 @@ func (c *catalog) setName(r *record) error {
 
 // removeName returns the paths that the name has held.
 func (c *catalog) removeName(name imageName) ([]string, error) {
-	return c.removeFirst(func() *record { return c.names[name] })
+	return c.removeChosen(func() *record { return c.names[name] })
 }
 
-// removeOldest is removeName for the pulled image without a lease that was used least recently, and not after a time.
-func (c *catalog) removeOldest(usedBefore time.Time) (name string, paths []string, err error) {
-	paths, err = c.removeFirst(func() (oldest *record) {
-		isKept := map[digest.Digest]bool{} // removing such a name would free nothing
-		for _, images := range c.leases {
-			for manifest := range images {
-				isKept[manifest] = true
-			}
+// removeOldest is removeName for the collectable name that was used least recently.
+func (c *catalog) removeOldest() (name string, paths []string, err error) {
+	paths, err = c.removeChosen(func() *record {
+		list := c.collectable()
+		if len(list) == 0 {
+			return nil
 		}
-		for _, r := range c.names {
-			isKept[r.Manifest] = isKept[r.Manifest] || r.Imported || r.lastUsed.After(usedBefore)
-		}
-		for _, r := range c.names {
-			if !isKept[r.Manifest] && (oldest == nil || r.lastUsed.Before(oldest.lastUsed)) {
-				oldest, name = r, r.Name
-			}
-		}
+		oldest := slices.MinFunc(list, func(a, b *record) int { return a.lastUsed.Compare(b.lastUsed) })
+		name = oldest.Name
 		return oldest
 	})
 	return name, paths, err
 }
 
-// removeFirst calls choose with mu held.
-func (c *catalog) removeFirst(choose func() *record) ([]string, error) {
+// collectable lists the names of images that are not leased, imported or newly used under any name. It is called with mu held.
+func (c *catalog) collectable() []*record {
+	isKept := map[digest.Digest]bool{}
+	for _, images := range c.leases {
+		for manifest := range images {
+			isKept[manifest] = true
+		}
+	}
+	for _, r := range c.names {
+		isKept[r.Manifest] = isKept[r.Manifest] || r.Imported || time.Since(r.lastUsed) < minImageAge
+	}
+	return slices.DeleteFunc(slices.Collect(maps.Values(c.names)), func(r *record) bool { return isKept[r.Manifest] })
+}
+
+// collectableBytes is the most that removing them would free.
+func (c *catalog) collectableBytes() (total int64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	counted := map[string]bool{}
+	for _, r := range c.collectable() {
+		total += c.bytesOf(r.contents, counted)
+	}
+	return total
+}
+
+// removeChosen calls choose with mu held.
+func (c *catalog) removeChosen(choose func() *record) ([]string, error) {
 	c.namesMu.Lock()
 	defer c.namesMu.Unlock()
 	c.mu.Lock()
@@ -274,6 +304,18 @@ func (c *catalog) leaseNames() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Sorted(maps.Keys(c.leases))
+}
+
+func (c *catalog) leased(lease string) (images []Image) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, image := range c.leases[lease] {
+		if !image.isUnreadable() && c.hasMarks(image) {
+			images = append(images, c.image(&record{contents: image}))
+		}
+	}
+	slices.SortFunc(images, func(a, b Image) int { return cmp.Compare(a.ID, b.ID) })
+	return images
 }
 
 func (c *catalog) list() (images []Image) {

@@ -3,6 +3,7 @@ package image
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -11,10 +12,14 @@ import (
 	"github.com/opencontainers/go-digest"
 )
 
-// loadCatalog reads the directory. A name or a lease that is damaged is removed; any other error changes nothing.
+// loadCatalog reads the directory. A name that is damaged is removed; any other error changes nothing.
 func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
+	if err := dir.checkXattrs(cfg.owners); err != nil {
+		return nil, err
+	}
 	l := catalogLoader{cfg: cfg, images: map[digest.Digest]*contents{}, catalog: &catalog{
-		dir: dir, names: map[imageName]*record{}, leases: map[string]map[digest.Digest]*contents{}, layers: map[string]layerState{}, holds: map[string]int{},
+		dir: dir, userXattr: cfg.owners.isUserNamespace(),
+		names: map[imageName]*record{}, leases: map[string]map[digest.Digest]*contents{}, layers: map[string]layerState{}, holds: map[string]int{},
 	}}
 	for sub, load := range map[string]func(path string) error{namesDir: l.loadName, leasesDir: l.loadLease, layersDir: l.loadLayer} {
 		paths, err := dir.list(sub)
@@ -23,7 +28,7 @@ func loadCatalog(dir directory, cfg *settings) (*catalog, error) {
 		}
 		for _, path := range paths {
 			err := load(path)
-			if errors.Is(err, ErrInvalid) || errors.Is(err, fs.ErrNotExist) {
+			if isDamage(err) {
 				cfg.Logger.Warn("forgetting a damaged image", "file", dir.abs(path), "error", err)
 				err = dir.removeFile(path)
 			}
@@ -58,24 +63,26 @@ func (l *catalogLoader) loadName(path string) error {
 		return invalidf("the record cannot be read")
 	}
 	if r.contents, err = l.loadContents(r.Manifest); err != nil {
-		return invalidIfMissing(r.Name, err)
+		return fmt.Errorf("%s: %w", r.Name, err)
 	}
 	l.names[r.name] = r
 	l.count(r.contents.paths(), 1)
 	return nil
 }
 
-// invalidIfMissing puts the image's name into the log.
-func invalidIfMissing(name string, err error) error {
-	if errors.Is(err, ErrInvalid) || errors.Is(err, fs.ErrNotExist) {
-		return invalidf("%s: %v", name, err)
-	}
-	return err
-}
+func isDamage(err error) bool { return errors.Is(err, ErrInvalid) || errors.Is(err, fs.ErrNotExist) }
 
 func (l *catalogLoader) loadLease(path string) error {
-	lease, manifest, _ := strings.Cut(filepath.Base(path), "@")
-	image, err := l.loadContents(digest.Digest(strings.Replace(manifest, "-", ":", 1)))
+	lease, file, _ := strings.Cut(filepath.Base(path), "@")
+	id := digest.Digest(strings.Replace(file, "-", ":", 1))
+	if id.Validate() != nil {
+		return invalidf("it is no lease")
+	}
+	image, err := l.loadContents(id)
+	if isDamage(err) { // a container may run on it
+		l.cfg.Logger.Warn("no layer is deleted until a damaged image is released", "lease", lease, "error", err)
+		image, err = &contents{manifest: id}, nil
+	}
 	if err == nil {
 		l.addLease(lease, image)
 	}

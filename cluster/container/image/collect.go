@@ -1,17 +1,19 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 )
 
 const (
 	collectInterval = time.Minute
-	minImageAge     = 2 * time.Minute // since its last use; also of leftovers, when room is short
+	minImageAge     = 2 * time.Minute // since its last use; also of leftovers, once the disk fills
 	maxLeftoverAge  = time.Hour       // of what a failed pull or a moved tag has left
 	collectorLock   = "collector"
 )
@@ -27,7 +29,7 @@ func (s *Store) collectRegularly() {
 	tick := time.NewTicker(collectInterval)
 	defer tick.Stop()
 	for {
-		if err := s.collect(s.life, 0); err != nil && s.life.Err() == nil && !errors.Is(err, ErrDiskFull) {
+		if err := s.collect(s.life, 0); err != nil && s.life.Err() == nil {
 			s.cfg.Logger.Warn("collecting images failed", "error", err)
 		}
 		select {
@@ -38,56 +40,60 @@ func (s *Store) collectRegularly() {
 	}
 }
 
-// makeRoom collects if the disk is short of room, or would be with so many more bytes.
+// makeRoom collects if fewer than so many bytes are free.
 func (s *Store) makeRoom(ctx context.Context, needed int64) error {
 	usage, err := readDiskUsage(string(s.dir))
-	if err != nil || needed == 0 || usage.available >= needed && !usage.reaches(s.cfg.CollectFrom) {
+	if err != nil || usage.available >= needed {
 		return err
 	}
 	return s.collect(ctx, needed)
 }
 
-// freeMore tries to free so many bytes, or a twentieth of the disk if that is more. It reports whether it has removed an image.
+// freeMore tries to free so many bytes, or a twentieth of the disk if that is more. It reports whether it has freed any.
 func (s *Store) freeMore(ctx context.Context, bytes int64) bool {
-	before := s.collected.Load()
-	if usage, err := readDiskUsage(string(s.dir)); err == nil {
-		_ = s.collect(ctx, min(usage.available+max(bytes, usage.total/20), usage.total)) // less may be enough
+	before, err := readDiskUsage(string(s.dir))
+	if err != nil {
+		return false
 	}
-	return s.collected.Load() > before
+	_ = s.collect(ctx, before.available+max(min(max(bytes, before.total/20), s.catalog.collectableBytes()), 1)) // less may be enough
+	after, _ := readDiskUsage(string(s.dir))
+	return after.available > before.available
 }
 
-// collect deletes old leftovers. If room is short, it deletes newer ones and then images. It fails with ErrDiskFull if fewer than
-// needed bytes are free in the end.
+// collect deletes old leftovers. If room is short, it deletes newer ones and then images. It fails with ErrDiskFull, and spares the
+// images, if it cannot have needed bytes free.
 func (s *Store) collect(ctx context.Context, needed int64) error {
 	return s.locks.with(ctx, collectorLock, func() error {
 		usage, err := readDiskUsage(string(s.dir))
 		if err != nil {
 			return err
 		}
-		if needed > usage.total {
-			return fmt.Errorf("%w: the image needs %d bytes, and the disk has %d", ErrDiskFull, needed, usage.total)
-		}
 		isFilling := s.cfg.CollectFrom < 100 && usage.reaches(s.cfg.CollectFrom)
 		if !isFilling && usage.available >= needed {
 			return s.deleteLeftovers(ctx, maxLeftoverAge)
 		}
-		for err = s.deleteLeftovers(ctx, minImageAge); err == nil; err = s.deleteOldestImage(ctx) {
-			if usage, err = readDiskUsage(string(s.dir)); err != nil || usage.available >= needed && !(isFilling && usage.reaches(s.cfg.CollectTo)) {
+		age := minImageAge
+		if usage.available < needed {
+			age = 0
+		}
+		for err = s.deleteLeftovers(ctx, age); err == nil; err = s.deleteOldestImage(ctx) {
+			usage, err = readDiskUsage(string(s.dir))
+			if err != nil || usage.available >= needed && (!isFilling || !usage.reaches(s.cfg.CollectTo)) {
 				return err
 			}
+			if most := usage.available + s.catalog.collectableBytes(); most < needed {
+				return fmt.Errorf("%w: the image needs %d bytes, and at most %d can be had", ErrDiskFull, needed, most)
+			}
 		}
-		switch {
-		case !errors.Is(err, ErrNotFound):
-			return err
-		case usage.available < needed:
-			return fmt.Errorf("%w: the image needs %d bytes, and %d are free", ErrDiskFull, needed, usage.available)
+		if errors.Is(err, ErrNotFound) { // no image is left to remove
+			return nil
 		}
-		return nil
+		return err
 	})
 }
 
 func (s *Store) deleteOldestImage(ctx context.Context) error {
-	name, paths, err := s.catalog.removeOldest(time.Now().Add(-minImageAge))
+	name, paths, err := s.catalog.removeOldest()
 	if err != nil {
 		return err
 	}
@@ -98,24 +104,22 @@ func (s *Store) deleteOldestImage(ctx context.Context) error {
 
 // deleteLeftovers deletes what nothing has needed for so long. The caller has the collector's lock.
 func (s *Store) deleteLeftovers(ctx context.Context, age time.Duration) error {
-	unusedSince := map[string]time.Time{}
-	var old []string
+	var unused, old []string
 	for _, sub := range []string{partialDir, blobsDir, layersDir} {
 		paths, err := s.dir.list(sub)
 		if err != nil {
 			return err
 		}
-		for _, path := range paths {
-			if s.catalog.isHeld(path) {
-				continue
-			}
-			since, isKnown := s.unusedSince[path]
-			if !isKnown {
-				since = time.Now()
-			}
-			if unusedSince[path] = since; time.Since(since) >= age {
-				old = append(old, path)
-			}
+		unused = append(unused, slices.DeleteFunc(paths, s.catalog.isHeld)...)
+	}
+	firstSeen := time.Now()
+	if s.unusedSince == nil { // after a restart. The oldest may belong to the same long pull as the newest.
+		firstSeen = s.dir.lastChange(unused)
+	}
+	unusedSince := map[string]time.Time{}
+	for _, path := range unused {
+		if unusedSince[path] = cmp.Or(s.unusedSince[path], firstSeen); time.Since(unusedSince[path]) >= age {
+			old = append(old, path)
 		}
 	}
 	s.unusedSince = unusedSince

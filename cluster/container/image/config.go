@@ -47,7 +47,8 @@ type Config struct {
 	// Default: 64 GiB; at most 1 PiB.
 	MaxImageBytes int64
 
-	// MaxExpansion limits what an image may unpack to: 64 MiB plus so many times its packed size. Default: 200; at most 1,000,000.
+	// MaxExpansion limits what an image may unpack to: 64 MiB plus so many times its packed size. A file with holes counts,
+	// and is stored, at its full length. Default: 200; at most 1,000,000; -1 leaves only MaxImageBytes.
 	MaxExpansion int
 
 	// Once CollectFrom percent of Dir's file system are used, the images that have been unused for longest are removed, until
@@ -83,8 +84,8 @@ func (c Config) check() (settings, error) {
 	if c.MaxImageBytes < 0 || c.MaxImageBytes > 1<<50 {
 		refuse("MaxImageBytes", "must be 0 to 2^50")
 	}
-	if c.MaxExpansion < 0 || c.MaxExpansion > 1e6 {
-		refuse("MaxExpansion", "must be 0 to 1000000")
+	if c.MaxExpansion < -1 || c.MaxExpansion > 1e6 {
+		refuse("MaxExpansion", "must be -1 to 1000000")
 	}
 	if c.CollectFrom < 1 || c.CollectFrom > 100 {
 		refuse("CollectFrom", "must be 1 to 100 percent")
@@ -96,6 +97,7 @@ func (c Config) check() (settings, error) {
 			refuse("Platform", "must be like linux/"+runtime.GOARCH)
 		}
 	}
+	s.Platform = platforms.Format(platforms.Normalize(s.platform))
 	const notRegistry = "must be a registry as in an image's name, like docker.io or registry.example:5000"
 	for i, host := range c.PlainHTTP {
 		if !isRegistry(host) {
@@ -125,5 +127,8 @@ func isRegistry(host string) bool {
 
 // expansionLimit returns how many bytes so many packed ones may become.
 func (s *settings) expansionLimit(packed int64) int64 {
+	if s.MaxExpansion < 0 {
+		return s.MaxImageBytes
+	}
 	return 64<<20 + min(packed, s.MaxImageBytes/int64(s.MaxExpansion)+1)*int64(s.MaxExpansion)
 }

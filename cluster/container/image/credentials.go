@@ -9,7 +9,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"os/exec"
 	"path"
@@ -33,8 +32,11 @@ type Credential struct {
 // String returns the user and the registry.
 func (c Credential) String() string { return c.Username + " at " + c.Registry }
 
-// LogValue is String for a [slog.Logger].
-func (c Credential) LogValue() slog.Value { return slog.StringValue(c.String()) }
+// GoString is String, for the verb %#v.
+func (c Credential) GoString() string { return c.String() }
+
+// MarshalText is String, for logs in JSON. So a Credential can be read from JSON, but not stored that way.
+func (c Credential) MarshalText() ([]byte, error) { return []byte(c.String()), nil }
 
 // ParsePullSecret reads the value of a Kubernetes pull secret: .dockerconfigjson, which is what "docker login" writes, or the older
 // .dockercfg. It ignores credential helpers. Its error is a *clusterparts.FieldError that quotes no secret.
@@ -111,7 +113,11 @@ func (c Credential) fingerprint() string {
 }
 
 func (c Credential) login(context.Context, string) (auth.Credential, error) {
-	return auth.Credential{Username: c.Username, Password: c.Password, RefreshToken: c.IdentityToken}, nil
+	password := cmp.Or(c.Password, c.IdentityToken) // for a registry that has no token server
+	if password == "" {
+		return auth.EmptyCredential, nil
+	}
+	return auth.Credential{Username: cmp.Or(c.Username, "<token>"), Password: password, RefreshToken: c.IdentityToken}, nil
 }
 
 // machineLogin looks a host up in Config.DockerConfig.

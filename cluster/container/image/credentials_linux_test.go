@@ -34,6 +34,8 @@ func tokenLogin(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
 	switch _, password, _ := r.BasicAuth(); {
 	case r.URL.Path == "/token" && (password == secret || r.PostFormValue("refresh_token") == secret):
 		fmt.Fprintf(w, `{"access_token": %q}`, token)
+	case r.Method == http.MethodPost:
+		http.Error(w, `{"error": "invalid_grant"}`, http.StatusBadRequest)
 	case r.Header.Get("Authorization") == "Bearer "+token:
 		return w
 	default:
@@ -60,7 +62,7 @@ func TestPrivateImageIsServedOnlyToAcceptedCredentials(t *testing.T) {
 				s := w.open(image.Config{})
 				manifest := w.origin.push("app:1", saying("private"))
 				w.origin.setIntercept(login)
-				wantSaying(w, w.pull(s, "origin.test/app:1", as(stranger, ann)), "private")
+				wantSaying(w, w.pull(s, "origin.test/app:1", as(stranger, image.Credential{Registry: "origin.test", IdentityToken: "expired"}, ann)), "private")
 				s.Close()
 				s = w.open(image.Config{})
 				for _, name := range []string{"origin.test/app:1", "origin.test/app@" + manifest.Digest.String()} {
@@ -71,6 +73,11 @@ func TestPrivateImageIsServedOnlyToAcceptedCredentials(t *testing.T) {
 				// Knowing the digest is not enough, even with a registry of one's own.
 				w.addRegistry("own.test").pushManifest("app:1", indexOf(manifest))
 				wantError(w, w.pullError(s, "own.test/app:1", plainly), image.ErrNotFound)
+
+				claim := saying("private")
+				claim.manifest.Layers[0] = claim.addBlob("", gzipped(tarOf()))
+				w.addRegistry("claim.test").push("app:1", claim)
+				wantError(w, w.pullError(s, "claim.test/app:1", plainly), image.ErrInvalid)
 
 				w.pull(s, "origin.test/app:1", as(bob))
 				w.origin.takeRequests()
@@ -214,8 +221,8 @@ func TestParsePullSecret(t *testing.T) {
 		}
 	}
 	var printed strings.Builder
-	fmt.Fprintf(&printed, "%v %+v", want, image.PullOptions{Credentials: want})
-	if slog.New(slog.NewJSONHandler(&printed, nil)).Info("pulling", "as", want[0]); strings.Contains(printed.String(), secret) {
+	fmt.Fprintf(&printed, "%v %#v %+v", want, want, image.PullOptions{Credentials: want})
+	if slog.New(slog.NewJSONHandler(&printed, nil)).Info("pulling", "as", want); strings.Contains(printed.String(), secret) {
 		t.Error(printed.String())
 	}
 }

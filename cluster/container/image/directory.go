@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencontainers/go-digest"
 )
@@ -22,9 +23,10 @@ const (
 	namesDir   = "names"   // a record in JSON for each name; its time of change is the last use
 	leasesDir  = "leases"  // empty files, LEASE@MANIFEST
 	blobsDir   = "blobs"   // by digest: verified, synced and then renamed
-	layersDir  = "layers"  // KEY/fs has a layer's files, and counts only beside KEY/size, which is written once they are synced
+	layersDir  = "layers"  // KEY/fs has a layer's files, and counts only beside the symbolic link KEY/size, which is made once they are synced
 	partialDir = "partial" // downloads that can go on
 	tempDir    = "temp"    // emptied by Open
+	emptyDir   = "empty"   // the layer of an image that has none
 
 	formatText = "clusterparts images 1\n"
 )
@@ -73,6 +75,9 @@ func (d directory) claim() (_ *os.File, err error) {
 			lock.Close()
 		}
 	}()
+	if !isOurs(lock) { // root would leave files that the owner cannot read
+		return nil, fieldError("image.Config", "Dir", "belongs to another user; to take it over, use chown -R")
+	}
 	if err := lockFile(lock); err != nil {
 		return nil, err
 	}
@@ -92,12 +97,32 @@ func (d directory) claim() (_ *os.File, err error) {
 	if err := errors.Join(os.Chmod(string(d), 0o700), os.RemoveAll(d.abs(tempDir))); err != nil {
 		return nil, err
 	}
-	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir} {
+	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir, emptyDir} {
 		if err := os.MkdirAll(d.abs(sub), 0o700); err != nil {
 			return nil, err
 		}
 	}
-	return lock, d.sync("")
+	return lock, errors.Join(os.Chmod(d.abs(emptyDir), 0o755), d.sync(""))
+}
+
+// checkXattrs tries the extended attributes that layers need. If a copy of the store has lost the one that it sets, the layers have
+// lost theirs, and deleted files would be back. Then it takes their marks away.
+func (d directory) checkXattrs(owners idMaps) error {
+	name := owners.xattrClass() + "clusterparts"
+	if hasXattr(d.abs(layersDir), name) {
+		return nil
+	}
+	layers, err := d.list(layersDir)
+	for i := 0; i < len(layers) && err == nil; i++ {
+		err = d.removeFile(layers[i] + "/size")
+	}
+	if err != nil {
+		return err
+	}
+	if err := setXattr(d.abs(layersDir), name); err != nil {
+		return fmt.Errorf("layers need a file system with the attributes %s*, and CAP_SYS_ADMIN or a user namespace: %w", owners.xattrClass(), err)
+	}
+	return nil
 }
 
 // list returns the paths in a subdirectory.
@@ -125,6 +150,19 @@ func (d directory) fileSize(path string) int64 {
 		return -1
 	}
 	return info.Size()
+}
+
+// lastChange returns the newest time of change among paths, but none in the future.
+func (d directory) lastChange(paths []string) (last time.Time) {
+	for _, path := range paths {
+		if info, err := os.Stat(d.abs(path)); err == nil && info.ModTime().After(last) {
+			last = info.ModTime()
+		}
+	}
+	if now := time.Now(); last.After(now) {
+		return now
+	}
+	return last
 }
 
 // writeFile replaces a file. After a crash it has the old data or the new.
@@ -157,16 +195,15 @@ func (d directory) removeFile(path string) error {
 	return nil
 }
 
-// markLayer records that a layer is whole and synced. A mark that a crash damages only costs unpacking the layer again.
+// markLayer records that a layer is whole and synced. A short link needs no block, and a journal keeps it in order with the name.
 func (d directory) markLayer(dir string, bytes int64) error {
-	return os.WriteFile(d.abs(dir+"/size"), fmt.Appendln(nil, bytes), 0o600)
+	return os.Symlink(strconv.FormatInt(bytes, 10), d.abs(dir+"/size"))
 }
 
 func (d directory) readLayerMark(dir string) (bytes int64, isMarked bool) {
-	text, _ := os.ReadFile(d.abs(dir + "/size"))
-	number, isWhole := strings.CutSuffix(string(text), "\n")
-	bytes, err := strconv.ParseInt(number, 10, 64)
-	return bytes, isWhole && err == nil
+	text, _ := os.Readlink(d.abs(dir + "/size"))
+	bytes, err := strconv.ParseInt(text, 10, 64)
+	return bytes, err == nil && d.fileSize(dir+"/fs") >= 0
 }
 
 // removeLayer takes the mark away first, so that no crash leaves half a layer with one.

@@ -57,7 +57,7 @@ func repeat(ctx context.Context, attempts int, attempt func(context.Context, *st
 		select {
 		case <-time.After(firstPause << failed):
 		case <-ctx.Done():
-			return context.Cause(ctx)
+			return fmt.Errorf("%w; the last attempt: %s", ctx.Err(), err.Error())
 		}
 	}
 }

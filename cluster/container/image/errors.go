@@ -17,7 +17,7 @@ var (
 	ErrPlatform = errors.New("no image for this platform")  // see Config.Platform
 	ErrInvalid  = errors.New("invalid image")               // a wrong digest, a path that leaves the root, an unknown format
 	ErrTooLarge = errors.New("too large")                   // see Config.MaxImageBytes and MaxExpansion; also more than 128 layers
-	ErrDiskFull = errors.New("the disk is full")            // even after unused images were removed
+	ErrDiskFull = errors.New("the disk is full")            // and removing unused images is not enough
 	ErrLocked   = errors.New("another store has it open")   // of Open
 	ErrVersion  = errors.New("unknown format of directory") // of Open
 )

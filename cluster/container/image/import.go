@@ -7,7 +7,9 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"maps"
 	"path"
+	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
@@ -89,19 +91,34 @@ func (a *spooledArchive) read(ctx context.Context, archive io.Reader) error {
 	plain, err := decompress(in)
 	if err == nil {
 		defer plain.Close()
-		err = a.readEntries(tar.NewReader(contextReader{ctx, plain}), in)
+		err = a.readEntries(ctx, tar.NewReader(contextReader{ctx, plain}), in)
 	}
 	switch {
 	case in.err != nil:
 		return in.err
 	case err == nil || isFinal(err) || errors.As(err, new(*fs.PathError)):
 		return err
+	case errors.Is(err, io.ErrUnexpectedEOF):
+		return invalidf("the archive is cut short after %d bytes", in.bytes)
 	}
 	return invalidf("it is not a tar file, plain or compressed with gzip or zstd: %v", err)
 }
 
-func (a *spooledArchive) readEntries(entries *tar.Reader, in *archiveInput) error {
+func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, in *archiveInput) error {
 	cfg, written := &a.store.cfg, int64(0)
+	copyEntry := func(w io.Writer) error {
+		for {
+			n, err := io.CopyN(w, entries, 4<<20)
+			switch written += n; {
+			case written > cfg.expansionLimit(in.bytes):
+				return tooLargef("%d bytes of the archive unpack to %d; see Config.MaxExpansion", in.bytes, written)
+			case errors.Is(err, io.EOF):
+				return nil
+			case err != nil:
+				return err
+			}
+		}
+	}
 	for range maxArchiveEntries {
 		h, err := entries.Next()
 		switch {
@@ -120,24 +137,14 @@ func (a *spooledArchive) readEntries(entries *tar.Reader, in *archiveInput) erro
 		case tar.TypeLink:
 			a.links[name] = path.Join("/", h.Linkname)
 		case tar.TypeReg, tar.TypeGNUSparse:
+			if err := a.store.makeRoom(ctx, h.Size); err != nil {
+				return err
+			}
 			algorithm := digest.Algorithm(path.Base(path.Dir(name))) // blobs/sha512/…
 			if !algorithm.Available() {
 				algorithm = digest.Canonical
 			}
-			a.byPath[name], err = a.add(algorithm, func(w io.Writer) error {
-				for {
-					n, err := io.CopyN(w, entries, 4<<20)
-					if written += n; written > cfg.expansionLimit(in.bytes) {
-						return tooLargef("%d bytes of the archive unpack to %d; see Config.MaxExpansion", in.bytes, written)
-					}
-					if errors.Is(err, io.EOF) {
-						return nil
-					} else if err != nil {
-						return err
-					}
-				}
-			})
-			if err != nil {
+			if a.byPath[name], err = a.add(algorithm, copyEntry); err != nil {
 				return err
 			}
 		}
@@ -163,8 +170,8 @@ func (a *spooledArchive) readJSON(ctx context.Context, name string, into any) er
 	}
 	data, err := a.readDocument(ctx, d, false)
 	if err == nil {
-		if err := json.Unmarshal(data, into); err != nil {
-			return invalidf("%s: %v", name, err)
+		if json.Unmarshal(data, into) != nil {
+			return invalidf(`%s is neither as "docker save" writes it nor as in an OCI layout`, name)
 		}
 	}
 	return err
@@ -191,15 +198,26 @@ func (a *spooledArchive) listLayout(ctx context.Context) (entries []archiveEntry
 	if err := a.readJSON(ctx, oci.ImageIndexFile, &index); err != nil {
 		return nil, err
 	}
+	byPlatform := map[string][]oci.Descriptor{} // by name
 	for _, d := range index.Manifests {
 		name := d.Annotations["io.containerd.image.name"]
 		if ref := d.Annotations[oci.AnnotationRefName]; name == "" && strings.ContainsAny(ref, "/:") { // else it is only a tag
 			name = ref
 		}
-		isSignature := d.ArtifactType != "" || d.Annotations["io.containerd.manifest.subject"] != ""
-		if !isSignature || name != "" {
+		switch {
+		case name == "" && (d.ArtifactType != "" || d.Annotations["io.containerd.manifest.subject"] != ""): // a signature
+		case d.Platform != nil:
+			byPlatform[name] = append(byPlatform[name], d)
+		default:
 			entries = append(entries, archiveEntry{d, name})
 		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(byPlatform)) {
+		d, err := a.store.cfg.chooseManifest(byPlatform[name])
+		if err != nil {
+			return nil, err
+		}
+		entries = append(entries, archiveEntry{d, name})
 	}
 	return entries, nil
 }

@@ -68,6 +68,25 @@ func TestImport(t *testing.T) {
 	}
 }
 
+func TestImportChoosesAmongPlatformsOfOneName(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		var entries []entry
+		var manifests []oci.Descriptor
+		for _, architecture := range []string{"s390x", "riscv64", "ppc64le"} {
+			d := saying(architecture)
+			d.config.Architecture = architecture
+			m := d.seal()
+			m.Platform = &d.config.Platform
+			entries, manifests = append(entries, layoutEntries(map[string]*draft{"": d})...), append(manifests, m)
+		}
+		archive := bytes.NewReader(tarOf(append(entries, file("index.json", string(indexOf(manifests...))))...))
+		s := w.open(image.Config{Platform: "linux/riscv64"})
+		wantSaying(w, must(s.Import(w.Context(), archive, image.ImportOptions{Name: "origin.test/app"}))[0], "riscv64")
+		s.Close()
+		wantError(w, w.pullError(w.open(image.Config{Platform: "linux/s390x"}), "origin.test/app", plainly), image.ErrPlatform)
+	})
+}
+
 func TestOddArchivesLeaveNothing(t *testing.T) {
 	inWorld(t, "100m", func(w *world) {
 		s, broken := w.open(image.Config{}), errors.New("the pipe broke")
@@ -79,7 +98,7 @@ func TestOddArchivesLeaveNothing(t *testing.T) {
 		of := func(entries ...entry) io.Reader { return bytes.NewReader(tarOf(entries...)) }
 		wantError(w, try(strings.NewReader(""), ""), image.ErrInvalid, "neither index.json")
 		wantError(w, try(strings.NewReader(noise(1, 1000)), ""), image.ErrInvalid, "not a tar file")
-		wantError(w, try(bytes.NewReader(dockerArchive()[:1000]), ""), image.ErrInvalid, "unexpected EOF")
+		wantError(w, try(bytes.NewReader(dockerArchive()[:1000]), ""), image.ErrInvalid, "cut short after 1000 bytes")
 		wantError(w, try(io.MultiReader(bytes.NewReader(dockerArchive()[:1000]), iotest.ErrReader(broken)), ""), broken)
 		wantError(w, try(of(file("manifest.json", `[{"Config": "../../../etc/passwd"}]`), symlink("etc/passwd", "/etc/passwd")), ""), image.ErrInvalid, "no file")
 		wantError(w, try(of(file("index.json", `{"manifests": [{"digest": "x"}]}`)), "app"), image.ErrInvalid)

@@ -1,14 +1,16 @@
 package image
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
@@ -19,13 +21,13 @@ const (
 
 var errBlobMissing = fmt.Errorf("%w: a layer is missing from the store", ErrNotFound)
 
-// holding calls f while it holds paths. If f fails in a way that trying again would not mend, it deletes those that nothing else needs.
+// holding calls f while it holds paths. If f fails because of the image or the disk, it deletes those that nothing else needs.
 func (s *Store) holding(ctx context.Context, paths []string, f func() error) error {
 	err := func() error {
 		defer s.catalog.hold(paths...)()
 		return f()
 	}()
-	if isFinal(err) {
+	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrTooLarge) || isDiskFull(err) {
 		if err := s.deleteUnused(ctx, paths); err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("deleting a refused image failed", "error", err)
 		}
@@ -33,17 +35,10 @@ func (s *Store) holding(ctx context.Context, paths []string, f func() error) err
 	return err
 }
 
-func (s *Store) isWhole(image *contents) bool {
-	return !slices.ContainsFunc(image.layers, func(l layer) bool {
-		state, _ := s.catalog.layer(l.dir)
-		return !state.isMarked
-	})
-}
-
 // install returns once an image, whose paths the caller holds, is unpacked and on disk. Without a source, the blobs must be in the
 // store. report may be nil.
 func (s *Store) install(ctx context.Context, from source, image resolved, report func(Progress)) error {
-	if from == nil && s.isWhole(image.contents) {
+	if from == nil && s.catalog.isWhole(image.contents) {
 		return nil
 	}
 	in := &installation{Store: s, from: from, image: image}
@@ -114,7 +109,7 @@ func (in *installation) run(ctx context.Context) error {
 	}
 	for id, data := range in.image.documents {
 		err := in.locks.with(ctx, blobPath(id), func() error {
-			if in.dir.fileSize(blobPath(id)) == int64(len(data)) {
+			if stored, _ := os.ReadFile(in.dir.abs(blobPath(id))); bytes.Equal(stored, data) {
 				return nil
 			}
 			return in.dir.writeFile(blobPath(id), data)
@@ -149,21 +144,27 @@ func (in *installation) fetchAndUnpack(ctx context.Context) error {
 			}
 		})
 	}
-	left := in.cfg.unpackAllowance(in.image.packedBytes())
-	for i := range layers {
+	var verified, unpacked int64 // only blobs that have arrived, each once, earn room to unpack in
+	isCounted := map[digest.Digest]bool{}
+	for i, l := range layers {
 		select {
 		case <-arrived[i]:
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		bytes, err := in.unpackOnce(ctx, layers[:i+1], left)
+		if !isCounted[l.blob.Digest] {
+			isCounted[l.blob.Digest], verified = true, verified+l.blob.Size
+		}
+		left := in.cfg.unpackAllowance(verified, in.image.packedBytes())
+		left.bytes -= unpacked
+		size, err := in.unpackOnce(ctx, layers[:i+1], left)
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
 		if err != nil {
 			return fmt.Errorf("layer %d: %w", i+1, err)
 		}
-		left.bytes -= bytes
+		unpacked += size
 	}
 	return nil
 }
@@ -174,8 +175,10 @@ func (in *installation) fetch(ctx context.Context, blob oci.Descriptor) error {
 		return err
 	}
 	switch {
+	case size == blob.Size:
+		return nil
 	case size >= 0:
-		return checkBytes(blob, size, blob.Digest)
+		return invalidf("%s does not have %d bytes", blob.Digest, blob.Size)
 	case in.from == nil:
 		return errBlobMissing
 	}
@@ -183,25 +186,25 @@ func (in *installation) fetch(ctx context.Context, blob oci.Descriptor) error {
 }
 
 // unpackOnce makes the last of the layers whole, unless it is, and returns its size.
-func (in *installation) unpackOnce(ctx context.Context, layers []layer, left allowance) (bytes int64, err error) {
+func (in *installation) unpackOnce(ctx context.Context, layers []layer, left allowance) (size int64, err error) {
 	l := layers[len(layers)-1]
 	err = in.locks.with(ctx, l.dir, func() error {
 		if state, isWhole := in.catalog.layer(l.dir); isWhole {
-			bytes = state.bytes
+			size = state.bytes
 			return nil
 		}
-		if bytes, err = unpackLayer(ctx, in.dir, layers, in.cfg.owners, left); err != nil {
+		if size, err = unpackLayer(ctx, in.dir, layers, in.cfg.owners, left); err != nil {
 			return errors.Join(err, in.dir.removeLayer(l.dir))
 		}
-		in.catalog.setLayer(l.dir, layerState{bytes: bytes})
+		in.catalog.setLayer(l.dir, layerState{bytes: size})
 		return nil
 	})
-	return bytes, err
+	return size, err
 }
 
 // syncAndMark syncs the file system once for all layers, which costs far less than syncing each of their files.
 func (in *installation) syncAndMark(ctx context.Context) error {
-	if in.isWhole(in.image.contents) {
+	if in.catalog.isWhole(in.image.contents) {
 		return in.dir.sync(blobsDir)
 	}
 	if err := syncFileSystem(string(in.dir)); err != nil {

@@ -103,7 +103,7 @@ func withRoot(t testing.TB, img image.Image, f func(root string)) {
 	for _, sub := range []string{"/upper", "/work", "/root"} {
 		check(os.Mkdir(dir+sub, 0o755))
 	}
-	stack := overlay.Stack{Layers: img.Layers, Upper: dir + "/upper", Work: dir + "/work", UserXattrs: isUserNamespace()}
+	stack := overlay.Stack{Layers: img.Layers, Upper: dir + "/upper", Work: dir + "/work", UserXattrs: img.UserXattr}
 	if err := stack.With(dir+"/root", func() error { f(dir + "/root"); return nil }); err != nil {
 		t.Fatal(err)
 	}

@@ -15,9 +15,10 @@ import (
 )
 
 const (
-	dockerManifest = "application/vnd.docker.distribution.manifest.v2+json"
-	dockerIndex    = "application/vnd.docker.distribution.manifest.list.v2+json"
-	dockerConfig   = "application/vnd.docker.container.image.v1+json"
+	dockerManifest  = "application/vnd.docker.distribution.manifest.v2+json"
+	dockerIndex     = "application/vnd.docker.distribution.manifest.list.v2+json"
+	dockerConfig    = "application/vnd.docker.container.image.v1+json"
+	oldDockerConfig = "application/octet-stream"
 
 	maxDocumentBytes = 4 << 20 // of an index, a manifest or a configuration
 	maxIndexDepth    = 4
@@ -66,8 +67,14 @@ type layer struct {
 	dir    string        // in the store
 }
 
+// isUnreadable is true of a leased image whose manifest or configuration is damaged.
+func (c *contents) isUnreadable() bool { return c.config == "" }
+
 // paths lists the image's files and directories in the store.
 func (c *contents) paths() []string {
+	if c.isUnreadable() {
+		return []string{layersDir}
+	}
 	paths := []string{blobPath(c.manifest), blobPath(c.config)}
 	for _, l := range c.layers {
 		paths = append(paths, blobPath(l.blob.Digest), l.dir)
@@ -112,6 +119,7 @@ type resolved struct {
 // the digest of a private image must also have its documents.
 func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, manifest []byte) (resolved, error) {
 	doc, err := parseDocument(manifest)
+	isChosen := false // by an index. That counts, since a cross build often leaves its own platform in the configuration.
 	for depth := 0; err == nil && doc.Config == nil; depth++ {
 		if depth == maxIndexDepth {
 			return resolved{}, invalidf("indexes are nested more than %d deep", maxIndexDepth)
@@ -121,7 +129,7 @@ func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, m
 			break
 		}
 		if manifest, err = from.readDocument(ctx, next, true); err == nil {
-			id = next.Digest
+			id, isChosen = next.Digest, next.Platform != nil
 			doc, err = parseDocument(manifest)
 		}
 	}
@@ -139,7 +147,7 @@ func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, m
 	if err != nil {
 		return resolved{}, err
 	}
-	if platform.Architecture != "" && !s.canRun(platform) {
+	if !isChosen && platform.Architecture != "" && !s.canRun(platform) {
 		return resolved{}, s.platformError([]string{platforms.Format(platform)})
 	}
 	return resolved{c, map[digest.Digest][]byte{id: manifest, c.config: config}}, nil
@@ -173,11 +181,11 @@ func (s *settings) chooseManifest(entries []oci.Descriptor) (oci.Descriptor, err
 
 func (s *settings) platformError(offered []string) error {
 	slices.Sort(offered)
-	return fmt.Errorf("%w: wanted %s, found [%s]", ErrPlatform, platforms.Format(s.platform), printable(strings.Join(slices.Compact(offered), " ")))
+	return fmt.Errorf("%w: wanted %s, found [%s]", ErrPlatform, s.Platform, printable(strings.Join(slices.Compact(offered), " ")))
 }
 
 func (s *settings) checkManifest(doc document) error {
-	if kind := doc.Config.MediaType; kind != oci.MediaTypeImageConfig && kind != dockerConfig {
+	if kind := doc.Config.MediaType; kind != oci.MediaTypeImageConfig && kind != dockerConfig && kind != oldDockerConfig {
 		return invalidf("it is no container image, but an artifact of type %q", kind)
 	}
 	if len(doc.Layers) > maxLayers {
@@ -185,7 +193,7 @@ func (s *settings) checkManifest(doc document) error {
 	}
 	var total int64
 	for i, d := range doc.Layers {
-		if err := checkDescriptor(fmt.Sprint("layer ", i+1), d, s.MaxImageBytes); err != nil {
+		if err := checkDescriptor(fmt.Sprint("layer ", i+1), d, 1<<50); err != nil {
 			return err
 		}
 		if strings.HasSuffix(d.MediaType, "+encrypted") {
@@ -213,13 +221,14 @@ func (s *settings) describe(id digest.Digest, doc document, configJSON []byte) (
 		return nil, oci.Platform{}, invalidf("the manifest has %d layers, and the configuration %d", len(doc.Layers), len(config.RootFS.DiffIDs))
 	}
 	c := &contents{manifest: id, config: doc.Config.Digest, run: config.Config}
-	// What a layer unpacks to depends on the layers below it, and on who its owners are on this machine.
+	// What a layer unpacks to depends on the layers below it, and on who its owners are on this machine. With both digests in the
+	// key, a layer is shared only where they were checked against each other.
 	chain := sha256.Sum256([]byte(s.owners.text))
 	for i, diffID := range config.RootFS.DiffIDs {
 		if diffID.Validate() != nil {
 			return nil, oci.Platform{}, invalidf("the configuration has %q as the digest of layer %d", diffID, i+1)
 		}
-		chain = sha256.Sum256(append(chain[:], diffID...))
+		chain = sha256.Sum256(fmt.Append(chain[:], diffID, " ", doc.Layers[i].Digest))
 		c.layers = append(c.layers, layer{doc.Layers[i], diffID, layersDir + "/" + base64.RawURLEncoding.EncodeToString(chain[:16])})
 	}
 	return c, config.Platform, nil

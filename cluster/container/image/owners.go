@@ -35,6 +35,14 @@ func parseIDMap(text string) (m idMap) {
 
 func (m idMaps) isUserNamespace() bool { return !slices.Equal(m.users, idMap{{0, 0, 1<<32 - 1}}) }
 
+// xattrClass is the prefix of the extended attributes that overlayfs uses.
+func (m idMaps) xattrClass() string {
+	if m.isUserNamespace() {
+		return "user."
+	}
+	return "trusted."
+}
+
 // orRoot returns id if it exists. An ordinary user often has only one ID, and nearly every image has a file of some other.
 func (m idMap) orRoot(id int) int {
 	if slices.ContainsFunc(m, func(r idRange) bool { return int64(id) >= r.first && int64(id) < r.first+r.count }) {

@@ -76,6 +76,47 @@ func TestKilledAtAnyTime(t *testing.T) {
 	}
 }
 
+func TestSparseFileOfGNUTar(t *testing.T) {
+	program, disk := lookPath(t, "tar"), newDisk(t, "200m")
+	check(errors.Join(os.WriteFile(disk+"/text", []byte("x"), 0o644), os.Truncate(disk+"/text", 70*megabyte)))
+	layer := must(exec.Command(program, "-cS", "--format=gnu", "-C", disk, "text").Output())
+	d := newDraft(layer)
+	_, err := open(t, image.Config{Dir: disk + "/limited"}).Import(t.Context(), layoutOf(d, "app:1"), image.ImportOptions{})
+	wantError(t, err, image.ErrTooLarge)
+	img := must(open(t, image.Config{Dir: disk + "/images", MaxExpansion: -1}).Import(t.Context(), layoutOf(d, "app:1"), image.ImportOptions{}))[0]
+	if size := must(os.Stat(img.Layers[0] + "/text")).Size(); size != 70*megabyte {
+		t.Errorf("it has %d bytes", size)
+	}
+}
+
+// A copy of a mounted disk has what a power cut would have left.
+func TestPowerCutAfterAPull(t *testing.T) {
+	mkfs, disk := lookPath(t, "mkfs.ext4"), newDisk(t, "64m")
+	if _, err := os.Stat("/dev/loop-control"); err != nil || isUserNamespace() {
+		t.Skip("it needs loop devices, and the real root")
+	}
+	run := func(program string, args ...string) {
+		if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v: %s", program, err, out)
+		}
+	}
+	mount := func(name string) string {
+		check(os.Mkdir(disk+"/"+name, 0o700))
+		run("mount", "-o", "loop", disk+"/"+name+".img", disk+"/"+name)
+		t.Cleanup(func() { check(syscall.Unmount(disk+"/"+name, syscall.MNT_DETACH)) })
+		return disk + "/" + name
+	}
+	run(mkfs, "-q", disk+"/before.img", "16m")
+	text, origin := noise(1, megabyte), &registry{}
+	origin.push("app:1", saying(text))
+	server := httptest.NewServer(origin)
+	defer server.Close()
+	name := server.Listener.Addr().String() + "/app:1"
+	must(open(t, image.Config{Dir: mount("before")}).Pull(t.Context(), name, plainly))
+	run("cp", disk+"/before.img", disk+"/after.img")
+	wantSaying(t, must(open(t, image.Config{Dir: mount("after")}).Pull(t.Context(), name, never)), text)
+}
+
 func lookPath(t *testing.T, program string) string {
 	t.Helper()
 	if testing.Short() {

@@ -47,8 +47,9 @@ func (p Progress) String() string {
 // Pull returns the image of a name like "redis", "registry.example/team/app:1.2" or "app@sha256:…", unpacked. It asks the mirrors and the
 // registry if the policy says so, but never for a name that was imported. Calls share their downloads from one registry.
 //
-// A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts without progress. If it fails
-// for that, or ctx ends, what has arrived stays for the next call: for an hour, unless room is short.
+// A connection that brings less than 10 KB in 30 seconds is replaced. Pull gives up after five attempts at a layer without progress, or
+// three at a manifest, which takes seconds if the registry is down. Then, or if ctx ends, what has arrived stays for the next call: for
+// an hour, unless room is short.
 //
 // Errors: ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge, ErrDiskFull, *clusterparts.FieldError, ctx's, and the network's.
 func (s *Store) Pull(ctx context.Context, name string, o PullOptions) (img Image, err error) {
@@ -81,6 +82,12 @@ func (p *pull) run(ctx context.Context) (Image, error) {
 	var release func()
 	p.present, release = p.catalog.find(p.name, p.Credentials)
 	defer release()
+	if r := p.present; r != nil && r.Platform != p.cfg.Platform {
+		if r.Imported {
+			return Image{}, p.cfg.platformError([]string{r.Platform})
+		}
+		p.present = nil
+	}
 	switch r := p.present; {
 	case r != nil && (r.Imported || p.Policy != Always && r.admits(p.Credentials)):
 		img, err := p.usePresent(ctx, r)
@@ -112,7 +119,7 @@ func (p *pull) usePresent(ctx context.Context, r *record) (Image, error) {
 // askMirrorsAndRegistry returns the registry's error, which alone says what is wrong with the image.
 func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error) {
 	for _, at := range p.cfg.endpoints(p.name) {
-		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || isDiskFull(err) || errors.Is(err, ErrTooLarge) {
+		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || isDiskFull(err) {
 			break
 		}
 		if at.mirrorOf != "" {
@@ -151,13 +158,9 @@ func (p *pull) ask(ctx context.Context, from *repository, accepted []string) (im
 		return err
 	}
 	// Registries count a GET of a manifest against their limit of pulls, and a HEAD not.
-	if old := p.present; old != nil && p.isWhole(old.contents) {
-		id, err := from.headManifest(ctx, p.name.tagOrDigest())
-		if err == nil && id == old.Digest {
-			return img, finish(newRecord(p.name, id, old.contents))
-		}
-		if err != nil && !isFinal(err) { // a GET tells the reason for a refusal
-			return img, err
+	if old := p.present; old != nil && p.catalog.isWhole(old.contents) {
+		if from.headManifest(ctx, p.name.tagOrDigest()) == old.Digest {
+			return img, finish(p.cfg.newRecord(p.name, old.Digest, old.contents))
 		}
 	}
 	id, manifest, err := from.readNamedManifest(ctx, p.name)
@@ -172,7 +175,7 @@ func (p *pull) ask(ctx context.Context, from *repository, accepted []string) (im
 		if err := p.install(ctx, from, image, p.Progress); err != nil {
 			return err
 		}
-		return finish(newRecord(p.name, id, image.contents))
+		return finish(p.cfg.newRecord(p.name, id, image.contents))
 	})
 	return img, err
 }

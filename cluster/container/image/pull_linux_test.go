@@ -28,7 +28,7 @@ func TestPullUnpacksEachCompression(t *testing.T) {
 		img := w.pull(w.open(image.Config{}), "app", plainly)
 		wantTree(w, img, "a -rw-r--r-- gzip", "b -rw-r--r-- zstd", "c -rw-r--r-- plain")
 		want := image.Image{Name: "docker.io/library/app:latest", Digest: manifest.Digest.String(), ID: d.manifest.Config.Digest.String(),
-			Layers: img.Layers, Bytes: img.Bytes, LastUsed: time.Now(), Entrypoint: []string{"/app"}, Cmd: []string{"-v"}, Env: []string{"A=1"},
+			Layers: img.Layers, UserXattr: isUserNamespace(), Bytes: img.Bytes, LastUsed: time.Now(), Entrypoint: []string{"/app"}, Cmd: []string{"-v"}, Env: []string{"A=1"},
 			User: "7:8", WorkingDir: "/w", StopSignal: "SIGQUIT", Volumes: []string{"/data", "/z"}, Labels: map[string]string{"k": "v"}}
 		if !reflect.DeepEqual(img, want) || img.Bytes < 3*4096 {
 			w.Errorf("got %+v\nwant %+v", img, want)
@@ -89,7 +89,11 @@ func TestPlatformIsChosen(t *testing.T) {
 				wantError(w, w.pullError(s, "origin.test/app:1", plainly), image.ErrPlatform, "wanted linux/s390x", "linux/arm/v7")
 				return
 			}
-			img := w.pull(s, "origin.test/app:1", plainly)
+			s.Close()
+			other := w.open(image.Config{Platform: "linux/386"})
+			wantSaying(w, w.pull(other, "origin.test/app:1", plainly), "386")
+			other.Close()
+			img := w.pull(w.open(image.Config{Platform: platform}), "origin.test/app:1", plainly)
 			if wantSaying(w, img, want); img.Digest != sha(outer) {
 				w.Errorf("the digest is %s, not that of the index", img.Digest)
 			}
@@ -116,10 +120,33 @@ func TestMirrorsComeFirstAndMayFail(t *testing.T) {
 		wantSaying(w, w.pull(s, "origin.test/app:2", plainly), "two")
 		wantError(w, w.pullError(s, "origin.test/app:3", plainly), image.ErrNotFound, "origin.test answers")
 
+		w.origin.push("v2/app:1", saying("not app"))
+		liar.pushManifest("v2/app:1", make([]byte, 5*megabyte))
+		wantSaying(w, w.pull(s, "origin.test/v2/app:1", plainly), "not app")
+
 		empty.takeRequests()
 		w.addRegistry("direct.test").push("app:1", d)
 		w.pull(s, "direct.test/app:1", plainly)
 		w.wantRequests(empty)
+	})
+}
+
+func TestHabitsOfRegistriesAndBuilders(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		d, s := saying("x"), w.open(image.Config{Platform: "linux/riscv64"})
+		d.manifest.Config.MediaType, d.config.Architecture = "application/octet-stream", "amd64" // an old Docker; a cross build
+		m := w.origin.push("app:0", d)
+		m.Platform = &oci.Platform{OS: "linux", Architecture: "riscv64"}
+		w.origin.pushManifest("app:1", indexOf(m))
+		w.origin.setIntercept(func(w http.ResponseWriter, r *http.Request) http.ResponseWriter {
+			if r.Method == http.MethodHead {
+				w.WriteHeader(http.StatusMethodNotAllowed)
+				return nil
+			}
+			return w
+		})
+		w.pull(s, "origin.test/app:1", always)
+		wantSaying(w, w.pull(s, "origin.test/app:1", always), "x")
 	})
 }
 

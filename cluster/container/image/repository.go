@@ -2,6 +2,7 @@ package image
 
 import (
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,7 +25,7 @@ const (
 	dockerHub     = "docker.io"
 	dockerHubHost = "registry-1.docker.io"
 
-	manifestTypes = oci.MediaTypeImageIndex + ", " + oci.MediaTypeImageManifest + ", " + dockerIndex + ", " + dockerManifest
+	manifestTypes = oci.MediaTypeImageIndex + ", " + oci.MediaTypeImageManifest + ", " + dockerIndex + ", " + dockerManifest + ", */*"
 )
 
 // endpoint is a place that may have an image.
@@ -41,8 +42,8 @@ func (s *settings) endpoints(name imageName) (list []endpoint) {
 		mirrors = s.mirrors["*"]
 	}
 	for _, u := range mirrors {
-		below := strings.TrimPrefix(path.Join("/", u.Path, name.repository), "/")
-		list = append(list, endpoint{u.Host, strings.TrimPrefix(below, "v2/"), u.Scheme == "http", name.registry})
+		below := strings.TrimPrefix(strings.TrimPrefix(u.Path+"/", "/v2/"), "/")
+		list = append(list, endpoint{u.Host, strings.TrimPrefix(path.Join(below, name.repository), "/"), u.Scheme == "http", name.registry})
 	}
 	origin := endpoint{host: name.registry, repository: name.repository, isPlain: slices.Contains(s.PlainHTTP, name.registry)}
 	if origin.host == dockerHub {
@@ -105,6 +106,9 @@ func (r *repository) send(ctx context.Context, method, resource string, header h
 // explain leaves URLs out: after a redirect they carry a signature.
 func (r *repository) explain(err error) error {
 	if ofToken, ok := errors.AsType[*errcode.ErrorResponse](err); ok {
+		if ofToken.StatusCode == http.StatusBadRequest { // OAuth's answer to a bad refresh token
+			return fmt.Errorf("%w: %w", ErrDenied, r.refusal(ofToken.StatusCode, ofToken.Errors))
+		}
 		return r.refusal(ofToken.StatusCode, ofToken.Errors)
 	}
 	if ofRequest, ok := errors.AsType[*url.Error](err); ok {
@@ -112,7 +116,9 @@ func (r *repository) explain(err error) error {
 	}
 	switch {
 	case errors.Is(err, auth.ErrBasicCredentialNotFound):
-		return fmt.Errorf("%w: %s wants credentials", ErrDenied, r.host)
+		return fmt.Errorf("%w: %s wants credentials, and neither the caller's nor Config.DockerConfig have any for this image", ErrDenied, r.host)
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return fmt.Errorf("%s: %w; Config.Transport sets whom to trust", r.host, err)
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Errorf("%s speaks no TLS; Config.PlainHTTP would allow that: %w", r.host, err)
 	}
@@ -138,13 +144,13 @@ func (r *repository) refusal(status int, reasons errcode.Errors) error {
 }
 
 // fetchDocument reads a small resource. A mirror has one attempt, because there is somebody else to ask.
-func (r *repository) fetchDocument(ctx context.Context, method, resource string) (data []byte, claimed digest.Digest, err error) {
+func (r *repository) fetchDocument(ctx context.Context, resource string) (data []byte, err error) {
 	attempts := 3
 	if r.mirrorOf != "" {
 		attempts = 1
 	}
 	err = repeat(ctx, attempts, func(ctx context.Context, watch *stallWatch) (bool, error) {
-		response, err := r.send(ctx, method, resource, http.Header{"Accept": {manifestTypes + ", */*"}})
+		response, err := r.send(ctx, http.MethodGet, resource, http.Header{"Accept": {manifestTypes}})
 		if err != nil {
 			return false, err
 		}
@@ -155,20 +161,25 @@ func (r *repository) fetchDocument(ctx context.Context, method, resource string)
 		if max(response.ContentLength, int64(len(data))) > maxDocumentBytes {
 			return false, tooLargef("%s has more than %d bytes", resource, maxDocumentBytes)
 		}
-		claimed = digest.Digest(response.Header.Get("Docker-Content-Digest"))
 		return false, err
 	})
-	return data, claimed, err
+	return data, err
 }
 
-// headManifest returns the digest that the registry claims, or "".
-func (r *repository) headManifest(ctx context.Context, tagOrDigest string) (digest.Digest, error) {
-	_, claimed, err := r.fetchDocument(ctx, http.MethodHead, "manifests/"+tagOrDigest)
-	return claimed, err
+// headManifest returns the digest that the registry claims, or "". What has gone wrong, a GET tells better.
+func (r *repository) headManifest(ctx context.Context, tagOrDigest string) digest.Digest {
+	ctx, cancel := context.WithTimeout(ctx, stallTime)
+	defer cancel()
+	response, err := r.send(ctx, http.MethodHead, "manifests/"+tagOrDigest, http.Header{"Accept": {manifestTypes}})
+	if err != nil {
+		return ""
+	}
+	defer response.Body.Close()
+	return digest.Digest(response.Header.Get("Docker-Content-Digest"))
 }
 
 func (r *repository) readNamedManifest(ctx context.Context, name imageName) (digest.Digest, []byte, error) {
-	data, _, err := r.fetchDocument(ctx, http.MethodGet, "manifests/"+name.tagOrDigest())
+	data, err := r.fetchDocument(ctx, "manifests/"+name.tagOrDigest())
 	if err != nil || name.digest == "" {
 		return digest.FromBytes(data), data, err
 	}
@@ -180,7 +191,7 @@ func (r *repository) readDocument(ctx context.Context, d oci.Descriptor, isManif
 	if isManifest {
 		kind = "manifests/"
 	}
-	data, _, err := r.fetchDocument(ctx, http.MethodGet, kind+d.Digest.String())
+	data, err := r.fetchDocument(ctx, kind+d.Digest.String())
 	if err != nil {
 		return nil, err
 	}

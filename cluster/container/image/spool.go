@@ -136,7 +136,7 @@ func (sp *spool) importAll(ctx context.Context, list []namedManifest) (images []
 			}
 		}
 		for _, m := range list {
-			r := newRecord(m.name, m.manifest.Digest, found[m.manifest.Digest].contents)
+			r := s.cfg.newRecord(m.name, m.manifest.Digest, found[m.manifest.Digest].contents)
 			r.Imported = true
 			if err := s.catalog.setName(r); err != nil {
 				return err

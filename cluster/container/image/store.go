@@ -123,6 +123,7 @@ func (s *Store) call(ctx context.Context, doing string, body func(context.Contex
 	switch err = body(inner); {
 	case err == nil:
 		return nil
+	case ctx.Err() != nil && errors.Is(err, ctx.Err()):
 	case ctx.Err() != nil:
 		err = ctx.Err()
 	case inner.Err() != nil:
@@ -133,7 +134,7 @@ func (s *Store) call(ctx context.Context, doing string, body func(context.Contex
 
 func callError(doing string, err error) error {
 	if isDiskFull(err) && !errors.Is(err, ErrDiskFull) {
-		err = ErrDiskFull // which file it was is of no use
+		err = fmt.Errorf("%w: the store's file system is out of blocks or inodes", ErrDiskFull) // which file it was is of no use
 	}
 	return fmt.Errorf("image: %s: %w", doing, err)
 }
@@ -161,6 +162,10 @@ func (s *Store) Release(lease string) error {
 	}
 	return s.call(context.Background(), "releasing "+lease, func(context.Context) error { return s.catalog.release(lease) })
 }
+
+// Leased returns the images of a lease, by ID, whatever has become of their names: a container that is started again finds its own
+// here. Their Name and Digest are empty. An image that is damaged is left out.
+func (s *Store) Leased(lease string) []Image { return s.catalog.leased(lease) }
 
 // Leases returns the leases in order, so that a program that has been started again can release those of containers that are gone.
 func (s *Store) Leases() []string { return s.catalog.leaseNames() }

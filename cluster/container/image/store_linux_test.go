@@ -7,11 +7,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
 func wantField(t testing.TB, err error, path string) {
@@ -26,7 +29,7 @@ func TestBadArguments(t *testing.T) {
 		_, err := image.Open(image.Config{})
 		wantField(w, err, "Dir")
 		for path, cfg := range map[string]image.Config{
-			"Platform": {Platform: "windows/amd64"}, "MaxImageBytes": {MaxImageBytes: -1}, "MaxExpansion": {MaxExpansion: -1},
+			"Platform": {Platform: "windows/amd64"}, "MaxImageBytes": {MaxImageBytes: -1}, "MaxExpansion": {MaxExpansion: -2},
 			"CollectFrom": {CollectFrom: 101}, "CollectTo": {CollectTo: 90}, "PlainHTTP[0]": {PlainHTTP: []string{"http://r.test"}},
 			`Mirrors["hub"]`: {Mirrors: map[string][]string{"hub": nil}}, `Mirrors["*"][0]`: {Mirrors: map[string][]string{"*": {"https://a:b@m.test"}}},
 		} {
@@ -62,6 +65,12 @@ func TestOpenAndClose(t *testing.T) {
 		for _, err := range []error{s.Err(), w.pullError(s, "origin.test/app:1", plainly), s.Remove(w.Context(), "origin.test/app:1"), s.Release("a")} {
 			wantError(w, err, clusterparts.ErrClosed)
 		}
+		if !isUserNamespace() {
+			check(os.Chown(w.dir+"/format", 1000, 1000))
+			_, err = image.Open(image.Config{Dir: w.dir})
+			wantField(w, err, "Dir")
+			check(os.Chown(w.dir+"/format", 0, 0))
+		}
 		check(os.WriteFile(w.dir+"/format", []byte("clusterparts images 2\n"), 0o600))
 		_, err = image.Open(image.Config{Dir: w.dir})
 		wantError(w, err, image.ErrVersion, "images 2")
@@ -80,6 +89,10 @@ func TestLeaseOutlivesNameAndRestart(t *testing.T) {
 
 		s = w.open(image.Config{})
 		time.Sleep(3 * time.Hour)
+		leased := s.Leased("pod")
+		if len(leased) != 1 || leased[0].ID != old.ID || !slices.Equal(leased[0].Layers, old.Layers) {
+			w.Fatalf("the lease has %+v", leased)
+		}
 		wantSaying(w, old, "old")
 		if got := s.Leases(); !slices.Equal(got, []string{"pod"}) || s.Stats().Bytes != old.Bytes {
 			w.Errorf("leases %q, %+v", got, s.Stats())
@@ -164,6 +177,20 @@ func TestPullMakesRoom(t *testing.T) {
 	}
 }
 
+func TestImageThatCannotFitCostsNoOther(t *testing.T) {
+	inWorld(t, "8m", func(w *world) {
+		s := w.open(image.Config{CollectFrom: 100})
+		w.pullMegabytes(s, "a:1", "b:1")
+		w.fill("filler", 5*megabyte+megabyte/2)
+		time.Sleep(time.Hour)
+		w.origin.push("large:1", saying(noise(1, 2*megabyte)))
+		wantError(w, w.pullError(s, "origin.test/large:1", plainly), image.ErrDiskFull, "at most")
+		w.wantNames(s, "a:1", "b:1")
+		must(s.Import(w.Context(), layoutOf(saying(noise(1, megabyte*2/3)), "origin.test/fits:1"), image.ImportOptions{}))
+		w.wantNames(s, "b:1", "fits:1")
+	})
+}
+
 func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 	inWorld(t, "1m", func(w *world) {
 		s := w.open(image.Config{})
@@ -194,11 +221,11 @@ func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 func TestDamageIsMended(t *testing.T) {
 	for name, damage := range map[string]func(path string) error{
 		"removed": os.RemoveAll,
-		"emptied": func(path string) error {
+		"overwritten": func(path string) error {
 			if strings.Contains(path, "/layers/") {
-				path += "/size"
+				return os.Remove(path + "/size")
 			}
-			return os.Truncate(path, 0)
+			return os.WriteFile(path, make([]byte, must(os.Stat(path)).Size()), 0o600)
 		},
 	} {
 		for i := range 6 { // a record, a lease, a layer and three blobs
@@ -206,14 +233,74 @@ func TestDamageIsMended(t *testing.T) {
 				inWorld(t, "16m", func(w *world) {
 					s := w.open(image.Config{})
 					w.origin.push("app:1", saying("x"))
-					w.pull(s, "origin.test/app:1", image.PullOptions{Lease: "pod"})
+					running := w.pull(s, "origin.test/app:1", image.PullOptions{Lease: "pod"})
 					s.Close()
-					check(damage(storedFiles(w.dir)[i]))
-					wantSaying(w, w.pull(w.open(image.Config{}), "origin.test/app:1", plainly), "x")
+					path := storedFiles(w.dir)[i]
+					check(damage(path))
+					s = w.open(image.Config{})
+					if strings.Contains(path, "/blobs/") && name == "removed" {
+						time.Sleep(2 * time.Hour)
+						wantSaying(w, running, "x")
+					}
+					w.pull(s, "origin.test/app:1", plainly)
+					s.Close()
+					wantSaying(w, w.pull(w.open(image.Config{}), "origin.test/app:1", never), "x")
 				})
 			})
 		}
 	}
+}
+
+func TestCopyWithoutAttributesIsUnpackedAgain(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		s := w.open(image.Config{})
+		w.unpack(s, tarOf(file("d/deleted", "x")), tarOf(file("d/.wh..wh..opq", "")))
+		check(errors.Join(s.Close(), os.CopyFS(w.disk+"/copy", os.DirFS(w.dir))))
+		w.dir = w.disk + "/copy"
+		wantTree(w, w.pull(w.open(image.Config{}), "origin.test/app:1", never), "d drwxr-xr-x")
+	})
+}
+
+func TestLeftoversGiveWayAtOnce(t *testing.T) {
+	inWorld(t, "8m", func(w *world) {
+		s := w.open(image.Config{})
+		for seed := range byte(4) {
+			w.unpack(s, tarOf(file("text", noise(seed, megabyte*3/2)))) // the tag moves
+		}
+	})
+}
+
+func TestLeftoversGoEvenIfTheProgramRunsBriefly(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		w.open(image.Config{}).Close()
+		check(errors.Join(os.WriteFile(w.dir+"/partial/x", nil, 0o600), os.Chtimes(w.dir+"/partial/x", time.Time{}, time.Now().Add(-2*time.Hour))))
+		w.open(image.Config{})
+		synctest.Wait()
+		wantEmpty(w, w.dir)
+	})
+}
+
+func TestPullBesideRemove(t *testing.T) {
+	inWorld(t, "16m", func(w *world) {
+		s, base := w.open(image.Config{}), tarOf(file("base", "x"))
+		var callers sync.WaitGroup
+		for i := range 4 {
+			name, lease := fmt.Sprint("app:", i%2), fmt.Sprint(i)
+			w.origin.push(name, newDraft(base, tarOf(file("name", name))))
+			callers.Go(func() {
+				for range scale.N(500) {
+					img := must(s.Pull(w.Context(), "origin.test/"+name, image.PullOptions{Lease: lease}))
+					s.Remove(w.Context(), img.Name)
+					must(os.Stat(img.Layers[0] + "/base"))
+					must(os.Stat(img.Layers[1] + "/name"))
+					check(s.Release(lease))
+				}
+			})
+		}
+		callers.Wait()
+		time.Sleep(2 * time.Hour)
+		wantEmpty(w, w.dir)
+	})
 }
 
 func TestDamagedPartIsDownloadedAgain(t *testing.T) {
@@ -242,7 +329,7 @@ func TestFormat1Opens(t *testing.T) {
 		wantSaying(w, img, "private")
 		w.wantRequests(w.origin)
 		// Containers that outlive an upgrade have their layers mounted from here.
-		if got := filepath.Base(filepath.Dir(img.Layers[0])); !isUserNamespace() && got != "WV1iN746og4LSioeztcyVw" || !slices.Equal(s.Leases(), []string{"pod"}) {
+		if got := filepath.Base(filepath.Dir(img.Layers[0])); !isUserNamespace() && got != "bncdBTvna8WPJguLq_CFww" || !slices.Equal(s.Leases(), []string{"pod"}) {
 			w.Errorf("the layer is in %s; leases: %q", got, s.Leases())
 		}
 	})

@@ -45,10 +45,10 @@ type allowance struct {
 	exceeded error
 }
 
-// unpackAllowance returns the lower of the two limits for an image of that packed size.
-func (s *settings) unpackAllowance(packed int64) allowance {
-	if limit := s.expansionLimit(packed); limit < s.MaxImageBytes-packed {
-		return allowance{limit, tooLargef("%d bytes unpack to more than %d; see Config.MaxExpansion", packed, limit)}
+// unpackAllowance returns the lower of the two limits for an image of that packed size, of which a part is verified.
+func (s *settings) unpackAllowance(verified, packed int64) allowance {
+	if limit := s.expansionLimit(verified); limit < s.MaxImageBytes-packed {
+		return allowance{limit, tooLargef("%d bytes unpack to more than %d; see Config.MaxExpansion", verified, limit)}
 	}
 	return allowance{s.MaxImageBytes - packed, tooLargef("it takes more than the %d bytes of Config.MaxImageBytes", s.MaxImageBytes)}
 }

@@ -47,6 +47,19 @@ func isOverlay(dir string) bool {
 	return unix.Statfs(dir, &stat) == nil && stat.Type == unix.OVERLAYFS_SUPER_MAGIC
 }
 
+// isOurs reports whether this process's user owns a file.
+func isOurs(f *os.File) bool {
+	var stat unix.Stat_t
+	return unix.Fstat(int(f.Fd()), &stat) == nil && int(stat.Uid) == os.Geteuid()
+}
+
+func hasXattr(path, name string) bool {
+	_, err := unix.Getxattr(path, name, nil)
+	return err == nil
+}
+
+func setXattr(path, name string) error { return unix.Setxattr(path, name, []byte("y"), 0) }
+
 func readDiskUsage(dir string) (diskUsage, error) {
 	var stat unix.Statfs_t
 	if err := unix.Statfs(dir, &stat); err != nil {

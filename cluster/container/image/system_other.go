@@ -14,6 +14,9 @@ func readIDMaps() (idMaps, error)             { return idMaps{}, errors.ErrUnsup
 func lockFile(*os.File) error                 { return errors.ErrUnsupported }
 func unlockFile(*os.File)                     {}
 func isOverlay(string) bool                   { return false }
+func isOurs(*os.File) bool                    { return false }
+func hasXattr(_, _ string) bool               { return false }
+func setXattr(_, _ string) error              { return errors.ErrUnsupported }
 func readDiskUsage(string) (diskUsage, error) { return diskUsage{}, errors.ErrUnsupported }
 func syncFileSystem(string) error             { return errors.ErrUnsupported }
 

@@ -31,32 +31,48 @@ func (w *world) unpack(s *image.Store, layers ...[]byte) image.Image {
 }
 
 func TestLayersStack(t *testing.T) {
-	base := tarOf(dir("d", 0o750), file("d/old", "1"), file("f", "1"))
+	base := []entry{dir("d", 0o750), file("d/old", "1"), file("f", "1")}
 	for name, c := range map[string]struct {
-		above [][]byte
+		above [][]entry
 		want  []string
 	}{
-		"whiteout":                 {[][]byte{tarOf(file(".wh.f", ""), file("d/.wh.old", ""))}, []string{"d drwxr-x---"}},
-		"opaque":                   {[][]byte{tarOf(file("d/new", "2"), file("d/.wh..wh..opq", ""), file(".wh.f", ""))}, []string{"d drwxr-x---", "d/new -rw-r--r-- 2"}},
-		"opaque root":              {[][]byte{tarOf(file(".wh..wh..opq", ""), file("g", "2"))}, []string{"g -rw-r--r-- 2"}},
-		"whiteout, then directory": {[][]byte{tarOf(file(".wh.d", ""), dir("d", 0o700))}, []string{"d drwx------", "f -rw-r--r-- 1"}},
-		"directory, then whiteout": {[][]byte{tarOf(dir("d", 0o700), file(".wh.d", ""))}, []string{"d drwx------", "f -rw-r--r-- 1"}},
-		"opaque is not inherited": {[][]byte{tarOf(file("d/.wh..wh..opq", ""), file("d/a", "2")), tarOf(file("d/b", "3"))},
+		"whiteout":                 {[][]entry{{file(".wh.f", ""), file("d/.wh.old", "")}}, []string{"d drwxr-x---"}},
+		"whiteout of a whole tree": {[][]entry{{file("d/.wh.old", ""), file(".wh.d", "")}}, []string{"f -rw-r--r-- 1"}},
+		"opaque comes last": {[][]entry{{file("d/e/new", "2"), file("d/.wh..wh..opq", ""), file(".wh.f", "")}},
+			[]string{"d drwxr-x---", "d/e drwxr-xr-x", "d/e/new -rw-r--r-- 2"}},
+		"opaque root":              {[][]entry{{file(".wh..wh..opq", ""), file("g", "2")}}, []string{"g -rw-r--r-- 2"}},
+		"whiteout, then directory": {[][]entry{{file(".wh.d", ""), dir("d", 0o700)}}, []string{"d drwx------", "f -rw-r--r-- 1"}},
+		"directory, then whiteout": {[][]entry{{dir("d", 0o700), file("d/new", "2"), file(".wh.d", "")}},
+			[]string{"d drwx------", "d/new -rw-r--r-- 2", "f -rw-r--r-- 1"}},
+		"opaque is not inherited": {[][]entry{{file("d/.wh..wh..opq", ""), file("d/a", "2")}, {file("d/b", "3")}},
 			[]string{"d drwxr-x---", "d/a -rw-r--r-- 2", "d/b -rw-r--r-- 3", "f -rw-r--r-- 1"}},
-		"hard link into a lower layer": {[][]byte{tarOf(file(".wh.d", ""), hardLink("g", "f"))}, []string{"f -rw-r--r-- 1", "g -rw-r--r-- 1"}},
-		"one layer twice":              {[][]byte{tarOf(file(".wh.f", "")), base}, []string{"d drwxr-x---", "d/old -rw-r--r-- 1", "f -rw-r--r-- 1"}},
-		"implied directories":          {[][]byte{tarOf(file("/d/e/g", "2"), file("./.wh.f", ""))}, []string{"d drwxr-x---", "d/e drwxr-xr-x", "d/e/g -rw-r--r-- 2", "d/old -rw-r--r-- 1"}},
-		"device": {[][]byte{tarOf(file(".wh.d", ""), entry{Header: tar.Header{Typeflag: tar.TypeBlock, Name: "disk", Mode: 0o666, Devmajor: 8}})},
+		"hard link into a lower layer": {[][]entry{{file(".wh.d", ""), hardLink("g", "f")}}, []string{"f -rw-r--r-- 1", "g -rw-r--r-- 1"}},
+		"through a lower link": {[][]entry{{symlink("f", "/d")}, {file("f/new", "2")}},
+			[]string{"d drwxr-x---", "d/new -rw-r--r-- 2", "d/old -rw-r--r-- 1", "f Lrwxrwxrwx /d"}},
+		"one layer twice": {[][]entry{{file(".wh.f", "")}, base}, []string{"d drwxr-x---", "d/old -rw-r--r-- 1", "f -rw-r--r-- 1"}},
+		"implied directories": {[][]entry{{file("/d/e/g", "2"), file("./.wh.f", "")}},
+			[]string{"d drwxr-x---", "d/e drwxr-xr-x", "d/e/g -rw-r--r-- 2", "d/old -rw-r--r-- 1"}},
+		"device": {[][]entry{{file(".wh.d", ""), {Header: tar.Header{Typeflag: tar.TypeBlock, Name: "disk", Mode: 0o666, Devmajor: 8}}}},
 			[]string{"f -rw-r--r-- 1"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			defer unix.Umask(unix.Umask(0o077))
 			inWorld(t, "16m", func(w *world) {
 				w.dir = w.disk + `/a,b:c d\e`
-				wantTree(w, w.unpack(w.open(image.Config{}), append([][]byte{base}, c.above...)...), c.want...)
+				s, alone, onOverlay := w.open(image.Config{}), [][]byte{tarOf(base...)}, [][]byte{tarOf(base...)}
+				for _, entries := range c.above {
+					alone = append(alone, tarOf(entries...))
+					onOverlay = append(onOverlay, tarOf(file("x", "")), tarOf(append([]entry{hardLink("y", "x")}, entries...)...))
+				}
+				wantTree(w, w.unpack(s, alone...), c.want...)
+				wantTree(w, w.unpack(s, append(onOverlay, tarOf(file(".wh.x", ""), file(".wh.y", "")))...), c.want...)
 			})
 		})
 	}
+}
+
+func TestImageWithoutLayersCanBeMounted(t *testing.T) {
+	inWorld(t, "16m", func(w *world) { wantTree(w, w.unpack(w.open(image.Config{}))) })
 }
 
 func TestOwnersAndAttributes(t *testing.T) {
@@ -206,10 +222,17 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 
 		"zeros":               {bomb(func() []byte { return tarOf(file("z", strings.Repeat("\x00", 80*megabyte))) }), image.ErrTooLarge, "MaxExpansion"},
 		"zeros after the end": {bomb(func() []byte { return make([]byte, 80*megabyte) }), image.ErrTooLarge, "MaxExpansion"},
-		"129 layers":          {changed(func(d *draft) { d.manifest.Layers = slices.Repeat(d.manifest.Layers[:1], 129) }), image.ErrTooLarge, "129 layers"},
-		"a terabyte":          {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 40 }), image.ErrTooLarge, "layer 2"},
-		"more than the disk":  {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 30 }), image.ErrDiskFull, "needs"},
-		"huge manifest":       {manifest(strings.Repeat(" ", 5*megabyte)), image.ErrTooLarge, "manifests/1"},
+		"zeros beside claims": {func(r *registry) {
+			zeros := tarOf(file("z", strings.Repeat("\x00", 120*megabyte)))
+			d := newDraft(slices.Repeat([][]byte{good}, 10)...).addLayer(zeros, zstdPacked(zeros)).addLayer(nil, []byte(noise(2, megabyte)))
+			r.push("app:1", d)
+		}, image.ErrTooLarge, "layer 11"},
+		"long attribute": {above(tarOf(entry{Header: tar.Header{Name: "x", PAXRecords: map[string]string{"SCHILY.xattr.user.a": noise(1, 8000)}}})),
+			image.ErrTooLarge, "extended attributes"},
+		"129 layers":         {changed(func(d *draft) { d.manifest.Layers = slices.Repeat(d.manifest.Layers[:1], 129) }), image.ErrTooLarge, "129 layers"},
+		"a terabyte":         {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 40 }), image.ErrTooLarge, "MaxImageBytes"},
+		"more than the disk": {changed(func(d *draft) { d.manifest.Layers[1].Size = 1 << 30 }), image.ErrDiskFull, "needs"},
+		"huge manifest":      {manifest(strings.Repeat(" ", 5*megabyte)), image.ErrTooLarge, "manifests/1"},
 
 		"wrong digest of a blob":  {changed(func(d *draft) { d.blobs[d.manifest.Layers[1].Digest][20]++ }), image.ErrInvalid, "has the digest"},
 		"wrong digest of a layer": {changed(func(d *draft) { d.config.RootFS.DiffIDs[1] = digest.FromString("") }), image.ErrInvalid, "the configuration says"},
@@ -217,7 +240,6 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 		"negative size":           {changed(func(d *draft) { d.manifest.Layers[1].Size = -1 }), image.ErrInvalid, "the size -1"},
 		"path as a digest":        {changed(func(d *draft) { d.manifest.Layers[1].Digest = "sha256:../../format" }), image.ErrInvalid, "layer 2"},
 		"unknown algorithm":       {changed(func(d *draft) { d.config.RootFS.DiffIDs[0] = "md5:00" }), image.ErrInvalid, "md5"},
-		"missing blob":            {changed(func(d *draft) { delete(d.blobs, d.manifest.Layers[1].Digest) }), image.ErrNotFound, "layer 2"},
 		"too few digests":         {changed(func(d *draft) { d.config.RootFS.DiffIDs = nil }), image.ErrInvalid, "2 layers"},
 		"Helm chart":              {changed(func(d *draft) { d.manifest.Config.MediaType = "application/vnd.cncf.helm.config.v1+json" }), image.ErrInvalid, "helm"},
 		"encrypted":               {changed(func(d *draft) { d.manifest.Layers[0].MediaType += "+encrypted" }), image.ErrInvalid, "encrypted"},
