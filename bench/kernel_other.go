@@ -41,6 +41,7 @@ func kernelBoth(context.Context) (ours, theirs float64, err error) { return 0, 0
 var serviceConnectStraight, policyConnect = kernelBoth, kernelBoth
 
 func countLeakedPackets(bool) measureFunc                         { return kernelAlone }
+func measurePulls(context.Context) (pullRound, error)             { return pullRound{}, errLinux }
 func measureRevocation(context.Context) (float64, error)          { return 0, errLinux }
 func measurePolicyPath(context.Context) (policyPath, error)       { return policyPath{}, errLinux }
 func measurePolicyEvents(context.Context) (policyEvents, error)   { return policyEvents{}, errLinux }

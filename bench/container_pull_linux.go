@@ -1,0 +1,179 @@
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"compress/gzip"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/netns"
+)
+
+const (
+	pullRegistry = "127.0.0.1:5000"
+	pullName     = pullRegistry + "/app:1"
+	manifestType = "application/vnd.oci.image.manifest.v1+json"
+)
+
+// pullImage has the image's blobs by digest, and its manifest also under its tag. Its layers are parts of the Go installation: many
+// small files, and a few programs.
+var pullImage = sync.OnceValues(func() (map[string][]byte, error) {
+	root, err := exec.Command("go", "env", "GOROOT").Output()
+	if err != nil {
+		return nil, err
+	}
+	files := map[string][]byte{}
+	describe := func(mediaType string, data []byte) string {
+		digest := fmt.Sprintf("sha256:%x", sha256.Sum256(data))
+		files[digest] = data
+		return fmt.Sprintf(`{"mediaType": %q, "digest": %q, "size": %d}`, mediaType, digest, len(data))
+	}
+	var layers, diffIDs []string
+	for _, dir := range []string{"src/cmd", "src/runtime", "src/crypto", "bin"} {
+		var packed bytes.Buffer
+		packer, diffID := gzip.NewWriter(&packed), sha256.New()
+		entries := tar.NewWriter(io.MultiWriter(packer, diffID))
+		if err := errors.Join(entries.AddFS(os.DirFS(filepath.Join(string(bytes.TrimSpace(root)), dir))), entries.Close(), packer.Close()); err != nil {
+			return nil, err
+		}
+		layers = append(layers, describe("application/vnd.oci.image.layer.v1.tar+gzip", packed.Bytes()))
+		diffIDs = append(diffIDs, fmt.Sprintf(`"sha256:%x"`, diffID.Sum(nil)))
+	}
+	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%s]}}`, runtime.GOARCH, strings.Join(diffIDs, ","))
+	files["1"] = fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`,
+		manifestType, describe("application/vnd.oci.image.config.v1+json", config), strings.Join(layers, ","))
+	describe(manifestType, files["1"])
+	return files, nil
+})
+
+// measurePulls lets each pull into an empty directory on disk, from a registry on loopback whose CPU does not count.
+//
+// In the peer's favour: it does not sync the unpacked files, and its start does not count, while ours does. In ours: ctr fetches the
+// blobs and passes them to containerd, which under kubelet would fetch them itself.
+func measurePulls(ctx context.Context) (r pullRound, err error) {
+	bin, err := filepath.Abs(peerPath("containerd/usr/bin"))
+	if _, missing := os.Stat(bin); err != nil || missing != nil {
+		return r, errNoPeer
+	}
+	program, err := buildProgram(ctx, "../cluster/container/internal/benchpull")
+	if err != nil {
+		return r, err
+	}
+	files, err := pullImage()
+	if err != nil {
+		return r, err
+	}
+	ns, err := netns.New()
+	if err != nil {
+		return r, fmt.Errorf("%w: %w", errUnjudged, err)
+	}
+	defer ns.Close()
+	listener, err := ns.Listen(ctx, "tcp", pullRegistry)
+	if err != nil {
+		return r, err
+	}
+	registry := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
+		data := files[path.Base(request.URL.Path)]
+		if strings.Contains(request.URL.Path, "/manifests/") {
+			w.Header().Set("Content-Type", manifestType)
+			w.Header().Set("Docker-Content-Digest", fmt.Sprintf("sha256:%x", sha256.Sum256(data)))
+		}
+		http.ServeContent(w, request, "", time.Time{}, bytes.NewReader(data))
+	})}
+	go registry.Serve(listener) //nolint:errcheck // a pull would fail
+	defer registry.Close()
+	dir, err := scratchDir() // it stays until the end, so that no round removes files beside the next
+	if err != nil {
+		return r, err
+	}
+	if r.theirs, err = pullWithContainerd(ctx, ns, bin, dir); err != nil {
+		return r, prefixError(containerd, err)
+	}
+	var top string
+	if r.ours, top, err = timePull(ns, exec.CommandContext(ctx, program, dir+"/ours", pullName)); err == nil {
+		_, err = os.Stat(top + "/gofmt")
+	}
+	return r, prefixError("ours", err)
+}
+
+// timePull begins with nothing left to write, and returns what the command has printed.
+func timePull(ns *netns.NS, cmd *exec.Cmd) (pullCost, string, error) {
+	syscall.Sync()
+	var printed []byte
+	from := time.Now()
+	if err := ns.Do(func() (err error) { printed, err = cmd.CombinedOutput(); return err }); err != nil {
+		return pullCost{}, "", fmt.Errorf("%w: %s", err, outputTail(printed))
+	}
+	cpu := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	return pullCost{time.Since(from).Seconds(), cpu.Seconds()}, string(bytes.TrimSpace(printed)), nil
+}
+
+func pullWithContainerd(ctx context.Context, ns *netns.NS, bin, dir string) (pullCost, error) {
+	config := fmt.Sprintf("version = 2\nroot = %q\nstate = %q\ngrpc.address = %q\n", dir+"/root", dir+"/state", dir+"/socket") +
+		`disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]`
+	if err := os.WriteFile(dir+"/config.toml", []byte(config), 0o600); err != nil {
+		return pullCost{}, err
+	}
+	daemon := exec.CommandContext(ctx, "sh", "-c", `mount -t tmpfs none /run && exec "$0" --config "$1"`, bin+"/containerd", dir+"/config.toml")
+	daemon.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+	if err := ns.Do(daemon.Start); err != nil {
+		return pullCost{}, err
+	}
+	defer func() { _, _ = daemon.Process.Kill(), daemon.Wait() }()
+	ctr := func(args ...string) *exec.Cmd {
+		return exec.CommandContext(ctx, bin+"/ctr", append([]string{"--address", dir + "/socket"}, args...)...)
+	}
+	for from := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		if err := ns.Do(ctr("version").Run); err == nil {
+			break
+		} else if time.Since(from) > time.Minute {
+			return pullCost{}, err
+		}
+	}
+	before, err := cpuWithChildren(daemon.Process.Pid)
+	if err != nil {
+		return pullCost{}, err
+	}
+	cost, _, err := timePull(ns, ctr("images", "pull", "--plain-http", pullName))
+	if err != nil {
+		return cost, err
+	}
+	if _, err := os.Stat(dir + "/root/io.containerd.snapshotter.v1.overlayfs/snapshots/4/fs/gofmt"); err != nil {
+		return cost, err
+	}
+	after, err := cpuWithChildren(daemon.Process.Pid)
+	cost.cpu += after - before
+	return cost, err
+}
+
+// cpuWithChildren returns seconds. containerd decompresses with unpigz where that is installed.
+func cpuWithChildren(pid int) (seconds float64, err error) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, err
+	}
+	const utime, ticksPerSecond = 11, 100 // the field, counted after the name
+	for _, field := range strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))[utime : utime+4] {
+		ticks, err := strconv.ParseFloat(field, 64)
+		if err != nil {
+			return 0, err
+		}
+		seconds += ticks / ticksPerSecond
+	}
+	return seconds, nil
+}
