@@ -84,6 +84,11 @@ func (c *catalog) count(paths []string, change int) {
 func (c *catalog) hold(paths ...string) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.addHolds(paths)
+}
+
+// addHolds is called with mu held, and release without.
+func (c *catalog) addHolds(paths []string) (release func()) {
 	c.count(paths, 1)
 	return func() {
 		c.mu.Lock()
@@ -92,7 +97,7 @@ func (c *catalog) hold(paths ...string) (release func()) {
 	}
 }
 
-// giveUp reports whether nothing needs the path. If so, it is no longer taken for a whole layer. The caller has the path's lock.
+// giveUp reports whether nothing needs the path. If so, it stops counting as a whole layer. The caller has the path's lock.
 func (c *catalog) giveUp(path string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -138,6 +143,7 @@ func (c *catalog) setLayer(dir string, state layerState) {
 // preferred that admits the credentials.
 func (c *catalog) find(name imageName, credentials []Credential) (r *record, release func()) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	if r = c.names[name]; name.digest != "" {
 		for n, other := range c.names {
 			isSame := n.registry == name.registry && n.repository == name.repository && (other.Digest == name.digest || other.Manifest == name.digest)
@@ -146,17 +152,10 @@ func (c *catalog) find(name imageName, credentials []Credential) (r *record, rel
 			}
 		}
 	}
-	var paths []string
-	if r != nil {
-		paths = r.contents.paths()
+	if r == nil {
+		return nil, func() {}
 	}
-	c.count(paths, 1)
-	c.mu.Unlock()
-	return r, func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.count(paths, -1)
-	}
+	return r, c.addHolds(r.contents.paths())
 }
 
 // setName stores a record, whose files the caller holds. A pulled image does not replace an imported one.

@@ -15,7 +15,7 @@ const (
 	directoryBytes = 4096
 	headerBytes    = 512
 	maxXattrBytes  = 4000      // of one file. ext4 takes no more, and would say that the disk is full.
-	maxHeaderBytes = 512 << 20 // of one layer, which are in memory until it ends: about 800,000 entries
+	maxHeaderBytes = 512 << 20 // of one layer, which are in memory until it ends
 )
 
 // entryFilter sees each entry of a layer before anything of it is written.

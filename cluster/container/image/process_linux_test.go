@@ -92,8 +92,11 @@ func TestSparseFileOfGNUTar(t *testing.T) {
 // A copy of a mounted disk has what a power cut would have left.
 func TestPowerCutAfterAPull(t *testing.T) {
 	mkfs, disk := lookPath(t, "mkfs.ext4"), newDisk(t, "64m")
-	if _, err := os.Stat("/dev/loop-control"); err != nil || isUserNamespace() {
-		t.Skip("it needs loop devices, and the real root")
+	if isUserNamespace() {
+		t.Skip("only the real root may mount ext4")
+	}
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		t.Skip("loop devices are not installed:", err) // in these words it fails the gate in CI
 	}
 	run := func(program string, args ...string) {
 		if out, err := exec.Command(program, args...).CombinedOutput(); err != nil {

@@ -265,7 +265,8 @@ func TestLeftoversGiveWayAtOnce(t *testing.T) {
 	inWorld(t, "8m", func(w *world) {
 		s := w.open(image.Config{})
 		for seed := range byte(4) {
-			w.unpack(s, tarOf(file("text", noise(seed, megabyte*3/2)))) // the tag moves
+			text := noise(seed, megabyte*3/2)
+			wantSaying(w, w.unpack(s, tarOf(file("text", text))), text) // the tag moves, and only two such images fit
 		}
 	})
 }
