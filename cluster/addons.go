@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -21,6 +22,9 @@ type Addon struct {
 	// Open is called once by [Open], when the node's parts and tables exist and before it has joined the cluster. So it must not wait
 	// for the cluster, or close the node. Its error or panic is that of Open. Required.
 	Open func(*Node) (Attachment, error)
+	// RunImage is a runner that gets the pods with an Image, in place of Config.Run. It says that it honours all that workload.Pod has for
+	// containers, so Apply does not list those fields as unread. At most one addon has it. Default: Config.Run gets all pods.
+	RunImage func(context.Context, Running) error
 }
 
 // Attachment is an addon on one node. Each field may be nil. A panic in one of its functions counts as an error, and ends nothing.
@@ -34,6 +38,9 @@ type Attachment struct {
 	// error is logged, and it is asked again. Pods start and stop only when all nodes have reached their change, and a node that joins
 	// is ready only when it has caught up. Calls are concurrent.
 	WaitRevision func(ctx context.Context, rev uint64) error
+	// Serve gets each connection that a node makes with [Node.DialAddon]; from is that node's name. The connection is closed when Serve
+	// returns, and when ctx ends because the node stops. Calls are concurrent.
+	Serve func(ctx context.Context, from string, c net.Conn)
 	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
 	// are concurrent, and may come after Close.
 	Stats func() any
@@ -60,6 +67,26 @@ func validateAddons(errs *validation.FieldErrors, addons []Addon) {
 		if a.Open == nil {
 			errs.Add(path+"Open", "is required")
 		}
+		if a.RunImage != nil && slices.ContainsFunc(addons[:i], runsImages) {
+			errs.Add(path+"RunImage", "is set in an earlier addon too")
+		}
+	}
+}
+
+func runsImages(a Addon) bool { return a.RunImage != nil }
+
+// combineRunners returns the runner of all pods.
+func combineRunners(others func(context.Context, Running) error, addons []Addon) func(context.Context, Running) error {
+	i := slices.IndexFunc(addons, runsImages)
+	if i < 0 {
+		return others
+	}
+	images := addons[i].RunImage
+	return func(ctx context.Context, r Running) error {
+		if r.Image == "" && others != nil {
+			return others(ctx, r)
+		}
+		return images(ctx, r)
 	}
 }
 

@@ -96,7 +96,7 @@ func (c *Config) defaultAndValidate() error {
 	if c.Probe == nil {
 		c.Probe = ProbeTCP
 	}
-	if c.Resources == nil && c.Run != nil {
+	if c.Run = combineRunners(c.Run, c.Addons); c.Resources == nil && c.Run != nil {
 		c.Resources = machineResources()
 		if disk := pressure.Measure(c.Dir).DiskBytes; disk > 0 {
 			c.Resources["ephemeral-storage"] = disk

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"net/http"
 	"net/netip"
 	"path/filepath"
@@ -54,6 +55,7 @@ type nodeWiring interface {
 	drain(ctx context.Context, name string) error
 	forget(ctx context.Context, name string) error
 	logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
+	dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 	leader() string
 	stats() Stats
 	latestEvents() []Event

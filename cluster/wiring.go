@@ -189,7 +189,9 @@ func (w *wiring) startLoops() {
 	}
 	logs := &podlog.Server{Logs: w.podLogs, Ended: w.hasPlacementEnded, KeepAlive: w.timings.Lease}
 	w.loops.Go(func() {
-		w.peers.Serve(w.ctx, map[string]peer.Handler{barrier.Request: w.hub.Accept, podlog.Request: w.onlyForNodes(logs.Accept)})
+		w.peers.Serve(w.ctx, map[string]peer.Handler{
+			barrier.Request: w.hub.Accept, podlog.Request: w.onlyForNodes(logs.Accept), addonRequest: w.onlyForNodes(w.acceptForAddon),
+		})
 	})
 	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
 		w.keepRunning("pressure", w.pressure.Run)

@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"io"
 	"net"
 	"net/netip"
 	"os"
@@ -21,6 +22,12 @@ type Agent interface {
 	// Started says that the pod runs, also one that was found again, and how to run the Command of a probe in it. With nil, such
 	// probes fail. A later call replaces the function.
 	Started(exec ExecFunc)
+	// Waits says why a pod whose probes are held has not started yet, such as how far its image is pulled. The status has that until
+	// Started. Each new message is a write to the store, so give at most about one a second.
+	Waits(message string)
+	// AttachWith says how to connect to the input and output of the pod's own process. The Exec has no Command, and the function returns
+	// when that process or ctx ends. A later call replaces it. Default: nobody can attach.
+	AttachWith(attach ExecFunc)
 	// EndsWithNode says that the pod cannot outlive the node process. Shutdown then takes it out of its services and moves it,
 	// before it closes the node. [Running.Listen] says so too.
 	EndsWithNode()
@@ -46,14 +53,24 @@ type Agent interface {
 	madeByNode()
 }
 
-// ExecFunc runs a command beside a running pod, in its environment, and returns nil if it has exited with 0. The error should have
-// the beginning of its output. When ctx ends, it kills the command and returns. Calls are concurrent.
+// ExecFunc runs a command beside a running pod, in its environment, and returns nil if it has exited with 0. The error of one
+// that has not has a method ExitCode() int and, if the Exec has no Stdout or Stderr, should have the beginning of its output. When ctx
+// ends, it kills the command and returns. It writes nothing after it has returned, but need not wait for a Read of Stdin. Calls are concurrent.
 type ExecFunc = func(ctx context.Context, e Exec) error
 
 // Exec is a command to run beside a pod.
 type Exec struct {
 	Command []string // the program and its arguments, as written in the pod
+
+	Stdin          io.Reader // nil: none
+	Stdout, Stderr io.Writer // nil: dropped
+	// TTY runs the command in a terminal, whose output all goes to Stdout. Resize has its sizes, and may be nil.
+	TTY    bool
+	Resize <-chan TerminalSize
 }
+
+// TerminalSize is in characters.
+type TerminalSize struct{ Width, Height uint16 }
 
 // nodeAgent is what the functions of this package need of an Agent, and runners do not.
 type nodeAgent interface {

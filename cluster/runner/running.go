@@ -49,10 +49,18 @@ type Running struct {
 	// Dir is a directory for the pod. It stays across restarts, and is removed when the pod leaves the node.
 	Dir string
 	// StateDir is for what the runner keeps about the pod, such as the id that finds it again. It lives as long as Dir, which is in
-	// it. Names that begin with "pod.", "log" or "work" are the node's.
+	// it. Names that begin with "pod.", "log" or "work" are the node's. Under [RunContainers] each container has its own.
 	StateDir string
+	// PodStateDir is the StateDir of the whole pod, for what its containers share.
+	PodStateDir string
 	// Volumes has the directory of each of the pod's claims that is not shared, by the claim's name.
 	Volumes map[string]string
+	// VolumeDirs has the directory of each of Pod.Volumes that is no claim, by its name. See [Running.VolumeDir].
+	VolumeDirs map[string]string
+	// Sourced has the variables from EnvFrom, as they were when this run began. See [Running.Environ].
+	Sourced map[string]string
+	// PullConfigs has the content of the pod's PullSecrets, each in the format of Docker's config.json.
+	PullConfigs [][]byte
 	// Log is the pod's log, which cluster.Node.Logs reads. It is safe for concurrent use.
 	Log io.Writer
 
@@ -95,6 +103,15 @@ func (d DNS) ResolvConf() (text []byte) {
 		text = fmt.Appendln(text, "options", strings.Join(d.Options, " "))
 	}
 	return text
+}
+
+// VolumeDir returns the path on this machine of the volume that a workload.Mount names, or "" if the node has none for it. The files
+// of a volume with Files are links through "..data", which is replaced when they change.
+func (r Running) VolumeDir(name string) string {
+	if v, _ := r.Volume(name); v.Claim != "" {
+		return r.Volumes[v.Claim]
+	}
+	return r.VolumeDirs[name]
 }
 
 // Addr returns where the pod has to listen for one of its Ports, given by name or number; "" is the first TCP port. With

@@ -1,5 +1,7 @@
 package runner
 
+import "time"
+
 // Usage is what a pod takes of its node at one moment. What a runner does not know is 0.
 type Usage struct {
 	// Memory is the bytes that the kernel cannot take back while the pod runs, so without cached files.
@@ -7,11 +9,13 @@ type Usage struct {
 	// Disk is the bytes that the pod holds on the disk of Running.Dir, that its end would free, and that the node does not find by
 	// reading StateDir: files that are deleted but open, or a container's writable layer.
 	Disk int64
+	// CPU is the processor time that the pod has used since it started.
+	CPU time.Duration
 }
 
 // MeasureWith tells the node how to learn what the pod uses, for the rest of this run. It is optional, but a node that is short of
-// memory can evict only pods that are measured. The node calls measure only while it is short of room, about once a second and from
-// another goroutine, perhaps just after Run has returned. A later call replaces the function.
+// memory can evict only pods that are measured. The node calls measure at most a few times a second and from other
+// goroutines, perhaps just after Run has returned. A later call replaces the function.
 func (r Running) MeasureWith(measure func() Usage) {
 	if agent, fromNode := r.Agent.(interface{ MeasureWith(func() Usage) }); fromNode {
 		agent.MeasureWith(measure)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -110,8 +111,18 @@ const (
 	jobSpec  = "template: {spec: {restartPolicy: Never, containers: [{name: c}]}}"
 )
 
-// samples has, for each kind, its fields and a near miss to add to them at EXTRA.
-var samples = map[string]struct{ fields, nearMiss string }{
+// kindSamples has, for each kind, its fields and a near miss to add to them at EXTRA.
+type kindSamples = map[string]struct{ fields, nearMiss string }
+
+func joinSamples(parts ...kindSamples) kindSamples {
+	all := kindSamples{}
+	for _, part := range parts {
+		maps.Copy(all, part)
+	}
+	return all
+}
+
+var samples = joinSamples(routeSamples, storageSamples, kindSamples{
 	"Deployment":              {"spec: {EXTRA " + selected + "}", "replica"},
 	"ReplicaSet":              {"spec: {EXTRA " + selected + "}", "Replicas"},
 	"StatefulSet":             {"spec: {EXTRA " + selected + "}", "servicename"},
@@ -127,7 +138,7 @@ var samples = map[string]struct{ fields, nearMiss string }{
 	"Namespace":               {"spec: {EXTRA}", "finalizer"},
 	"NetworkPolicy":           {"spec: {EXTRA podSelector: {}}", "ingres"},
 	"ClusterNetworkPolicy":    {"spec: {EXTRA tier: Admin, priority: 1, subject: {namespaces: {}}}", "egres"},
-}
+})
 
 // sampleOf returns a manifest with one further field, if extra is not "", and the path of that.
 func sampleOf(k state.Kind, extra string) (text, path string) {

@@ -35,7 +35,7 @@ type Kind struct {
 func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
 	workloads := storeAsWritten(t.Manifests, workload.UnreadFields)
-	return []Kind{
+	return slices.Concat([]Kind{
 		f.newKind("apps/v1", "Deployment", namespaced, workloads),
 		f.newKind("apps/v1", "ReplicaSet", namespaced, workloads),
 		f.newKind("apps/v1", "StatefulSet", namespaced, workloads),
@@ -60,7 +60,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global, deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
 			decodeStrictly[netpolicy.ClusterPolicy],
 			admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) { return nil, &p.Name }))),
-	}
+	}, t.openRouteKinds(f), t.openStorageKinds(f))
 }
 
 // Kinds returns all kinds, in a new slice. On a node without a store there are none.

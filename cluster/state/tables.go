@@ -21,6 +21,8 @@ import (
 // keep what the cluster has written, so the same value may be put any number of times.
 type Tables struct {
 	workload.Tables // Pods, Sets, Manifests, Budgets and Claims
+	RouteTables
+	StorageTables
 
 	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see cluster.Node.Forget.
 	Nodes *table.Table[NodeInfo]

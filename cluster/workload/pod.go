@@ -30,11 +30,11 @@ type Pod struct {
 	Annotations map[string]string   `json:"annotations,omitempty"`
 
 	Image   string            `json:"image,omitempty"`   // for a Run that starts containers
-	Command []string          `json:"command,omitempty"` // the program and its arguments
+	Command []string          `json:"command,omitempty"` // the program and its arguments; default: the image's
 	Env     map[string]string `json:"env,omitempty"`
 	WorkDir string            `json:"workDir,omitempty"`
 	Data    json.RawMessage   `json:"data,omitempty"` // anything else that Run needs
-	// Ports are those that the pod listens on. Services find them by name or by number.
+	// Ports are those that the pod listens on, in any of its containers. Services find them by name or by number.
 	Ports []clusterparts.PodPort `json:"ports,omitempty"`
 	// Service is a headless service under which the pod has a DNS name of its own, as in db-0.db.default.svc. Default: none.
 	Service string `json:"service,omitempty"`
@@ -47,6 +47,40 @@ type Pod struct {
 	// Hostname is a DNS label that the pod sees as its machine's name, if Run can give it one. A StatefulSet's pods ignore it, and
 	// so does the cluster's DNS. Default: the pod's name if it has a network namespace, else the machine's.
 	Hostname string `json:"hostname,omitempty"`
+
+	// Args follow Command or, without one, the image's entry point. Default: none; without a Command, the image's.
+	Args       []string   `json:"args,omitempty"`
+	PullPolicy PullPolicy `json:"pullPolicy,omitempty"`
+	// PullSecrets name Secrets of the pod's namespace with Docker's credentials for its images. A missing one is left out.
+	PullSecrets []string    `json:"pullSecrets,omitempty"`
+	EnvFrom     []EnvSource `json:"envFrom,omitempty"`
+	// Volumes are the directories that the pod's containers can mount, besides its Claims. A process finds them by VOLUME_<NAME>.
+	Volumes []Volume `json:"volumes,omitempty"`
+	Mounts  []Mount  `json:"mounts,omitempty"`
+	// Stdin keeps a container's input open for who attaches to it, and TTY gives it a terminal.
+	Stdin bool `json:"stdin,omitempty"`
+	TTY   bool `json:"tty,omitempty"`
+	// PostStart follows the start, and the probes wait for it. If it fails, the container is stopped as if it had failed.
+	PostStart *Hook `json:"postStart,omitempty"`
+	// PreStop precedes the request to stop, within Grace. Its failure changes nothing.
+	PreStop *Hook `json:"preStop,omitempty"`
+
+	// Container names the main container, which the fields above describe, for logs and exec. Default "main".
+	Container string `json:"container,omitempty"`
+	// Init are containers that run one after the other, each until it has succeeded, before the main one starts. Containers run beside
+	// the main one. Each is restarted by itself, as Restart says. The pod is ready when all are, and has finished when all have.
+	Init       []Container `json:"init,omitempty"`
+	Containers []Container `json:"containers,omitempty"`
+
+	// HostNetwork and HostPID give containers the machine's network and its processes, and SharePID each other's processes.
+	HostNetwork bool        `json:"hostNetwork,omitempty"`
+	HostPID     bool        `json:"hostPID,omitempty"`
+	SharePID    bool        `json:"sharePID,omitempty"`
+	HostAliases []HostAlias `json:"hostAliases,omitempty"`
+	// RuntimeClass names the runtime for its containers, such as a sandbox. It is the guard "runtimeClassName". Default: the node's usual one.
+	RuntimeClass string `json:"runtimeClass,omitempty"`
+	// ServiceAccount is only stored: no pod gets a token.
+	ServiceAccount string `json:"serviceAccount,omitempty"`
 
 	// Restart says when the pod is run again on its node. Default: Always, and in a Job Never.
 	Restart Restart `json:"restart,omitempty"`
@@ -126,6 +160,8 @@ type PodStatus struct {
 	// Unenforced names what the pod runs without, if its runner tells: limits, as in "limits.memory", and guards of [Security]
 	// that the node waives or that were not read from its manifest when the pod was stored.
 	Unenforced []string `json:"unenforced,omitempty"`
+	// Containers has each container of a pod with several, in the order of [Pod.AllContainers]. Restarts is their sum then.
+	Containers []ContainerStatus `json:"containers,omitempty"`
 
 	// These two stay when the pod moves, until it has run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"` // how often a node has evicted it for lack of room; each doubles the delay of its start
@@ -141,6 +177,8 @@ type Exit struct {
 	Code    int       `json:"code"` // 0: success; for a process that a signal ended, 128 plus the signal
 	Message string    `json:"message,omitempty"`
 	Time    time.Time `json:"time"`
+	// Reason is a word for what the code does not tell, such as "OOMKilled": the result of the method ExitReason() string of Run's error.
+	Reason string `json:"reason,omitempty"`
 }
 
 // Restart says after which ends a pod is run again on the same node, after Pod.Backoff.

@@ -9,7 +9,7 @@ import (
 
 // Security says as whom a pod runs, and what it must not do. The zero value asks for nothing: the runner decides.
 //
-// All fields but Groups, FSGroup and AddCapabilities are guards. Where the runner does not enforce one, the pod does not start and
+// The fields that restrict the pod are guards. Where the runner does not enforce one, the pod does not start and
 // its status says why, unless the node waives that guard (cluster.Config.Waive). This holds for cluster.Processes,
 // cluster.Goroutines and every runner that calls runner.Agent.Enforces.
 type Security struct {
@@ -20,6 +20,8 @@ type Security struct {
 	Groups []int `json:"groups,omitempty"`
 	// FSGroup is one more, which is given the files of the pod's claims. Default: none.
 	FSGroup *int `json:"fsGroup,omitempty"`
+	// FSGroupAtRoot skips that if the claim's own directory has the group already (OnRootMismatch).
+	FSGroupAtRoot bool `json:"fsGroupAtRoot,omitempty"`
 	// NonRoot keeps the pod from starting as user 0. It does not choose another.
 	NonRoot bool `json:"nonRoot,omitempty"`
 	// NoNewPrivileges keeps the pod from gaining rights by a program such as sudo.
@@ -32,6 +34,10 @@ type Security struct {
 	// names are those of Linux, such as "NET_RAW", or "ALL". As in Kubernetes, only root gets to use them.
 	DropCapabilities []string `json:"dropCapabilities,omitempty"`
 	AddCapabilities  []string `json:"addCapabilities,omitempty"`
+	// Privileged gives a container all capabilities and the machine's devices, and no seccomp filter.
+	Privileged bool `json:"privileged,omitempty"`
+	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of a profile among the node's. Default: the runner decides.
+	Seccomp string `json:"seccomp,omitempty"`
 	// Other names further guards, which have no field here. A manifest's reader lists "seccompProfile", "appArmorProfile",
 	// "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not understand in a securityContext.
 	// A runner that enforces one finds its value with [RevisionOf].
@@ -47,6 +53,8 @@ const (
 	GuardReadOnlyRoot    = "readOnlyRootFilesystem"
 	GuardReadOnlyClaims  = "readOnly"
 	GuardCapabilities    = "capabilities"
+	GuardSeccomp         = "seccompProfile"
+	GuardRuntimeClass    = "runtimeClassName" // of Pod.RuntimeClass
 )
 
 // Guards returns the names of the guards that s asks for, sorted.
@@ -64,6 +72,7 @@ func (s Security) Guards() []string {
 	add(GuardReadOnlyRoot, s.ReadOnlyRoot)
 	add(GuardReadOnlyClaims, len(s.ReadOnlyClaims) > 0)
 	add(GuardCapabilities, len(s.DropCapabilities) > 0)
+	add(GuardSeccomp, s.Seccomp != "" && s.Seccomp != "Unconfined")
 	slices.Sort(names)
 	return slices.Compact(names)
 }

@@ -27,7 +27,7 @@ var rooms = map[string]string{
 	"internal/podlog":   "workload internal/events internal/peer internal/poddir",
 	"internal/podrun":   "workload runner internal/podlog",
 	"internal/podnet":   "workload state runner",
-	"internal/volume":   "workload internal/mirror internal/poddir",
+	"internal/volume":   "workload runner internal/mirror internal/poddir",
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podlog internal/podnet internal/podrun",
@@ -44,6 +44,9 @@ var rooms = map[string]string{
 	"kerneltest": "",
 }
 
+// addons are the folders of cluster that stand above it, and import it.
+var addons = []string{"ingress", "loadbalancer"}
+
 // withoutStore has the rooms that could work on a node that has no replica, each with the package of the store that it may import.
 var withoutStore = map[string]string{
 	"agent": "", "barrier": "", "dataplane": "", "events": "", "mirror": "", "peer": "", "podlog": "", "podnet": "", "podrun": "",
@@ -56,6 +59,9 @@ func TestRoomsOfClusterImportDownwards(t *testing.T) {
 	const below = module + "/cluster/"
 	for _, p := range golist(t, below+"...") {
 		room, isBelow := strings.CutPrefix(p.ImportPath, below)
+		if first, _, _ := strings.Cut(room, "/"); slices.Contains(addons, first) {
+			continue
+		}
 		allowed, known := rooms[room]
 		if isBelow && !known {
 			t.Errorf("%s is not among the rooms", p.ImportPath)
@@ -66,6 +72,8 @@ func TestRoomsOfClusterImportDownwards(t *testing.T) {
 			switch {
 			case !isBelow && isRoom && strings.HasSuffix(i, "test"):
 				t.Errorf("cluster imports %s", i)
+			case !isBelow && slices.Contains(addons, strings.Split(other, "/")[0]):
+				t.Errorf("cluster imports its addon %s", i)
 			case !isBelow:
 			case i == module+"/cluster" || isRoom && !slices.Contains(strings.Fields(allowed), other):
 				t.Errorf("%s imports %s; it may import only %q", room, i, allowed)

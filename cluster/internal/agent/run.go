@@ -42,6 +42,7 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 	r.Kill = kill
 	run := w.agent.runs.Begin(ctx, &r, w.agent.cfg.Logs.Writer(p))
 	run.OnEnforces = w.reportUnenforced
+	run.OnWaits = func(why string) { w.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
 	w.setRun(run)
 
 	var beside sync.WaitGroup
@@ -185,6 +186,9 @@ func describeExit(err, probeFailure error) *workload.Exit {
 		return exit
 	}
 	exit.Code, exit.Message = 1, events.Shorten(cmp.Or(probeFailure, err).Error())
+	if explained := interface{ ExitReason() string }(nil); errors.As(err, &explained) {
+		exit.Reason = events.Shorten(explained.ExitReason())
+	}
 	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) && coded.ExitCode() > 0 {
 		exit.Code = coded.ExitCode()
 	} else if ended, isProcess := errors.AsType[*exec.ExitError](err); isProcess && ended.ProcessState != nil {

@@ -75,6 +75,7 @@ func (a *Agent) describe(p workload.Pod) runner.Running {
 		Pod: p, Fence: p.PlacementFence(), Dir: a.cfg.Dirs.Work(p.Key()), StateDir: a.cfg.Dirs.Of(p.Key()), Volumes: a.cfg.Volumes(&p),
 		Network: a.cfg.Network.Sockets(p.Status.Addrs, nil), Lease: a.cfg.Timings.Lease, Logger: a.cfg.Logger,
 	}
+	r.PodStateDir = r.StateDir
 	a.cfg.Describe(&r)
 	return r
 }

@@ -19,6 +19,10 @@ type Guards struct {
 // Enforces is that of runner.Agent.
 func (r *Run) Enforces(guards, limits []string) error {
 	asked := r.pod.Security.Guards()
+	if r.pod.RuntimeClass != "" && !slices.Contains(asked, workload.GuardRuntimeClass) {
+		asked = append(asked, workload.GuardRuntimeClass)
+		slices.Sort(asked)
+	}
 	var refused, unenforced []string
 	for _, name := range asked {
 		switch {

@@ -32,6 +32,8 @@ type Run struct {
 	runner.Agent // nil; only for its unexported method
 	// OnEnforces gets what the pod starts without. It may be set before the runner is called.
 	OnEnforces func(unenforced []string)
+	// OnWaits gets why the pod has not started, and "" once it has. It may be set before the runner is called.
+	OnWaits func(message string)
 
 	node    *Node
 	ctx     context.Context // that of the runner
@@ -52,7 +54,8 @@ type Run struct {
 	listeners    []*listener
 	endsWithNode bool
 	rotating     bool
-	exec         runner.ExecFunc
+	waiting      bool
+	exec, attach runner.ExecFunc
 	measure      func() runner.Usage
 }
 
@@ -105,6 +108,27 @@ func (r *Run) Started(exec runner.ExecFunc) {
 	if r.exec = exec; !chans.IsClosed(r.started) {
 		close(r.started)
 	}
+	if r.waiting {
+		r.waiting = false
+		r.OnWaits("")
+	}
+}
+
+// Waits is that of runner.Agent.
+func (r *Run) Waits(message string) {
+	r.mu.Lock() // held across the call, so that no message can follow the start
+	defer r.mu.Unlock()
+	if r.OnWaits != nil && !chans.IsClosed(r.started) {
+		r.waiting = true
+		r.OnWaits(message)
+	}
+}
+
+// AttachWith is that of runner.Agent.
+func (r *Run) AttachWith(attach runner.ExecFunc) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.attach = attach
 }
 
 // EndsWithNode is that of runner.Agent.

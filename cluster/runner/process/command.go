@@ -25,11 +25,11 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 	if err != nil {
 		return nil, err
 	}
-	args, err := env.expandCommand(command)
+	args, err := env.Expand(command)
 	if err != nil {
 		return nil, err
 	}
-	cmd := &exec.Cmd{Path: args[0], Args: args, Env: env.entries(), Dir: r.WorkDir, SysProcAttr: &syscall.SysProcAttr{}}
+	cmd := &exec.Cmd{Path: args[0], Args: args, Env: env.Entries(), Dir: r.WorkDir, SysProcAttr: &syscall.SysProcAttr{}}
 	cmd.SysProcAttr.Credential = credentialOf(r.Security)
 	if !filepath.IsAbs(cmd.Dir) {
 		cmd.Dir = filepath.Join(r.Dir, r.WorkDir)

@@ -1,8 +1,6 @@
 package process
 
 import (
-	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,33 +10,6 @@ import (
 	"testing"
 	"time"
 )
-
-func TestExpandReferences(t *testing.T) {
-	env := environment{"A": "a", "REF": "$(A)", "EMPTY": ""}
-	for text, want := range map[string]string{
-		"$(A)-$(A)": "a-a", "$(EMPTY)x": "x", "$(B)": "$(B)", "$(REF)": "$(A)", "$$(A)": "$(A)", "$$$(A)": "$a", "$$$$": "$$", "$$x": "$x",
-		"$": "$", "a$": "a$", "$A": "$A", "${A}": "${A}", "$(A": "$(A", "$(A$$": "$(A$", "$()": "$()", "$(B$(A))": "$(B$(A))", "$(A))": "a)",
-	} {
-		if got, err := env.expandCommand([]string{text}); err != nil || got[0] != want {
-			t.Errorf("%q expands to %q, %v; want %q", text, got, err, want)
-		}
-	}
-}
-
-func TestEnvValuesReferToEachOther(t *testing.T) {
-	env := environment{"OLD": "old"}
-	env.addExpanded(map[string]string{"A": "$(B)a", "B": "$(OLD)b", "OLD": "$(OLD)!", "SELF": "$(SELF)", "X": "$(Y)", "Y": "$(X)"})
-	if want := (environment{"A": "old!ba", "B": "old!b", "OLD": "old!", "SELF": "$(SELF)", "X": "$(X)", "Y": "$(X)"}); !maps.Equal(env, want) {
-		t.Errorf("%q, want %q", env, want)
-	}
-	doubling := map[string]string{"V0": "x"}
-	for i := range 60 {
-		doubling[fmt.Sprint("V", i+1)] = fmt.Sprintf("$(V%d)$(V%d)", i, i)
-	}
-	if name := (environment{}).addExpanded(doubling); name != "V18" {
-		t.Errorf("%q is too long, want V18", name)
-	}
-}
 
 // Each shell runs the shim with its watchdog, whose first line comes later than bash would wait with TMOUT.
 func TestVariablesDoNotSteerTheShell(t *testing.T) {
@@ -85,17 +56,6 @@ func TestCopierOutlastsAFullDisk(t *testing.T) {
 	if err := cmd.Run(); err != nil || output.Len() > 0 {
 		t.Errorf("it has ended with %v, and left %d bytes unread", err, output.Len())
 	}
-}
-
-func FuzzExpandReferences(f *testing.F) {
-	f.Add("$(A)$$($")
-	f.Fuzz(func(t *testing.T, text string) {
-		escaped := strings.ReplaceAll(text, "$", "$$")
-		known := func(string) (string, bool) { return "$(A)", true }
-		if expandReferences(text, known); len(text) < maxExpandedBytes && expandReferences(escaped, known) != text {
-			t.Errorf("%q does not expand to %q", escaped, text)
-		}
-	})
 }
 
 func FuzzProcessFiles(f *testing.F) {

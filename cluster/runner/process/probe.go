@@ -77,7 +77,7 @@ func (s *processRun) startProbe(p *process, cmd *exec.Cmd) error {
 
 // readHead keeps more than is shown, so that a value of Env is not cut before it is hidden.
 func readHead(output *os.File) string {
-	head, _ := io.ReadAll(io.LimitReader(output, maxExpandedBytes+512)) // what came before an error counts
+	head, _ := io.ReadAll(io.LimitReader(output, 128<<10+512)) // what came before an error counts
 	_, _ = io.Copy(io.Discard, output)
 	return string(head)
 }

@@ -131,7 +131,7 @@ func (p *pod) prepare(resumed bool) *call {
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 	c.running = runner.Running{
 		Pod: p.row, Resumed: resumed, Kill: kill, Fence: p.row.PlacementFence(), Dir: p.logs.Root.Work(key), StateDir: p.logs.Root.Of(key),
-		Network: p.node.Network, Lease: lease,
+		PodStateDir: p.logs.Root.Of(key), Network: p.node.Network, Lease: lease,
 	}
 	c.agent = p.node.Begin(c.ctx, &c.running, p.logs.Writer(&p.row))
 	return c

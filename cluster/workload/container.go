@@ -1,0 +1,127 @@
+package workload
+
+import (
+	"cmp"
+	"slices"
+	"time"
+)
+
+// Container is one program of a pod. A pod's own fields describe its main container, so most pods need none of these: see Pod.Init
+// and Pod.Containers. All containers of a pod share its addresses, its Ports and its Volumes, and nothing else: a container inherits
+// neither Env nor Security. The fields mean what those of [Pod] do.
+type Container struct {
+	Name string `json:"name"` // a DNS label, unique in the pod; required
+
+	Image      string            `json:"image,omitempty"`
+	PullPolicy PullPolicy        `json:"pullPolicy,omitempty"`
+	Command    []string          `json:"command,omitempty"`
+	Args       []string          `json:"args,omitempty"`
+	Env        map[string]string `json:"env,omitempty"`
+	EnvFrom    []EnvSource       `json:"envFrom,omitempty"`
+	WorkDir    string            `json:"workDir,omitempty"`
+	Mounts     []Mount           `json:"mounts,omitempty"`
+	Stdin      bool              `json:"stdin,omitempty"`
+	TTY        bool              `json:"tty,omitempty"`
+	Limits     map[string]int64  `json:"limits,omitempty"`
+	Security   Security          `json:"security,omitzero"`
+
+	// Readiness has no default here: without it the container is ready once it runs.
+	Readiness *Probe `json:"readiness,omitempty"`
+	Liveness  *Probe `json:"liveness,omitempty"`
+	Startup   *Probe `json:"startup,omitempty"`
+	PostStart *Hook  `json:"postStart,omitempty"`
+	PreStop   *Hook  `json:"preStop,omitempty"`
+
+	// Sidecar keeps one of Pod.Init running. The next starts once it has passed its Startup probe. It is restarted whenever it ends,
+	// does not keep the pod from finishing, and is stopped after all that started later. Only a sidecar among them has probes or hooks.
+	Sidecar bool `json:"sidecar,omitempty"`
+}
+
+// PullPolicy says when a registry is asked for an image. Default: PullAlways for the tag "latest" or none, else PullIfNotPresent.
+type PullPolicy string
+
+// The pull policies.
+const (
+	PullAlways       PullPolicy = "Always"
+	PullIfNotPresent PullPolicy = "IfNotPresent"
+	PullNever        PullPolicy = "Never"
+)
+
+// For returns the policy, or its default for an image.
+func (p PullPolicy) For(image string) PullPolicy {
+	return cmp.Or(p, PullPolicy(defaultPullPolicy(image)))
+}
+
+// Hook is something that is done when a container has started, or before it is asked to stop. Set one of Command, HTTP and Sleep.
+type Hook struct {
+	Command []string          `json:"command,omitempty"` // runs in the container
+	HTTP    string            `json:"http,omitempty"`    // a GET of this path; Port, HTTPS and Headers are as in a Probe
+	Port    string            `json:"port,omitempty"`
+	HTTPS   bool              `json:"https,omitempty"`
+	Headers map[string]string `json:"headers,omitempty"`
+	Sleep   time.Duration     `json:"sleep,omitempty"`
+}
+
+// AsProbe returns the check that does what the hook does, unless that is to sleep.
+func (h Hook) AsProbe() Probe {
+	return Probe{Command: h.Command, HTTP: h.HTTP, Port: h.Port, HTTPS: h.HTTPS, Headers: h.Headers}
+}
+
+// EnvSource gives a container variables from a [ConfigMap] or a Secret of its namespace, or from a field of its pod. They are read each
+// time that it starts, and it waits for what is missing. Set one of ConfigMap, Secret and Field. A later source overrides an earlier
+// one, and Env overrides all.
+type EnvSource struct {
+	ConfigMap string `json:"configMap,omitempty"`
+	Secret    string `json:"secret,omitempty"`
+	// Field is metadata.name, metadata.namespace, metadata.uid, metadata.labels['KEY'], metadata.annotations['KEY'], spec.nodeName,
+	// spec.serviceAccountName, status.podIP, status.podIPs, status.hostIP or status.hostIPs. It may also be limits.RESOURCE or
+	// requests.RESOURCE, in units of Divisor and rounded up; without a limit, that is what the node offers.
+	Field   string `json:"field,omitempty"`
+	Divisor int64  `json:"divisor,omitempty"` // in the units of Pod.Requests; default: one core, one byte
+	// Key is the one to take. Default: all, each as a variable of its name.
+	Key string `json:"key,omitempty"`
+	// Name is that of the variable. For all keys it is a prefix instead, and optional.
+	Name     string `json:"name,omitempty"`
+	Optional bool   `json:"optional,omitempty"` // what is missing is left out
+}
+
+// HostAlias is a line for a container's /etc/hosts.
+type HostAlias struct {
+	IP    string   `json:"ip"`
+	Names []string `json:"names"`
+}
+
+// ContainerStatus is what has become of one container of a pod that has several.
+type ContainerStatus struct {
+	Name     string `json:"name"`
+	Running  bool   `json:"running,omitempty"`
+	Ready    bool   `json:"ready,omitempty"`
+	Restarts int    `json:"restarts,omitempty"`
+	Exit     *Exit  `json:"exit,omitempty"`    // how its last run ended
+	Message  string `json:"message,omitempty"` // why it waits or is not ready
+}
+
+// MainName returns the name of the pod's main container: Container, or its default.
+func (p Pod) MainName() string { return cmp.Or(p.Container, "main") }
+
+// AllContainers returns a new slice with the pod's containers in the order of their start: Init, the main one, and Containers.
+func (p Pod) AllContainers() []Container {
+	return slices.Concat(p.Init, []Container{p.mainContainer()}, p.Containers)
+}
+
+func (p *Pod) mainContainer() Container {
+	return Container{
+		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
+		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
+		Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup, PostStart: p.PostStart, PreStop: p.PreStop,
+	}
+}
+
+// Only returns the pod as it would be with c as its main container, and no other.
+func (p Pod) Only(c Container) Pod {
+	p.Init, p.Containers = nil, nil
+	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom = c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
+	p.WorkDir, p.Mounts, p.Stdin, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.TTY, c.Limits, c.Security
+	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop
+	return p
+}
