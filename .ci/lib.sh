@@ -112,7 +112,7 @@ install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
 		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
-			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo mkfs.ext4:e2fsprogs; do
+			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo mkfs.ext4:e2fsprogs pebble:pebble; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then

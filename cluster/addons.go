@@ -22,8 +22,8 @@ type Addon struct {
 	// Open is called once by [Open], when the node's parts and tables exist and before it has joined the cluster. So it must not wait
 	// for the cluster, or close the node. Its error or panic is that of Open. Required.
 	Open func(*Node) (Attachment, error)
-	// RunImage is a runner that gets the pods with an Image, in place of Config.Run. It says that it honours all that workload.Pod has for
-	// containers, so Apply does not list those fields as unread. At most one addon has it. Default: Config.Run gets all pods.
+	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most one addon has it.
+	// Default: Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
 }
 

@@ -14,6 +14,10 @@ type (
 	Tables = state.Tables
 	// Applied says what became of one object in the manifests given to Apply or Delete.
 	Applied = state.Applied
+	// ConfigMap has settings that pods get as variables or as files.
+	ConfigMap = state.ConfigMap
+	// Secret is the same, encrypted in the store.
+	Secret = state.Secret
 	// Event is something that a node has seen happen.
 	Event = state.Event
 	// NodeInfo is a row of Tables.Nodes.

@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -21,7 +22,21 @@ func (w *wiring) serveLogsToClient(ctx context.Context, c *peer.Conn, names []st
 		if err := w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.GetKey, Key: w.Pods.Prefix() + q.Pod}); err != nil {
 			return nil, err
 		}
-		return w.logs(ctx, q.Pod, LogOptions{Tail: q.Tail, Follow: q.Follow})
+		return w.logs(ctx, q.Pod, LogOptions{Tail: q.Tail, Follow: q.Follow, Container: q.Container, Previous: q.Previous})
+	})
+}
+
+// serveExecToClient is the node's side of remote.Client.Exec. Who may write a pod's row can run anything in its place.
+func (w *wiring) serveExecToClient(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
+	return podexec.Serve(ctx, c, func(ctx context.Context, opts ExecOptions) error {
+		var to podexec.Target
+		if err := json.Unmarshal(args, &to); err != nil {
+			return err
+		}
+		if err := w.authorizeClient(to.Cluster, names, raftstore.Op{Kind: raftstore.PutKey, Key: w.Pods.Prefix() + to.Pod}); err != nil {
+			return err
+		}
+		return w.exec(ctx, to.Pod, opts)
 	})
 }
 

@@ -21,11 +21,15 @@ func (n *Node) DialAddon(ctx context.Context, node, addon string) (net.Conn, err
 }
 
 func (w *wiring) dialAddon(ctx context.Context, node, addon string) (net.Conn, error) {
-	return w.dialNode(ctx, node, addonRequest, addon)
+	c, err := w.dialNode(ctx, node, addonRequest, addon)
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
 }
 
 // dialNode sends a request whose connection outlives ctx.
-func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (net.Conn, error) {
+func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (*releasingConn, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
 		return nil, err
@@ -46,11 +50,11 @@ func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (
 		end()
 		return nil, err
 	}
-	return releasingConn{c, end}, nil
+	return &releasingConn{c, end}, nil
 }
 
 type releasingConn struct {
-	net.Conn
+	*peer.Conn
 	release func()
 }
 

@@ -44,9 +44,14 @@ func (w *wiring) startFollowers(v *view.View) {
 	if w.DNS != nil {
 		w.keepRunning("resolver", w.resolveForPods)
 	}
+	if !w.parts.WatchOnly {
+		w.keepRunning("keys of Secrets", func(ctx context.Context) error { return w.shareSecretKeys(ctx, v) })
+	}
 	if w.agent != nil {
 		w.keepRunning("pods", w.agent.Follow)
 		w.keepRunning("volumes", w.volumes.Run)
+		w.keepRunning("configuration", w.followConfiguration)
+		w.keepRunning("files of pods", w.files.Run)
 	}
 	w.keepRunning("barrier", func(ctx context.Context) error { return w.election.Observe(ctx, w.useHub) })
 	if w.mayLead() {

@@ -32,14 +32,14 @@ type LogOptions = state.LogOptions
 // the stream breaks, or the pod's node is silent for Failover, its error matches io.ErrUnexpectedEOF. The end of ctx ends the stream
 // too, with ctx's cause. Close the reader; that may be done during a Read.
 //
-// Errors: *clusterparts.FieldError for an invalid key or Tail; raftstore.ErrNotFound if there is no such pod; ErrNoStore; those of
+// Errors: *clusterparts.FieldError for an invalid key or option; raftstore.ErrNotFound if there is no such pod; ErrNoStore; those of
 // the store, and of connecting to the pod's node.
 func (n *Node) Logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error) {
 	return n.wiring.logs(ctx, podKey, opts)
 }
 
 func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io.ReadCloser, err error) {
-	request := podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow}
+	request := podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}
 	if err := request.Validate(); err != nil {
 		return nil, err
 	}
@@ -52,6 +52,12 @@ func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io
 	pod, rev, err := w.findPodForLog(ctx, podKey, opts.Follow)
 	if err != nil {
 		return nil, err
+	}
+	if _, err := findContainer(pod, opts.Container); err != nil {
+		return nil, err
+	}
+	if request.Container == pod.MainName() {
+		request.Container = ""
 	}
 	if pod.Status.Node == "" {
 		cancel()

@@ -56,6 +56,8 @@ type nodeWiring interface {
 	forget(ctx context.Context, name string) error
 	logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
 	dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
+	exec(ctx context.Context, podKey string, opts ExecOptions) error
+	dialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)
 	leader() string
 	stats() Stats
 	latestEvents() []Event

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
@@ -67,6 +68,10 @@ type Parts struct {
 
 	// Pressure keeps room on the node's disk and in its memory. [Local] leaves it out, since its nodes share both.
 	Pressure *PressureConfig
+
+	// SecretKey is the node's own key, 32 random bytes. With it and the store, or a backup, one can read all Secrets. Nodes may share one,
+	// for instance from a vault. Default: the file secrets.key in Dir, which is made if it is missing.
+	SecretKey []byte
 
 	// LogFileSize is the size in bytes at which a pod's log file is rotated: 4 KiB to 1 TiB. Default 10 MiB. The file of a process is
 	// looked at once a second, and not while the node process is away.
@@ -178,6 +183,9 @@ func (p *Parts) settle(c *Config) error {
 	}
 	if c := p.Pressure; c != nil && c.Memory < 0 {
 		errs.Addf("Pressure.Memory", "is %d; must not be negative", c.Memory)
+	}
+	if p.SecretKey != nil && len(p.SecretKey) != keyring.SeedSize {
+		errs.Addf("SecretKey", "has %d bytes; must have %d", len(p.SecretKey), keyring.SeedSize)
 	}
 	if p.LogFiles < 2 || p.LogFiles > 1000 {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)

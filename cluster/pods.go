@@ -49,11 +49,12 @@ func (w *wiring) wirePods() (err error) {
 		},
 		MarkProvisioned: w.markProvisioned,
 	})
+	w.files = w.newPodFiles(dirs)
 	w.agent, err = agent.New(agent.Config{
 		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store = w.Store },
 		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
 		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
-		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Volumes: w.volumes.Dirs, Logger: w.log,
+		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Files: w.files, Volumes: w.volumes.Dirs, Logger: w.log,
 		Guards:    podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
 		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
 	})

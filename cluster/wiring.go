@@ -16,8 +16,11 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/leader"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
@@ -61,6 +64,7 @@ type wiring struct {
 	// These are nil without Config.Run.
 	agent   *agent.Agent
 	volumes *volume.Volumes
+	files   *podfiles.Files
 
 	caches    atomic.Pointer[view.View] // nil until they are loaded
 	loaded    chan struct{}             // closed when caches is set
@@ -107,7 +111,7 @@ func (w *wiring) open() (err error) {
 	}
 	steps := []func() error{w.wirePressure, w.openGossip, w.openStore}
 	if w.parts.hasStore() {
-		steps = append(steps, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wirePods)
+		steps = append(steps, w.loadSecretKey, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wirePods)
 	} else {
 		w.port.Refuse(peer.Requests)
 	}
@@ -121,7 +125,7 @@ func (w *wiring) open() (err error) {
 
 func (w *wiring) wireBarrier() error {
 	w.peers = &peer.Endpoint{Port: w.port, Cluster: w.cfg.Cluster, Node: w.name, TLS: w.cfg.TLS, DialTimeout: w.timings.Lease}
-	w.peers.Clients = map[string]peer.ClientHandler{relay.Logs: w.serveLogsToClient}
+	w.peers.Clients = map[string]peer.ClientHandler{relay.Logs: w.serveLogsToClient, podexec.Request: w.serveExecToClient}
 	w.barrier = barrier.NewClient(barrier.ClientConfig{Peers: w.peers, WaitLocally: w.waitLocally, Patience: w.cfg.Failover, Logger: w.log})
 	w.hub = barrier.NewHub(w.name, 2*w.timings.Lease, w.log) // a dead node is Down by then
 	return nil
@@ -129,7 +133,7 @@ func (w *wiring) wireBarrier() error {
 
 // wireTables connects the tables and what reads and writes them.
 func (w *wiring) wireTables() error {
-	w.Tables = state.NewTables(state.Config{Store: w.Store, Network: w.cfg.PodNetwork, Logger: w.log})
+	w.Tables = state.NewTables(state.Config{Store: w.Store, Network: w.cfg.PodNetwork, SecretKey: w.parts.SecretKey, Logger: w.log})
 	w.planes = &dataplane.Planes{
 		Node: w.name, Mode: w.cfg.PodNetwork.Mode, Routes: w.network, Endpoints: w.Endpoints, Dialer: w.Dialer, Zone: w.Zone,
 		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events,
@@ -151,7 +155,7 @@ func (w *wiring) wireTables() error {
 		Store: w.Store, Nodes: w.Nodes, Node: w.name, Addr: w.addr, RunsPods: w.cfg.Run != nil, Timings: w.timings,
 		Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, Attributes: w.currentAttributes, Members: w.Members,
 		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
-		BeforeJoin: w.reconcileClaims,
+		BeforeJoin: w.reconcileClaims, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
 				w.volumes.WarnOfStrays()
@@ -191,6 +195,7 @@ func (w *wiring) startLoops() {
 	w.loops.Go(func() {
 		w.peers.Serve(w.ctx, map[string]peer.Handler{
 			barrier.Request: w.hub.Accept, podlog.Request: w.onlyForNodes(logs.Accept), addonRequest: w.onlyForNodes(w.acceptForAddon),
+			podexec.Request: w.onlyForNodes(w.acceptExec), dialRequest: w.onlyForNodes(w.acceptDial),
 		})
 	})
 	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {

@@ -1,5 +1,5 @@
 // Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their checks, Wait
-// and Apply, and the logs of pods. It needs no setup on the nodes, and does not link package cluster.
+// and Apply, and the logs of pods and Exec. It needs no setup on the nodes, and does not link package cluster.
 //
 //	c, err := remote.Open(client.Config{Servers: []string{"10.0.0.1:7000"}, TLS: tlsConfig})
 //	defer c.Close()
@@ -20,6 +20,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -70,14 +71,14 @@ func (c *Client) Close() error {
 // raftstore.ErrVersion if the serving node is too old; those of the store, and of connecting. A node with cluster.Parts.OwnStore
 // serves no logs to clients.
 func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions) (io.ReadCloser, error) {
-	if err := (podlog.Query{Pod: podKey, Tail: opts.Tail}).Validate(); err != nil {
+	if err := (podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}).Validate(); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	stop := context.AfterFunc(c.ctx, func() { cancel(clusterparts.ErrClosed) })
 	release := func() { stop(); cancel(nil) }
 	conn, err := c.askAboutPod(ctx, podKey, relay.Logs, func(cluster string) any {
-		return relay.LogQuery{Cluster: cluster, Pod: podKey, Tail: opts.Tail, Follow: opts.Follow}
+		return relay.LogQuery{Cluster: cluster, Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}
 	})
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
@@ -85,6 +86,22 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 		return nil, fmt.Errorf("remote: asking for the log of %s: %w", podKey, err)
 	}
 	return relay.Receive(ctx, conn, release)
+}
+
+// Exec runs a command in the pod with that key, or attaches to it, as cluster.Node.Exec does. It needs the permission to write the
+// pod's row. Errors: those of that method, and of [Client.Logs].
+func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions) error {
+	if err := podexec.Validate(podKey, opts); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(c.ctx, func() { cancel(clusterparts.ErrClosed) })()
+	conn, err := c.askAboutPod(ctx, podKey, podexec.Request, func(cluster string) any { return podexec.Target{Cluster: cluster, Pod: podKey} })
+	if err != nil {
+		return fmt.Errorf("remote: asking to run a command in %s: %w", podKey, cmp.Or(context.Cause(ctx), err))
+	}
+	return podexec.Call(ctx, conn, opts)
 }
 
 // askAboutPod sends a request to the client's server. It tries for as long as the client may need to leave one that is lost.

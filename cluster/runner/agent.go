@@ -70,7 +70,7 @@ type Exec struct {
 }
 
 // TerminalSize is in characters.
-type TerminalSize struct{ Width, Height uint16 }
+type TerminalSize = workload.TerminalSize
 
 // nodeAgent is what the functions of this package need of an Agent, and runners do not.
 type nodeAgent interface {

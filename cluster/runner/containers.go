@@ -1,17 +1,57 @@
 package runner
 
-import "context"
+import (
+	"context"
+	"path/filepath"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+)
 
 // RunContainers is the body of a runner that honours Pod.Init, Pod.Containers and the hooks. It calls run for each run of each container,
 // as the node would for a pod that has only that one: with its own Agent, Log, StateDir, Kill and Status.Restarts, and with each
-// SubPathExpr turned into a SubPath. So run keeps the rules of this package, and needs to know nothing of order, restarts, probes or hooks.
+// SubPathExpr turned into a SubPath. So run keeps the rules of this package, and knows nothing of order, restarts, probes or hooks.
+// It must call [Agent.Started], since its probes are held.
 func RunContainers(ctx context.Context, r Running, run func(context.Context, Running) error) error {
-	if agent, fromNode := r.Agent.(containerAgent); fromNode {
-		return agent.RunContainers(ctx, r, run)
+	runOne := func(ctx context.Context, r Running) error {
+		if err := r.expandSubPaths(); err != nil && ctx.Err() == nil {
+			return err
+		}
+		return run(ctx, r)
 	}
-	return run(ctx, r)
+	if agent, fromNode := r.Agent.(containerAgent); fromNode {
+		return agent.RunContainers(ctx, r, runOne)
+	}
+	return runOne(ctx, r)
 }
 
 type containerAgent interface {
 	RunContainers(ctx context.Context, r Running, run func(context.Context, Running) error) error
+}
+
+func (r *Running) expandSubPaths() error {
+	r.Mounts = slices.Clone(r.Mounts)
+	for i, m := range r.Mounts {
+		if m.SubPathExpr == "" {
+			continue
+		}
+		env, err := r.Environ(nil)
+		if err != nil {
+			return err
+		}
+		complete := true
+		path := expandReferences(m.SubPathExpr, func(name string) (string, bool) {
+			value, _ := env.Lookup(name)
+			complete = complete && value != ""
+			return value, true
+		})
+		if !complete || !filepath.IsLocal(path) { // the result may have a Secret in it
+			return &clusterparts.FieldError{
+				Object: "Pod " + r.Key(), Path: "mounts.subPathExpr",
+				Reason: "is " + m.SubPathExpr + "; its variables must have values that keep it within the volume",
+			}
+		}
+		r.Mounts[i].SubPath, r.Mounts[i].SubPathExpr = path, ""
+	}
+	return nil
 }

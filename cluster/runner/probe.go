@@ -5,17 +5,18 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// ProbeTCP is a cluster.Config.Probe: each TCP port of the pod accepts a connection, or was opened with [Running.Listen]. A pod without
+// ProbeTCP is a cluster.Config.Probe: each TCP port of the pod's main container accepts a connection, or was opened with [Running.Listen]. A pod without
 // such ports passes.
 func ProbeTCP(ctx context.Context, r Running) error {
 	for i, port := range r.Ports {
-		if cmp.Or(port.Protocol, clusterparts.TCP) != clusterparts.TCP {
+		if cmp.Or(port.Protocol, clusterparts.TCP) != clusterparts.TCP || r.isOtherContainers(port.Port) {
 			continue
 		}
 		if err := r.checkPortOpen(ctx, i); err != nil {
@@ -23,6 +24,11 @@ func ProbeTCP(ctx context.Context, r Running) error {
 		}
 	}
 	return nil
+}
+
+func (r *Running) isOtherContainers(port uint16) bool {
+	has := func(c workload.Container) bool { return slices.Contains(c.Ports, port) }
+	return slices.ContainsFunc(r.Containers, has) || slices.ContainsFunc(r.Init, has)
 }
 
 // ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399, after

@@ -40,6 +40,9 @@ type Applied struct {
 //	Job, CronJob, HorizontalPodAutoscaler
 //	Pod, PersistentVolumeClaim, PodDisruptionBudget    Tables.Pods, Claims and Budgets
 //	Service, EndpointSlice, Namespace                  Tables.Services, Slices and Namespaces
+//	ConfigMap, Secret                                  Tables.ConfigMaps and Secrets
+//	ServiceAccount, roles and their bindings           only stored
+//	Ingress, IngressClass, the Gateway API's kinds     Tables.RouteObjects
 //	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies
 //
 // Each object is stored as it was written, and [Kind.Get] returns it. An unknown field is kept and named in Unread. A near miss
@@ -104,7 +107,11 @@ func (o *manifestObject) preparePut() error {
 		if err != nil || o.kind.rows.asWritten {
 			return err
 		}
-		return keepObject(tx, o.kind.storeKey(o.id.namespace, o.id.name), o.data)
+		kept := o.data
+		if redact := o.kind.rows.redact; redact != nil {
+			kept = redact(kept)
+		}
+		return keepObject(tx, o.kind.storeKey(o.id.namespace, o.id.name), kept)
 	}
 	return err
 }

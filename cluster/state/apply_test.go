@@ -46,7 +46,7 @@ func onStoreAndClient(t *testing.T, test func(*lab)) {
 					defer c.Close()
 					l.store = c
 				}
-				l.Tables = state.NewTables(state.Config{Store: l.store, Network: state.PodNetwork{Mode: state.Loopback}})
+				l.Tables = state.NewTables(state.Config{Store: l.store, Network: state.PodNetwork{Mode: state.Loopback}, SecretKey: make([]byte, 32)})
 				test(l)
 			})
 		})
@@ -122,7 +122,7 @@ func joinSamples(parts ...kindSamples) kindSamples {
 	return all
 }
 
-var samples = joinSamples(routeSamples, storageSamples, kindSamples{
+var samples = joinSamples(routeSamples, kindSamples{
 	"Deployment":              {"spec: {EXTRA " + selected + "}", "replica"},
 	"ReplicaSet":              {"spec: {EXTRA " + selected + "}", "Replicas"},
 	"StatefulSet":             {"spec: {EXTRA " + selected + "}", "servicename"},
@@ -135,6 +135,13 @@ var samples = joinSamples(routeSamples, storageSamples, kindSamples{
 	"PodDisruptionBudget":     {"spec: {EXTRA selector: {matchLabels: {app: a}}}", "minAvailabel"},
 	"Service":                 {"spec: {EXTRA ports: [{port: 80}]}", "selecter"},
 	"EndpointSlice":           {"EXTRA addressType: IPv4, endpoints: [{addresses: [10.0.0.1]}]", "prots"},
+	"ConfigMap":               {"EXTRA data: {a: b}", "binarydata"},
+	"Secret":                  {"EXTRA type: Opaque", "stringdata"},
+	"ServiceAccount":          {"EXTRA automountServiceAccountToken: false", "secret"},
+	"Role":                    {"EXTRA rules: [{verbs: [get]}]", "aggregationRules"},
+	"ClusterRole":             {"EXTRA rules: [{verbs: [get]}]", "aggregationRules"},
+	"RoleBinding":             {"EXTRA roleRef: {kind: Role, name: a}", "subject"},
+	"ClusterRoleBinding":      {"EXTRA roleRef: {kind: ClusterRole, name: a}", "subject"},
 	"Namespace":               {"spec: {EXTRA}", "finalizer"},
 	"NetworkPolicy":           {"spec: {EXTRA podSelector: {}}", "ingres"},
 	"ClusterNetworkPolicy":    {"spec: {EXTRA tier: Admin, priority: 1, subject: {namespaces: {}}}", "egres"},
@@ -175,6 +182,11 @@ func TestEveryKindHasOneRuleForUnknownFields(t *testing.T) {
 			rev, applied, err := l.Apply(l.ctx, []byte(text))
 			if err != nil || !slices.Equal(applied[0].Unread, unread) {
 				l.Fatalf("%s: %+v, %v", k.Name, applied, err)
+			}
+			if k.Name == "Secret" { // it keeps no unknown field, and leaves a key
+				l.check(l.Secrets.Delete(l.ctx, "default/a"))
+				l.check(l.store.Delete(l.ctx, schema.Keyring))
+				continue
 			}
 			o := l.expectWritten(k, "as applied", text)
 			for kv := range l.store.Range(l.ctx, raftstore.Range{}) {
@@ -316,7 +328,7 @@ func TestKindsWorkInATransactionOfTheCaller(t *testing.T) {
 			l.Error(err)
 		}
 		l.expectNoKeys("after a dry run")
-		_, err = l.Kind("Secret")
+		_, err = l.Kind("Lease")
 		l.expectRefused(err, "kind")
 	})
 }

@@ -35,6 +35,8 @@ type Kind struct {
 func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
 	workloads := storeAsWritten(t.Manifests, workload.UnreadFields)
+	secrets := derive(t.Secrets, secretFromManifest)
+	secrets.redact = withoutValues
 	return slices.Concat([]Kind{
 		f.newKind("apps/v1", "Deployment", namespaced, workloads),
 		f.newKind("apps/v1", "ReplicaSet", namespaced, workloads),
@@ -48,6 +50,9 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("v1", "PersistentVolumeClaim", namespaced, derive(t.Claims, workload.ClaimFromManifest)),
 		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
 
+		f.newKind("v1", "ConfigMap", namespaced, deriveInto(f, &t.ConfigMaps, "config/maps/", configMapFromManifest, admitConfigMap)),
+		f.newKind("v1", "Secret", namespaced, secrets),
+
 		f.newKind("v1", "Service", namespaced, f.deriveServices(&t.Services)),
 		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced, deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
 			admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name }))),
@@ -60,7 +65,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global, deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
 			decodeStrictly[netpolicy.ClusterPolicy],
 			admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) { return nil, &p.Name }))),
-	}, t.openRouteKinds(f), t.openStorageKinds(f))
+	}, openAccessKinds(f), t.openRouteKinds(f))
 }
 
 // Kinds returns all kinds, in a new slice. On a node without a store there are none.
@@ -91,6 +96,8 @@ type kindRows struct {
 	table rowTable
 	// asWritten means that the row is the object, under kind/namespace/name. Otherwise the object is kept beside its row.
 	asWritten bool
+	// redact returns what is kept of an object. nil: all of it.
+	redact func(json.RawMessage) json.RawMessage
 	// read converts an object, and returns the write of its row.
 	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
 }

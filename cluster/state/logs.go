@@ -13,4 +13,8 @@ type LogOptions struct {
 	Tail int
 	// Follow goes on with what the pod writes later, across its restarts, until it has finished, is deleted or has moved.
 	Follow bool
+	// Container is the one whose log to read. Default: the main one.
+	Container string
+	// Previous reads only what the last run that has ended by itself wrote: nothing, if none has. It excludes Follow.
+	Previous bool
 }

@@ -21,7 +21,8 @@ import (
 type Object struct {
 	Namespace, Name string // Namespace is empty for a kind that has none
 	// Written is the object as it was applied, as JSON and with all unknown fields. It is nil if the row was put from Go or by a
-	// release that kept no objects, or has been changed in one of these ways since. A change of its status does not count.
+	// release that kept no objects, or has been changed in one of these ways since. A change of its status does not count. That of a
+	// Secret has neither its values nor unknown fields.
 	Written json.RawMessage
 	// Row is what the cluster follows, with the addresses that it has allocated. For a row of Tables.Manifests it is Written.
 	Row raftstore.KV

@@ -22,11 +22,14 @@ import (
 type Tables struct {
 	workload.Tables // Pods, Sets, Manifests, Budgets and Claims
 	RouteTables
-	StorageTables
+
+	// ConfigMaps and Secrets have what pods get as variables and as files.
+	ConfigMaps *table.Table[ConfigMap]
+	Secrets    *Secrets
 
 	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see cluster.Node.Forget.
 	Nodes *table.Table[NodeInfo]
-	// Services get their virtual IPs and node ports as they are put. Load-balancer addresses are not allocated.
+	// Services get their virtual IPs and node ports as they are put. Load-balancer addresses come from package cluster/loadbalancer.
 	Services *table.Table[clusterparts.Service]
 	// Slices are the endpoints of services without a selector.
 	Slices *table.Table[clusterparts.EndpointSlice]
@@ -48,6 +51,8 @@ type Config struct {
 	// Network has the cluster's Services, which a service needs, and its Mode, which a policy needs. Default: each such write reads
 	// them from the store, where the nodes have put them.
 	Network PodNetwork
+	// SecretKey is that of one of the nodes: see cluster.Parts.SecretKey. Default: Secrets can be written, and not read.
+	SecretKey []byte
 	// Logger gets a line for each row that cannot be decoded. Default: no logging.
 	Logger *slog.Logger
 }
@@ -55,22 +60,25 @@ type Config struct {
 // NewTables returns the tables of a store. It does no I/O.
 func NewTables(cfg Config) Tables {
 	store, log := cfg.Store, cfg.Logger
-	f := tableFactory{store, cfg.Network, log}
+	f := tableFactory{store, cfg.Network, cfg.SecretKey, log}
 	t := Tables{
-		Tables: workload.NewTablesOn(store, log), store: store, Nodes: newTable(f, schema.Nodes, admitNode),
+		Tables: workload.NewTablesOn(store, log), store: store, Secrets: newSecrets(f), Nodes: newTable(f, schema.Nodes, admitNode),
 		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })),
 		Gangs:  newTable(f, workload.Prefix+"gangs/", admitValid("Gang", func(g *scheduler.Gang) (*string, *string) { return &g.Namespace, &g.Name })),
 	}
-	if kinds := t.openKinds(f); store != nil && store != (*raftstore.Store)(nil) {
+	if kinds := t.openKinds(f); isStore(store) {
 		t.kinds = &kinds
 	}
 	return t
 }
 
+func isStore(s table.Store) bool { return s != nil && s != (*raftstore.Store)(nil) }
+
 type tableFactory struct {
-	store   table.Store
-	network PodNetwork
-	log     *slog.Logger
+	store     table.Store
+	network   PodNetwork
+	secretKey []byte
+	log       *slog.Logger
 }
 
 func newTable[T any](f tableFactory, prefix string, admit func(tx *raftstore.Tx, key string, old, v *T) error) *table.Table[T] {

@@ -19,11 +19,13 @@ type Container struct {
 	Env        map[string]string `json:"env,omitempty"`
 	EnvFrom    []EnvSource       `json:"envFrom,omitempty"`
 	WorkDir    string            `json:"workDir,omitempty"`
-	Mounts     []Mount           `json:"mounts,omitempty"`
-	Stdin      bool              `json:"stdin,omitempty"`
-	TTY        bool              `json:"tty,omitempty"`
-	Limits     map[string]int64  `json:"limits,omitempty"`
-	Security   Security          `json:"security,omitzero"`
+	// Ports are the numbers of those among Pod.Ports that are this container's. The pod's default probe leaves them out.
+	Ports    []uint16         `json:"ports,omitempty"`
+	Mounts   []Mount          `json:"mounts,omitempty"`
+	Stdin    bool             `json:"stdin,omitempty"`
+	TTY      bool             `json:"tty,omitempty"`
+	Limits   map[string]int64 `json:"limits,omitempty"`
+	Security Security         `json:"security,omitzero"`
 
 	// Readiness has no default here: without it the container is ready once it runs.
 	Readiness *Probe `json:"readiness,omitempty"`
@@ -67,7 +69,7 @@ func (h Hook) AsProbe() Probe {
 	return Probe{Command: h.Command, HTTP: h.HTTP, Port: h.Port, HTTPS: h.HTTPS, Headers: h.Headers}
 }
 
-// EnvSource gives a container variables from a [ConfigMap] or a Secret of its namespace, or from a field of its pod. They are read each
+// EnvSource gives a container variables from a ConfigMap or a Secret of its namespace, or from a field of its pod. They are read each
 // time that it starts, and it waits for what is missing. Set one of ConfigMap, Secret and Field. A later source overrides an earlier
 // one, and Env overrides all.
 type EnvSource struct {
@@ -109,6 +111,16 @@ func (p Pod) AllContainers() []Container {
 	return slices.Concat(p.Init, []Container{p.mainContainer()}, p.Containers)
 }
 
+// FindContainer returns the container with a name; "" is the main one.
+func (p Pod) FindContainer(name string) (c Container, found bool) {
+	for _, c := range p.AllContainers() {
+		if c.Name == cmp.Or(name, p.MainName()) {
+			return c, true
+		}
+	}
+	return Container{}, false
+}
+
 func (p *Pod) mainContainer() Container {
 	return Container{
 		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
@@ -125,3 +137,6 @@ func (p Pod) Only(c Container) Pod {
 	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop
 	return p
 }
+
+// TerminalSize is in characters.
+type TerminalSize struct{ Width, Height uint16 }

@@ -85,6 +85,7 @@ func (p Pod) Validate() error {
 	v.checkOwner("owner", p.Owner)
 	v.checkPodSpec("", p)
 	v.checkSecurity("security.", p.Security, p.claimNames())
+	v.checkContainers("", &p, p.claimNames())
 	return v.Err()
 }
 
@@ -103,11 +104,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	if p.Hostname != "" {
 		v.Check(prefix+"hostname", manifest.DNSLabel(p.Hostname))
 	}
-	for _, name := range slices.Sorted(maps.Keys(p.Env)) {
-		if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(p.Env[name], "\x00") {
-			v.Addf(prefix+"env", "has %q; a name must not be empty or contain '=', and nothing may contain NUL", name)
-		}
-	}
+	v.checkEnv(prefix, p.Env)
 	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
 		if limit := p.Limits[name]; limit < max(p.Requests[name], 0) {
 			v.Addf(prefix+"limits["+name+"]", "is %d; must be at least the request, %d", limit, p.Requests[name])
@@ -117,9 +114,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 		v.Check(fmt.Sprintf("%sclaims[%d]", prefix, i), checkClaimName(name))
 	}
 	v.checkPorts(prefix, p.Ports)
-	v.checkProbe(prefix+"readiness", p.Readiness, p.Ports, math.MaxInt32)
-	v.checkProbe(prefix+"liveness", p.Liveness, p.Ports, 1)
-	v.checkProbe(prefix+"startup", p.Startup, p.Ports, 1)
+	v.checkProbes(prefix, p.mainContainer(), p.Ports)
 	v.checkSize(strings.TrimSuffix(prefix, "."), p, maxPodBytes)
 }
 
@@ -213,6 +208,7 @@ func (v *validator) checkSet(s *Set) {
 	}
 	v.checkPodSpec("pod.", s.Pod)
 	v.checkSecurity("pod.security.", s.Pod.Security, s.claimNames())
+	v.checkContainers("pod.", &s.Pod, s.claimNames())
 	v.checkOwner("owner", s.Owner)
 	v.checkFieldsFitKind(s)
 	for path, n := range map[string]int{

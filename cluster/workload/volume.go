@@ -23,7 +23,7 @@ type Volume struct {
 	SizeLimit int64 `json:"sizeLimit,omitempty"`
 }
 
-// FileSource gives a [Volume] files from a [ConfigMap] or a Secret of its namespace, or from a field of its pod. The pod waits for
+// FileSource gives a [Volume] files from a ConfigMap or a Secret of its namespace, or from a field of its pod. The pod waits for
 // what is missing. Set one of ConfigMap, Secret and Field.
 type FileSource struct {
 	ConfigMap string `json:"configMap,omitempty"`

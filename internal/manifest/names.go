@@ -105,3 +105,12 @@ func PortName(s string) string {
 	}
 	return ""
 }
+
+// DataKey checks a key of a ConfigMap or a Secret, which may become the name of a file.
+func DataKey(s string) string {
+	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
+	if s == "" || len(s) > 253 || s == "." || strings.HasPrefix(s, "..") || strings.Trim(s, allowed) != "" {
+		return `must have 1 to 253 letters, digits, "-", "_" and ".", and must not be "." or begin with ".."`
+	}
+	return ""
+}

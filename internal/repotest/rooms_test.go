@@ -12,7 +12,8 @@ var rooms = map[string]string{
 	"workload":        "internal/schema",
 	"internal/schema": "",
 	"internal/ipam":   "internal/schema",
-	"state":           "workload internal/schema internal/ipam",
+	"state":           "workload internal/schema internal/ipam internal/keyring",
+	"internal/keyring": "internal/schema",
 
 	"runner":            "workload internal/schema",
 	"runner/process":    "workload runner", // only what any other runner can use
@@ -30,7 +31,9 @@ var rooms = map[string]string{
 	"internal/volume":   "workload runner internal/mirror internal/poddir",
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
-		"internal/poddir internal/podlog internal/podnet internal/podrun",
+		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema",
+	"internal/podfiles": "workload runner internal/poddir",
+	"internal/podexec": "workload state internal/peer",
 	"internal/dataplane": "workload state internal/events",
 
 	"internal/view":      "workload state",
@@ -39,7 +42,7 @@ var rooms = map[string]string{
 	"internal/page":      "workload state internal/view",
 
 	"internal/relay": "state internal/peer",
-	"remote":         "state internal/peer internal/podlog internal/relay",
+	"remote":         "state internal/peer internal/podexec internal/podlog internal/relay",
 
 	"kerneltest": "",
 }
@@ -50,7 +53,7 @@ var addons = []string{"ingress", "loadbalancer"}
 // withoutStore has the rooms that could work on a node that has no replica, each with the package of the store that it may import.
 var withoutStore = map[string]string{
 	"agent": "", "barrier": "", "dataplane": "", "events": "", "mirror": "", "peer": "", "podlog": "", "podnet": "", "podrun": "",
-	"timing": "", "volume": "",
+	"timing": "", "volume": "", "podfiles": "",
 	"poddir":   "raftstore",     // for ErrVersion
 	"pressure": "raftstore/wal", // it wraps the store's file system, if there is one
 }

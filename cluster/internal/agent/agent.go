@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
@@ -45,6 +46,7 @@ type Config struct {
 	Dial    clusterparts.Network // where probes connect
 	Dirs    poddir.Root
 	Logs    *podlog.Logs
+	Files   *podfiles.Files
 	Volumes func(*workload.Pod) map[string]string // as Running.Volumes
 	Logger  *slog.Logger
 
@@ -178,6 +180,9 @@ func (a *Agent) reconsiderPod(key string) {
 		a.wg.Go(w.work)
 	}
 	a.mu.Unlock()
+	if row, here := a.pods.Get(key); here && len(row.Value.Volumes) > 0 {
+		a.cfg.Files.Relabel(row.Value)
+	}
 	if w != nil {
 		w.reconsider()
 	}

@@ -1,7 +1,10 @@
 package agent
 
 import (
+	"errors"
+
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -16,4 +19,10 @@ func (w *worker) reportRefusal(refusal error) {
 		w.log.Warn("pod cannot start", "pod", w.key, "error", refusal)
 	}
 	w.changeStatus(func(s *workload.PodStatus) { s.Phase, s.Ready, s.Message = workload.Starting, false, message })
+}
+
+// isRefusal reports whether a runner's error says that the pod has not run.
+func isRefusal(err error) bool {
+	_, forGuard := errors.AsType[*runner.GuardError](err)
+	return forGuard || errors.Is(err, runner.ErrWaiting)
 }

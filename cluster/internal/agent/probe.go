@@ -20,57 +20,79 @@ const headStart = time.Millisecond
 
 // prober runs the probes of one run.
 type prober struct {
-	worker  *worker
-	r       runner.Running
-	run     *podrun.Run
+	r            runner.Running
+	run          *podrun.Run
+	changeStatus func(func(*workload.PodStatus))
+	fallback     func(context.Context, runner.Running) error // of a probe that names no check
+	afterStartup func()
+
 	began   time.Time
 	serving bool // the pod has run through a restart of the node process, so it needs no time to start
 }
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
 func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r runner.Running, run *podrun.Run, unhealthy chan<- error) {
-	p, readiness := &prober{worker: w, r: r, run: run, began: time.Now()}, cmp.Or(r.Readiness, &workload.Probe{})
+	p := &prober{r: r, run: run, fallback: w.agent.cfg.Probe, afterStartup: func() {}, began: time.Now()}
+	p.changeStatus = func(change func(*workload.PodStatus)) {
+		w.changeStatus(func(s *workload.PodStatus) {
+			if ctx.Err() == nil { // a group may have taken over
+				change(s)
+			}
+		})
+	}
 	wg.Go(func() { // a pod that is ready at once saves this write
 		if r.Status.Phase != workload.Running && retry.Sleep(ctx, time.Second) {
-			w.changeStatus(func(s *workload.PodStatus) { s.Phase = workload.Running })
+			p.changeStatus(func(s *workload.PodStatus) { s.Phase = workload.Running })
 		}
 	})
 	wg.Go(func() {
 		if !sleepUnless(ctx, headStart, run.Held()) {
 			return
 		}
-		if r.Resumed && r.Status.Ready { // Run may have found it again, or started it anew
-			err := p.check(ctx, readiness)
-			if err == nil && r.Liveness != nil {
-				err = p.check(ctx, r.Liveness)
-			}
-			if ctx.Err() != nil {
-				return
-			}
-			p.serving = err == nil
-			p.reportReadiness(p.serving, err, 0)
+		if run.IsStarting() && run.AwaitStart(ctx) { // the pull of an image is not the program's time to start
+			p.began = time.Now()
 		}
-		if r.Startup != nil && !p.serving {
-			if err := p.awaitStartup(ctx); err != nil {
-				if ctx.Err() == nil {
-					unhealthy <- fmt.Errorf("its startup probe failed: %w", err)
-				}
-				return
-			}
-		}
-		if r.Liveness != nil {
-			wg.Go(func() {
-				if err := p.awaitDeath(ctx); ctx.Err() == nil {
-					unhealthy <- fmt.Errorf("its liveness probe failed: %w", err)
-				}
-			})
-		}
-		p.followReadiness(ctx, readiness)
+		p.probe(ctx, wg, unhealthy)
 	})
 }
 
+// probe returns when ctx ends, or the startup probe has failed.
+func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy chan<- error) {
+	r, readiness := p.r, cmp.Or(p.r.Readiness, &workload.Probe{})
+	if p.began.IsZero() {
+		p.began = time.Now()
+	}
+	if r.Resumed && r.Status.Ready { // Run may have found it again, or started it anew
+		err := p.check(ctx, readiness)
+		if err == nil && r.Liveness != nil {
+			err = p.check(ctx, r.Liveness)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		p.serving = err == nil
+		p.reportReadiness(p.serving, err, 0)
+	}
+	if r.Startup != nil && !p.serving {
+		if err := p.awaitStartup(ctx); err != nil {
+			if ctx.Err() == nil {
+				unhealthy <- fmt.Errorf("its startup probe failed: %w", err)
+			}
+			return
+		}
+	}
+	if p.afterStartup(); r.Liveness != nil {
+		wg.Go(func() {
+			if err := p.awaitDeath(ctx); ctx.Err() == nil {
+				unhealthy <- fmt.Errorf("its liveness probe failed: %w", err)
+			}
+		})
+	}
+	p.followReadiness(ctx, readiness)
+}
+
 func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
-	return p.run.Probe(ctx, p.r, probe, p.worker.agent.cfg.Probe)
+	return p.run.Probe(ctx, p.r, probe, p.fallback)
 }
 
 func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*time.Second) }
@@ -167,7 +189,7 @@ func (p *prober) followReadiness(ctx context.Context, probe *workload.Probe) {
 
 // reportReadiness gives the reason only once, and only when the pod has had a moment to start: each message is a write.
 func (p *prober) reportReadiness(ready bool, err error, waited time.Duration) {
-	p.worker.changeStatus(func(s *workload.PodStatus) {
+	p.changeStatus(func(s *workload.PodStatus) {
 		switch {
 		case ready && !s.Ready:
 			s.Phase, s.ReadySince, s.Message = workload.Running, time.Now().UTC(), ""

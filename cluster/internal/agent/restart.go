@@ -7,6 +7,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
+// forgetRestartsAfter is the length of a run after which the backoff begins anew.
+const forgetRestartsAfter = 10 * time.Minute
+
 // restartBackoff returns the waits between a pod's runs: see workload.Pod.Backoff.
 func restartBackoff(p *workload.Pod) retry.Backoff {
 	if p.Backoff > 0 {

@@ -40,13 +40,17 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 	kill := make(chan struct{})
 	s := &runSupervisor{worker: w, placed: p, stop: stop, kill: sync.OnceFunc(func() { close(kill) })}
 	r.Kill = kill
-	run := w.agent.runs.Begin(ctx, &r, w.agent.cfg.Logs.Writer(p))
+	log := w.agent.cfg.Logs.Writer(p)
+	run := w.agent.runs.Begin(ctx, &r, log)
 	run.OnEnforces = w.reportUnenforced
 	run.OnWaits = func(why string) { w.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
 	w.setRun(run)
 
 	var beside sync.WaitGroup
 	watching, stopWatching := context.WithCancel(ctx)
+	probing, stopProbing := context.WithCancel(watching)
+	defer stopProbing()
+	w.offerGroup(run, stopProbing)
 	ended, unhealthy, withdrawn := make(chan error, 1), make(chan error, 1), make(chan struct{}, 1)
 	withdraw := sync.OnceFunc(func() {
 		beside.Go(func() { w.awaitWithdrawal(watching, p); withdrawn <- struct{}{} })
@@ -62,7 +66,7 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 		dirs.MarkStopped(w.key, false)
 	}
 	beside.Go(func() {
-		w.probePod(watching, &beside, r, run, unhealthy) // from here, so that Run loses none of its head start
+		w.probePod(probing, &beside, r, run, unhealthy) // from here, so that Run loses none of its head start
 		ended <- call(ctx, r)
 	})
 	err := s.supervise(ended, unhealthy, withdrawn, withdraw)
@@ -71,7 +75,9 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 	stopWatching()
 	stop(nil)
 	s.kill()
-	beside.Wait()
+	if beside.Wait(); !needsGroup(p) && (!s.stopping || s.failure != nil) {
+		log.MarkEndOfRun()
+	}
 	run.End()
 	w.setRun(nil)
 	if p.AtMostOne {
@@ -83,28 +89,48 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 		}
 		return nil, nil
 	}
-	if _, refused := errors.AsType[*runner.GuardError](err); refused {
+	if isRefusal(err) {
 		return nil, err
 	}
 	return describeExit(err, s.failure), nil
 }
 
-// callRun turns a panic into an error. The stack goes to the pod's log.
-func (a *Agent) callRun(ctx context.Context, r runner.Running) (err error) {
+// offerGroup lets the runner hand a pod's containers over, which ends the probes of the pod as a whole.
+func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
+	if !needsGroup(outer.Pod()) {
+		return
+	}
+	outer.Containers = func(ctx context.Context, r runner.Running, run func(context.Context, runner.Running) error) error {
+		stopProbing()
+		outer.Started(nil)
+		g := w.newGroup(ctx, r, outer, run)
+		w.mu.Lock()
+		w.group = g
+		w.mu.Unlock()
+		return g.runAll(ctx)
+	}
+}
+
+func (a *Agent) callRun(ctx context.Context, r runner.Running) error {
+	return callRunner(ctx, a.cfg.Run, r)
+}
+
+// callRunner turns a panic into an error. The stack goes to the pod's log.
+func callRunner(ctx context.Context, run func(context.Context, runner.Running) error, r runner.Running) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("panic: %v", p)
 			fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
 		}
 	}()
-	return a.cfg.Run(ctx, r)
+	return run(ctx, r)
 }
 
 func (w *worker) setRun(run *podrun.Run) {
 	w.noteRun(run)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.run = run; !chans.IsClosed(w.resumed) {
+	if w.run, w.group = run, nil; !chans.IsClosed(w.resumed) {
 		close(w.resumed)
 	}
 }

@@ -144,8 +144,10 @@ func (a *Agent) killDetached() map[string]*workload.Pod {
 			r := a.describe(*p)
 			r.Resumed, r.Kill = true, ctx.Done()
 			run := a.runs.Begin(ctx, &r, a.cfg.Logs.Writer(p))
+			newWorker(a, p.Key(), p).offerGroup(run, func() {})
 			_ = a.callRun(ctx, r) // it can only say how the pod ended
 			run.End()
+			a.cfg.Files.Release(p)
 		})
 	}
 	wg.Wait()

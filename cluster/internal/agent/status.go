@@ -31,7 +31,7 @@ func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 // copyNodeFields copies the fields that a pod's node is the author of.
 func copyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
-	to.Unenforced = from.Unenforced
+	to.Unenforced, to.Containers = from.Unenforced, from.Containers
 	if to.Ready, to.ReadySince = from.Ready, from.ReadySince; to.Stop == "" { // otherwise the message says why it stops
 		to.Message = from.Message
 	}

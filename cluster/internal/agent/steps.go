@@ -3,11 +3,13 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -40,6 +42,7 @@ func ownSteps() []step {
 		{prepare: (*worker).writeRecord, undo: (*worker).removeDirectory, when: whenGone},
 		{prepare: (*worker).makeVolumes},
 		{prepare: (*worker).connect, undo: (*worker).disconnect, when: whenFinished},
+		{prepare: (*worker).makeFiles, undo: (*worker).releaseFiles},
 	}
 }
 
@@ -151,6 +154,35 @@ func (w *worker) makeVolumes(ctx context.Context, r *runner.Running) error {
 			return err
 		}
 	}
+	return nil
+}
+
+func (w *worker) makeFiles(ctx context.Context, r *runner.Running) error {
+	say := func(why string) {
+		w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = s.Ready && why == "", events.Shorten(why) })
+	}
+	return awaitSources(ctx, say, func(ctx context.Context) error { return w.agent.cfg.Files.Prepare(ctx, r) })
+}
+
+// awaitSources repeats read while it waits for a ConfigMap or a Secret. It reads the node's own copy, so asking often costs little.
+func awaitSources(ctx context.Context, say func(string), read func(context.Context) error) error {
+	for said := ""; ; {
+		err, why := read(ctx), ""
+		if wait, waits := errors.AsType[*podfiles.WaitError](err); waits && ctx.Err() == nil {
+			why = wait.Error()
+		}
+		if why != said {
+			said = why
+			say(why)
+		}
+		if why == "" || !retry.Sleep(ctx, 250*time.Millisecond) {
+			return err
+		}
+	}
+}
+
+func (w *worker) releaseFiles(p *workload.Pod) error {
+	w.agent.cfg.Files.Release(p)
 	return nil
 }
 

@@ -41,6 +41,7 @@ type worker struct {
 	status    workload.PodStatus // as this node knows it; the row follows
 	reporting bool               // a goroutine is writing the status
 	run       *podrun.Run
+	group     *group // nil unless the run has one
 	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
 }
 
@@ -159,6 +160,9 @@ func (w *worker) work() {
 		}
 		w.beginPlacement(nil)
 	}
+	if w.record != nil && !w.mayRun { // the node stops, and the next run makes them again
+		w.agent.cfg.Files.Release(w.record)
+	}
 	w.closeLink()
 }
 
@@ -174,7 +178,6 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 
 // followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the agent stops.
 func (w *worker) followPlacement(p *workload.Pod) {
-	const forgetAfter = 10 * time.Minute
 	for backoff := restartBackoff(p); w.agent.ctx.Err() == nil; {
 		switch v := w.judgePlacement(p); {
 		case v == stopMoved:
@@ -202,7 +205,7 @@ func (w *worker) followPlacement(p *workload.Pod) {
 		ctx, cancel := w.whileVerdict(p, keepRunning)
 		began := time.Now()
 		if w.attemptRun(ctx, p) {
-			if time.Since(began) > forgetAfter {
+			if time.Since(began) > forgetRestartsAfter {
 				backoff.Reset()
 			}
 			w.pauseOrMove(ctx, p, backoff.Next())

@@ -40,6 +40,7 @@ type Logs struct {
 type logRef struct {
 	key       string
 	placement uint64
+	container string // "" for the main one
 }
 
 // podLog is the log of one placement of a pod.
@@ -70,7 +71,23 @@ func (r *Logs) Path(key string) string { return filepath.Join(r.Root.Of(key), lo
 
 // Writer opens the log of a placement. It does no I/O, since most pods that are goroutines never write.
 func (r *Logs) Writer(p *workload.Pod) *Handle {
-	return r.openLog(logRef{p.Key(), p.Status.Placement}, true)
+	return r.ContainerWriter(p, p.MainName())
+}
+
+// ContainerWriter is Writer for any container.
+func (r *Logs) ContainerWriter(p *workload.Pod, container string) *Handle {
+	if container == p.MainName() {
+		container = ""
+	}
+	return r.openLog(logRef{p.Key(), p.Status.Placement, container}, true)
+}
+
+// Dir returns the directory with the log of a container other than the main one, or with "" that of the pod.
+func (r *Logs) Dir(key, container string) string {
+	if container == "" {
+		return r.Root.Of(key)
+	}
+	return filepath.Join(r.Root.Of(key), "pod.containers", container)
 }
 
 func (r *Logs) openLog(ref logRef, writer bool) *Handle {
@@ -78,7 +95,7 @@ func (r *Logs) openLog(ref logRef, writer bool) *Handle {
 	defer r.mu.Unlock()
 	l := r.open[ref]
 	if l == nil {
-		if l = (&podLog{logs: r, ref: ref, dir: r.Root.Of(ref.key)}); r.open == nil {
+		if l = (&podLog{logs: r, ref: ref, dir: r.Dir(ref.key, ref.container)}); r.open == nil {
 			r.open = map[logRef]*podLog{}
 		}
 		r.open[ref] = l
@@ -207,7 +224,7 @@ func (l *podLog) cutHead(size int64) error {
 
 // HasFile reports whether anything has ever opened the log to write.
 func (l *podLog) HasFile() bool {
-	_, err := os.Stat(l.logs.Path(l.ref.key))
+	_, err := os.Stat(filepath.Join(l.dir, logFile))
 	return err == nil
 }
 

@@ -13,7 +13,7 @@ import (
 
 func openTestLog(t *testing.T, size int64, files int) *Handle {
 	n := &Logs{Root: poddir.Root(t.TempDir()), FileSize: size, Files: files}
-	log := n.openLog(logRef{"default/pod", 1}, true)
+	log := n.openLog(logRef{"default/pod", 1, ""}, true)
 	t.Cleanup(func() { log.Close() })
 	if err := os.MkdirAll(log.dir, 0o755); err != nil {
 		t.Fatal(err)

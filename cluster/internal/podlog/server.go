@@ -40,7 +40,7 @@ func (s *Server) Accept(_ string, args json.RawMessage) (func(context.Context, *
 		})
 		defer watcher.Wait()
 		defer c.SetReadDeadline(time.Now()) //nolint:errcheck // it fails only if the Read has ended too
-		log := s.Logs.openLog(logRef{r.Pod, r.Placement}, false)
+		log := s.Logs.openLog(logRef{r.Pod, r.Placement, r.Container}, false)
 		defer log.Close()
 		out := sender{Server: s, conn: c, log: log.podLog, request: r, buffer: make([]byte, 64<<10), lastSent: time.Now()}
 		if err := out.sendLog(ctx); err != nil {
@@ -68,9 +68,16 @@ func (s *sender) sendLog(ctx context.Context) error {
 	for first := true; ; first = false {
 		last := !s.request.Follow || s.Ended(s.request) && !s.log.hasWriters() // asked before the read, so that no line can slip in between
 		start, end, err := s.log.bounds()
+		var from int64
+		if s.request.Previous {
+			var until int64
+			from, until = s.log.lastRun()
+			start, end = max(start, from), min(end, until)
+		}
 		if err == nil && first && s.request.Tail > 0 {
 			s.offset, err = s.log.findTail(s.request.Tail, start, end, s.buffer)
 		}
+		s.offset = max(s.offset, min(from, end))
 		if err == nil {
 			err = s.sendUpTo(end)
 		}

@@ -29,6 +29,8 @@ type Query struct {
 	Revision  uint64 `json:"revision"` // at which the pod had that placement
 	Tail      int    `json:"tail,omitempty"`
 	Follow    bool   `json:"follow,omitempty"`
+	Container string `json:"container,omitempty"` // "" for the main one
+	Previous  bool   `json:"previous,omitempty"`
 }
 
 // Validate checks the fields that a user gives. It also makes sure that the key can be a part of a path.
@@ -39,6 +41,12 @@ func (r Query) Validate() error {
 	}
 	if r.Tail < 0 {
 		errs.Addf("Tail", "is %d; must not be negative", r.Tail)
+	}
+	if r.Container != "" {
+		errs.Check("Container", manifest.DNSLabel(r.Container))
+	}
+	if r.Previous && r.Follow {
+		errs.Add("Previous", "excludes Follow")
 	}
 	return errs.Err()
 }

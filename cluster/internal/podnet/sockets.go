@@ -138,3 +138,11 @@ func (s *podSockets) dialName(ctx context.Context, network, address string) (c n
 	}
 	return c, err
 }
+
+// DialWithin connects by TCP inside the namespace of a result of [Network.Sockets], past services and policies.
+func (n *Network) DialWithin(ctx context.Context, sockets clusterparts.Network, addr netip.AddrPort) (net.Conn, error) {
+	if pod, ours := sockets.(*podSockets); ours { // a step may have replaced it
+		sockets = pod.base
+	}
+	return sockets.DialContext(ctx, "tcp", addr.String())
+}

@@ -18,8 +18,8 @@ type Guards struct {
 
 // Enforces is that of runner.Agent.
 func (r *Run) Enforces(guards, limits []string) error {
-	asked := r.pod.Security.Guards()
-	if r.pod.RuntimeClass != "" && !slices.Contains(asked, workload.GuardRuntimeClass) {
+	asked := r.Pod().Security.Guards()
+	if r.Pod().RuntimeClass != "" && !slices.Contains(asked, workload.GuardRuntimeClass) {
 		asked = append(asked, workload.GuardRuntimeClass)
 		slices.Sort(asked)
 	}
@@ -39,7 +39,7 @@ func (r *Run) Enforces(guards, limits []string) error {
 	if len(asked) == 0 {
 		unenforced = r.warnOfUnreadGuards()
 	}
-	for name, limit := range r.pod.Limits {
+	for name, limit := range r.Pod().Limits {
 		if limit > 0 && !slices.Contains(limits, name) {
 			unenforced = append(unenforced, "limits."+name)
 		}
@@ -52,12 +52,12 @@ func (r *Run) Enforces(guards, limits []string) error {
 
 // warnOfUnreadGuards returns the guards that a pod's row lacks because an earlier version of the program has stored it.
 func (r *Run) warnOfUnreadGuards() []string {
-	if r.node.Guards.Written == nil {
+	if r.node.Guards.Written == nil || r.parent != nil { // the version that reads containers reads guards too
 		return nil
 	}
-	unread := r.node.Guards.Written(r.ctx, *r.pod)
+	unread := r.node.Guards.Written(r.ctx, *r.Pod())
 	if len(unread) > 0 {
-		r.WarnOnce("guards of "+cmp.Or(r.pod.Owner, r.key), "a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
+		r.WarnOnce("guards of "+cmp.Or(r.Pod().Owner, r.key), "a pod runs without the guards of its manifest; its replacement needs them enforced or waived",
 			"pod", r.key, "guards", unread)
 	}
 	return unread

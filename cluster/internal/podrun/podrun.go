@@ -35,9 +35,13 @@ type Run struct {
 	// OnWaits gets why the pod has not started, and "" once it has. It may be set before the runner is called.
 	OnWaits func(message string)
 
+	// Containers is behind runner.RunContainers. Without it that runs the main container alone. It may be set before the runner is called.
+	Containers func(ctx context.Context, r runner.Running, run func(context.Context, runner.Running) error) error
+
 	node    *Node
+	parent  *Run // that of the pod, for a container
+	running *runner.Running
 	ctx     context.Context // that of the runner
-	pod     *workload.Pod
 	key     string
 	log     *podlog.Handle
 	listens chan struct{} // a port has been opened through ListenOnPort
@@ -62,7 +66,7 @@ type Run struct {
 // Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run takes over the log.
 func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle) *Run {
 	run := &Run{
-		node: n, ctx: ctx, pod: new(r.Pod), key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
+		node: n, ctx: ctx, running: new(*r), key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
 		listens: make(chan struct{}, 1), held: make(chan struct{}), started: make(chan struct{}), closing: make(chan struct{}),
 	}
 	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {
@@ -70,6 +74,28 @@ func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle)
 	}
 	return run
 }
+
+// BeginContainer is Node.Begin for one of the containers of this run's pod. Its probes are held.
+func (r *Run) BeginContainer(ctx context.Context, container *runner.Running, log *podlog.Handle) *Run {
+	run := r.node.Begin(ctx, container, log)
+	run.parent = r
+	run.HoldProbes()
+	return run
+}
+
+// RunContainers is behind runner.RunContainers.
+func (r *Run) RunContainers(ctx context.Context, pod runner.Running, run func(context.Context, runner.Running) error) error {
+	if r.HoldProbes(); r.Containers == nil {
+		return run(ctx, pod)
+	}
+	return r.Containers(ctx, pod, run)
+}
+
+// Running returns what the runner was given, without the run's own fields. Do not modify it.
+func (r *Run) Running() *runner.Running { return r.running }
+
+// Pod returns the pod of that.
+func (r *Run) Pod() *workload.Pod { return &r.running.Pod }
 
 // End is called once, when the runner has returned. Then the pod's ports are free for the next run, and what they have
 // accepted is closed.
@@ -133,6 +159,9 @@ func (r *Run) AttachWith(attach runner.ExecFunc) {
 
 // EndsWithNode is that of runner.Agent.
 func (r *Run) EndsWithNode() {
+	if r.parent != nil {
+		r.parent.EndsWithNode()
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.endsWithNode = true

@@ -4,8 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -15,7 +17,7 @@ import (
 
 // Probe makes one check of a probe. fallback is that of a probe that names none.
 func (r *Run) Probe(ctx context.Context, pod runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error) error {
-	if r.IsStarting() && !r.awaitStart(ctx) {
+	if r.IsStarting() && !r.AwaitStart(ctx) {
 		return ctx.Err()
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(p.Timeout, time.Second))
@@ -26,7 +28,7 @@ func (r *Run) Probe(ctx context.Context, pod runner.Running, p *workload.Probe, 
 	case len(p.Command) == 0:
 		return retry.CatchPanic(func() error { return fallback(ctx, pod) })
 	}
-	r.awaitStart(ctx)
+	r.AwaitStart(ctx)
 	r.mu.Lock()
 	exec := r.exec
 	r.mu.Unlock()
@@ -36,7 +38,43 @@ func (r *Run) Probe(ctx context.Context, pod runner.Running, p *workload.Probe, 
 	return retry.CatchPanic(func() error { return exec(ctx, runner.Exec{Command: p.Command}) })
 }
 
-func (r *Run) awaitStart(ctx context.Context) bool {
+// Exec runs a command beside the pod. It ends with the run at the latest.
+func (r *Run) Exec(ctx context.Context, e runner.Exec) error {
+	r.mu.Lock()
+	exec := r.exec
+	r.mu.Unlock()
+	return r.callWhileRunning(ctx, exec, e, "execute commands")
+}
+
+// Attach connects to the pod's own process.
+func (r *Run) Attach(ctx context.Context, e runner.Exec) error {
+	r.mu.Lock()
+	attach := r.attach
+	r.mu.Unlock()
+	return r.callWhileRunning(ctx, attach, e, "attach to it")
+}
+
+func (r *Run) callWhileRunning(ctx context.Context, f runner.ExecFunc, e runner.Exec, what string) error {
+	if f == nil {
+		return fmt.Errorf("cluster: the pod's runner does not %s: %w", what, errors.ErrUnsupported)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	defer watcher.Wait()
+	defer cancel()
+	watcher.Go(func() {
+		select {
+		case <-r.closing:
+			retry.Sleep(ctx, time.Second) // for the last output
+			cancel()
+		case <-ctx.Done():
+		}
+	})
+	return retry.CatchPanic(func() error { return f(ctx, e) })
+}
+
+// AwaitStart reports whether the runner has said that the pod runs before ctx ended.
+func (r *Run) AwaitStart(ctx context.Context) bool {
 	select {
 	case <-r.started:
 		return true

@@ -29,10 +29,12 @@ const Logs = "logs"
 
 // LogQuery has the arguments of Node.Logs.
 type LogQuery struct {
-	Cluster string `json:"cluster"` // the ID of the store that the client keeps to
-	Pod     string `json:"pod"`
-	Tail    int    `json:"tail,omitempty"`
-	Follow  bool   `json:"follow,omitempty"`
+	Cluster   string `json:"cluster"` // the ID of the store that the client keeps to
+	Pod       string `json:"pod"`
+	Tail      int    `json:"tail,omitempty"`
+	Follow    bool   `json:"follow,omitempty"`
+	Container string `json:"container,omitempty"`
+	Previous  bool   `json:"previous,omitempty"`
 }
 
 // frame is a line of the answer. An empty one shows that the node is still there.

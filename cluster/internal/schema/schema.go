@@ -28,6 +28,13 @@ const (
 	Statuses  = prefix + "status/"    // package workload's, by the store key of a set's row
 	Objects   = prefix + "objects/"   // by the store key of a row
 	Abandoned = prefix + "abandoned/" // see AbandonedKey
+
+	// A watch of one of the two shorter prefixes has all below it, and the Keyring sorts before the Secrets.
+	Configuration     = prefix + "config/"
+	ConfigMaps        = Configuration + "maps/"
+	SecretsAndKeyring = Configuration + "secret"
+	Keyring           = SecretsAndKeyring + "keys"
+	Secrets           = SecretsAndKeyring + "s/"
 )
 
 // AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes it if it
@@ -55,6 +62,9 @@ func ObjectKey(rowKey string) string { return Objects + rowKey }
 
 // ErrNoStore is cluster.ErrNoStore.
 var ErrNoStore = errors.New("cluster: the node has no store")
+
+// ErrNotRunning is state.ErrNotRunning.
+var ErrNotRunning = errors.New("cluster: it is not running")
 
 // Agreed is the value of the key Settings: what all nodes must agree on.
 type Agreed struct {

@@ -95,7 +95,7 @@ func (c cgroup) startWithin(cmd *exec.Cmd) (within bool, err error) {
 			attributes := *cmd.SysProcAttr
 			attributes.UseCgroupFD, attributes.CgroupFD = true, int(dir.Fd())
 			attempt := &exec.Cmd{ // a Cmd cannot be started twice
-				Path: cmd.Path, Args: cmd.Args, Env: cmd.Env, Dir: cmd.Dir, Stdout: cmd.Stdout, Stderr: cmd.Stderr,
+				Path: cmd.Path, Args: cmd.Args, Env: cmd.Env, Dir: cmd.Dir, Stdin: cmd.Stdin, Stdout: cmd.Stdout, Stderr: cmd.Stderr,
 				ExtraFiles: cmd.ExtraFiles, SysProcAttr: &attributes,
 			}
 			if attempt.Start() == nil {

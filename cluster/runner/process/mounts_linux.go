@@ -45,11 +45,21 @@ func mountEmpty(dir, options string) error {
 
 // ownDirectories returns the pod's directory and those of its claims, each also without its symbolic links.
 func ownDirectories(r runner.Running) (dirs []string) {
-	for _, dir := range append(slices.Sorted(maps.Values(r.Volumes)), r.Dir) {
+	for _, dir := range append(slices.Concat(slices.Sorted(maps.Values(r.Volumes)), madeVolumes(r)), r.Dir) {
 		if resolved, err := filepath.EvalSymlinks(dir); err == nil && resolved != dir {
 			dirs = append(dirs, resolved)
 		}
 		dirs = append(dirs, dir)
+	}
+	return dirs
+}
+
+// madeVolumes returns the directories of the volumes that the node has made for the pod.
+func madeVolumes(r runner.Running) (dirs []string) {
+	for _, v := range r.Pod.Volumes {
+		if dir := r.VolumeDirs[v.Name]; dir != "" && v.HostPath == "" {
+			dirs = append(dirs, dir)
+		}
 	}
 	return dirs
 }
@@ -101,7 +111,7 @@ func makeReadOnly(mountPoint string) error {
 
 // protectFiles enforces ReadOnlyClaims and ReadOnlyRoot.
 func protectFiles(r runner.Running) error {
-	writable := []string{r.Dir}
+	writable := append(madeVolumes(r), r.Dir)
 	for claim, dir := range r.Volumes {
 		if !isReadOnlyClaim(r, claim) {
 			writable = append(writable, dir)

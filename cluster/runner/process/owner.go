@@ -3,6 +3,7 @@
 package process
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -23,7 +24,9 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 		return nil
 	}
 	// A runner.Step may have named any directory of the machine, whose owner stays.
-	isNodes := func(dir string) bool { return strings.HasPrefix(dir, filepath.Dir(filepath.Dir(r.StateDir))+"/") }
+	isNodes := func(dir string) bool {
+		return strings.HasPrefix(dir, filepath.Dir(filepath.Dir(cmp.Or(r.PodStateDir, r.StateDir)))+"/")
+	}
 	err := giveTree(r.Dir, user, isNodes(r.Dir), nil)
 	for claim, dir := range r.Volumes {
 		if !isReadOnlyClaim(r, claim) {

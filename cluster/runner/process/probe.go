@@ -33,14 +33,7 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 	}
 	head := make(chan string, 1)
 	go func() { head <- readHead(output) }()
-	pid := cmd.Process.Pid
-	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-pid, syscall.SIGKILL) })
-	state, err := cmd.Process.Wait()
-	stop()
-	killGroup(pid)
-	p.probesMu.Lock()
-	delete(p.probes, pid)
-	p.probesMu.Unlock()
+	state, err := p.awaitProbe(ctx, cmd)
 	if err == nil && !state.Success() {
 		err = &exec.ExitError{ProcessState: state}
 		_ = output.SetReadDeadline(time.Now().Add(time.Second)) // a child in another group may hold the pipe
@@ -73,6 +66,19 @@ func (s *processRun) startProbe(p *process, cmd *exec.Cmd) error {
 	}
 	raiseOOMScore(cmd.Process.Pid, s.pod)
 	return nil
+}
+
+// awaitProbe also ends what the command has left in its group.
+func (p *process) awaitProbe(ctx context.Context, cmd *exec.Cmd) (*os.ProcessState, error) {
+	pid := cmd.Process.Pid
+	stop := context.AfterFunc(ctx, func() { _ = syscall.Kill(-pid, syscall.SIGKILL) })
+	state, err := cmd.Process.Wait()
+	stop()
+	killGroup(pid)
+	p.probesMu.Lock()
+	delete(p.probes, pid)
+	p.probesMu.Unlock()
+	return state, err
 }
 
 // readHead keeps more than is shown, so that a value of Env is not cut before it is hidden.

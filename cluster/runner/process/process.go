@@ -16,7 +16,9 @@ import (
 // A pod's Command runs in a session of its own, in its network namespace if it has one, with its output in the pod's log. Its
 // directory is Running.Dir, or WorkDir, which may be relative to that. Runner does not isolate: a pod can do what its user can.
 //
-// On Linux a node that is root enforces all fields of workload.Security but Other, and gives a pod's user its directory and claims.
+// Each of Pod.Init and Pod.Containers is a process of its own, in the same directory.
+//
+// On Linux a node that is root enforces all guards of workload.Security but Seccomp and Other, and gives a pod's user its directory and claims.
 // A pod with a network namespace has its own host name and /etc. The kernel kills pods before the node when memory runs out.
 // docs/processes.md has the details, and a unit for systemd.
 //
@@ -29,6 +31,7 @@ import (
 //	POD_IP, POD_IPS          the address to listen on; all addresses, separated by commas
 //	PORT, PORT_<NAME>        the port to listen on for the first TCP port, and for each named one
 //	VOLUME_<CLAIM>           the directory of a claim; in a StatefulSet, by the name of the claim's template
+//	VOLUME_<NAME>            the directory of one of Pod.Volumes; Mounts mean nothing to a process
 //
 // Names are in upper case, with "_" for "-" and ".". As in Kubernetes, $(NAME) in Command, in a probe's Command and in the values of
 // the pod's Env stands for a variable, $$ stands for $, and an unknown name stays as it is. Env has no order, so its values may refer
@@ -75,5 +78,5 @@ func (p Runner) Run(ctx context.Context, r runner.Running) error {
 		return &clusterparts.FieldError{Object: "cluster.Processes", Path: "Running", Reason: "must come from a node"}
 	}
 	r.Agent.HoldProbes()
-	return p.runProcess(ctx, r)
+	return runner.RunContainers(ctx, r, p.runProcess)
 }

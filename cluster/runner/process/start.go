@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -30,7 +31,7 @@ func (s *processRun) startProcess() (_ *process, err error) {
 		return nil, err
 	}
 	p := &process{processRecord: processRecord{Version: recordVersion, Restarts: s.pod.Status.Restarts, Tethered: s.isTethered()}}
-	cmd, err := s.buildCommand(s.pod, s.pod.Command)
+	cmd, err := s.buildCommand(s.pod, slices.Concat(s.pod.Command, s.pod.Args))
 	if err != nil {
 		return nil, err
 	}

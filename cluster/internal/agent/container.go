@@ -1,0 +1,251 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// container takes one container of a group through its runs.
+type container struct {
+	workload.Container
+	group  *group
+	isInit bool
+
+	begin  func()          // starts its goroutine, the first time
+	ctx    context.Context // ends when it is to stop for good
+	stop   context.CancelCauseFunc
+	up     chan struct{} // closed once it has passed PostStart and, if it is a sidecar, Startup; or has ended
+	markUp func()
+	ended  chan struct{}
+
+	// Only its own goroutine uses these, until ended is closed.
+	resumes  bool // it was running when the last node process ended
+	detached bool
+
+	// These are under the group's lock. Only its own run changes them.
+	record  containerRecord
+	status  workload.PodStatus // what a prober and a runner report: Ready, Message and Unenforced
+	running bool
+	run     *podrun.Run
+}
+
+func now() time.Time { return time.Now().UTC() }
+
+func newContainer(g *group, spec workload.Container, isInit bool, record containerRecord) *container {
+	record.Done = record.Done && record.Exit != nil
+	c := &container{Container: spec, group: g, isInit: isInit, record: record, up: make(chan struct{}), ended: make(chan struct{})}
+	c.ctx, c.stop = context.WithCancelCause(context.Background())
+	c.begin, c.markUp = sync.OnceFunc(func() { go c.keepRunning() }), sync.OnceFunc(func() { close(c.up) })
+	return c
+}
+
+func (c *container) stopAndWait(cause error) {
+	c.stop(cause)
+	c.begin()
+	<-c.ended
+}
+
+func (c *container) currentRun() *podrun.Run {
+	c.group.mu.Lock()
+	defer c.group.mu.Unlock()
+	return c.run
+}
+
+func (c *container) changeStatus(change func(*workload.PodStatus)) {
+	c.group.update(func() { change(&c.status) })
+}
+
+func (c *container) say(message string) {
+	c.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(message) })
+}
+
+// keepRunning runs the container again and again, as the pod's Restart says.
+func (c *container) keepRunning() {
+	defer close(c.ended)
+	defer c.markUp()
+	g := c.group
+	for backoff := restartBackoff(&g.r.Pod); !c.record.Done && (c.ctx.Err() == nil || c.record.Live); {
+		began := time.Now()
+		exit, err := c.runOnce()
+		if c.detached {
+			return
+		}
+		g.save(func() { c.noteEnd(exit, err) })
+		if time.Since(began) > forgetRestartsAfter {
+			backoff.Reset()
+		}
+		if !c.record.Done {
+			retry.Sleep(c.ctx, backoff.Next())
+		}
+	}
+}
+
+// noteEnd is called with the group's lock. Without an exit the container was stopped, or could not start for err.
+func (c *container) noteEnd(exit *workload.Exit, err error) {
+	c.record.Live, c.record.Hooked, c.status.Ready, c.status.Message = false, false, false, ""
+	switch restart := c.group.r.Restart; {
+	case err != nil:
+		c.status.Message = events.Shorten("it cannot start: " + err.Error())
+	case exit == nil:
+	case !c.Sidecar && (restart == workload.Never || exit.Code == 0 && (c.isInit || restart == workload.OnFailure)):
+		c.record.Exit, c.record.Done = exit, true
+	default:
+		c.group.worker.agent.restarts.Add(1)
+		c.record.Exit, c.record.Restarts = exit, c.record.Restarts+1
+		c.status.Message = events.Shorten("it has ended and is restarted: " + exit.Message)
+	}
+}
+
+// describe returns what the runner is to get, once the container's variables are there or it is to stop.
+func (c *container) describe() (r runner.Running, err error) {
+	w := c.group.worker
+	r = c.group.r
+	r.Pod, r.Resumed = r.Only(c.Container), c.record.Live
+	r.Status.Restarts, r.Status.Ready, r.Status.Exit, r.Status.Containers = c.record.Restarts, c.status.Ready, c.record.Exit, nil
+	if c.Name != c.group.r.MainName() {
+		r.StateDir = w.agent.cfg.Logs.Dir(w.key, c.Name)
+		err = os.MkdirAll(r.StateDir, 0o755)
+	}
+	if err == nil {
+		err = awaitSources(c.ctx, c.say, func(ctx context.Context) error { return w.agent.cfg.Files.SetVariables(ctx, &r) })
+	}
+	if c.ctx.Err() != nil {
+		err = nil
+	}
+	return r, err
+}
+
+// runOnce calls the runner, with the results of worker.runPod.
+func (c *container) runOnce() (*workload.Exit, error) {
+	g, a := c.group, c.group.worker.agent
+	r, err := c.describe()
+	if err != nil {
+		return nil, err
+	}
+	ctx, stop := context.WithCancelCause(context.Background())
+	killed, kill := context.WithCancel(context.Background())
+	if r.Kill = killed.Done(); c.ctx.Err() != nil { // only a leftover is to be stopped
+		stop(context.Cause(c.ctx))
+	}
+	log := a.cfg.Logs.ContainerWriter(&g.r.Pod, c.Name)
+	run := g.outer.BeginContainer(ctx, &r, log)
+	run.OnEnforces = func(names []string) { c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names }) }
+	run.OnWaits = c.say
+	g.save(func() { c.record.Live, c.run = true, run })
+
+	var beside sync.WaitGroup
+	watching, stopWatching := context.WithCancel(ctx)
+	ended, unhealthy := make(chan error, 1), make(chan error, 2)
+	beside.Go(func() { c.watch(watching, &beside, r, run, unhealthy) })
+	beside.Go(func() { ended <- callRunner(ctx, g.run, r) })
+	var failure error
+	var grace <-chan time.Time
+	beginStop := func(cause error) {
+		stopWatching()
+		grace, unhealthy = time.After(r.GracePeriod()), nil
+		beside.Go(func() {
+			if c.PreStop != nil && ctx.Err() == nil && !run.IsStarting() && !errors.Is(cause, runner.ErrNodeClosed) {
+				if err := runHook(killed, r, run, c.PreStop); err != nil && killed.Err() == nil {
+					a.cfg.Logger.Warn("a preStop hook has failed", "pod", r.Key(), "container", c.Name, "error", err)
+				}
+			}
+			stop(cause)
+		})
+	}
+	for stopping, podKilled, over := c.ctx.Done(), g.r.Kill, false; !over; {
+		select {
+		case err = <-ended:
+			over = true
+		case failure = <-unhealthy:
+			c.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(failure.Error()) })
+			beginStop(failure)
+		case <-stopping:
+			if stopping = nil; grace == nil {
+				beginStop(context.Cause(c.ctx))
+			}
+		case <-grace:
+			stop(context.Canceled)
+			kill()
+		case <-podKilled: // the group's stop may be on its way, and a runner decides by its cause whether to detach
+			podKilled = nil
+			stop(g.cause())
+			kill()
+		}
+	}
+	stopped := grace != nil || ctx.Err() != nil
+	c.detached = errors.Is(context.Cause(ctx), runner.ErrNodeClosed) && errors.Is(err, runner.ErrDetached)
+	stopWatching()
+	stop(nil)
+	kill()
+	beside.Wait()
+	refused := isRefusal(err)
+	if !stopped && !refused || failure != nil && !c.detached {
+		log.MarkEndOfRun()
+	}
+	run.End()
+	g.mu.Lock()
+	c.run, c.running = nil, c.running && c.detached
+	g.mu.Unlock()
+	switch {
+	case stopped && failure == nil:
+		if chans.IsClosed(g.r.Kill) { // it must not start again before the group has come to stop it
+			c.stop(g.cause())
+		}
+		return nil, nil
+	case refused:
+		return nil, err
+	}
+	return describeExit(err, failure), nil
+}
+
+// watch follows the start of a run with its hook and its probes.
+func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Running, run *podrun.Run, unhealthy chan<- error) {
+	g := c.group
+	if !run.AwaitStart(ctx) {
+		return
+	}
+	hooked := false
+	g.update(func() { c.running, c.status.Message, hooked = true, "", c.record.Hooked })
+	if c.PostStart != nil && !hooked {
+		if err := runHook(ctx, r, run, c.PostStart); err != nil {
+			if ctx.Err() == nil {
+				unhealthy <- fmt.Errorf("its postStart hook failed: %w", err)
+			}
+			return
+		}
+		g.save(func() { c.record.Hooked = true })
+	}
+	if c.isInit && !c.Sidecar {
+		return
+	}
+	if !c.Sidecar {
+		c.markUp()
+	}
+	p := &prober{r: r, run: run, changeStatus: c.changeStatus, afterStartup: c.markUp, fallback: g.worker.agent.cfg.Probe}
+	if p.r.Init, p.r.Containers = g.r.Init, g.r.Containers; c.Name != g.r.MainName() { // the node's probe leaves out their ports
+		p.fallback = func(context.Context, runner.Running) error { return nil }
+	}
+	p.probe(ctx, wg, unhealthy)
+}
+
+func runHook(ctx context.Context, r runner.Running, run *podrun.Run, h *workload.Hook) error {
+	switch {
+	case h.HTTP != "":
+		return r.Check(ctx, h.AsProbe())
+	case len(h.Command) > 0:
+		return run.Exec(ctx, runner.Exec{Command: escapeReferences(h.Command)})
+	}
+	retry.Sleep(ctx, h.Sleep)
+	return nil
+}

@@ -1,0 +1,246 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/chans"
+)
+
+// group is one call of runner.RunContainers: it starts a pod's containers in their order, and stops them in the opposite one.
+type group struct {
+	worker     *worker
+	r          runner.Running
+	outer      *podrun.Run
+	run        func(context.Context, runner.Running) error
+	containers []*container
+	cause      func() error // why its containers are stopped
+
+	mu sync.Mutex // for the fields of the containers that say so; held while their record is written, to keep the writes in order
+}
+
+// groupRecord lets the next node process go on where this one was. Like the pod's record it is not synced.
+type groupRecord struct {
+	Boot       string                     `json:"boot"`
+	Containers map[string]containerRecord `json:"containers"`
+}
+
+type containerRecord struct {
+	Live     bool           `json:"live,omitempty"`   // it may be running
+	Hooked   bool           `json:"hooked,omitempty"` // that run has had its PostStart
+	Done     bool           `json:"done,omitempty"`   // it will not run again
+	Restarts int            `json:"restarts,omitempty"`
+	Exit     *workload.Exit `json:"exit,omitempty"`
+}
+
+const groupRecordFile = "pod.containers.json"
+
+func needsGroup(p *workload.Pod) bool {
+	return len(p.Init)+len(p.Containers) > 0 || p.PostStart != nil || p.PreStop != nil
+}
+
+// bootID is "" on other systems than Linux.
+func bootID() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return string(id)
+}
+
+func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error) *group {
+	g := &group{worker: w, r: r, outer: outer, run: run, cause: func() error { return cmp.Or(context.Cause(ctx), context.Canceled) }}
+	var saved groupRecord
+	if data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile)); err != nil || json.Unmarshal(data, &saved) != nil {
+		saved = groupRecord{Containers: map[string]containerRecord{}}
+		for _, s := range r.Status.Containers { // a crash of the machine has damaged it
+			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit}
+		}
+	}
+	rebooted := saved.Boot != bootID()
+	for i, spec := range r.AllContainers() {
+		c := newContainer(g, spec, i < len(r.Init), saved.Containers[spec.Name])
+		if rebooted { // what an init container has prepared may be gone
+			c.record.Hooked, c.record.Done = false, c.record.Done && !(c.isInit && c.record.Exit.Code == 0)
+		}
+		c.resumes = c.record.Live && !rebooted
+		if j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name }); j >= 0 && c.resumes {
+			c.status.Ready = r.Status.Containers[j].Ready && r.Resumed
+		}
+		g.containers = append(g.containers, c)
+	}
+	return g
+}
+
+// runAll returns what Run would for a single container.
+func (g *group) runAll(ctx context.Context) error {
+	g.update(func() {})
+	g.r.MeasureWith(g.measure)
+	for _, c := range g.containers { // those that run are found again, whatever the ones before them are doing
+		if c.resumes && ctx.Err() == nil {
+			c.begin()
+		}
+	}
+	if g.startInOrder(ctx) {
+		for _, c := range g.containers[len(g.r.Init):] {
+			await(ctx, c.ended)
+		}
+	}
+	g.stopInOrder()
+	var failed error
+	for _, c := range g.containers {
+		switch {
+		case c.detached:
+			return runner.ErrDetached
+		case failed == nil && c.record.Done && c.record.Exit.Code != 0:
+			failed = &containerError{c.Name, *c.record.Exit}
+		}
+	}
+	return failed
+}
+
+// await reports whether done was closed before ctx ended.
+func await(ctx context.Context, done <-chan struct{}) bool {
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// startInOrder reports whether all containers were begun.
+func (g *group) startInOrder(ctx context.Context) bool {
+	for _, c := range g.containers {
+		if ctx.Err() != nil {
+			return false
+		}
+		switch c.begin(); {
+		case c.isInit && !c.Sidecar:
+			if !await(ctx, c.ended) || c.record.Exit.Code != 0 {
+				return false
+			}
+		case c.Sidecar || c.PostStart != nil:
+			await(ctx, c.up)
+		}
+	}
+	return true
+}
+
+// stopInOrder also gives each container that an earlier node process may have left running its call, which stops it.
+func (g *group) stopInOrder() {
+	cause := g.cause()
+	var sidecars []*container
+	var others sync.WaitGroup
+	for _, c := range g.containers {
+		if c.Sidecar && !errors.Is(cause, runner.ErrNodeClosed) {
+			sidecars = append(sidecars, c)
+		} else {
+			others.Go(func() { c.stopAndWait(cause) })
+		}
+	}
+	others.Wait()
+	for _, c := range slices.Backward(sidecars) {
+		c.stopAndWait(cause)
+	}
+}
+
+// save is update for a change of a record. A record that cannot be written costs a repeated run after a restart of the node.
+func (g *group) save(change func()) {
+	g.update(func() {
+		change()
+		saved := groupRecord{Boot: bootID(), Containers: map[string]containerRecord{}}
+		for _, c := range g.containers {
+			saved.Containers[c.Name] = c.record
+		}
+		data, _ := json.Marshal(saved) // plain fields
+		if err := atomicfile.Write(filepath.Join(g.r.StateDir, groupRecordFile), data); err != nil {
+			g.worker.log.Warn("the state of a pod's containers is not recorded", "pod", g.worker.key, "error", err)
+		}
+	})
+}
+
+// update changes containers, and derives the pod's status from them.
+func (g *group) update(change func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	change()
+	sum := workload.PodStatus{Ready: true}
+	for _, c := range g.containers {
+		c.addTo(&sum)
+	}
+	slices.Sort(sum.Unenforced)
+	g.worker.changeStatus(func(s *workload.PodStatus) {
+		if sum.Ready && !s.Ready {
+			s.ReadySince = now()
+		}
+		s.Phase, s.Ready, s.Restarts, s.Exit = cmp.Or(sum.Phase, s.Phase), sum.Ready, sum.Restarts, sum.Exit
+		if s.Message, s.Unenforced = events.Shorten(sum.Message), slices.Compact(sum.Unenforced); len(sum.Containers) > 1 {
+			s.Containers = sum.Containers
+		}
+	})
+}
+
+// addTo is called with the group's lock.
+func (c *container) addTo(sum *workload.PodStatus) {
+	s := workload.ContainerStatus{
+		Name: c.Name, Running: c.running, Ready: c.status.Ready, Restarts: c.record.Restarts, Exit: c.record.Exit, Message: c.status.Message,
+	}
+	sum.Containers, sum.Restarts, sum.Unenforced = append(sum.Containers, s), sum.Restarts+s.Restarts, append(sum.Unenforced, c.status.Unenforced...)
+	prepared := c.isInit && c.record.Done && s.Exit.Code == 0
+	if s.Exit != nil && !prepared && (sum.Exit == nil || s.Exit.Time.After(sum.Exit.Time)) {
+		sum.Exit = s.Exit
+	}
+	if sum.Ready = sum.Ready && (s.Ready || prepared); !c.isInit && (s.Running || s.Exit != nil) {
+		sum.Phase = workload.Running
+	}
+	switch {
+	case sum.Message != "":
+	case s.Message != "" && len(c.group.containers) == 1:
+		sum.Message = s.Message
+	case s.Message != "":
+		sum.Message = "container " + c.Name + ": " + s.Message
+	case c.isInit && !c.Sidecar && s.Running:
+		sum.Message = "it waits for the init container " + c.Name
+	}
+}
+
+func (g *group) measure() (sum runner.Usage) {
+	for _, c := range g.containers {
+		if run := c.currentRun(); run != nil {
+			u := run.Usage()
+			sum.Memory, sum.Disk, sum.CPU = sum.Memory+u.Memory, sum.Disk+u.Disk, sum.CPU+u.CPU
+		}
+	}
+	return sum
+}
+
+// runOf returns the present run of a container, or nil.
+func (g *group) runOf(name string) *podrun.Run {
+	for _, c := range g.containers {
+		if run := c.currentRun(); c.Name == name && run != nil && !chans.IsClosed(c.ended) {
+			return run
+		}
+	}
+	return nil
+}
+
+// containerError is the result of a pod one of whose containers has failed for good.
+type containerError struct {
+	name string
+	exit workload.Exit
+}
+
+func (e *containerError) Error() string {
+	return fmt.Sprintf("container %s: %s", e.name, e.exit.Message)
+}
+func (e *containerError) ExitCode() int      { return e.exit.Code }
+func (e *containerError) ExitReason() string { return e.exit.Reason }

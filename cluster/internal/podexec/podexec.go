@@ -1,0 +1,305 @@
+// Package podexec carries a command's input, output and result over a connection: from a client to its node, and from there to the pod's.
+//
+// Both directions are frames of a kind, a length of four bytes, and that many bytes. The caller's first frame has the command, and the
+// other side's last one the result.
+package podexec
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Request is the name of the request with a Target, between nodes and from clients.
+const Request = "exec"
+
+// Target is the pod that a request is for.
+type Target struct {
+	Pod       string `json:"pod"`
+	Placement uint64 `json:"placement,omitempty"` // between nodes
+	Cluster   string `json:"cluster,omitempty"`   // from a client: the ID of the store that it keeps to
+}
+
+// The kinds of frames. A reader skips those that it does not know.
+const (
+	kindAlive = iota
+	kindStart
+	kindStdin // an empty one ends the input
+	kindResize
+	kindStdout
+	kindStderr
+	kindResult
+)
+
+const (
+	maxCommand = 512 << 10
+	maxFrame   = 8 * maxCommand // however JSON escapes it
+	chunk      = 32 << 10
+	keepAlive  = 2 * time.Second
+	patience   = 5 * keepAlive
+)
+
+type start struct {
+	Container string   `json:"container,omitempty"`
+	Command   [][]byte `json:"command,omitempty"` // it need not be UTF-8
+	Stdin     bool     `json:"stdin,omitempty"`
+	TTY       bool     `json:"tty,omitempty"`
+}
+
+type result struct {
+	Error string                   `json:"error,omitempty"`
+	Code  int                      `json:"code,omitempty"`
+	Kind  string                   `json:"kind,omitempty"`
+	Field *clusterparts.FieldError `json:"field,omitempty"`
+}
+
+// kinds are the errors that a caller can tell apart. None matches two.
+var kinds = map[string]error{
+	"stopped": state.ErrNotRunning, "unsupported": errors.ErrUnsupported, "broken": io.ErrUnexpectedEOF,
+	"denied": raftstore.ErrDenied, "cluster": raftstore.ErrCluster, "missing": raftstore.ErrNotFound,
+}
+
+// Validate checks what a user gives.
+func Validate(podKey string, o state.ExecOptions) error {
+	errs, size := validation.FieldErrors{Object: "Exec"}, 0
+	if namespace, name, _ := strings.Cut(podKey, "/"); manifest.DNSLabel(namespace) != "" || manifest.DNSSubdomain(name) != "" {
+		errs.Addf("podKey", "is %.80q; must be a pod's namespace/name", podKey)
+	}
+	for i, word := range o.Command {
+		if size += len(word) + 1; strings.Contains(word, "\x00") {
+			errs.Add(fmt.Sprintf("Command[%d]", i), "must not contain NUL")
+		}
+	}
+	if size > maxCommand {
+		errs.Addf("Command", "has %d bytes; must have at most %d", size, maxCommand)
+	}
+	return errs.Err()
+}
+
+// link is one end of a connection. It may have one reader and many writers.
+type link struct {
+	conn net.Conn
+	mu   sync.Mutex // held across a write, so that frames do not mix
+}
+
+func (l *link) send(kind byte, data []byte) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, err := l.conn.Write(append(binary.BigEndian.AppendUint32([]byte{kind}, uint32(len(data))), data...))
+	return err
+}
+
+func (l *link) sendJSON(kind byte, v any) error {
+	data, _ := json.Marshal(v) // plain fields
+	return l.send(kind, data)
+}
+
+// receive fails if the other side is silent for too long.
+func (l *link) receive() (kind byte, data []byte, err error) {
+	var head [5]byte
+	_ = l.conn.SetReadDeadline(time.Now().Add(patience))
+	if _, err := io.ReadFull(l.conn, head[:]); err != nil {
+		return 0, nil, err
+	}
+	size := binary.BigEndian.Uint32(head[1:])
+	if size > maxFrame {
+		return 0, nil, fmt.Errorf("a frame has %d bytes", size)
+	}
+	data = make([]byte, size)
+	_, err = io.ReadFull(l.conn, data)
+	return head[0], data, err
+}
+
+// keepAlive returns when ctx ends or the connection has.
+func (l *link) keepAlive(ctx context.Context) {
+	for retry.Sleep(ctx, keepAlive) && l.send(kindAlive, nil) == nil {
+	}
+}
+
+type frameWriter struct {
+	*link
+	kind byte
+}
+
+func (w frameWriter) Write(b []byte) (n int, err error) {
+	for n < len(b) && err == nil {
+		part := b[n:min(n+chunk, len(b))]
+		if err = w.send(w.kind, part); err == nil {
+			n += len(part)
+		}
+	}
+	return n, err
+}
+
+// Call runs a command through a connection that Serve has the other end of, and closes it.
+func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
+	var beside sync.WaitGroup
+	defer beside.Wait()
+	defer c.Close()
+	calling, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	defer context.AfterFunc(calling, func() { c.Close() })()
+	l, s := &link{conn: c}, start{Container: o.Container, Stdin: o.Stdin != nil, TTY: o.TTY}
+	for _, word := range o.Command {
+		s.Command = append(s.Command, []byte(word))
+	}
+	if l.sendJSON(kindStart, s) == nil { // otherwise the read fails too
+		beside.Go(func() { l.keepAlive(calling) })
+		beside.Go(func() { l.sendSizes(calling, o.Resize) })
+	}
+	if o.Stdin != nil {
+		go l.sendInput(o.Stdin, cancel) // nothing can end its Read
+	}
+	for {
+		kind, data, err := l.receive()
+		switch to := map[byte]io.Writer{kindStdout: o.Stdout, kindStderr: o.Stderr}[kind]; {
+		case err != nil:
+			return cmp.Or(context.Cause(calling), fmt.Errorf("cluster: the connection to the command broke off (%s): %w", err.Error(), io.ErrUnexpectedEOF))
+		case kind == kindResult:
+			return decodeResult(data)
+		case to != nil:
+			if _, err := to.Write(data); err != nil {
+				return fmt.Errorf("cluster: writing the command's output: %w", err)
+			}
+		}
+	}
+}
+
+// sendInput fails the call if the input does, since the command would take the part that it got for all.
+func (l *link) sendInput(input io.Reader, fail func(error)) {
+	for buffer := make([]byte, chunk); ; {
+		n, err := input.Read(buffer)
+		switch {
+		case n > 0 && l.send(kindStdin, buffer[:n]) != nil: // the command has ended
+			return
+		case errors.Is(err, io.EOF):
+			_ = l.send(kindStdin, nil)
+			return
+		case err != nil:
+			fail(fmt.Errorf("cluster: reading the command's input: %w", err))
+			return
+		}
+	}
+}
+
+func (l *link) sendSizes(ctx context.Context, sizes <-chan workload.TerminalSize) {
+	for {
+		select {
+		case size, open := <-sizes:
+			if !open || l.sendJSON(kindResize, size) != nil {
+				return
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func decodeResult(data []byte) error {
+	var r result
+	switch err := json.Unmarshal(data, &r); {
+	case err != nil || r.Error == "":
+		return err
+	case r.Code != 0:
+		return &state.ExitError{Code: r.Code, Message: r.Error}
+	case r.Field != nil:
+		return r.Field
+	case kinds[r.Kind] != nil:
+		return fmt.Errorf("%s%.0w", r.Error, kinds[r.Kind]) // only for errors.Is
+	}
+	return errors.New(r.Error)
+}
+
+func describeResult(err error) (r result) {
+	if err == nil {
+		return r
+	}
+	r.Error = cmp.Or(err.Error(), "it has failed")
+	r.Field, _ = errors.AsType[*clusterparts.FieldError](err)
+	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) {
+		r.Code = max(coded.ExitCode(), 0)
+	}
+	for name, kind := range kinds {
+		if errors.Is(err, kind) {
+			r.Kind = name
+		}
+	}
+	return r
+}
+
+// Serve answers a Call with run, whose context ends when the caller has gone. It closes the connection.
+func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.ExecOptions) error) error {
+	var beside sync.WaitGroup
+	defer beside.Wait()
+	defer c.Close()
+	l := &link{conn: c}
+	var s start
+	kind, data, err := l.receive()
+	if err = cmp.Or(err, json.Unmarshal(data, &s)); err != nil || kind != kindStart {
+		return cmp.Or(err, errors.New("the first frame has no command"))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	input, toInput := io.Pipe()
+	sizes := make(chan workload.TerminalSize, 1)
+	o := state.ExecOptions{Container: s.Container, Stdout: frameWriter{l, kindStdout}, Stderr: frameWriter{l, kindStderr}, TTY: s.TTY, Resize: sizes}
+	for _, word := range s.Command {
+		o.Command = append(o.Command, string(word))
+	}
+	if s.Stdin {
+		o.Stdin = input
+	}
+	gone := make(chan struct{})
+	beside.Go(func() { l.keepAlive(ctx); cancel() }) // it notices the end while the input is not read
+	beside.Go(func() {
+		l.receiveInput(toInput, sizes)
+		cancel()
+		c.Close() // a write may wait
+		toInput.CloseWithError(io.ErrUnexpectedEOF)
+		close(gone)
+	})
+	err = run(ctx, o)
+	input.Close()
+	err = l.sendJSON(kindResult, describeResult(err))
+	select { // to close with input unread would reset the connection, and could lose the result
+	case <-gone:
+	case <-time.After(patience):
+	}
+	return err
+}
+
+func (l *link) receiveInput(input *io.PipeWriter, sizes chan workload.TerminalSize) {
+	for {
+		var size workload.TerminalSize
+		switch kind, data, err := l.receive(); {
+		case err != nil:
+			return
+		case kind == kindStdin && len(data) == 0:
+			input.Close()
+		case kind == kindStdin:
+			_, _ = input.Write(data) // the command may have ended
+		case kind == kindResize && json.Unmarshal(data, &size) == nil:
+			select { // only the latest counts
+			case <-sizes:
+			default:
+			}
+			sizes <- size
+		}
+	}
+}

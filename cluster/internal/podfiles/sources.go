@@ -1,0 +1,189 @@
+package podfiles
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Ref names a ConfigMap or a Secret.
+type Ref struct {
+	Secret bool
+	Key    string // namespace/name
+}
+
+func (r Ref) String() string {
+	if r.Secret {
+		return "the Secret " + r.Key
+	}
+	return "the ConfigMap " + r.Key
+}
+
+func refOf(p *workload.Pod, configMap, secret string) Ref {
+	return Ref{Secret: secret != "", Key: p.Namespace + "/" + cmp.Or(secret, configMap)}
+}
+
+// ErrMissing is what Config.Read returns for a row that does not exist.
+var ErrMissing = errors.New("it does not exist")
+
+// WaitError says what a pod waits for. It has no value in it.
+type WaitError struct {
+	What string
+	Why  error
+}
+
+func (e *WaitError) Error() string { return "it waits for " + e.What + ": " + e.Why.Error() }
+
+// readValues returns one key's value, or with "" all.
+func (f *Files) readValues(ctx context.Context, ref Ref, key string, optional bool) (map[string][]byte, error) {
+	values, err := f.cfg.Read(ctx, ref)
+	what := ref.String()
+	if value, found := values[key]; err == nil && key != "" {
+		if values = (map[string][]byte{key: value}); !found {
+			what, err = "the key "+key+" of "+what, ErrMissing
+		}
+	}
+	switch {
+	case optional && errors.Is(err, ErrMissing):
+		return nil, nil
+	case err != nil:
+		return nil, &WaitError{what, err}
+	}
+	return values, nil
+}
+
+// readVariables returns those of the pod's main container.
+func (f *Files) readVariables(ctx context.Context, p *workload.Pod) (map[string]string, error) {
+	variables := map[string]string{}
+	for _, s := range p.EnvFrom {
+		if s.Field != "" {
+			variables[s.Name] = f.readField(p, s.Field, s.Divisor, p.Limits)
+			continue
+		}
+		ref := refOf(p, s.ConfigMap, s.Secret)
+		values, err := f.readValues(ctx, ref, s.Key, s.Optional)
+		if err != nil {
+			return nil, err
+		}
+		for key, value := range values {
+			if slices.Contains(value, 0) {
+				return nil, &WaitError{"the key " + key + " of " + ref.String(), errors.New("a variable cannot have a NUL")}
+			}
+			if s.Key == "" {
+				variables[s.Name+key] = string(value)
+			} else {
+				variables[cmp.Or(s.Name, key)] = string(value)
+			}
+		}
+	}
+	return variables, nil
+}
+
+type file struct {
+	data []byte
+	mode int
+}
+
+// readFiles returns those of a volume, by path. As in Kubernetes, a later source overrides an earlier one.
+func (f *Files) readFiles(ctx context.Context, p *workload.Pod, v workload.Volume) (map[string]file, error) {
+	files := map[string]file{}
+	for _, s := range v.Files {
+		mode := *cmp.Or(s.Mode, new(0o644))
+		if p.Security.FSGroup != nil {
+			mode |= 0o440
+		}
+		if s.Field != "" {
+			c, _ := p.FindContainer(s.Container)
+			files[path.Clean(s.Path)] = file{[]byte(f.readField(p, s.Field, s.Divisor, c.Limits)), mode}
+			continue
+		}
+		values, err := f.readValues(ctx, refOf(p, s.ConfigMap, s.Secret), s.Key, s.Optional)
+		if err != nil {
+			return nil, err
+		}
+		for key, value := range values {
+			files[path.Clean(cmp.Or(s.Path, key))] = file{value, mode}
+		}
+	}
+	return files, nil
+}
+
+// readPullConfigs leaves out what it cannot read, since the image may need no credential.
+func (f *Files) readPullConfigs(ctx context.Context, p *workload.Pod) (configs [][]byte) {
+	for _, name := range p.PullSecrets {
+		values, _ := f.cfg.Read(ctx, refOf(p, "", name))
+		if config := values[".dockerconfigjson"]; config != nil {
+			configs = append(configs, config)
+		} else if auths := values[".dockercfg"]; auths != nil {
+			configs = append(configs, fmt.Appendf(nil, `{"auths":%s}`, auths))
+		}
+	}
+	return configs
+}
+
+// readField takes a field that the pod's validation has let through.
+func (f *Files) readField(p *workload.Pod, field string, divisor int64, limits map[string]int64) string {
+	switch kind, resource, _ := strings.Cut(field, "."); kind {
+	case "limits":
+		return divideUp(cmp.Or(limits[resource], f.cfg.Machine().Resources[resource]), resource, divisor)
+	case "requests":
+		return divideUp(p.Requests[resource], resource, divisor)
+	}
+	field, key, hasKey := strings.Cut(strings.TrimSuffix(field, "']"), "['")
+	if entries, isMap := map[string]map[string]string{"metadata.labels": p.Labels, "metadata.annotations": p.Annotations}[field]; hasKey {
+		return entries[key]
+	} else if isMap {
+		var lines []string
+		for _, key := range slices.Sorted(maps.Keys(entries)) {
+			lines = append(lines, key+"="+strconv.Quote(entries[key]))
+		}
+		return strings.Join(lines, "\n")
+	}
+	switch field {
+	case "metadata.name":
+		return p.Name
+	case "metadata.namespace":
+		return p.Namespace
+	case "metadata.uid":
+		sum := sha256.Sum256(fmt.Append(nil, p.Key(), p.Status.Created.UnixNano()))
+		return fmt.Sprintf("%x-%x-%x-%x-%x", sum[:4], sum[4:6], sum[6:8], sum[8:10], sum[10:16])
+	case "spec.nodeName":
+		return p.Status.Node
+	case "spec.serviceAccountName":
+		return cmp.Or(p.ServiceAccount, "default")
+	}
+	addrs := p.Status.Addrs
+	if strings.HasPrefix(field, "status.host") {
+		addrs = f.cfg.Machine().Addrs
+	}
+	return joinAddrs(addrs, strings.HasSuffix(field, "s"))
+}
+
+func joinAddrs(addrs []netip.Addr, all bool) string {
+	var texts []string
+	for i, addr := range addrs {
+		if all || i == 0 {
+			texts = append(texts, addr.String())
+		}
+	}
+	return strings.Join(texts, ",")
+}
+
+func divideUp(amount int64, resource string, divisor int64) string {
+	if divisor <= 0 {
+		if divisor = 1; resource == "cpu" {
+			divisor = 1000
+		}
+	}
+	return strconv.FormatInt(amount/divisor+min(amount%divisor, 1), 10)
+}

@@ -1,0 +1,84 @@
+//go:build unix
+
+package process
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+)
+
+// runExec runs a command beside the pod's process. One without streams is a probe.
+func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) error {
+	if e.TTY {
+		return fmt.Errorf("cluster: Processes has no terminals: %w", errors.ErrUnsupported)
+	}
+	if e.Stdin == nil && e.Stdout == nil && e.Stderr == nil {
+		return s.runProbe(ctx, p, e.Command)
+	}
+	cmd, err := s.buildCommand(s.pod, e.Command)
+	if err != nil {
+		return err
+	}
+	stdin, toStdin, stdinErr := os.Pipe()
+	fromStdout, stdout, stdoutErr := openOutput(machineUser(cmd))
+	fromStderr, stderr, stderrErr := openOutput(machineUser(cmd))
+	defer closeFiles(toStdin, fromStdout, fromStderr)
+	if err = cmp.Or(stdinErr, stdoutErr, stderrErr); err == nil {
+		cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout, stderr
+		err = s.startProbe(p, cmd)
+	}
+	if closeFiles(stdin, stdout, stderr); err != nil {
+		return errors.New(s.hideValues(err.Error(), s.pod))
+	}
+	go func() { // nothing can end its Read
+		if e.Stdin != nil {
+			_, _ = io.Copy(toStdin, e.Stdin) // the command need not read it all
+		}
+		toStdin.Close()
+	}()
+	var copiers sync.WaitGroup
+	copiers.Go(func() { copyOutput(e.Stdout, fromStdout) })
+	copiers.Go(func() { copyOutput(e.Stderr, fromStderr) })
+	state, err := p.awaitProbe(ctx, cmd)
+	_, _ = fromStdout.SetReadDeadline(time.Now().Add(lastOutput)), fromStderr.SetReadDeadline(time.Now().Add(lastOutput))
+	if copiers.Wait(); err != nil || state.Success() {
+		return err
+	}
+	code := state.ExitCode()
+	if status, known := state.Sys().(syscall.WaitStatus); known && status.Signaled() {
+		code = 128 + int(status.Signal())
+	}
+	return &exitError{code, cmp.Or(ctx.Err(), fmt.Errorf("exit status %d", code))}
+}
+
+// lastOutput is how long a child in another group may hold a command's pipe after the command has ended.
+const lastOutput = time.Second
+
+// copyOutput still copies what is in the pipe when the time is up, since it may have been the writer that was slow.
+func copyOutput(to io.Writer, from *os.File) {
+	if to == nil {
+		to = io.Discard
+	}
+	_, err := io.Copy(to, from)
+	if raw, rawErr := from.SyscallConn(); errors.Is(err, os.ErrDeadlineExceeded) && rawErr == nil {
+		rest, n := make([]byte, 1<<20), 0 // the most that a pipe holds
+		_ = raw.Control(func(fd uintptr) { n, _ = syscall.Read(int(fd), rest) })
+		_, _ = to.Write(rest[:max(n, 0)]) // the caller has gone if it fails
+	}
+	from.Close() // a command whose output is refused gets SIGPIPE
+}
+
+func closeFiles(files ...*os.File) {
+	for _, f := range files {
+		f.Close()
+	}
+}

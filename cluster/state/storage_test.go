@@ -1,3 +1,0 @@
-package state_test
-
-var storageSamples = kindSamples{}

@@ -1,0 +1,177 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"net/netip"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+)
+
+// checkContainers checks a pod's volumes and containers, but of the main one only what checkPodSpec does not. claims are the names that
+// the pod can use.
+func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
+	volumes := slices.Clone(claims)
+	for i, volume := range p.Volumes {
+		at := fmt.Sprintf("%svolumes[%d].", prefix, i)
+		if v.checkVolume(at, p, volume); slices.Contains(volumes[len(claims):], volume.Name) {
+			v.Addf(at+"name", "is %q again; must be unique", volume.Name)
+		}
+		volumes = append(volumes, volume.Name)
+	}
+	v.Check(prefix+"container", manifest.DNSLabel(p.MainName()))
+	v.checkContainer(prefix, p, p.mainContainer(), volumes)
+	names := []string{p.MainName()}
+	for i, c := range slices.Concat(p.Init, p.Containers) {
+		at, isInit := fmt.Sprintf("%sinit[%d].", prefix, i), i < len(p.Init)
+		if !isInit {
+			at = fmt.Sprintf("%scontainers[%d].", prefix, i-len(p.Init))
+		}
+		if v.Check(at+"name", manifest.DNSLabel(c.Name)); slices.Contains(names, c.Name) {
+			v.Addf(at+"name", "is %q again; must be unique", c.Name)
+		}
+		names = append(names, c.Name)
+		if c.Sidecar && !isInit {
+			v.Add(at+"sidecar", "applies only to init containers")
+		}
+		if isInit && !c.Sidecar && (cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil) {
+			v.Add(at+"sidecar", "is required with probes and hooks")
+		}
+		v.checkContainer(at, p, c, volumes)
+		v.checkEnv(at, c.Env)
+		v.checkProbes(at, c, p.Ports)
+		v.checkSecurity(at+"security.", c.Security, claims)
+	}
+	for i, name := range p.PullSecrets {
+		v.Check(fmt.Sprintf("%spullSecrets[%d]", prefix, i), manifest.DNSSubdomain(name))
+	}
+	for i, alias := range p.HostAliases {
+		at := fmt.Sprintf("%shostAliases[%d].", prefix, i)
+		if addr, err := netip.ParseAddr(alias.IP); err != nil || addr.Zone() != "" {
+			v.Addf(at+"ip", "is %.50q; must be an IP address", alias.IP)
+		}
+		for _, name := range alias.Names {
+			v.Check(at+"names", manifest.DNSSubdomain(name))
+		}
+	}
+}
+
+func (v *validator) checkEnv(prefix string, env map[string]string) {
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(env[name], "\x00") {
+			v.Addf(prefix+"env", "has %q; a name must not be empty or contain '=', and nothing may contain NUL", name)
+		}
+	}
+}
+
+func (v *validator) checkProbes(prefix string, c Container, ports []clusterparts.PodPort) {
+	v.checkProbe(prefix+"readiness", c.Readiness, ports, math.MaxInt32)
+	v.checkProbe(prefix+"liveness", c.Liveness, ports, 1)
+	v.checkProbe(prefix+"startup", c.Startup, ports, 1)
+}
+
+func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes []string) {
+	checkOneOf(v, prefix+"pullPolicy", c.PullPolicy, PullAlways, PullIfNotPresent, PullNever)
+	v.checkHook(prefix+"postStart", c.PostStart, p.Ports)
+	v.checkHook(prefix+"preStop", c.PreStop, p.Ports)
+	for i, s := range c.EnvFrom {
+		at := fmt.Sprintf("%senvFrom[%d].", prefix, i)
+		if v.checkSource(at, s.ConfigMap, s.Secret, s.Field, s.Key); s.Field != "" && s.Name == "" || strings.ContainsAny(s.Name, "=\x00") {
+			v.Add(at+"name", "is required with a field, and must not contain '=' or NUL")
+		}
+	}
+	for i, m := range c.Mounts {
+		at := fmt.Sprintf("%smounts[%d].", prefix, i)
+		if !slices.Contains(volumes, m.Volume) {
+			v.Addf(at+"volume", "is %q; must be one of the pod's volumes or claims", m.Volume)
+		}
+		if m.Path == "" || slices.ContainsFunc(c.Mounts[:i], func(other Mount) bool { return other.Path == m.Path }) {
+			v.Add(at+"path", "is required, and must be unique")
+		}
+		if sub := m.SubPath + m.SubPathExpr; m.SubPath != "" && m.SubPathExpr != "" || leavesDirectory(sub) {
+			v.Add(at+"subPath", `excludes subPathExpr, and either must be relative and without ".."`)
+		}
+		checkOneOf(v, at+"propagation", m.Propagation, "HostToContainer", "Bidirectional")
+	}
+}
+
+func leavesDirectory(name string) bool {
+	return path.IsAbs(name) || slices.Contains(strings.Split(name, "/"), "..") || strings.Contains(name, "\x00")
+}
+
+func countTrue(conditions ...bool) int {
+	return len(slices.DeleteFunc(conditions, func(holds bool) bool { return !holds }))
+}
+
+func (v *validator) checkHook(path string, h *Hook, ports []clusterparts.PodPort) {
+	if h == nil {
+		return
+	}
+	if countTrue(len(h.Command) > 0, h.HTTP != "", h.Sleep != 0) != 1 {
+		v.Add(path, "must have exactly one of command, http and sleep")
+	}
+	v.checkDuration(path+".sleep", h.Sleep)
+	v.checkProbe(path, new(h.AsProbe()), ports, 1)
+}
+
+var podField = regexp.MustCompile(`^(metadata\.(name|namespace|uid|(labels|annotations)(\['[^']+'\])?)|spec\.(nodeName|serviceAccountName)|` +
+	`status\.(pod|host)IPs?|(limits|requests)\..+)$`)
+
+func (v *validator) checkSource(prefix, configMap, secret, field, key string) {
+	switch {
+	case countTrue(configMap != "", secret != "", field != "") != 1:
+		v.Add(strings.TrimSuffix(prefix, "."), "must have exactly one of configMap, secret and field")
+	case configMap != "":
+		v.Check(prefix+"configMap", manifest.DNSSubdomain(configMap))
+	case secret != "":
+		v.Check(prefix+"secret", manifest.DNSSubdomain(secret))
+	case !podField.MatchString(field):
+		v.Addf(prefix+"field", "is %.80q; must be one that EnvSource.Field lists", field)
+	}
+	if key != "" {
+		v.Check(prefix+"key", manifest.DataKey(key))
+	}
+}
+
+func (v *validator) checkVolume(prefix string, p *Pod, volume Volume) {
+	v.Check(prefix+"name", manifest.DNSLabel(volume.Name))
+	if countTrue(volume.Claim != "", volume.HostPath != "", len(volume.Files) > 0, volume.Other != "", volume.Memory || volume.SizeLimit != 0) > 1 {
+		v.Add(strings.TrimSuffix(prefix, "."), "must have only one of claim, hostPath, files, other, and memory with its sizeLimit")
+	}
+	if volume.Claim != "" && !slices.Contains(p.Claims, volume.Claim) {
+		v.Addf(prefix+"claim", "is %q; must be one of the pod's claims", volume.Claim)
+	}
+	if volume.HostPath != "" && (!path.IsAbs(volume.HostPath) || leavesDirectory(strings.TrimLeft(volume.HostPath, "/"))) {
+		v.Addf(prefix+"hostPath", `is %q; must be absolute and without ".."`, volume.HostPath)
+	}
+	checkOneOf(v, prefix+"hostPathType", volume.HostPathType,
+		"DirectoryOrCreate", "Directory", "FileOrCreate", "File", "Socket", "CharDevice", "BlockDevice")
+	if volume.SizeLimit < 0 {
+		v.Addf(prefix+"sizeLimit", "is %d; must not be negative", volume.SizeLimit)
+	}
+	for i, s := range volume.Files {
+		at := fmt.Sprintf("%sfiles[%d].", prefix, i)
+		v.checkSource(at, s.ConfigMap, s.Secret, s.Field, s.Key)
+		switch clean := path.Clean(s.Path); {
+		case s.Path == "" && s.Field != "":
+			v.Add(at+"path", "is required with a field")
+		case s.Path != "" && s.Field == "" && s.Key == "":
+			v.Add(at+"path", "needs a key or a field")
+		case s.Path != "" && (leavesDirectory(s.Path) || clean == "." || strings.HasPrefix(clean, "..")):
+			v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, s.Path)
+		}
+		if _, found := p.FindContainer(s.Container); !found {
+			v.Addf(at+"container", "is %q; must be one of the pod's", s.Container)
+		}
+		if s.Mode != nil {
+			checkRange(v, at+"mode", *s.Mode, 0, 0o777)
+		}
+	}
+}
