@@ -1,6 +1,178 @@
 package state
 
-// RouteTables say how requests from outside reach the cluster's services.
-type RouteTables struct{}
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 
-func (t *RouteTables) openRouteKinds(tableFactory) []Kind { return nil }
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const routeObjectPrefix = workload.Prefix + "routeobjects/"
+
+// RouteTables say how requests from outside reach the cluster's services. Any node or client takes their rows; the nodes with the
+// addon of package cluster/ingress serve them, and write their status.
+type RouteTables struct {
+	Routes *table.Table[workload.Route]
+	// RouteObjects has the Ingresses, IngressClasses and objects of the Gateway API, by kind/namespace/name, or kind/name for classes.
+	RouteObjects *table.Table[RouteObject]
+}
+
+// RouteObject is an Ingress, an IngressClass or an object of the Gateway API, without the fields that take no effect. Put checks the
+// names and types of its fields, and the values of an Ingress. The gateways check the rest, and say in Status what they refuse.
+type RouteObject struct {
+	// Kind, Namespace and Name may be left empty.
+	Kind      string `json:"kind"`
+	Namespace string `json:"namespace,omitempty"`
+	Name      string `json:"name"`
+	// APIVersion defaults to the kind's preferred one.
+	APIVersion  string              `json:"apiVersion"`
+	Labels      clusterparts.Labels `json:"labels,omitempty"`
+	Annotations map[string]string   `json:"annotations,omitempty"`
+	// Spec is that of the manifest. Required.
+	Spec json.RawMessage `json:"spec"`
+
+	workload.RouteVersion
+	// Status is written by the cluster; Put keeps it. A ReferenceGrant or an IngressClass that is valid is Serving.
+	Status workload.RouteStatus `json:"status,omitzero"`
+}
+
+// Key is that of its row.
+func (o RouteObject) Key() string {
+	if o.Namespace == "" {
+		return o.Kind + "/" + o.Name
+	}
+	return o.Kind + "/" + o.Namespace + "/" + o.Name
+}
+
+// RouteIngressSuffix ends the name under which the gateways serve a row of Routes as an Ingress. No other Ingress may have it.
+const RouteIngressSuffix = ".route.clusterparts"
+
+func (t *RouteTables) openRouteKinds(f tableFactory) (kinds []Kind) {
+	t.Routes = workload.NewRoutes(f.store, f.log)
+	t.RouteObjects = dropObjects(newTable(f, routeObjectPrefix, admitRouteObject))
+	for _, name := range slices.Sorted(maps.Keys(routeKinds)) {
+		rows := dropObjects(newTable(f, routeObjectPrefix+name+"/", func(tx *raftstore.Tx, key string, old, o *RouteObject) error {
+			return admitRouteObject(tx, name+"/"+key, old, o)
+		}))
+		k := routeKinds[name]
+		kinds = append(kinds, f.newKind(k.apiVersions()[0], name, !k.global, derive(rows, readRouteObject)))
+	}
+	return kinds
+}
+
+func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
+	if o == nil {
+		return nil
+	}
+	kind, rest, _ := strings.Cut(key, "/")
+	k, known := routeKinds[kind]
+	if !known || o.Kind != "" && o.Kind != kind {
+		return &clusterparts.FieldError{Object: "RouteObject " + key, Path: "key", Reason: fmt.Sprintf(
+			"must begin with the object's kind, which is one of %v", slices.Sorted(maps.Keys(routeKinds)))}
+	}
+	namespace := &o.Namespace
+	if k.global {
+		namespace, o.Namespace = nil, ""
+	}
+	if err := validation.NameFromKey(kind, rest, namespace, &o.Name); err != nil {
+		return err
+	}
+	o.Kind, o.APIVersion = kind, cmp.Or(o.APIVersion, k.apiVersions()[0])
+	old = cmp.Or(old, &RouteObject{})
+	o.RouteVersion, o.Status = old.RouteVersion, old.Status
+	before, _ := json.Marshal(old)
+	after, _ := json.Marshal(o) // check finds a Spec that is not JSON
+	o.RouteVersion = old.Next(!bytes.Equal(before, after))
+	errs := validation.FieldErrors{Object: kind + " " + rest}
+	o.check(&errs)
+	return errs.Err()
+}
+
+// check has the paths of a manifest. Kind must be one of routeKinds.
+func (o *RouteObject) check(errs *validation.FieldErrors) {
+	k := routeKinds[o.Kind]
+	if versions := k.apiVersions(); !slices.Contains(versions, o.APIVersion) {
+		errs.Addf("apiVersion", "is %q; must be one of %v", o.APIVersion, versions)
+	}
+	if errs.Check("metadata.name", manifest.DNSSubdomain(o.Name)); o.Kind == "Ingress" && strings.HasSuffix(o.Name, RouteIngressSuffix) {
+		errs.Addf("metadata.name", "must not end with %s", RouteIngressSuffix)
+	}
+	if !k.global {
+		errs.Check("metadata.namespace", manifest.DNSLabel(o.Namespace))
+	}
+	for _, key := range slices.Sorted(maps.Keys(o.Labels)) {
+		errs.Check("metadata.labels."+key, cmp.Or(manifest.LabelKey(key), manifest.LabelValue(o.Labels[key])))
+	}
+	if len(o.Spec) == 0 || string(o.Spec) == "null" {
+		errs.Add("spec", "is required")
+		return
+	}
+	spec := k.newSpec()
+	faults := manifest.Decode(o.Spec, spec)
+	if checked, ok := spec.(interface{ check(*manifest.Faults) }); ok && len(faults) == 0 {
+		checked.check((*manifest.Faults)(&faults))
+	}
+	for _, f := range faults {
+		errs.Faults = append(errs.Faults, f.Under("spec"))
+	}
+}
+
+// readRouteObject converts a manifest whose kind is one of routeKinds.
+func readRouteObject(data json.RawMessage) (o RouteObject, unread []string, err error) {
+	var written struct {
+		manifest.TypeMeta
+		Metadata manifest.Meta   `json:"metadata"`
+		Spec     json.RawMessage `json:"spec"`
+		Status   manifest.Unread `json:"status"`
+	}
+	faults, meta := manifest.Decode(data, &written), &written.Metadata
+	k, known := routeKinds[written.Kind]
+	if !known { // it has only an apiVersion
+		return o, nil, &clusterparts.FieldError{Object: meta.Name, Path: "kind", Reason: "is required"}
+	}
+	o = RouteObject{Kind: written.Kind, Name: meta.Name, APIVersion: written.APIVersion, Labels: meta.Labels, Annotations: meta.Annotations, Spec: written.Spec}
+	if !k.global {
+		o.Namespace = cmp.Or(meta.Namespace, "default")
+	}
+	var spec map[string]any
+	if len(o.Spec) > 0 && manifest.Decode(o.Spec, &spec) == nil && spec != nil {
+		harmless := slices.DeleteFunc(manifest.Decode(o.Spec, k.newSpec()), func(f manifest.Fault) bool { return !k.mayIgnore(f.Under("spec")) })
+		for _, f := range manifest.DropUnknown(spec, harmless) {
+			unread = append(unread, f.Under("spec").Path)
+		}
+		o.Spec, _ = json.Marshal(spec) // it was decoded
+	}
+	errs := validation.FieldErrors{Object: strings.Replace(o.Key(), "/", " ", 1)}
+	for _, f := range faults {
+		if k.mayIgnore(f) {
+			unread = append(unread, f.Path)
+		} else {
+			errs.Faults = append(errs.Faults, f)
+		}
+	}
+	o.check(&errs)
+	slices.Sort(unread)
+	return o, unread, errs.Err()
+}
+
+// mayIgnore reports whether a fault is an unknown field without which the object admits no more than its author has meant.
+func (k routeKind) mayIgnore(f manifest.Fault) bool {
+	if !f.IsUnknown() || f.IsNearMiss() || k.isPolicy || strings.Contains(strings.ToLower(f.Path), "annotation") {
+		return false
+	}
+	steps := strings.FieldsFunc(f.Path, func(r rune) bool { return r == '.' || r == '[' })
+	return !slices.ContainsFunc(steps[:max(len(steps)-1, 0)], func(step string) bool { return slices.Contains(guardingFields, step) })
+}
+
+// guardingFields decide who gets through, so that they are read like a policy.
+var guardingFields = []string{"filters", "matches", "tls", "allowedRoutes", "allowedListeners", "from", "to"}

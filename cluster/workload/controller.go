@@ -51,6 +51,7 @@ type Config struct {
 type Env struct {
 	Config
 	Tables
+	Routes *table.Table[Route]
 
 	caches any // *envCaches, whose generic types each importer would compile again if it could reach them
 
@@ -66,6 +67,7 @@ type envCaches struct {
 	setCache *table.Cache[Set]
 	budgets  *table.Cache[Budget]
 	claims   *table.Cache[Claim]
+	routes   *table.Cache[Route]
 	ledger   *budgetLedger
 }
 
@@ -84,7 +86,7 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	caches := &envCaches{ledger: newBudgetLedger()}
-	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), caches: caches}
+	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), Routes: NewRoutes(cfg.Store, cfg.Logger), caches: caches}
 	var wg sync.WaitGroup
 	closeCaches, err := env.openCaches(running)
 	defer closeCaches()
@@ -144,7 +146,9 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	}
 	ownedSets := table.Index[Set]{Name: ByOwner, Keys: func(s Set) []string { return listUnlessEmpty(s.Owner) }}
 	ownedClaims := table.Index[Claim]{Name: ByOwner, Keys: func(c Claim) []string { return listUnlessEmpty(c.Owner) }}
+	ownedRoutes := table.Index[Route]{Name: ByOwner, Keys: func(r Route) []string { return listUnlessEmpty(r.Owner) }}
 	caches := cachesOf(e)
+	caches.routes = openCacheUnlessFailed(ctx, table.New(e.Store, routePrefix, ownedRoutes), &closers, &err)
 	caches.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
 	caches.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
 	caches.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)

@@ -52,6 +52,7 @@ func collectGarbage(ctx context.Context, env *Env) error {
 			watchOrphans(gc, env.PodCache, (*Pod).asDependent),
 			watchOrphans(gc, gc.setCache, Set.asDependent),
 			watchOrphans(gc, gc.claims, Claim.asDependent),
+			watchOrphans(gc, gc.routes, Route.asDependent),
 		},
 	})
 }
@@ -124,6 +125,7 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 		orphaned := func(d dependent) bool { return d.isOrphaned(kv, readErr) }
 		err := errors.Join(
 			gc.deleteOrphanedObject(ctx, owner),
+			deleteOrphans(ctx, gc.Env, routePrefix, gc.routes.By(ByOwner, owner), Route.asDependent, orphaned, gc.Routes.DeleteTx),
 			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), Set.asDependent, orphaned, gc.Sets.DeleteTx),
 			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardTx),
 			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned, gc.Claims.DeleteTx))

@@ -1,0 +1,186 @@
+package workload
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const routePrefix = Prefix + "routes/"
+
+// Route takes HTTP requests from outside to services of its namespace. It is the plain form of an Ingress, and is served by the nodes
+// that have the addon of package cluster/ingress. The routes and Ingresses of a host are merged; of two with the same path, the older wins.
+type Route struct {
+	Namespace string              `json:"namespace"`
+	Name      string              `json:"name"` // at most 200 characters
+	Labels    clusterparts.Labels `json:"labels,omitempty"`
+	// Annotations are read like those of an Ingress: docs/ingress-nginx.md lists them.
+	Annotations map[string]string `json:"annotations,omitempty"`
+
+	// Hosts are "shop.example.com", or "*.example.com" for one label; at most 100. Default: any host that no other route names.
+	Hosts []string `json:"hosts,omitempty"`
+	// Service gets the requests that none of Paths takes. It or Paths is required.
+	Service string `json:"service,omitempty"`
+	// Port is the name or number of a port of Service. Default: its first.
+	Port string `json:"port,omitempty"`
+	// Paths are at most 100. The longest that fits a request takes it.
+	Paths []RoutePath `json:"paths,omitempty"`
+
+	// Secret has the certificate for Hosts, under the keys tls.crt and tls.key. With it, plain requests are redirected to HTTPS, unless
+	// an annotation says otherwise. Default: none, and with ACME the route's name and "-tls".
+	Secret string `json:"secret,omitempty"`
+	// ACME has the cluster order the certificate, keep it in Secret and renew it. It needs Hosts without a wildcard.
+	ACME bool `json:"acme,omitempty"`
+
+	// Owner and OwnerCreated are as in [Set].
+	Owner        string             `json:"owner,omitempty"`
+	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
+
+	RouteVersion
+	// Status is written by the cluster; Put keeps it.
+	Status RouteStatus `json:"status,omitzero"`
+}
+
+// RoutePath takes a part of a route's requests to a service.
+type RoutePath struct {
+	// Path begins with "/". It is a prefix of whole segments: "/api" fits "/api/1", and not "/apis".
+	Path    string `json:"path"`
+	Exact   bool   `json:"exact,omitempty"` // only Path itself fits
+	Service string `json:"service"`
+	Port    string `json:"port,omitempty"` // as in Route
+}
+
+// RouteVersion is set by the table as a route is put.
+type RouteVersion struct {
+	// Created is when the row was first put, by the clock of that writer.
+	Created time.Time `json:"created,omitzero"`
+	// Generation begins at 1, and grows with each change of anything but the status.
+	Generation int64 `json:"generation,omitempty"`
+}
+
+// Next returns the version of a row that is put again. The zero value is that of a row that does not exist.
+func (v RouteVersion) Next(changed bool) RouteVersion {
+	if v.Generation == 0 {
+		return RouteVersion{time.Now().UTC(), 1}
+	}
+	if changed {
+		v.Generation++
+	}
+	return v
+}
+
+// RouteStatus says what the gateways have made of a route, an Ingress or an object of the Gateway API. One of the nodes with the
+// addon writes it, so without any it stays zero.
+type RouteStatus struct {
+	// Generation is the one that the status is about.
+	Generation int64 `json:"generation,omitempty"`
+	// Serving is false if the object or a part of it is refused or answers 500: it is invalid, belongs to another controller, has a
+	// guard that is not enforced, or names a service or parent that does not exist. It says nothing of the services' endpoints.
+	Serving bool `json:"serving,omitempty"`
+	// Problems say why it is not Serving, and what else is amiss, such as a missing certificate; at most 20.
+	Problems []string `json:"problems,omitempty"`
+	// Addresses are the IP addresses or host names where clients reach it.
+	Addresses []string `json:"addresses,omitempty"`
+	// Kubernetes is the status that the object's kind has there, with its conditions. A Route has none.
+	Kubernetes json.RawMessage `json:"kubernetes,omitempty"`
+}
+
+// Key is namespace/name.
+func (r Route) Key() string { return r.Namespace + "/" + r.Name }
+
+// SecretName is Secret with its default.
+func (r Route) SecretName() string {
+	if r.ACME {
+		return cmp.Or(r.Secret, r.Name+"-tls")
+	}
+	return r.Secret
+}
+
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
+func (r Route) Validate() error {
+	v := newValidator("Route", r.Key())
+	v.Check("namespace", manifest.DNSLabel(r.Namespace))
+	if v.Check("name", manifest.DNSSubdomain(r.Name)); len(r.Name) > 200 {
+		v.Add("name", "must have at most 200 characters")
+	}
+	v.checkSize("owner", r.Owner, 1024)
+	v.checkSize("annotations", r.Annotations, 256<<10)
+	for key, value := range r.Labels {
+		v.Check("labels."+key, cmp.Or(manifest.LabelKey(key), manifest.LabelValue(value)))
+	}
+	if len(r.Hosts) > 100 || len(r.Paths) > 100 {
+		v.Add("", "may have at most 100 hosts and 100 paths")
+		return v.Err()
+	}
+	for i, host := range r.Hosts {
+		path := fmt.Sprintf("hosts[%d]", i)
+		if _, err := netip.ParseAddr(host); err == nil {
+			v.Add(path, "must be a name, not an IP address")
+		} else if v.Check(path, manifest.DNSSubdomain(strings.TrimPrefix(host, "*."))); r.ACME && strings.HasPrefix(host, "*.") {
+			v.Add(path, "is a wildcard, which acme cannot order")
+		}
+	}
+	if r.ACME && len(r.Hosts) == 0 {
+		v.Add("hosts", "is required with acme")
+	}
+	if r.Secret != "" {
+		v.Check("secret", manifest.DNSSubdomain(r.Secret))
+	}
+	if r.Service != "" || r.Port != "" || len(r.Paths) == 0 {
+		v.checkBackend("", r.Service, r.Port)
+	}
+	for i, p := range r.Paths {
+		prefix := fmt.Sprintf("paths[%d].", i)
+		if v.checkBackend(prefix, p.Service, p.Port); !strings.HasPrefix(p.Path, "/") {
+			v.Add(prefix+"path", `must begin with "/"`)
+		}
+	}
+	return v.Err()
+}
+
+func (v *validator) checkBackend(prefix, service, port string) {
+	if service == "" {
+		v.Add(prefix+"service", "is required")
+	} else {
+		v.Check(prefix+"service", manifest.DNSLabel(service))
+	}
+	if n, err := strconv.ParseUint(port, 10, 16); port != "" && (err != nil || n == 0) && manifest.PortName(port) != "" {
+		v.Addf(prefix+"port", "is %.40q; must be the name of a port, or a number from 1 to 65535", port)
+	}
+}
+
+func (r Route) asDependent() dependent { return dependent{r.Owner, r.OwnerCreated} }
+
+// NewRoutes returns the table of routes in a store, by namespace/name. It does no I/O. log is as for [NewTables].
+func NewRoutes(store table.Store, log *slog.Logger) *table.Table[Route] {
+	t := table.NewOn[Route](store, routePrefix)
+	t.Admit, t.Logger = admitRoute, log
+	return t
+}
+
+func admitRoute(_ *raftstore.Tx, key string, old, r *Route) error {
+	if r == nil {
+		return nil
+	}
+	if err := validation.NameFromKey("Route", key, &r.Namespace, &r.Name); err != nil {
+		return err
+	}
+	old = cmp.Or(old, &Route{})
+	r.RouteVersion, r.Status = old.RouteVersion, old.Status
+	before, _ := json.Marshal(old) // as JSON, an empty list equals none
+	after, _ := json.Marshal(r)
+	r.RouteVersion = old.Next(!bytes.Equal(before, after))
+	return r.Validate()
+}
