@@ -42,7 +42,7 @@ type RouteObject struct {
 	Spec json.RawMessage `json:"spec"`
 
 	workload.RouteVersion
-	// Status is written by the cluster; Put keeps it. A ReferenceGrant or an IngressClass that is valid is Serving.
+	// Status is written by the cluster; Put keeps it.
 	Status workload.RouteStatus `json:"status,omitzero"`
 }
 

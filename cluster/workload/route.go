@@ -95,6 +95,8 @@ type RouteStatus struct {
 	Addresses []string `json:"addresses,omitempty"`
 	// Kubernetes is the status that the object's kind has there, with its conditions. A Route has none.
 	Kubernetes json.RawMessage `json:"kubernetes,omitempty"`
+	// LastValid is the manifest that the gateways go on serving, while the row has one that they find invalid.
+	LastValid json.RawMessage `json:"lastValid,omitempty"`
 }
 
 // Key is namespace/name.

@@ -1,0 +1,137 @@
+package ingress_test
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"sync/atomic"
+	"testing"
+
+	"github.com/miekg/dns"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/ingress"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+func freeAddr(t *testing.T) string {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	return l.Addr().String()
+}
+
+// startPebble returns an authority that finds each host on this machine, and asks it at a port, and the URL of its root.
+func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) {
+	program, err := exec.LookPath("pebble")
+	if err != nil {
+		t.Skip(err)
+	}
+	socket, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { socket.Close() })
+	go dns.ActivateAndServe(nil, socket, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
+		reply := new(dns.Msg).SetReply(q)
+		if q.Question[0].Qtype == dns.TypeA {
+			reply.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: q.Question[0].Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.IPv4(127, 0, 0, 1)}}
+		}
+		w.WriteMsg(reply)
+	}))
+	donor := httptest.NewTLSServer(nil) // of a certificate, and a client that trusts it
+	t.Cleanup(donor.Close)
+	key, _ := x509.MarshalPKCS8PrivateKey(donor.TLS.Certificates[0].PrivateKey)
+	api, management, dir := freeAddr(t), freeAddr(t), t.TempDir()
+	settings, _ := json.Marshal(map[string]any{"pebble": map[string]any{
+		"listenAddress": api, "managementListenAddress": management, "certificate": "cert", "privateKey": "key", "httpPort": port, "tlsPort": port,
+	}})
+	for name, data := range map[string][]byte{
+		"cert": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: donor.Certificate().Raw}),
+		"key":  pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), "settings": settings,
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), data, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	pebble := exec.Command(program, "-config", "settings", "-dnsserver", socket.LocalAddr().String())
+	pebble.Dir, pebble.Env = dir, []string{"PEBBLE_VA_NOSLEEP=1", "PEBBLE_AUTHZREUSE=0"}
+	if err := pebble.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { pebble.Process.Kill(); pebble.Wait() })
+	return &ingress.ACME{Directory: "https://" + api + "/dir", Client: donor.Client()}, "https://" + management + "/roots/0"
+}
+
+func TestOneCertificateIsOrderedForAllGateways(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("the nodes need the whole loopback network")
+	}
+	var current atomic.Pointer[lab]
+	var turn atomic.Int64
+	front := httptest.NewServer(&httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) { // each of the authority's requests meets another gateway
+		r.Out.URL.Scheme, r.Out.URL.Host = "http", current.Load().gateway(fmt.Sprint("n", 1+turn.Add(1)%3)).Addrs()["http"].String()
+		if r.Out.Host == "" || r.Out.Host[0] == 'x' {
+			r.Out.Host = "elsewhere.test"
+		}
+	}})
+	defer front.Close()
+	authority, rootURL := startPebble(t, front.Listener.Addr().(*net.TCPAddr).Port)
+	run(t, cluster.LocalConfig{}, ingress.Config{HTTP: "127.0.0.1:0", HTTPS: "127.0.0.1:0", ACME: authority}, func(l *lab) {
+		current.Store(l)
+		roots := x509.NewCertPool()
+		l.eventually("the authority answers", func() bool {
+			response, err := authority.Client.Get(rootURL)
+			if err != nil {
+				return false
+			}
+			defer response.Body.Close()
+			root, _ := io.ReadAll(response.Body)
+			if response, err = authority.Client.Get(authority.Directory); err == nil {
+				response.Body.Close()
+			}
+			return err == nil && response.StatusCode == http.StatusOK && roots.AppendCertsFromPEM(root)
+		})
+		expectIssued := func(host string, want uint64) {
+			l.Helper()
+			var issued uint64
+			l.eventually("all gateways have a certificate for "+host, func() bool {
+				if row, _ := l.n.Routes.Get(l.ctx, "default/shop"); len(row.Value.Status.Problems) > 1 {
+					l.Fatal(row.Value.Status.Problems)
+				}
+				issued = 0
+				for _, n := range l.Nodes() {
+					c, err := tls.Dial("tcp", l.gateway(n.Name()).Addrs()["https"].String(), &tls.Config{ServerName: host, RootCAs: roots})
+					if err != nil {
+						return false
+					}
+					c.Close()
+					issued += n.Stats().Addons["ingress"].(ingress.Stats).Issued
+				}
+				return issued >= want
+			})
+			if issued != want {
+				l.Errorf("%d certificates were issued; want %d", issued, want)
+			}
+		}
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test"}, Service: "web", ACME: true}))
+		expectIssued("shop.test", 1)
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test", "www.shop.test"}, Service: "web", ACME: true}))
+		expectIssued("www.shop.test", 2)
+		l.check(l.n.Routes.Put(l.ctx, "default/astray", workload.Route{Hosts: []string{"x.test"}, Service: "web", ACME: true}))
+		l.awaitProblem("Route/default/astray", "ordering the certificate in Secret default/astray-tls")
+	})
+}

@@ -1,0 +1,128 @@
+package ingress_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/ingress"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
+	simulate(t, ingress.Config{}, func(l *lab) {
+		l.rollOut("1")
+		l.check(l.n.Store.Put(l.ctx, "/apps/shop", []byte("{}")))
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test"}, Service: "web", Owner: "/apps/shop"}))
+		l.check(l.n.WaitServing(l.ctx, "Route", "default/shop"))
+		l.expectEverywhere("http://shop.test/", "200 1")
+		l.expectEverywhere("http://other.test/", "404")
+		countAddresses := func() int { s, _ := l.n.WaitServing(l.ctx, "Route", "default/shop"); return len(s.Addresses) }
+		l.eventually("it has three addresses", func() bool { return countAddresses() == 3 })
+		l.check(nil, l.Node("n3").Shutdown(l.ctx))
+		l.eventually("it has two addresses", func() bool { return countAddresses() == 2 })
+
+		l.check(l.n.Routes.Put(l.ctx, "default/lost", workload.Route{Hosts: []string{"lost.test"}, Service: "missing"}))
+		if s := l.awaitProblem("Route/default/lost", "missing"); s.Serving {
+			l.Errorf("without its service: %+v", s)
+		}
+		l.check(l.n.Store.Delete(l.ctx, "/apps/shop"))
+		l.eventually("the route is gone", func() bool { return l.get("n2", "http://shop.test/") == "404" })
+	})
+}
+
+// The gateway hears of each change late. It would hide a stopped pod by trying another, so retries count as failures.
+func TestRollingUpdateFailsNoRequest(t *testing.T) {
+	simulate(t, ingress.Config{}, func(l *lab) {
+		l.rollOut("0")
+		l.check(l.n.Routes.Put(l.ctx, "default/web", workload.Route{Service: "web"}))
+		l.check(l.n.WaitServing(l.ctx, "Route", "default/web"))
+		l.SetLatency("n3", 100*time.Millisecond)
+		ctx, stop := context.WithCancel(l.ctx)
+		var wg sync.WaitGroup
+		var mu sync.Mutex
+		answers := map[string]int{}
+		wg.Go(func() {
+			for i := 0; retry.Sleep(ctx, 5*time.Millisecond); i++ {
+				wg.Go(func() {
+					got := l.get(fmt.Sprint("n", 1+i%3), "http://any.test/")
+					mu.Lock()
+					defer mu.Unlock()
+					answers[got]++
+				})
+			}
+		})
+		l.rollOut("1")
+		l.rollOut("2")
+		time.Sleep(time.Second)
+		stop()
+		if wg.Wait(); len(answers) != 3 || answers["200 0"] == 0 || answers["200 1"] == 0 || answers["200 2"] == 0 {
+			l.Errorf("answers: %v", answers)
+		}
+		for _, n := range l.Nodes() {
+			if retries := l.gateway(n.Name()).Stats().Retries; retries > 0 {
+				l.Errorf("%s has tried again %d times", n.Name(), retries)
+			}
+		}
+		l.Log(answers)
+	})
+}
+
+const anIngress = `{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: %[1]s, annotations: {%[2]s}}, spec: {ingressClassName: %[3]s,
+  rules: [{host: %[1]s.test, http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 8000}}}}]}}]}}`
+
+func TestTheStatusOfAnIngressSaysWhyItDoesNotServe(t *testing.T) {
+	simulate(t, ingress.Config{}, func(l *lab) {
+		l.rollOut("1")
+		l.apply(fmt.Sprintf(anIngress, "open", "", "nginx"))
+		l.apply(fmt.Sprintf(anIngress, "guarded", "konghq.com/plugins: key-auth", "nginx"))
+		l.apply(fmt.Sprintf(anIngress, "foreign", "", "internal"))
+		if s, err := l.n.WaitServing(l.ctx, "Ingress", "default/open"); err != nil || !strings.Contains(string(s.Kubernetes), `"ingress":[{"ip":`) {
+			l.Errorf("%+v, %v", s, err)
+		}
+		if l.awaitProblem("Ingress/default/guarded", "konghq.com/plugins").Serving || l.awaitProblem("Ingress/default/foreign", `"internal"`).Serving {
+			l.Error("one of them is said to serve")
+		}
+		l.expectEverywhere("http://open.test/", "200 1")
+		l.expectEverywhere("http://guarded.test/", "500")
+		l.expectEverywhere("http://foreign.test/", "404")
+
+		class := "{apiVersion: networking.k8s.io/v1, kind: IngressClass, metadata: {name: nginx}, spec: {controller: k8s.io/ingress-nginx}}"
+		l.apply(class)
+		l.awaitProblem("Ingress/default/open", "another controller")
+		l.expectEverywhere("http://open.test/", "404")
+		rev, _, err := l.n.Delete(l.ctx, []byte(class))
+		l.check(nil, err)
+		l.check(nil, l.n.WaitRevision(l.ctx, rev))
+		l.expectEverywhere("http://open.test/", "200 1")
+	})
+}
+
+func TestAnInvalidRouteKeepsItsLastVersionAlsoOnANewGateway(t *testing.T) {
+	const route = `{apiVersion: gateway.networking.k8s.io/v1, kind: HTTPRoute, metadata: {name: web},
+  spec: {parentRefs: [{name: public}], rules: [{matches: [{path: {type: %s, value: /}}], backendRefs: [{name: web, port: 8000}]}]}}`
+	simulate(t, ingress.Config{}, func(l *lab) {
+		l.rollOut("1")
+		l.apply(fmt.Sprintf(route, "PathPrefix"))
+		l.awaitProblem("HTTPRoute/default/web", "does not exist")
+		l.apply(`{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: public},
+  spec: {gatewayClassName: clusterparts, listeners: [{name: http, port: 80, protocol: HTTP, hostname: web.test}]}}`)
+		if s, err := l.n.WaitServing(l.ctx, "Gateway", "default/public"); err != nil || len(s.Addresses) == 0 || strings.Contains(string(s.Kubernetes), "invalid") {
+			l.Errorf("%+v, %v", s, err)
+		}
+		l.check(l.n.WaitServing(l.ctx, "HTTPRoute", "default/web"))
+		l.apply(fmt.Sprintf(route, "Prefix"))
+		if l.awaitProblem("HTTPRoute/default/web", "matches[0].path.type").Serving {
+			l.Error("it is said to serve")
+		}
+		l.check(nil, l.Node("n3").Shutdown(l.ctx))
+		n, err := l.Start("n3")
+		l.check(nil, err)
+		l.check(nil, n.WaitReady(l.ctx))
+		l.expectEverywhere("http://web.test/", "200 1")
+	})
+}

@@ -1,0 +1,285 @@
+package ingress
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/service/gateway/kube"
+)
+
+const (
+	annotationACME = "kubernetes.io/tls-acme"
+	// AnnotationIssuedBy marks a Secret that the cluster has filled by ACME, and has the authority's directory. No other is replaced.
+	AnnotationIssuedBy = "clusterparts.github.io/issued-by"
+
+	ordersAtOnce = 4
+	orderTimeout = 5 * time.Minute
+	checkEvery   = time.Hour // a timer does not notice that the clock is set forward
+)
+
+// issuer keeps the certificates that objects ask for in their Secrets, during one term of the leader.
+type issuer struct {
+	*feeder
+	held    *raftstore.Held
+	account account
+	wake    chan struct{}
+
+	ordersMu sync.Mutex
+	orders   map[string]*order // by the key of the Secret
+}
+
+// order is what is known of one Secret.
+type order struct {
+	hosts   []string // sorted
+	secret  kube.Object
+	due     time.Time // when to look at it again
+	isBusy  bool
+	backoff retry.Backoff
+	problem string
+}
+
+func newIssuer(f *feeder, held *raftstore.Held) *issuer {
+	return &issuer{feeder: f, held: held, wake: make(chan struct{}, 1), orders: map[string]*order{}}
+}
+
+// collectRequests adds to wanted the hosts for which a valid object asks for certificates, by Secret. It returns the problems with them.
+func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (problems []string) {
+	named := cmp.Or(o.Annotation("cert-manager.io/cluster-issuer"), o.Annotation("cert-manager.io/issuer"))
+	if named == "" && o.Annotation(annotationACME) != "true" {
+		return nil
+	}
+	requests := listSecretHosts(o)
+	i.ordersMu.Lock()
+	defer i.ordersMu.Unlock()
+	for _, secret := range slices.Sorted(maps.Keys(requests)) {
+		hosts, problem := requests[secret], ""
+		_, exists := i.materials["Secret/"+secret]
+		switch isOurs := i.ACME != nil && (named == "" || slices.Contains(i.ACME.Issuers, named)); {
+		case !isOurs && exists:
+		case i.ACME == nil:
+			problem = "the nodes have no ingress.Config.ACME"
+		case !isOurs:
+			problem = fmt.Sprintf("the issuer %q is not among ingress.ACME.Issuers", named)
+		case slices.ContainsFunc(hosts, func(host string) bool { return strings.HasPrefix(host, "*") }):
+			problem = "a wildcard cannot be ordered"
+		default:
+			if wanted[secret] = append(wanted[secret], hosts...); i.orders[secret] != nil {
+				problem = i.orders[secret].problem
+			}
+		}
+		if problem != "" {
+			problems = append(problems, "ordering the certificate in Secret "+secret+": "+problem)
+		}
+	}
+	return problems
+}
+
+// listSecretHosts reads an Ingress, a Gateway or a ListenerSet. An object gets no Secret in another namespace.
+func listSecretHosts(o kube.Object) map[string][]string {
+	var written struct {
+		Spec struct {
+			TLS       json.RawMessage // a Gateway's is no list
+			Rules     []struct{ Host string }
+			Listeners []struct {
+				Hostname string
+				TLS      struct {
+					Mode            string
+					CertificateRefs []struct{ Group, Kind, Namespace, Name string }
+				}
+			}
+		}
+	}
+	var entries []struct {
+		Hosts      []string
+		SecretName string
+	}
+	manifest, _ := o.MarshalJSON()
+	_ = json.Unmarshal(manifest, &written) // it is valid
+	_ = json.Unmarshal(written.Spec.TLS, &entries)
+	hosts := map[string][]string{}
+	add := func(secret, host string) {
+		if key := o.Namespace() + "/" + secret; secret != "" && host != "" {
+			hosts[key] = append(hosts[key], host)
+		}
+	}
+	for _, entry := range entries {
+		for _, host := range entry.Hosts {
+			add(entry.SecretName, host)
+		}
+		for _, rule := range written.Spec.Rules {
+			if len(entry.Hosts) == 0 {
+				add(entry.SecretName, rule.Host)
+			}
+		}
+	}
+	for _, l := range written.Spec.Listeners {
+		for _, ref := range l.TLS.CertificateRefs {
+			if l.TLS.Mode != "Passthrough" && ref.Group == "" && cmp.Or(ref.Kind, "Secret") == "Secret" && cmp.Or(ref.Namespace, o.Namespace()) == o.Namespace() {
+				add(ref.Name, l.Hostname)
+			}
+		}
+	}
+	return hosts
+}
+
+// setWanted needs the feeder's mu. A Secret is looked at again when it or its hosts have changed.
+func (i *issuer) setWanted(wanted map[string][]string) {
+	i.ordersMu.Lock()
+	defer i.ordersMu.Unlock()
+	maps.DeleteFunc(i.orders, func(secret string, o *order) bool { return wanted[secret] == nil && !o.isBusy })
+	for secret, o := range i.orders {
+		if wanted[secret] == nil {
+			o.hosts = nil
+		}
+	}
+	for secret, hosts := range wanted {
+		slices.Sort(hosts)
+		hosts = slices.Compact(hosts)
+		if i.orders[secret] == nil {
+			i.orders[secret] = &order{backoff: retry.Backoff{First: 2 * time.Minute, Max: 6 * time.Hour}}
+		}
+		if o, now := i.orders[secret], i.materials["Secret/"+secret]; !slices.Equal(o.hosts, hosts) || o.secret != now {
+			o.hosts, o.secret, o.due = hosts, now, time.Time{}
+			chans.Signal(i.wake)
+		}
+	}
+}
+
+func (i *issuer) run(ctx context.Context) error {
+	stale := raftstore.Range{Prefix: challengePrefix} // of an earlier leader
+	if _, _, err := i.node.Store.DeleteRange(ctx, stale, raftstore.If(i.held.Fence())); err != nil {
+		return err
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	timer := time.NewTimer(checkEvery)
+	defer timer.Stop()
+	for {
+		timer.Reset(i.startDueOrders(ctx, &wg))
+		select {
+		case <-timer.C:
+		case <-i.wake:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+}
+
+// startDueOrders returns how long it is until the next.
+func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait time.Duration) {
+	i.ordersMu.Lock()
+	defer i.ordersMu.Unlock()
+	wait, room := checkEvery, ordersAtOnce
+	for _, o := range i.orders {
+		if o.isBusy {
+			room--
+		}
+	}
+	for secret, o := range i.orders {
+		switch left := time.Until(o.due); {
+		case o.isBusy || o.hosts == nil:
+		case left > 0:
+			wait = min(wait, left)
+		case room > 0:
+			hosts := o.hosts
+			o.isBusy, o.due, room = true, time.Now(), room-1
+			wg.Go(func() {
+				var renewal time.Time
+				err := retry.CatchPanic(func() (err error) { renewal, err = i.ensureCertificate(ctx, secret, hosts); return err })
+				if ctx.Err() == nil {
+					i.finishOrder(secret, o, renewal, err)
+				}
+			})
+		}
+	}
+	return wait
+}
+
+func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err error) {
+	i.ordersMu.Lock()
+	defer i.ordersMu.Unlock()
+	if o.isBusy, o.problem = false, ""; err == nil {
+		o.backoff.Reset()
+	} else {
+		o.problem, renewal = err.Error(), time.Now().Add(o.backoff.Next())
+		if errors.Is(err, state.ErrSecretLocked) { // the authority was not asked
+			renewal = time.Now().Add(5 * retryInterval)
+		}
+		i.ordersFailed.Add(1)
+		i.log.Warn("no certificate", "secret", secret, "error", err)
+	}
+	if !o.due.IsZero() { // otherwise it has changed meanwhile
+		o.due = renewal
+	}
+	chans.Signal(i.wake)
+	chans.Signal(i.synced)
+}
+
+// ensureCertificate orders a certificate unless the Secret has a good one, and returns when that is to be renewed.
+func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []string) (renewal time.Time, err error) {
+	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
+	defer cancel()
+	row, err := i.node.Secrets.Get(ctx, key)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return renewal, err
+	}
+	secret := row.Value
+	renewal = findRenewal(secret, hosts)
+	switch issuedBy := secret.Annotations[AnnotationIssuedBy]; {
+	case err == nil && issuedBy == "" && renewal.IsZero():
+		return renewal, fmt.Errorf("it does not cover %v, and is not replaced without the annotation %s", hosts, AnnotationIssuedBy)
+	case err == nil && issuedBy == "": // somebody else renews it
+		return time.Now().Add(24 * time.Hour), nil
+	case issuedBy == i.ACME.Directory && time.Now().Before(renewal):
+		return renewal, nil
+	}
+	chain, private, err := i.orderCertificate(ctx, hosts)
+	if err != nil {
+		return renewal, err
+	}
+	if row.Revision == 0 {
+		secret = state.Secret{Type: "kubernetes.io/tls", Annotations: map[string]string{}}
+	}
+	secret.Annotations[AnnotationIssuedBy], secret.Data = i.ACME.Directory, map[string][]byte{"tls.crt": chain, "tls.key": private}
+	if renewal = findRenewal(secret, hosts); !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
+		return renewal, errors.New("the authority's certificate does not fit the order, or this node's clock is ahead")
+	}
+	_, err = i.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if now, _ := i.node.Secrets.GetTx(tx, key); now.Revision != 0 && now.Value.Annotations[AnnotationIssuedBy] == "" {
+			return errors.New("somebody else has put it meanwhile")
+		}
+		return i.node.Secrets.PutTx(tx, key, secret)
+	}, raftstore.If(i.held.Fence()))
+	if err == nil {
+		i.issued.Add(1)
+		i.log.Info("certificate issued", "secret", key, "hosts", hosts, "renewal", renewal)
+	}
+	return renewal, err
+}
+
+// findRenewal returns the end of two thirds of the life of a Secret's certificate, or zero if it has none for all hosts.
+func findRenewal(s state.Secret, hosts []string) time.Time {
+	pair, err := tls.X509KeyPair(s.Data["tls.crt"], s.Data["tls.key"])
+	if err != nil {
+		return time.Time{}
+	}
+	leaf, err := x509.ParseCertificate(pair.Certificate[0])
+	if err != nil || slices.ContainsFunc(hosts, func(host string) bool { return leaf.VerifyHostname(host) != nil }) {
+		return time.Time{}
+	}
+	return leaf.NotAfter.Add(-leaf.NotAfter.Sub(leaf.NotBefore) / 3)
+}

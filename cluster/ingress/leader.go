@@ -1,0 +1,126 @@
+package ingress
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// leader is the addon during a term of its election.
+type leader struct {
+	*feeder
+	held     *raftstore.Held
+	gateways *table.Cache[presence]
+	issuer   *issuer
+}
+
+func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
+	l := &leader{feeder: a.feeder.Load(), held: held}
+	l.issuer = newIssuer(l.feeder, held)
+	if l.gateways, err = table.OpenCache(ctx, a.presences()); err != nil {
+		return err
+	}
+	defer l.gateways.Close()
+	if err := a.waitRevision(ctx, held.Since()); err != nil {
+		return err
+	}
+	a.leads.Store(true)
+	defer a.leads.Store(false)
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		for ev, err := range l.gateways.Watch(ctx) {
+			if err != nil {
+				return err
+			} else if ev.Op != clusterparts.Progress {
+				chans.Signal(l.synced)
+			}
+		}
+		return clusterparts.ErrWatchEnded
+	})
+	g.Go(func() error { return retry.CatchPanic(func() error { return l.keepStatuses(ctx) }) }) // it calls the application's hooks
+	if a.ACME != nil {
+		g.Go(func() error { return l.issuer.run(ctx) })
+	}
+	return g.Wait()
+}
+
+func (l *leader) keepStatuses(ctx context.Context) error {
+	for {
+		select {
+		case <-l.synced:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+		began := time.Now()
+		reports, rev, err := l.report()
+		if err != nil {
+			return err
+		}
+		pause := max(10*time.Millisecond, 4*time.Since(began)) // a report translates all objects, and holds up the feeder
+		if reports = slices.DeleteFunc(reports, report.isStored); len(reports) > 0 {
+			if err := l.node.WaitRevision(ctx, rev); err != nil {
+				return err
+			}
+		}
+		for batch := range slices.Chunk(reports, 8) { // of rows that may have 100 KiB each
+			if err := l.writeStatuses(ctx, batch); err != nil {
+				return err
+			}
+		}
+		retry.Sleep(ctx, pause)
+	}
+}
+
+func (r report) isStored() bool {
+	now, _ := json.Marshal(r.status) // plain fields
+	stored, _ := json.Marshal(r.source.stored)
+	return bytes.Equal(now, stored)
+}
+
+// statusRow is what the rows of routes and objects share. Table.Update keeps the rest.
+type statusRow struct {
+	workload.RouteVersion
+	Status workload.RouteStatus `json:"status,omitzero"`
+}
+
+// writeStatuses passes over a row that has changed, for which another report follows.
+func (l *leader) writeStatuses(ctx context.Context, reports []report) error {
+	objects, routes := table.New[statusRow](l.node.Store, l.node.RouteObjects.Prefix()), table.New[statusRow](l.node.Store, l.node.Routes.Prefix())
+	_, err := l.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		for _, r := range reports {
+			rows := objects
+			if r.source.route != nil {
+				rows = routes
+			}
+			err := rows.UpdateTx(tx, r.source.rowKey, func(row *statusRow) error {
+				if row.Generation == r.source.Generation && row.Created.Equal(r.source.Created) {
+					row.Status = r.status
+				}
+				return nil
+			})
+			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+				return err
+			}
+		}
+		return nil
+	}, raftstore.If(l.held.Fence()))
+	if !errors.Is(err, raftstore.ErrTooLarge) {
+		return err
+	} else if len(reports) == 1 {
+		l.log.Warn("a row has no room for its status", "key", reports[0].source.rowKey)
+		return nil
+	}
+	return errors.Join(l.writeStatuses(ctx, reports[:1]), l.writeStatuses(ctx, reports[1:]))
+}

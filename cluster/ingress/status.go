@@ -1,0 +1,236 @@
+package ingress
+
+import (
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/service/gateway"
+	"github.com/clusterparts/clusterparts/service/gateway/kube"
+)
+
+// report is the status that a source is to have.
+type report struct {
+	source *source
+	status workload.RouteStatus
+}
+
+// findings are what the gateway makes of all sources.
+type findings struct {
+	warnings  map[string][]clusterparts.FieldError // by nameInMessages
+	routes    map[string]int                       // how many each object has, by its key
+	failures  map[string][]string                  // why those of them fail that do
+	addresses []string                             // that anyGateway stands for
+}
+
+// report returns the statuses as of a revision, and tells the issuer what is wanted. It returns none while the gateway is about to change.
+func (l *leader) report() (reports []report, rev uint64, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.isDirty {
+		return nil, 0, nil
+	}
+	found, err := l.examineRoutes()
+	if err != nil {
+		return nil, 0, err
+	}
+	if found.addresses = l.Options.Advertise; len(found.addresses) == 0 {
+		found.addresses = listAddresses(l.services[l.Service], l.gateways.All())
+	}
+	wanted := map[string][]string{}
+	for key, s := range l.sources {
+		theirs, isOurs := l.controller.Status(key)
+		status := found.describe(key, s, theirs, isOurs)
+		if isOurs && s.isServed() {
+			status.Problems = append(status.Problems, l.issuer.collectRequests(s.lastValid, wanted)...)
+		}
+		if s.object.Kind() == "IngressClass" && status.Serving && controllerOf(s.manifest) != l.options.ControllerName {
+			status.Serving, status.Problems = false, []string{"it is the class of another controller"}
+		}
+		status.Problems = tidyProblems(status.Problems)
+		reports = append(reports, report{s, status})
+	}
+	l.issuer.setWanted(wanted)
+	return reports, l.revision, nil
+}
+
+func controllerOf(ingressClass []byte) string {
+	var class struct{ Spec struct{ Controller string } }
+	_ = json.Unmarshal(ingressClass, &class) // it is valid
+	return class.Spec.Controller
+}
+
+// examineRoutes translates all objects once more, since a controller does not show which of its routes fail. It needs mu.
+func (f *feeder) examineRoutes() (findings, error) {
+	snapshot, options := kube.Snapshot{Services: slices.Collect(maps.Values(f.services))}, f.options
+	for key, o := range f.materials {
+		if f.sources[key] == nil {
+			snapshot.Objects = append(snapshot.Objects, o)
+		}
+	}
+	for _, s := range f.sources {
+		if snapshot.Objects = append(snapshot.Objects, s.object); s.isServed() && s.object.Err() != nil {
+			snapshot.Objects = append(snapshot.Objects, s.lastValid)
+		}
+	}
+	options.ExtendSpec = nil
+	translation, err := kube.Translate(snapshot, options)
+	if err != nil {
+		return findings{}, err
+	}
+	found := findings{warnings: map[string][]clusterparts.FieldError{}, routes: map[string]int{}, failures: map[string][]string{}}
+	for _, w := range f.controller.Warnings() {
+		found.warnings[w.Object] = append(found.warnings[w.Object], w)
+	}
+	count := func(name string, backends []gateway.Backend, answersItself bool) {
+		parts := strings.SplitN(name, "/", 4) // kind, namespace, name and rule
+		key := strings.Join(parts[:min(len(parts), 3)], "/")
+		if found.routes[key]++; len(backends) == 0 && !answersItself {
+			found.failures[key] = append(found.failures[key], "a rule has no backend")
+		}
+		for _, b := range backends {
+			if b.Invalid != "" {
+				found.failures[key] = append(found.failures[key], b.Invalid)
+			}
+		}
+	}
+	for _, r := range translation.Spec.Routes {
+		count(r.Name, r.Backends, r.Redirect != nil || r.Handler != nil || r.Aggregate != nil)
+	}
+	for _, r := range translation.Spec.Streams {
+		count(r.Name, r.Backends, false)
+	}
+	return found, nil
+}
+
+// describe needs the status that the controller has for the source, if it has one.
+func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus bool) workload.RouteStatus {
+	status := workload.RouteStatus{Generation: s.Generation, Serving: s.object.Err() == nil && len(f.failures[key]) == 0}
+	refuse := func(why string) {
+		if status.Serving = false; len(status.Problems) == 0 {
+			status.Problems = []string{why}
+		}
+	}
+	for _, w := range f.warnings[nameInMessages(key)] {
+		if s.route != nil { // its author has written no Ingress
+			w.Path = routeField(w.Path)
+		}
+		status.Problems = append(status.Problems, strings.TrimPrefix(w.Path+": "+w.Reason, ": "))
+	}
+	if s.object.Err() != nil && s.isServed() {
+		status.LastValid, _ = s.lastValid.MarshalJSON()
+		status.Problems = append(status.Problems, "its last valid version stays")
+	}
+	for _, c := range conditionsOf(theirs) {
+		isFault := c.Type == "Conflicted" || c.Type == "PartiallyInvalid"
+		isNeeded := c.Type == "Accepted" || c.Type == "Programmed" || c.Type == "ResolvedRefs"
+		if isFault && c.Status == "True" || isNeeded && c.Status != "True" {
+			status.Serving, status.Problems = false, append(status.Problems, c.Reason+": "+c.Message)
+		}
+	}
+	for _, why := range f.failures[key] {
+		refuse("answers 500: " + why)
+	}
+	switch kind := s.object.Kind(); {
+	case kind == "IngressClass" || kind == "ReferenceGrant":
+	case !hasStatus:
+		refuse("its class is that of another controller")
+	case kind == "Ingress":
+		for _, w := range f.warnings["kube.Options"] { // a port that cannot be bound
+			status.Serving, status.Problems = false, append(status.Problems, w.Reason)
+		}
+		isCanary := s.object.Annotation("nginx.ingress.kubernetes.io/canary") == "true" && len(status.Problems) == 0 // its routes are another's
+		if f.routes[key] == 0 && !isCanary {
+			refuse("it gets no requests")
+		}
+	case len(conditionsOf(theirs)) == 0:
+		refuse("it leads to no Gateway of this controller")
+	}
+	if hasStatus {
+		if status.Addresses = f.fillInAddresses(&theirs); s.route == nil {
+			status.Kubernetes, _ = json.Marshal(theirs) // plain fields
+		}
+	}
+	return status
+}
+
+// routeField returns the field of a Route that a field of its Ingress comes from.
+func routeField(path string) string {
+	switch {
+	case strings.HasPrefix(path, "spec.tls"):
+		return "secret"
+	case strings.HasPrefix(path, "spec."):
+		return ""
+	}
+	return strings.TrimPrefix(path, "metadata.")
+}
+
+func conditionsOf(s kube.Status) []kube.Condition {
+	all := slices.Clone(s.Conditions)
+	for _, l := range s.Listeners {
+		for _, c := range l.Conditions {
+			c.Message = "listener " + l.Name + ": " + c.Message
+			all = append(all, c)
+		}
+	}
+	for _, p := range s.Parents {
+		all = append(all, p.Conditions...)
+	}
+	for _, a := range s.Ancestors {
+		all = append(all, a.Conditions...)
+	}
+	return all
+}
+
+// fillInAddresses replaces anyGateway in a copy of a status, and returns its addresses. Ingresses are served by all gateways, also where
+// each listens on an address of its own.
+func (f findings) fillInAddresses(s *kube.Status) (all []string) {
+	if s.LoadBalancer != nil {
+		all = f.addresses
+		s.LoadBalancer = &kube.LoadBalancer{}
+		for _, a := range all {
+			if isIP(a) {
+				s.LoadBalancer.Ingress = append(s.LoadBalancer.Ingress, kube.LoadBalancerIngress{IP: a})
+			} else {
+				s.LoadBalancer.Ingress = append(s.LoadBalancer.Ingress, kube.LoadBalancerIngress{Hostname: a})
+			}
+		}
+		return all
+	}
+	for _, a := range s.Addresses {
+		if a.Value == anyGateway {
+			all = append(all, f.addresses...)
+		} else {
+			all = append(all, a.Value)
+		}
+	}
+	s.Addresses = nil
+	for _, a := range all {
+		if isIP(a) {
+			s.Addresses = append(s.Addresses, kube.Address{Type: "IPAddress", Value: a})
+		} else {
+			s.Addresses = append(s.Addresses, kube.Address{Type: "Hostname", Value: a})
+		}
+	}
+	return all
+}
+
+func isIP(address string) bool {
+	_, err := netip.ParseAddr(address)
+	return err == nil
+}
+
+func tidyProblems(problems []string) (tidy []string) {
+	for _, p := range problems {
+		if p = fmt.Sprintf("%.1000s", strings.ReplaceAll(p, state.RouteIngressSuffix, " (a Route)")); len(tidy) < 20 && !slices.Contains(tidy, p) {
+			tidy = append(tidy, p)
+		}
+	}
+	return tidy
+}

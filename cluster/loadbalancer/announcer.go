@@ -1,0 +1,86 @@
+package loadbalancer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/duty"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// announceOwn offers this node as an announcer, and announces what the leader gives it for as long as the offer's lease lives. The leader
+// gives an address to another node only after that, so a node that is cut off is silent by then.
+func (a *addon) announceOwn(ctx context.Context) error {
+	return duty.WithLease(ctx, a.node.Store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
+		if a.leaving.Load() {
+			<-ctx.Done()
+			return nil
+		}
+		if _, err := a.node.Store.Put(ctx, announcerPrefix+a.node.Name(), []byte("{}"), raftstore.OnLease(lease)); err != nil {
+			return err
+		}
+		err := a.followStatuses(ctx)
+		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.ttl)
+		defer cancel()
+		return errors.Join(err, a.setAnnounced(ending, nil))
+	})
+}
+
+func (a *addon) followStatuses(ctx context.Context) error {
+	own := map[string][]netip.Addr{} // by service
+	var announced []netip.Addr
+	isFirst := true // the application's Announce may have state from before a crash
+	sync := func(rev uint64) error {
+		addrs := slices.Concat(slices.Collect(maps.Values(own))...)
+		slices.SortFunc(addrs, netip.Addr.Compare)
+		if addrs = slices.Compact(addrs); slices.Equal(addrs, announced) && !isFirst {
+			return nil
+		}
+		if a.node.Proxy != nil && len(addrs) > len(announced) { // the first packet is to find its rule; a broken proxy holds up no withdrawal
+			waiting, cancel := context.WithTimeout(ctx, a.ttl/10)
+			_ = a.node.Proxy.WaitRevision(waiting, rev)
+			cancel()
+		}
+		announced, isFirst = addrs, false
+		return a.setAnnounced(ctx, addrs)
+	}
+	remove := func(key string) error { delete(own, key); return nil }
+	return clusterparts.Follow(ctx, sync, clusterparts.In(Statuses(a.node.Store).Watch, func(s Status) error {
+		if s.Node != a.node.Name() {
+			return remove(s.Service)
+		}
+		own[s.Service] = s.Addrs
+		return nil
+	}, remove))
+}
+
+func (a *addon) setAnnounced(ctx context.Context, addrs []netip.Addr) error {
+	if err := retry.CatchPanic(func() error { return a.Announce(ctx, slices.Clone(addrs)) }); err != nil {
+		return fmt.Errorf("loadbalancer: announcing %v: %v", addrs, err) //nolint:errorlint // Follow would pass over a FieldError
+	}
+	a.announced.Store(int64(len(addrs)))
+	return nil
+}
+
+// handOver withdraws this node's offer, and waits until the leader has taken its addresses from it.
+func (a *addon) handOver(ctx context.Context) error {
+	a.leaving.Store(true)
+	ctx, cancel := context.WithTimeout(ctx, 2*a.ttl) // a leader that has just died is replaced by then
+	defer cancel()
+	_, err := a.node.Store.Delete(ctx, announcerPrefix+a.node.Name())
+	for err == nil && a.announced.Load() > 0 {
+		if !retry.Sleep(ctx, a.ttl/1000) {
+			err = ctx.Err()
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("loadbalancer: handing over the addresses: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,112 @@
+package loadbalancer
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/service"
+)
+
+// Config configures the addon. Give all nodes that have it the same, except for Interfaces and Announce. Pool or Provider is required.
+type Config struct {
+	// Pool has unused addresses of the nodes' own network, in either family. A service may ask for one by RequestedLoadBalancerIP, and
+	// for more by the annotations that service.LoadBalancers reads. It must not overlap the ranges of pods and services.
+	Pool []netip.Prefix
+	// NamedPools are used only for services that ask for them, by name or by an address. They need Pool. Default: none.
+	NamedPools map[string][]netip.Prefix
+	// Class is the LoadBalancerClass of the services that get addresses from the pools. Default: those without one.
+	Class string
+	// Interfaces answer for the addresses. Default: each interface for those in its own subnets.
+	Interfaces []string
+	// Announce takes the place of ARP and Neighbor Discovery, for instance to speak BGP or to move a cloud's floating address. It gets
+	// all addresses that this node is to attract from now on, and none when the node has lost touch with the cluster or stops. After an
+	// error it is called again. Calls are sequential. Default: package service/announce, which needs Linux and CAP_NET_RAW.
+	Announce func(ctx context.Context, addrs []netip.Addr) error
+
+	// Provider serves the services of its own class. Default: none.
+	Provider *Provider
+}
+
+// Provider is a load balancer outside the cluster. One node at a time calls its functions, and never twice at once for a service. After
+// an error or a panic, which shows in the service's [Status], a call is repeated with backoff. So is one whose outcome was lost with its
+// node, so both must be idempotent. Each call has 5 minutes.
+type Provider struct {
+	// Class is the LoadBalancerClass of its services. It must differ from Config.Class if there is a Pool. Default: those without one.
+	Class string
+	// Ensure makes or updates the balancer of a service, which sends to the service's node ports on the nodes. It is called when
+	// the service or the nodes have changed. It must not modify its arguments. Required.
+	Ensure func(ctx context.Context, s clusterparts.Service, nodes []clusterparts.Node) (Provided, error)
+	// Release removes the balancer of the service namespace/name, which is gone or has another type. It follows each Ensure, also one
+	// that has failed, and also if no node ran as the service was deleted. Required.
+	Release func(ctx context.Context, key string) error
+}
+
+// Provided is where clients reach a provider's balancer.
+type Provided struct {
+	Addrs    []netip.Addr
+	Hostname string
+	// Direct means that packets arrive at the nodes with Addrs as their destination. These then become the service's LoadBalancerIPs,
+	// which the nodes' proxies serve, also for pods. Otherwise they appear only in its [Status].
+	Direct bool
+}
+
+// LabelExclude on a node, with any value, keeps it from announcing addresses and out of the nodes that a Provider gets.
+const LabelExclude = "node.kubernetes.io/exclude-from-external-load-balancers"
+
+func (c *Config) validate(network cluster.PodNetwork) error {
+	errs := validation.FieldErrors{Object: "loadbalancer.Config"}
+	if len(c.Pool) == 0 && (c.Provider == nil || len(c.NamedPools) > 0) {
+		errs.Add("Pool", "is required without a Provider, and with NamedPools")
+	}
+	if p := c.Provider; p != nil {
+		if p.Ensure == nil || p.Release == nil {
+			errs.Add("Provider", "must have Ensure and Release")
+		}
+		if len(c.Pool) > 0 && p.Class == c.Class {
+			errs.Add("Provider.Class", "must differ from Class")
+		}
+	}
+	taken := slices.Concat(network.Pods, network.Services)
+	checkPool := func(path string, prefixes []netip.Prefix) {
+		if _, err := service.NewPool(service.PoolConfig{Prefixes: prefixes}); err != nil {
+			errs.Addf(path, "is no pool: %v", err)
+		}
+		for _, p := range prefixes {
+			if i := slices.IndexFunc(taken, p.Overlaps); i >= 0 {
+				errs.Addf(path, "has %v, which overlaps %v of the pods, the services or another pool", p, taken[i])
+			} else if p.IsValid() && !p.Addr().IsGlobalUnicast() {
+				errs.Addf(path, "has %v; must be unicast, and neither loopback nor link-local", p)
+			}
+		}
+		taken = append(taken, prefixes...)
+	}
+	if len(c.Pool) > 0 {
+		checkPool("Pool", c.Pool)
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.NamedPools)) {
+		checkPool("NamedPools["+name+"]", c.NamedPools[name])
+	}
+	return errs.Err()
+}
+
+// newPools returns the pools of a valid Config, without any address in use.
+func (c *Config) newPools() *service.LoadBalancers {
+	newPool := func(prefixes []netip.Prefix) *service.Pool {
+		pool, _ := service.NewPool(service.PoolConfig{Prefixes: prefixes})
+		return pool
+	}
+	pools := &service.LoadBalancers{Pools: map[string]*service.Pool{c.Class: newPool(c.Pool)}, NamedPools: map[string]*service.Pool{}}
+	for name, prefixes := range c.NamedPools {
+		pools.NamedPools[name] = newPool(prefixes)
+	}
+	return pools
+}
+
+func isOfClass(s *clusterparts.Service, class string) bool {
+	return s.EffectiveType() == clusterparts.TypeLoadBalancer && s.LoadBalancerClass == class
+}

@@ -1,0 +1,13 @@
+// Package loadbalancer gives the services of type LoadBalancer their addresses. It is an addon of package cluster:
+//
+//	cfg.Addons = append(cfg.Addons, loadbalancer.Addon(loadbalancer.Config{
+//		Pool: []netip.Prefix{netip.MustParsePrefix("192.168.0.240/28")},
+//	}))
+//
+// An address from a pool is announced by one live node, through ARP and Neighbor Discovery, and that node's proxy takes its traffic to
+// the endpoints. Another node takes over when that one shuts down, or within 0.4 times Failover when it dies or is cut off. Connections
+// through the old node break then. A [Provider] gets the addresses elsewhere, such as from a cloud.
+//
+// The addresses appear in Service.LoadBalancerIPs. [Statuses] also says which node announces them, or why there are none.
+// docs/ingress.md is the guide.
+package loadbalancer

@@ -1,0 +1,45 @@
+package loadbalancer
+
+import (
+	"context"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/watch"
+)
+
+// localEndpoints knows on which nodes the services with the ExternalPolicy Local have their endpoints.
+type localEndpoints struct {
+	changed chan<- struct{}
+	synced  watch.Revision
+	nodes   sync.Map // by service: what nodesOf returns
+}
+
+// nodesOf has the nodes with endpoints that serve, and whether one of these is ready.
+func (e *localEndpoints) nodesOf(service string) map[string]bool {
+	value, _ := e.nodes.Load(service)
+	nodes, _ := value.(map[string]bool)
+	return nodes
+}
+
+func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
+	remove := func(key string) error { e.nodes.Delete(key); return nil }
+	set := func(s clusterparts.Service) error {
+		if s.ExternalPolicy != clusterparts.PolicyLocal {
+			return remove(s.Key())
+		}
+		nodes := map[string]bool{}
+		for _, slice := range s.Slices {
+			for _, endpoint := range slice.Endpoints {
+				if endpoint.Ready || endpoint.Serving {
+					nodes[endpoint.Node] = nodes[endpoint.Node] || endpoint.Ready
+				}
+			}
+		}
+		e.nodes.Store(s.Key(), nodes)
+		chans.Signal(e.changed)
+		return nil
+	}
+	return clusterparts.Follow(ctx, func(rev uint64) error { e.synced.Set(rev); return nil }, clusterparts.In(services, set, remove))
+}

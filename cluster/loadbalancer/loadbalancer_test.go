@@ -1,0 +1,125 @@
+package loadbalancer_test
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
+)
+
+const failover = 5 * time.Second // that of Local
+
+type lab struct {
+	*testing.T
+	*cluster.LocalCluster
+}
+
+func simulate(t *testing.T, configure func(node string) loadbalancer.Config, test func(lab)) {
+	synctest.Test(t, func(t *testing.T) {
+		defer time.Sleep(time.Minute) // the timers of raft and memberlist run out
+		c, err := cluster.Local(t.Context(), cluster.LocalConfig{InMemory: true, Configure: func(c *cluster.Config) {
+			c.Addons = []cluster.Addon{loadbalancer.Addon(configure(c.Name))}
+		}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		test(lab{t, c})
+	})
+}
+
+// put returns a service's status and LoadBalancerIPs a while after it was put.
+func (l lab) put(name, requested string) (loadbalancer.Status, []netip.Addr) {
+	n, key := l.Node("n1"), "default/"+name
+	s := clusterparts.Service{Type: clusterparts.TypeLoadBalancer, RequestedLoadBalancerIP: requested, Ports: []clusterparts.ServicePort{{Port: 80}}}
+	if _, err := n.Services.Put(l.Context(), key, s); err != nil {
+		l.Fatal(err)
+	}
+	time.Sleep(failover)
+	status, _ := loadbalancer.Statuses(n.Store).Get(l.Context(), key)
+	row, _ := n.Services.Get(l.Context(), key)
+	return status.Value, row.Value.LoadBalancerIPs
+}
+
+func TestOneNodeAtATimeAnnouncesAnAddress(t *testing.T) {
+	var mu sync.Mutex
+	announcers := map[netip.Addr]string{}
+	announcerOf := func(addr netip.Addr) string { mu.Lock(); defer mu.Unlock(); return announcers[addr] }
+	simulate(t, func(node string) loadbalancer.Config {
+		return loadbalancer.Config{Pool: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/28")}, Announce: func(_ context.Context, addrs []netip.Addr) error {
+			mu.Lock()
+			defer mu.Unlock()
+			for addr, by := range announcers {
+				if by == node {
+					delete(announcers, addr)
+				} else if slices.Contains(addrs, addr) {
+					t.Errorf("%s and %s announce %v", by, node, addr)
+				}
+			}
+			for _, addr := range addrs {
+				announcers[addr] = node
+			}
+			return nil
+		}}
+	}, func(l lab) {
+		status, addrs := l.put("web", "")
+		if len(addrs) != 1 || !slices.Equal(addrs, status.Addrs) || status.Node == "" || announcerOf(addrs[0]) != status.Node {
+			t.Fatalf("%+v, %v", status, addrs)
+		}
+		if rival, got := l.put("a", addrs[0].String()); len(got) > 0 || rival.Problem == "" {
+			t.Errorf("a service that asks for the same address has %+v", rival)
+		}
+		l.Partition(status.Node)
+		time.Sleep(failover)
+		successor := announcerOf(addrs[0])
+		if successor == "" || successor == status.Node {
+			t.Errorf("with %s cut off, %q announces", status.Node, successor)
+		}
+		l.Heal()
+		time.Sleep(4 * failover)
+		if again, _ := l.put("web", ""); again.Node != successor || !slices.Equal(again.Addrs, addrs) {
+			t.Errorf("after the partition: %+v", again)
+		}
+	})
+}
+
+func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
+	var isBroken, exists atomic.Bool
+	provided := []netip.Addr{netip.MustParseAddr("198.51.100.7")}
+	provider := &loadbalancer.Provider{
+		Ensure: func(_ context.Context, s clusterparts.Service, nodes []clusterparts.Node) (loadbalancer.Provided, error) {
+			if exists.Store(true); isBroken.Load() || len(nodes) != 3 || s.Ports[0].NodePort == 0 {
+				return loadbalancer.Provided{}, errors.New("over quota")
+			}
+			return loadbalancer.Provided{Addrs: provided, Direct: true}, nil
+		},
+		Release: func(context.Context, string) error { exists.Store(false); return nil },
+	}
+	simulate(t, func(string) loadbalancer.Config { return loadbalancer.Config{Provider: provider} }, func(l lab) {
+		isBroken.Store(true)
+		if status, addrs := l.put("web", ""); !strings.Contains(status.Problem, "over quota") || len(addrs) > 0 {
+			t.Errorf("%+v, %v", status, addrs)
+		}
+		isBroken.Store(false)
+		time.Sleep(time.Minute)
+		if status, addrs := l.put("web", ""); status.Problem != "" || !slices.Equal(addrs, provided) {
+			t.Errorf("%+v, %v", status, addrs)
+		}
+		n := l.Node("n1")
+		_, err := n.Services.Delete(l.Context(), "default/web")
+		time.Sleep(failover)
+		if _, gone := loadbalancer.Statuses(n.Store).Get(l.Context(), "default/web"); err != nil || gone == nil || exists.Load() {
+			t.Errorf("after the deletion: %v, %v, %v", err, gone, exists.Load())
+		}
+	})
+}

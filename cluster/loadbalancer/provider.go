@@ -1,0 +1,139 @@
+package loadbalancer
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const providerTimeout = 5 * time.Minute
+
+// providerTerm is the work for a Provider during one term.
+type providerTerm struct {
+	*leader
+	ensured sync.Map // by service: an ensured
+}
+
+// ensured is the last call of Provider.Ensure for a service.
+type ensured struct {
+	arguments string
+	result    Provided
+}
+
+func (l *leader) askProvider(ctx context.Context) error {
+	p := &providerTerm{leader: l}
+	return table.Reconcile(ctx, l.services, p.reconcileService, table.ReconcileConfig{
+		Held: l.held, Workers: 8, MinBackoff: time.Second, MaxBackoff: 5 * time.Minute, Logger: l.log,
+		Also: []func(context.Context, func(string)) error{p.queueProvided},
+	})
+}
+
+// queueProvided queues the services that have a balancer, at first and whenever a node changes, and each whose status is gone.
+func (p *providerTerm) queueProvided(ctx context.Context, due func(string)) error {
+	nodesChanged := true
+	noteChange := func() error { nodesChanged = true; return nil }
+	sync := func(uint64) error {
+		if nodesChanged {
+			for _, row := range p.statuses.All() {
+				due(row.Key)
+			}
+		}
+		nodesChanged = false
+		return nil
+	}
+	return clusterparts.Follow(ctx, sync,
+		clusterparts.In(p.nodes.Watch, func(cluster.NodeInfo) error { return noteChange() }, func(string) error { return noteChange() }),
+		clusterparts.In(p.statuses.Watch, nil, func(key string) error { due(key); return nil }))
+}
+
+func (p *providerTerm) reconcileService(ctx context.Context, key string) (time.Duration, error) {
+	if err := p.catchUp(ctx); err != nil {
+		return 0, err
+	}
+	row, exists := p.services.Get(key)
+	status, hasStatus := p.statuses.Get(key)
+	switch isWanted := exists && isOfClass(&row.Value, p.Provider.Class); {
+	case hasStatus && !status.Value.Provided && len(p.Pool) > 0: // the pools' planner removes it, if it is of an earlier service
+		return 0, nil
+	case isWanted:
+		return 0, p.ensure(ctx, row.Value, status.Value)
+	case status.Value.Provided:
+		p.ensured.Delete(key)
+		if err := callProvider(ctx, func(ctx context.Context) error { return p.Provider.Release(ctx, key) }); err != nil {
+			return 0, p.recordFailure(ctx, status.Value, row.Value.LoadBalancerIPs, fmt.Errorf("releasing its balancer: %w", err))
+		}
+		return 0, p.forget(ctx, key)
+	}
+	return 0, nil
+}
+
+func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, stored Status) error {
+	if !stored.Provided { // before the call, so that no balancer is made without a trace
+		stored = Status{Service: s.Key(), Provided: true}
+		if err := p.record(ctx, stored, nil); err != nil {
+			return err
+		}
+		s.LoadBalancerIPs = nil
+	}
+	var nodes []clusterparts.Node
+	for _, row := range p.nodes.All() {
+		if row.Value.Status.State.HasLease() && !isExcluded(row.Value) {
+			nodes = append(nodes, row.Value.ForNetwork())
+		}
+	}
+	wanted := s
+	wanted.LoadBalancerIPs = nil
+	arguments, _ := json.Marshal([]any{wanted, nodes}) // they were decoded
+	value, _ := p.ensured.Load(s.Key())
+	last, _ := value.(ensured)
+	if last.arguments != string(arguments) {
+		p.ensured.Delete(s.Key())
+		err := callProvider(ctx, func(ctx context.Context) (err error) {
+			if last.result, err = p.Provider.Ensure(ctx, s, nodes); err != nil {
+				return err
+			}
+			wanted.LoadBalancerIPs = last.result.Addrs
+			return wanted.Validate()
+		})
+		if err != nil {
+			return p.recordFailure(ctx, stored, s.LoadBalancerIPs, err)
+		}
+		last.arguments = string(arguments)
+		p.ensured.Store(s.Key(), last)
+	}
+	status := Status{Service: s.Key(), Provided: true, Addrs: append([]netip.Addr(nil), last.result.Addrs...), Hostname: last.result.Hostname}
+	var served []netip.Addr
+	if last.result.Direct {
+		served = status.Addrs
+	}
+	if reflect.DeepEqual(status, stored) && slices.Equal(served, s.LoadBalancerIPs) {
+		return nil
+	}
+	return p.record(ctx, status, served)
+}
+
+func callProvider(ctx context.Context, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, providerTimeout)
+	defer cancel()
+	return retry.CatchPanic(func() error { return f(ctx) })
+}
+
+// recordFailure returns failure. The service keeps its addresses.
+func (p *providerTerm) recordFailure(ctx context.Context, s Status, served []netip.Addr, failure error) error {
+	if problem := fmt.Sprintf("provider: %.1000v", failure); problem != s.Problem && ctx.Err() == nil {
+		s.Problem = problem
+		return errors.Join(failure, p.record(ctx, s, served))
+	}
+	return failure
+}

@@ -1,0 +1,62 @@
+package loadbalancer
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const (
+	prefix          = workload.Prefix + "loadbalancer/"
+	statusPrefix    = prefix + "services/"
+	announcerPrefix = prefix + "announcers/" // by node: an empty object on its lease
+	election        = prefix + "leader"
+)
+
+// Status is what has become of a service of type LoadBalancer.
+type Status struct {
+	Service  string       `json:"service"` // namespace/name
+	Addrs    []netip.Addr `json:"addrs,omitempty"`
+	Hostname string       `json:"hostname,omitempty"` // from a Provider
+	// Node announces Addrs. It is empty for a Provider, and while no node can.
+	Node string `json:"node,omitempty"`
+	// Provided means that a Provider has been asked. The row then stays until that has released its balancer.
+	Provided bool `json:"provided,omitempty"`
+	// Problem says why it has no address, not the one that it asks for, or no Node.
+	Problem string `json:"problem,omitempty"`
+}
+
+// Key is that of the service.
+func (s Status) Key() string { return s.Service }
+
+// Statuses returns the table of statuses, by the services' keys, in a node's or a client's store. It is for reading. It does no I/O.
+func Statuses(store table.Store) *table.Table[Status] {
+	return table.NewOn[Status](store, statusPrefix)
+}
+
+// record stores a status together with the service's LoadBalancerIPs.
+func (l *leader) record(ctx context.Context, s Status, served []netip.Addr) error {
+	_, err := l.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		err := l.bareServices.UpdateTx(tx, s.Service, func(svc *clusterparts.Service) error {
+			if svc.EffectiveType() == clusterparts.TypeLoadBalancer {
+				svc.LoadBalancerIPs = served
+			}
+			return nil
+		})
+		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+			return err
+		}
+		return l.statusTable.PutTx(tx, s.Service, s)
+	}, raftstore.If(l.held.Fence()))
+	return err
+}
+
+func (l *leader) forget(ctx context.Context, key string) error {
+	_, err := l.statusTable.Delete(ctx, key, raftstore.If(l.held.Fence()))
+	return err
+}
