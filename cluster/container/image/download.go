@@ -63,24 +63,24 @@ func repeat(ctx context.Context, attempts int, attempt func(context.Context, *st
 }
 
 // partialPath differs by host, so that a registry that stalls or lies harms no pull from another.
-func (r *repository) partialPath(blob digest.Digest) string {
-	host := sha256.Sum256([]byte(r.host))
-	return fmt.Sprintf("%s/%s.%x", partialDir, digestFile(blob), host[:16])
+func partialPath(host string, blob digest.Digest) string {
+	sum := sha256.Sum256([]byte(host))
+	return fmt.Sprintf("%s/%s.%x", partialDir, digestFile(blob), sum[:16])
 }
 
 func (r *repository) partialPaths(c *contents) (paths []string) {
 	for _, l := range c.layers {
-		paths = append(paths, r.partialPath(l.blob.Digest))
+		paths = append(paths, partialPath(r.host, l.blob.Digest))
 	}
 	return paths
 }
 
 func (r *repository) arrivedBytes(blob digest.Digest) int64 {
-	return max(r.store.dir.fileSize(r.partialPath(blob)), 0)
+	return max(r.store.dir.fileSize(partialPath(r.host, blob)), 0)
 }
 
 func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
-	dir, partial := r.store.dir, r.partialPath(blob.Digest)
+	dir, partial := r.store.dir, partialPath(r.host, blob.Digest)
 	return r.store.locks.with(ctx, partial, func() error {
 		if dir.fileSize(blobPath(blob.Digest)) >= 0 { // another call was first
 			return nil
@@ -91,6 +91,11 @@ func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
 		}
 		defer file.Close()
 		d := &download{from: r, blob: blob, file: file, digester: blob.Digest.Algorithm().Digester()}
+		if r.peers != nil {
+			var done func(bool)
+			d.peers, done = r.peers.Find(ctx, Blob{r.host, blob.Digest.String()})
+			defer func() { done(dir.fileSize(blobPath(blob.Digest)) >= 0) }()
+		}
 		if err = d.run(ctx); err == nil {
 			return dir.moveInto(blobPath(blob.Digest), file)
 		}
@@ -105,6 +110,7 @@ func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
 type download struct {
 	from     *repository
 	blob     oci.Descriptor
+	peers    []string
 	file     *os.File
 	digester digest.Digester // of the file
 	size     int64
@@ -115,8 +121,11 @@ func (d *download) run(ctx context.Context) (err error) {
 	if d.size, err = io.Copy(d.digester.Hash(), contextReader{ctx, d.file}); err != nil {
 		return err
 	}
+	if err := d.askPeers(ctx); err != nil {
+		return err
+	}
 	d.reached = d.size
-	if d.size > 0 { // what a crash has left may be damaged, and that is not the registry's fault
+	if d.size > 0 { // what a crash has left, or a peer has sent, may be damaged, and that is not the registry's fault
 		if err := d.complete(ctx); !errors.Is(err, ErrInvalid) {
 			return err
 		}

@@ -26,6 +26,13 @@ func (l *keyedLocks) tryLock(key string) (busy <-chan struct{}) {
 	return nil
 }
 
+// busy returns nil if the lock is free, or else a channel that its unlock closes.
+func (l *keyedLocks) busy(key string) <-chan struct{} {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.held[key]
+}
+
 func (l *keyedLocks) unlock(key string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

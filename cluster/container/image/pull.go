@@ -118,7 +118,11 @@ func (p *pull) usePresent(ctx context.Context, r *record) (Image, error) {
 
 // askMirrorsAndRegistry returns the registry's error, which alone says what is wrong with the image.
 func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error) {
-	for _, at := range p.cfg.endpoints(p.name) {
+	endpoints := p.cfg.endpoints(p.name)
+	if peers := p.peers.Load(); peers != nil && peers.Registry == p.name.registry {
+		endpoints = []endpoint{{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport}}
+	}
+	for _, at := range endpoints {
 		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || isDiskFull(err) {
 			break
 		}

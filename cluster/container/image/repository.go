@@ -31,8 +31,9 @@ const (
 // endpoint is a place that may have an image.
 type endpoint struct {
 	host, repository string
-	isPlain          bool   // without TLS
-	mirrorOf         string // the registry; "" for the registry itself
+	isPlain          bool              // without TLS
+	mirrorOf         string            // the registry; "" for the registry itself
+	transport        http.RoundTripper // of Peers.Registry; nil for all others
 }
 
 // endpoints lists the mirrors, and then the registry.
@@ -43,7 +44,7 @@ func (s *settings) endpoints(name imageName) (list []endpoint) {
 	}
 	for _, u := range mirrors {
 		below := strings.TrimPrefix(strings.TrimPrefix(u.Path+"/", "/v2/"), "/")
-		list = append(list, endpoint{u.Host, strings.TrimPrefix(path.Join(below, name.repository), "/"), u.Scheme == "http", name.registry})
+		list = append(list, endpoint{u.Host, strings.TrimPrefix(path.Join(below, name.repository), "/"), u.Scheme == "http", name.registry, nil})
 	}
 	origin := endpoint{host: name.registry, repository: name.repository, isPlain: slices.Contains(s.PlainHTTP, name.registry)}
 	if origin.host == dockerHub {
@@ -62,13 +63,18 @@ func (e endpoint) isLoopback() bool {
 type repository struct {
 	endpoint
 	store       *Store
+	peers       *Peers       // nil if none are asked
 	client      *auth.Client // its tokens are not shared, so that no caller gets in with another's
 	turnedPlain atomic.Bool  // it is on loopback, and has answered without TLS
 }
 
 func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *repository {
-	return &repository{endpoint: at, store: s, client: &auth.Client{
-		Client: &http.Client{Transport: s.cfg.Transport}, Credential: login, Cache: auth.NewSingleContextCache(), ClientID: "clusterparts",
+	transport, peers := s.cfg.Transport, s.peers.Load()
+	if at.transport != nil {
+		transport, peers = at.transport, nil
+	}
+	return &repository{endpoint: at, store: s, peers: peers, client: &auth.Client{
+		Client: &http.Client{Transport: transport}, Credential: login, Cache: auth.NewSingleContextCache(), ClientID: "clusterparts",
 		Header: http.Header{"User-Agent": {"clusterparts"}},
 	}}
 }

@@ -20,7 +20,8 @@ type Store struct {
 	lock         *os.File
 	ownTransport *http.Transport // nil if it is the caller's
 	catalog      *catalog
-	locks        keyedLocks           // by path
+	locks        keyedLocks // by path
+	peers        atomic.Pointer[Peers]
 	unusedSince  map[string]time.Time // by path, as the collector has seen it; under its lock
 
 	life      context.Context

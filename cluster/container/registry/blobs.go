@@ -1,0 +1,208 @@
+package registry
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+func unknownBlob(id digest.Digest) error {
+	return refuse(http.StatusNotFound, "BLOB_UNKNOWN", "the repository has no blob %s", id)
+}
+
+func including(list []string, name string) []string {
+	if name == "" || slices.Contains(list, name) {
+		return list
+	}
+	return append(list, name)
+}
+
+func without(list []string, name string) []string {
+	return slices.DeleteFunc(slices.Clone(list), func(other string) bool { return other == name })
+}
+
+func (r *Registry) lockBlob(ctx context.Context, id digest.Digest) (unlock func(), err error) {
+	lock := r.blobLocks[byte(crc32.ChecksumIEEE([]byte(id)))]
+	select {
+	case lock <- struct{}{}:
+		return func() { <-lock }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// storeBlob makes this node a holder of a blob, and adds it to a repository unless that is "".
+func (r *Registry) storeBlob(ctx context.Context, repository string, id digest.Digest, body io.Reader, maxBytes int64) error {
+	path, size, err := r.dir.receive(id, body, maxBytes)
+	if err != nil {
+		return err
+	}
+	return r.commitBlob(ctx, repository, id, path, size)
+}
+
+// commitBlob is storeBlob for a verified file, which it moves or removes.
+func (r *Registry) commitBlob(ctx context.Context, repository string, id digest.Digest, path string, size int64) error {
+	if err := syncPath(path); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	unlock, err := r.lockBlob(ctx, id)
+	if err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	defer unlock()
+	if err := os.Rename(path, r.dir.blobPath(id)); err != nil {
+		return errors.Join(err, os.Remove(path))
+	}
+	if err := syncPath(r.dir.join(blobsDir)); err != nil {
+		return err
+	}
+	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		row, err := r.blobs.GetTx(tx, id.String())
+		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+			return err
+		}
+		b := row.Value
+		b.Size, b.Holders, b.Repositories = size, including(b.Holders, r.node.Name()), including(b.Repositories, repository)
+		return r.blobs.PutTx(tx, id.String(), b)
+	})
+	return err
+}
+
+// mountBlob adds a blob of another repository, or of any if from is "", to a repository.
+func (r *Registry) mountBlob(ctx context.Context, repository string, id digest.Digest, from string) error {
+	nodes, err := r.readNodes(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		row, err := r.blobs.GetTx(tx, id.String())
+		if err != nil {
+			return err
+		}
+		b := row.Value
+		if len(b.Repositories) == 0 || from != "" && !slices.Contains(b.Repositories, from) || len(nodes.keeping(b.Holders)) == 0 {
+			return unknownBlob(id)
+		}
+		b.Repositories = including(b.Repositories, repository)
+		return r.blobs.PutTx(tx, id.String(), b)
+	})
+	return err
+}
+
+// getBlob denies a blob whose holders are all lost, so that a push brings it again.
+func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
+	id, err := parseDigest(q.reference)
+	if err != nil {
+		return err
+	}
+	row, err := r.blobs.Get(q.Context(), id.String())
+	if errors.Is(err, raftstore.ErrNotFound) || err == nil && !slices.Contains(row.Value.Repositories, q.repository) {
+		return unknownBlob(id)
+	} else if err != nil {
+		return err
+	}
+	blob, err := r.openBlob(q.Context(), id, row.Value)
+	if err != nil {
+		return err
+	}
+	defer blob.Close()
+	w.Header().Set("Content-Type", "application/octet-stream")
+	w.Header().Set("Docker-Content-Digest", id.String())
+	http.ServeContent(w, q.Request, "", time.Time{}, blob)
+	return nil
+}
+
+func (r *Registry) deleteBlob(w http.ResponseWriter, q request) error {
+	id, err := parseDigest(q.reference)
+	if err != nil {
+		return err
+	}
+	_, err = r.blobs.Update(q.Context(), id.String(), func(b *blobRow) error {
+		if !slices.Contains(b.Repositories, q.repository) {
+			return raftstore.ErrNotFound
+		}
+		b.Repositories = without(b.Repositories, q.repository)
+		return nil
+	})
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return unknownBlob(id)
+	} else if err == nil {
+		w.WriteHeader(http.StatusAccepted)
+	}
+	return err
+}
+
+// openBlob reads this node's copy, or else those of the others.
+func (r *Registry) openBlob(ctx context.Context, id digest.Digest, b blobRow) (io.ReadSeekCloser, error) {
+	if slices.Contains(b.Holders, r.node.Name()) && r.dir.hasBlob(id, b.Size) {
+		if file, err := os.Open(r.dir.blobPath(id)); err == nil {
+			return file, nil
+		}
+	}
+	nodes, err := r.readNodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	others := without(b.Holders, r.node.Name())
+	if len(nodes.keeping(others)) == 0 {
+		return nil, unknownBlob(id)
+	}
+	if others = nodes.up(others); len(others) == 0 {
+		return nil, fmt.Errorf("%w: no holder of %s is up", ErrUnavailable, id)
+	}
+	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+	open := func(holder string, offset int64) (io.ReadCloser, error) { return r.openCopy(ctx, holder, id, offset) }
+	return &remoteBlob{open: open, holders: others, size: b.Size}, nil
+}
+
+// remoteBlob reads from one holder, and goes on with the next if that fails.
+type remoteBlob struct {
+	open         func(holder string, offset int64) (io.ReadCloser, error)
+	holders      []string
+	size, offset int64
+	body         io.ReadCloser // at offset, or nil
+}
+
+func (b *remoteBlob) Read(p []byte) (n int, err error) {
+	for b.offset < b.size {
+		if len(b.holders) == 0 {
+			return 0, errors.Join(ErrUnavailable, err)
+		}
+		if b.body == nil {
+			b.body, err = b.open(b.holders[0], b.offset)
+		}
+		if b.body != nil {
+			if n, err = b.body.Read(p); n > 0 || err == nil {
+				b.offset += int64(n)
+				return n, nil
+			}
+		}
+		b.Close()
+		b.holders = b.holders[1:]
+	}
+	return 0, io.EOF
+}
+
+func (b *remoteBlob) Seek(offset int64, whence int) (int64, error) {
+	b.offset = offset + [...]int64{io.SeekStart: 0, io.SeekCurrent: b.offset, io.SeekEnd: b.size}[whence]
+	return b.offset, b.Close()
+}
+
+func (b *remoteBlob) Close() error {
+	if b.body != nil {
+		b.body.Close()
+		b.body = nil
+	}
+	return nil
+}

@@ -1,0 +1,89 @@
+package registry
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"crypto/subtle"
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// Config configures a [Registry]. Only Dir is required.
+type Config struct {
+	// Dir has this node's copies of what is pushed. It must be missing, empty or made by a registry.
+	Dir string
+
+	// Images is the store that this node's pods use. It then finds [Host], and shares layers with the other nodes' stores. Close it after
+	// the node. Default: none; the node only keeps and serves what is pushed.
+	Images *image.Store
+
+	// Users may use [Registry.ServeHTTP] of this node, for all repositories. Default: nobody may.
+	Users []User
+
+	// MaxBlobBytes limits a blob that is pushed to this node. Default: 16 GiB; at most 1 PiB.
+	MaxBlobBytes int64
+
+	// CollectAfter is how long a blob that no manifest names, or an upload that does not go on, is kept. It must be longer than a push
+	// takes. Default: 1 hour; at least 1 second.
+	CollectAfter time.Duration
+
+	// Logger hears of failed requests and repairs. Nil discards.
+	Logger *slog.Logger
+}
+
+// A User logs in with HTTP's basic authentication. Printed or logged, it shows only its name.
+type User struct {
+	Name     string // required, without a colon
+	Password string // required
+	ReadOnly bool   // may pull, but neither push nor delete
+}
+
+// String returns the name.
+func (u User) String() string { return u.Name }
+
+// GoString is String, for the verb %#v.
+func (u User) GoString() string { return u.Name }
+
+// MarshalText is String, for logs in JSON.
+func (u User) MarshalText() ([]byte, error) { return []byte(u.Name), nil }
+
+func (c Config) check() (Config, error) {
+	errs := validation.FieldErrors{Object: "registry.Config"}
+	c.MaxBlobBytes, c.CollectAfter = cmp.Or(c.MaxBlobBytes, 16<<30), cmp.Or(c.CollectAfter, time.Hour)
+	c.Logger, c.Users = cmp.Or(c.Logger, slog.New(slog.DiscardHandler)), slices.Clone(c.Users)
+	if c.Dir == "" {
+		errs.Add("Dir", "is required")
+	}
+	if c.MaxBlobBytes < 0 || c.MaxBlobBytes > 1<<50 {
+		errs.Add("MaxBlobBytes", "must be 0 to 2^50")
+	}
+	if c.CollectAfter < time.Second {
+		errs.Add("CollectAfter", "must be at least 1 s")
+	}
+	for i, u := range c.Users {
+		if u.Name == "" || strings.Contains(u.Name, ":") {
+			errs.Add(fmt.Sprintf("Users[%d].Name", i), "is required, and must have no colon")
+		}
+		if u.Password == "" {
+			errs.Add(fmt.Sprintf("Users[%d].Password", i), "is required")
+		}
+	}
+	return c, errs.Err()
+}
+
+// findUser compares hashes, so that its time tells nothing of a password, not even the length.
+func (c *Config) findUser(name, password string) (user User, isKnown bool) {
+	given := sha256.Sum256([]byte(name + ":" + password))
+	for _, u := range c.Users {
+		if wanted := sha256.Sum256([]byte(u.Name + ":" + u.Password)); subtle.ConstantTimeCompare(given[:], wanted[:]) == 1 {
+			user, isKnown = u, true
+		}
+	}
+	return user, isKnown
+}

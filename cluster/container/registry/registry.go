@@ -1,0 +1,200 @@
+package registry
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+)
+
+// Host is the registry's name in the images of pods.
+const Host = "registry.cluster.local"
+
+const addonName = "registry"
+
+// Registry is one node's part of the cluster's registry. All methods are safe for concurrent use.
+type Registry struct {
+	cfg     Config
+	dir     directory
+	lock    *os.File
+	uploads uploads
+
+	// These are set before isAttached, and do not change afterwards.
+	node *cluster.Node
+	tables
+	peers      *peers
+	isAttached atomic.Bool
+
+	// blobLocks, by a hash of the digest, are held across a file's change and that of its row.
+	blobLocks [256]chan struct{}
+
+	life      context.Context
+	stop      context.CancelCauseFunc
+	closeOnce sync.Once
+	done      chan struct{}
+	startMu   sync.Mutex // orders attach and calls.Add before Close
+	calls     sync.WaitGroup
+
+	blobCount, blobBytes, lacking     atomic.Int64
+	pushes, denied, copied, collected atomic.Uint64
+}
+
+// Stats holds the state of a Registry as of its last sweep, and its counters since Open.
+type Stats struct {
+	Blobs     int64  // that this node keeps, with manifests
+	Bytes     int64  // of those
+	Lacking   int64  // blobs of the cluster that have too few copies
+	Pushes    uint64 // manifests that this node has accepted
+	Denied    uint64 // requests with wrong credentials, or without the right to write
+	Copied    uint64 // blobs that this node has copied from others
+	Collected uint64 // blobs that this node has deleted
+}
+
+// Open opens the registry's directory, or makes it. The registry works once a node has its [Registry.Addon], and closes with that node.
+//
+// Errors: *clusterparts.FieldError, image.ErrLocked, image.ErrVersion; errors.ErrUnsupported on other systems than Linux.
+func Open(config Config) (*Registry, error) {
+	cfg, err := config.check()
+	if err != nil {
+		return nil, err
+	}
+	r := &Registry{cfg: cfg, dir: directory(cfg.Dir), done: make(chan struct{})}
+	if r.lock, err = r.dir.claim(); err != nil {
+		return nil, fmt.Errorf("registry: opening %s: %w", cfg.Dir, err)
+	}
+	for i := range r.blobLocks {
+		r.blobLocks[i] = make(chan struct{}, 1)
+	}
+	r.life, r.stop = context.WithCancelCause(context.Background())
+	return r, nil
+}
+
+// Addon returns the addon for cluster.Config.Addons of one node, which needs a store. Every node of the cluster must have one.
+func (r *Registry) Addon() cluster.Addon { return cluster.Addon{Name: addonName, Open: r.attach} }
+
+func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
+	r.startMu.Lock()
+	defer r.startMu.Unlock()
+	switch {
+	case r.Err() != nil:
+		return cluster.Attachment{}, r.Err()
+	case r.isAttached.Load():
+		return cluster.Attachment{}, errors.New("another node has this registry; open one for each")
+	case node.Store == nil:
+		return cluster.Attachment{}, cluster.ErrNoStore
+	}
+	r.node, r.tables, r.peers = node, newTables(node.Store), newPeers(node, r.peerHandler())
+	r.calls.Go(r.peers.serve)
+	r.isAttached.Store(true)
+	if r.cfg.Images != nil {
+		r.cfg.Images.SetPeers(&image.Peers{Registry: Host, Transport: r.peers.to(node.Name()), Find: r.findSources, Open: r.openLayer})
+	}
+	return cluster.Attachment{Run: r.sweepRegularly, Serve: r.peers.accept, Stats: func() any { return r.Stats() }, Close: r.Close}, nil
+}
+
+// Close ends the requests that run, and waits for them. The node calls it; call it yourself if cluster.Open has failed.
+func (r *Registry) Close() error {
+	r.closeOnce.Do(func() {
+		r.startMu.Lock()
+		r.stop(clusterparts.ErrClosed)
+		r.startMu.Unlock()
+		if r.isAttached.Load() {
+			if r.cfg.Images != nil {
+				r.cfg.Images.SetPeers(nil)
+			}
+			r.peers.close()
+		}
+		r.calls.Wait()
+		unlockFile(r.lock)
+		close(r.done)
+	})
+	return nil
+}
+
+// Done is closed when the registry is.
+func (r *Registry) Done() <-chan struct{} { return r.done }
+
+// Err returns nil, or clusterparts.ErrClosed once Close has been called.
+func (r *Registry) Err() error { return context.Cause(r.life) }
+
+// Stats returns a copy of the registry's figures.
+func (r *Registry) Stats() Stats {
+	return Stats{
+		Blobs: r.blobCount.Load(), Bytes: r.blobBytes.Load(), Lacking: r.lacking.Load(),
+		Pushes: r.pushes.Load(), Denied: r.denied.Load(), Copied: r.copied.Load(), Collected: r.collected.Load(),
+	}
+}
+
+// call runs body with a context that also ends with the registry.
+func (r *Registry) call(ctx context.Context, body func(context.Context) error) error {
+	r.startMu.Lock()
+	err := r.Err()
+	if err == nil && !r.isAttached.Load() {
+		err = ErrNoNode
+	}
+	if err == nil {
+		r.calls.Add(1)
+		defer r.calls.Done()
+	}
+	r.startMu.Unlock()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(r.life, cancel)()
+	if err = body(ctx); err != nil && r.Err() != nil {
+		return r.Err()
+	}
+	return err
+}
+
+// Push copies an image of Config.Images, such as one of FromBinary, into the registry. to is like "team/app:1", with or without [Host]
+// before it; the default tag is "latest". Push returns the name with the digest, which stands for this image for good.
+//
+// Errors: *clusterparts.FieldError, image.ErrNotFound, image.ErrTooLarge, image.ErrDiskFull, ErrUnavailable, ErrNoNode,
+// clusterparts.ErrClosed, ctx's and the store's.
+func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, err error) {
+	repository, tag, hasTag := strings.Cut(strings.TrimPrefix(to, Host+"/"), ":")
+	if !hasTag {
+		tag = "latest"
+	}
+	if !isRepository(repository) || !tagPattern.MatchString(tag) {
+		return "", &clusterparts.FieldError{Object: "registry", Path: "to", Reason: fmt.Sprintf("is %.100q; must be like team/app:1", to)}
+	}
+	if r.cfg.Images == nil {
+		return "", &clusterparts.FieldError{Object: "registry.Config", Path: "Images", Reason: "is required for Push"}
+	}
+	err = r.call(ctx, func(ctx context.Context) error {
+		data, err := r.cfg.Images.Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
+			if r.mountBlob(ctx, repository, digest.Digest(id), "") == nil {
+				return nil
+			}
+			return r.storeBlob(ctx, repository, digest.Digest(id), blob, r.cfg.MaxBlobBytes)
+		})
+		if err != nil {
+			return err
+		}
+		id := digest.FromBytes(data)
+		pinned = Host + "/" + repository + "@" + id.String()
+		_, err = r.storeManifest(ctx, repository, id, []string{tag}, "", data)
+		return err
+	})
+	if isDiskFull(err) && !errors.Is(err, image.ErrDiskFull) {
+		err = fmt.Errorf("%w: %w", image.ErrDiskFull, err)
+	}
+	if err != nil {
+		return "", fmt.Errorf("registry: pushing %s: %w", to, err)
+	}
+	return pinned, nil
+}

@@ -1,0 +1,187 @@
+package registry
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/opencontainers/go-digest"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+const (
+	sweepInterval = time.Minute
+	nodesInterval = 2 * time.Second // between two looks for a change of the nodes, which brings the next sweep forward
+)
+
+// sweeper repairs and collects. It measures ages on its own clock, from when it first saw a thing unused.
+type sweeper struct {
+	*Registry
+	unused map[rowVersion]time.Time    // rows of blobs that no manifest names
+	stray  map[digest.Digest]time.Time // files without a row
+}
+
+type rowVersion struct {
+	key      string
+	revision raftstore.Revision
+}
+
+func (r *Registry) sweepRegularly(ctx context.Context) error {
+	s := sweeper{Registry: r}
+	interval := min(sweepInterval, r.cfg.CollectAfter/2)
+	var swept nodeSet
+	for last := (time.Time{}); retry.Sleep(ctx, min(nodesInterval, interval)); {
+		r.uploads.removeStale(r.cfg.CollectAfter)
+		nodes, err := r.readNodes(ctx)
+		if err == nil && (time.Since(last) >= interval || !maps.Equal(nodes, swept)) {
+			last, swept, err = time.Now(), nodes, r.call(ctx, s.sweep)
+		}
+		if err != nil && ctx.Err() == nil && r.Err() == nil {
+			r.cfg.Logger.Warn("a sweep of the registry has failed", "error", err)
+		}
+	}
+	return nil
+}
+
+func (s *sweeper) sweep(ctx context.Context) error {
+	// The blobs are read before the manifests. A manifest that comes later has written its blobs' rows, so deleting those fails.
+	rows := map[digest.Digest]table.Row[blobRow]{}
+	for row, err := range s.blobs.All(ctx) {
+		if err != nil {
+			return err
+		}
+		if id := digest.Digest(row.Key); id.Validate() == nil {
+			rows[id] = row
+		}
+	}
+	isNamed := map[digest.Digest]bool{}
+	for row, err := range s.manifests.All(ctx) {
+		if err != nil {
+			return err
+		}
+		for _, id := range row.Value.Blobs {
+			isNamed[id] = true
+		}
+	}
+	nodes, err := s.readNodes(ctx)
+	if err != nil {
+		return err
+	}
+	// Every deletion has a condition, so it does no harm if two nodes take themselves for the first.
+	collects := slices.Index(nodes.up(nodes.names()), s.node.Name()) == 0
+	if collects && s.manifests.Stats().Undecodable == 0 {
+		err = s.collectRows(ctx, rows, isNamed)
+	}
+	return errors.Join(err, s.sweepFiles(ctx, nodes, rows), s.repair(ctx, nodes, rows, isNamed), s.sweepSources(ctx, nodes, collects))
+}
+
+func (s *sweeper) collectRows(ctx context.Context, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool) error {
+	before := s.unused
+	s.unused = map[rowVersion]time.Time{}
+	for id, row := range rows {
+		if isNamed[id] {
+			continue
+		}
+		if version := (rowVersion{row.Key, row.Revision}); isOverdue(before, s.unused, version, s.cfg.CollectAfter) {
+			if _, err := s.blobs.Delete(ctx, row.Key, raftstore.IfRevision(row.Revision)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// isOverdue carries over when a key was first seen, and reports whether that is an age ago.
+func isOverdue[K comparable](before, now map[K]time.Time, key K, age time.Duration) bool {
+	since, wasSeen := before[key]
+	if !wasSeen {
+		since = time.Now()
+	}
+	now[key] = since
+	return time.Since(since) >= age
+}
+
+// sweepFiles makes this node's files and the rows agree.
+func (s *sweeper) sweepFiles(ctx context.Context, nodes nodeSet, rows map[digest.Digest]table.Row[blobRow]) error {
+	files, err := s.dir.listBlobs()
+	if err != nil {
+		return err
+	}
+	before := s.stray
+	s.stray = map[digest.Digest]time.Time{}
+	for _, id := range files {
+		if !slices.Contains(rows[id].Value.Holders, s.node.Name()) && isOverdue(before, s.stray, id, s.cfg.CollectAfter) {
+			err = errors.Join(err, s.dropCopy(ctx, nodes, id))
+		}
+	}
+	var count, bytes int64
+	for id, row := range rows {
+		switch {
+		case !slices.Contains(row.Value.Holders, s.node.Name()):
+		case s.needsCopy(nodes, id, row.Value):
+			count, bytes = count+1, bytes+row.Value.Size
+		default:
+			err = errors.Join(err, s.dropCopy(ctx, nodes, id))
+		}
+	}
+	s.blobCount.Store(count)
+	s.blobBytes.Store(bytes)
+	return err
+}
+
+// needsCopy reports whether this node has a blob, and fewer than three holders before it are up.
+func (s *sweeper) needsCopy(nodes nodeSet, id digest.Digest, b blobRow) bool {
+	i := slices.Index(b.Holders, s.node.Name())
+	return i >= 0 && s.dir.hasBlob(id, b.Size) && len(nodes.up(b.Holders[:i])) < wantedCopies
+}
+
+// dropCopy takes this node out of a blob's row and then deletes the file, unless the row has changed so that the copy is needed.
+func (s *sweeper) dropCopy(ctx context.Context, nodes nodeSet, id digest.Digest) error {
+	unlock, err := s.lockBlob(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	var isNeeded bool
+	_, err = s.blobs.Update(ctx, id.String(), func(b *blobRow) error {
+		if isNeeded = s.needsCopy(nodes, id, *b); !isNeeded {
+			b.Holders = without(b.Holders, s.node.Name())
+		}
+		return nil
+	})
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) || isNeeded {
+		return err
+	}
+	if err = os.Remove(s.dir.blobPath(id)); err == nil {
+		s.collected.Add(1)
+	} else if !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// repair copies the blobs that have too few holders, and of which this node is the first that is up.
+func (s *sweeper) repair(ctx context.Context, nodes nodeSet, rows map[digest.Digest]table.Row[blobRow], isNamed map[digest.Digest]bool) (err error) {
+	wanted := min(wantedCopies, len(nodes.keeping(nodes.names())))
+	var lacking []digest.Digest
+	for id, row := range rows {
+		if isNamed[id] && len(nodes.keeping(row.Value.Holders)) < wanted {
+			lacking = append(lacking, id)
+		}
+	}
+	s.lacking.Store(int64(len(lacking)))
+	for _, id := range lacking {
+		if slices.Index(nodes.up(rows[id].Value.Holders), s.node.Name()) == 0 && ctx.Err() == nil {
+			if failure := s.replicate(ctx, id); err == nil {
+				err = failure
+			}
+		}
+	}
+	return err
+}
