@@ -50,7 +50,19 @@ func newPeers(node *cluster.Node, handler http.Handler) *peers {
 	return p
 }
 
-func (p *peers) serve() { _ = p.server.Serve(p) } // its error is that of close
+// serve returns after close, when the server is done with every connection.
+func (p *peers) serve() {
+	var conns sync.WaitGroup
+	p.server.ConnState = func(_ net.Conn, s http.ConnState) {
+		if s == http.StateNew {
+			conns.Add(1)
+		} else if s == http.StateClosed || s == http.StateHijacked {
+			conns.Done()
+		}
+	}
+	_ = p.server.Serve(p) // its error is that of close
+	conns.Wait()
+}
 
 func (p *peers) close() {
 	p.stop()

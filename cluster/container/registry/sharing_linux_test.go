@@ -45,17 +45,21 @@ func (o *origin) RoundTrip(req *http.Request) (*http.Response, error) {
 		http.ServeContent(w, req, "", time.Time{}, bytes.NewReader(data))
 	}
 	response := w.Result()
-	response.Request, response.Body = req, slowBody{response.Body, o}
+	response.Request, response.Body = req, slowBody{response.Body, o, req}
 	return response, nil
 }
 
 type slowBody struct {
 	io.ReadCloser
 	from *origin
+	req  *http.Request
 }
 
 func (b slowBody) Read(p []byte) (int, error) {
 	time.Sleep(10 * time.Millisecond)
+	if err := b.req.Context().Err(); err != nil {
+		return 0, err
+	}
 	n, err := b.ReadCloser.Read(p[:min(len(p), 32<<10)])
 	b.from.sent.Add(int64(n))
 	return n, err
