@@ -44,6 +44,9 @@ type Attachment struct {
 	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
 	// are concurrent, and may come after Close.
 	Stats func() any
+	// Shutdown is called first of all by [Node.Shutdown], for the last addon first, while Run and the cluster still work. Its error or
+	// panic is that of Node.Shutdown.
+	Shutdown func(ctx context.Context) error
 	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last addon first.
 	// Its error or panic is that of [Node.Close]. Only [LocalCluster.Close] calls the Undo of Steps after it.
 	Close func() error
@@ -163,4 +166,22 @@ func (a attachedAddon) close() error {
 		return fmt.Errorf("cluster: closing addon %s: %w", a.name, err)
 	}
 	return nil
+}
+
+func (w *wiring) config() Config {
+	cfg := w.cfg
+	cfg.Logger = w.log
+	return cfg
+}
+
+func (w *wiring) shutDownAddons(ctx context.Context) (errs []error) {
+	for _, a := range slices.Backward(w.attachedAddons()) {
+		if a.Shutdown == nil {
+			continue
+		}
+		if err := retry.CatchPanic(func() error { return a.Shutdown(ctx) }); err != nil {
+			errs = append(errs, fmt.Errorf("cluster: shutting down addon %s: %w", a.name, err))
+		}
+	}
+	return errs
 }

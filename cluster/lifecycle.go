@@ -122,7 +122,7 @@ func (w *wiring) shutdown(ctx context.Context) error {
 		return w.Close()
 	}
 	w.shuttingDown.Store(true)
-	var errs []error
+	errs := w.shutDownAddons(ctx)
 	if w.Store != nil && !w.parts.WatchOnly {
 		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
 			return errors.Join(fmt.Errorf("cluster: announcing the shutdown: %w", err), w.Close())

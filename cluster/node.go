@@ -58,6 +58,7 @@ type nodeWiring interface {
 	dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 	exec(ctx context.Context, podKey string, opts ExecOptions) error
 	dialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)
+	config() Config
 	leader() string
 	stats() Stats
 	latestEvents() []Event
@@ -88,6 +89,9 @@ func Open(cfg Config) (*Node, error) {
 
 // Name returns Config.Name.
 func (n *Node) Name() string { return n.name }
+
+// Config returns the node's Config with its defaults, for addons. Its Logger also records events. Do not modify what it points to.
+func (n *Node) Config() Config { return n.wiring.config() }
 
 // Addr returns the address at which other nodes reach this one. Its String goes into their Config.Join.
 func (n *Node) Addr() netip.AddrPort { return n.addr }

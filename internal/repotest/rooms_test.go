@@ -21,6 +21,7 @@ var rooms = map[string]string{
 
 	"internal/timing":   "",
 	"internal/mirror":   "",
+	"internal/duty":     "",
 	"internal/peer":     "",
 	"internal/barrier":  "internal/peer",
 	"internal/events":   "workload state",
