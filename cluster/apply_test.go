@@ -163,7 +163,7 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 		before := s.dumpRows(n, "manifests/")
 		for text, want := range map[string]string{
 			"# nothing\n": "manifests: must have at least one object",
-			good + "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}": `manifests:13: kind: is "ConfigMap"; must be one of`,
+			good + "apiVersion: v1\nkind: Binding\nmetadata: {name: c}": `manifests:13: kind: is "Binding"; must be one of`,
 			good + "kind: [":                          "manifests:13: yaml: line 13",
 			good + "apiVersion: v1\nkind: Pod":        "manifests:13: Pod: metadata.name: is required",
 			good + deploymentText("api", -1, "api:1"): "manifests:14: Deployment default/api: spec.replicas: is -1",

@@ -25,7 +25,8 @@ func (s *simulation) readsPassword(n *cluster.Node) bool {
 }
 
 func TestSecretsAreEncryptedAndEveryNodeReadsThem(t *testing.T) {
-	simulate(t, cluster.LocalConfig{Nodes: 3}, func(s *simulation) {
+	dir := t.TempDir()
+	simulate(t, cluster.LocalConfig{Nodes: 3, Dir: dir}, func(s *simulation) {
 		n := s.Node("n1")
 		_, _, err := n.Apply(s.ctx, []byte(`{apiVersion: v1, kind: Secret, stringData: {password: `+password+`}, misplaced: `+password+`,
 metadata: {name: db, annotations: {kubectl.kubernetes.io/last-applied-configuration: `+password+`}}}`))
@@ -38,8 +39,10 @@ metadata: {name: db, annotations: {kubectl.kubernetes.io/last-applied-configurat
 		if text := fmt.Sprintf("%+v %#[1]v", must(n.Secrets.Get(s.ctx, "default/db"))(t)); strings.Contains(text, "password") {
 			t.Errorf("it is printed as %s", text)
 		}
-		late := must(s.Start("n4"))(t)
-		s.within(time.Minute, "a new node gets the key", func() bool { return s.readsPassword(late) })
+		check(t, s.Node("n3").Shutdown(s.ctx))
+		check(t, os.Remove(filepath.Join(dir, "n3", "secrets.key")))
+		late := must(s.Start("n3"))(t)
+		s.within(time.Minute, "a node with a new key gets the cluster's", func() bool { return s.readsPassword(late) })
 
 		before := must(n.Store.Get(s.ctx, n.Secrets.Prefix()+"default/db"))(t).Value
 		check(t, late.Secrets.RotateKey(s.ctx))

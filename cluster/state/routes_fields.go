@@ -11,7 +11,7 @@ import (
 )
 
 // These are the names and types of the fields that package service/gateway/kube reads. That package has the rules for their values,
-// and would link the whole gateway into each node and client. A test of package cluster/ingress holds the two together.
+// and would link the whole gateway into each node and client. Change the two together.
 
 type routeKind struct {
 	group    string

@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
@@ -68,6 +69,7 @@ func startAgent(t *testing.T, f *feed, reports agent.Reports) (a *agent.Agent, d
 	network, _ := podnet.Open(podnet.Config{PodNetwork: state.PodNetwork{Mode: state.Loopback, NodeBits: 8}, Barrier: f})
 	a, err := agent.New(agent.Config{
 		Node: "w1", Timings: timing.For(time.Minute), Probe: runner.ProbeTCP, Describe: func(*runner.Running) {},
+		Files: podfiles.New(podfiles.Config{}),
 		Run: func(ctx context.Context, _ runner.Running) error {
 			running.Store(true)
 			defer running.Store(false)

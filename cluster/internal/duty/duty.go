@@ -17,14 +17,14 @@ import (
 type Duty struct {
 	mu     sync.Mutex
 	ended  bool
-	cancel func()
+	cancel context.CancelCauseFunc
 	done   chan struct{} // nil before Run
 }
 
 // Run runs loop until ctx ends or End is called. After each failure it logs that, and waits for up to maxWait.
 func (d *Duty) Run(ctx context.Context, maxWait time.Duration, log *slog.Logger, what string, loop func(context.Context) error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	done := make(chan struct{})
 	defer close(done)
 	d.mu.Lock()
@@ -50,7 +50,7 @@ func (d *Duty) End(ctx context.Context) error {
 	if done == nil {
 		return nil
 	}
-	cancel()
+	cancel(errEnded)
 	select {
 	case <-done:
 		return nil
@@ -59,10 +59,13 @@ func (d *Duty) End(ctx context.Context) error {
 	}
 }
 
-var errLeaseLost = errors.New("its lease has ended")
+var (
+	errLeaseLost = errors.New("its lease has ended")
+	errEnded     = errors.New("its node shuts down")
+)
 
-// WithLease calls f with a new lease, and a context that ends before that does. Afterwards the lease is revoked, unless the node
-// stops, which must not wait for a majority: it then runs out.
+// WithLease calls f with a new lease, and a context that ends before that does. Afterwards the lease is revoked, also after
+// [Duty.End], unless the node is closed, which must not wait for a majority: it then runs out.
 func WithLease(ctx context.Context, store *raftstore.Store, ttl time.Duration, f func(context.Context, raftstore.LeaseID) error) error {
 	lease, err := store.Grant(ctx, ttl)
 	if err != nil {
@@ -78,10 +81,10 @@ func WithLease(ctx context.Context, store *raftstore.Store, ttl time.Duration, f
 		}
 	})
 	cancel(retry.CatchPanic(func() error { return f(leased, lease.ID()) }))
-	if wg.Wait(); ctx.Err() != nil {
+	if wg.Wait(); ctx.Err() != nil && !errors.Is(context.Cause(ctx), errEnded) {
 		return ctx.Err()
 	}
-	revoking, stop := context.WithTimeout(ctx, ttl)
+	revoking, stop := context.WithTimeout(context.WithoutCancel(ctx), ttl)
 	defer stop()
 	return errors.Join(context.Cause(leased), lease.Revoke(revoking))
 }

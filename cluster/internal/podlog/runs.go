@@ -9,7 +9,7 @@ import (
 )
 
 // lastRunFile has the offsets in the stream between which the last run that has ended wrote.
-const lastRunFile = "log-last-run"
+const lastRunFile = "pod.last-run"
 
 func (l *podLog) lastRun() (start, end int64) {
 	text, _ := os.ReadFile(filepath.Join(l.dir, lastRunFile)) // without it no run has ended
