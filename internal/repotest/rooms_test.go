@@ -9,10 +9,10 @@ import (
 // rooms has, for each package below cluster, the others there that it may import. None may import cluster itself, so none can see a
 // Node, a Config or Parts. cluster/DESIGN.md says what each is for.
 var rooms = map[string]string{
-	"workload":        "internal/schema",
-	"internal/schema": "",
-	"internal/ipam":   "internal/schema",
-	"state":           "workload internal/schema internal/ipam internal/keyring",
+	"workload":         "internal/schema",
+	"internal/schema":  "",
+	"internal/ipam":    "internal/schema",
+	"state":            "workload internal/schema internal/ipam internal/keyring",
 	"internal/keyring": "internal/schema",
 
 	"runner":            "workload internal/schema",
@@ -33,8 +33,8 @@ var rooms = map[string]string{
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema",
-	"internal/podfiles": "workload runner internal/poddir",
-	"internal/podexec": "workload state internal/peer",
+	"internal/podfiles":  "workload runner internal/poddir",
+	"internal/podexec":   "workload state internal/peer",
 	"internal/dataplane": "workload state internal/events",
 
 	"internal/view":      "workload state",
