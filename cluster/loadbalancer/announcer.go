@@ -50,7 +50,7 @@ func (a *addon) followStatuses(ctx context.Context) error {
 		announced, isFirst = addrs, false
 		return a.setAnnounced(ctx, addrs)
 	}
-	remove := func(key string) error { delete(own, key); return nil }
+	remove := func(key string) error { delete(own, key); return nil } //nolint:unparam // the form that Follow takes
 	return clusterparts.Follow(ctx, sync, clusterparts.In(Statuses(a.node.Store).Watch, func(s Status) error {
 		if s.Node != a.node.Name() {
 			return remove(s.Service)

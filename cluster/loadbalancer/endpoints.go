@@ -24,7 +24,7 @@ func (e *localEndpoints) nodesOf(service string) map[string]bool {
 }
 
 func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
-	remove := func(key string) error { e.nodes.Delete(key); return nil }
+	remove := func(key string) error { e.nodes.Delete(key); return nil } //nolint:unparam // the form that Follow takes
 	set := func(s clusterparts.Service) error {
 		if s.ExternalPolicy != clusterparts.PolicyLocal {
 			return remove(s.Key())

@@ -42,7 +42,7 @@ func (l *leader) askProvider(ctx context.Context) error {
 // queueProvided queues the services that have a balancer, at first and whenever a node changes, and each whose status is gone.
 func (p *providerTerm) queueProvided(ctx context.Context, due func(string)) error {
 	nodesChanged := true
-	noteChange := func() error { nodesChanged = true; return nil }
+	noteChange := func() error { nodesChanged = true; return nil } //nolint:unparam // the form that Follow takes
 	sync := func(uint64) error {
 		if nodesChanged {
 			for _, row := range p.statuses.All() {
