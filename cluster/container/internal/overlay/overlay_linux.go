@@ -40,7 +40,8 @@ func OnThread(f func() error) error {
 // Stack describes an overlay. Its paths are absolute.
 type Stack struct {
 	Layers      []string // lowest first; at least one
-	Upper, Work string   // on one file system
+	Upper, Work string   // on one file system. Without them the stack is read-only, and needs two layers.
+	Volatile    bool     // Upper is never synced, so it is of no use after a crash of the machine
 	UserXattrs  bool     // the layers were made in a user namespace, where overlayfs needs user.overlay.* for trusted.overlay.*
 }
 
@@ -54,12 +55,20 @@ func (s Stack) With(target string, f func() error) error {
 		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 			return fmt.Errorf("keeping mounts from the host: %w", err)
 		}
-		if err := s.mount(target); err != nil {
-			return fmt.Errorf("mounting an overlay of %d layers: %w", len(s.Layers), err)
+		if err := s.Mount(target); err != nil {
+			return err
 		}
 		defer unix.Unmount(target, unix.MNT_DETACH) //nolint:errcheck // it also ends with the thread, a little later
 		return f()
 	})
+}
+
+// Mount is for a thread that has a mount namespace of its own. It changes the working directory.
+func (s Stack) Mount(target string) error {
+	if err := s.mount(target); err != nil {
+		return fmt.Errorf("mounting an overlay of %d layers: %w", len(s.Layers), err)
+	}
+	return nil
 }
 
 // mount uses relative paths, because the kernel reads only one page of options.
@@ -79,7 +88,13 @@ func (s Stack) mount(target string) error {
 	if s.UserXattrs {
 		options += ",userxattr"
 	}
-	options += ",lowerdir=" + strings.Join(lower, ":") + ",upperdir=" + shorten(s.Upper) + ",workdir=" + shorten(s.Work)
+	options += ",lowerdir=" + strings.Join(lower, ":")
+	if s.Upper != "" {
+		options += ",upperdir=" + shorten(s.Upper) + ",workdir=" + shorten(s.Work)
+	}
+	if s.Volatile {
+		options += ",volatile"
+	}
 	if len(options) >= 4096 {
 		return unix.E2BIG
 	}

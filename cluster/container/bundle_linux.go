@@ -1,0 +1,187 @@
+package container
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/opencontainers/runtime-spec/specs-go"
+)
+
+const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// bundle is all that a run needs in its directory. The sources of the spec's binds, and its namespaces, may be relative to that.
+type bundle struct {
+	spec  specs.Spec
+	plan  keeper.Plan
+	files map[string][]byte
+
+	programs []string // the runtimes to try
+	baseEnv  map[string]string
+	env      runner.Environment
+}
+
+func (c *containerRun) fieldError(path, format string, args ...any) error {
+	return &clusterparts.FieldError{Object: "Pod " + c.pod.Key(), Path: path, Reason: fmt.Sprintf(format, args...)}
+}
+
+// prepare does all that precedes a start, what is quick first.
+func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
+	if c.pod.Image == "" {
+		return nil, c.fieldError("image", "is required, since this node runs only containers")
+	}
+	if err := c.declareGuards(true); err != nil {
+		return nil, err
+	}
+	programs, err := c.findPrograms(c.pod.RuntimeClass)
+	if err != nil {
+		return nil, err
+	}
+	b := c.newBundle()
+	b.programs = programs
+	if err := errors.Join(c.addVolumes(b), c.confine(b)); err != nil {
+		return nil, err
+	}
+	if err := c.use.inTurn(ctx, func() error { return c.registerPod(c.id, c.pod) }); err != nil {
+		return nil, err
+	}
+	c.reach("registered")
+	img, err := c.pull(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.reach("pulled")
+	if err := c.addProgram(b, img); err != nil {
+		return nil, err
+	}
+	c.addEtc(b)
+	c.addLimits(b)
+	return b, c.use.inTurn(ctx, func() error {
+		if err := c.openVolumes(ctx); err != nil {
+			return err
+		}
+		return c.joinPIDs(ctx, b)
+	})
+}
+
+func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
+	o := image.PullOptions{Policy: image.Policy(c.pod.PullPolicy.For(c.pod.Image)), Lease: leaseOf(c.id)}
+	for _, config := range c.pod.PullConfigs {
+		credentials, err := image.ParsePullSecret(config)
+		if err != nil {
+			c.pod.Logger.Warn("a pull secret is left out", "pod", c.pod.Key(), "error", err)
+		}
+		o.Credentials = append(o.Credentials, credentials...)
+	}
+	report := c.progress()
+	o.Progress = func(p image.Progress) { report("pulling %s: %s", c.pod.Image, p) }
+	return c.cfg.Images.Pull(ctx, c.pod.Image, o)
+}
+
+// progress returns a function that puts a message into the pod's status, unless it has done so within a second.
+func (c *containerRun) progress() func(format string, args ...any) {
+	var last time.Time
+	return func(format string, args ...any) {
+		if time.Since(last) >= time.Second {
+			last = time.Now()
+			c.pod.Agent.Waits(fmt.Sprintf(format, args...))
+		}
+	}
+}
+
+// addProgram says what runs, as whom and with which variables.
+func (c *containerRun) addProgram(b *bundle, img image.Image) error {
+	b.plan.Layers, b.plan.UserXattrs, b.plan.StopSignal = img.Layers, img.UserXattr, img.StopSignal
+	user, home, err := c.findUser(img)
+	if err != nil {
+		return err
+	}
+	b.baseEnv = map[string]string{"PATH": defaultPath, "HOME": home, "HOSTNAME": c.hostname()}
+	if c.pod.TTY {
+		b.baseEnv["TERM"] = "xterm"
+	}
+	for _, entry := range img.Env {
+		if name, value, _ := strings.Cut(entry, "="); name != "" {
+			b.baseEnv[name] = value
+		}
+	}
+	if c.pod.NetNS == "" && !c.pod.HostNetwork {
+		where := c.pod.PodVariables()
+		maps.DeleteFunc(where, func(name, _ string) bool { return strings.HasPrefix(name, "VOLUME_") }) // paths of the machine
+		maps.Copy(b.baseEnv, where)
+	}
+	if b.env, err = c.pod.Environ(b.baseEnv); err != nil {
+		return err
+	}
+	args, err := b.env.Expand(slices.Concat(c.pod.Command, c.pod.Args))
+	if err != nil {
+		return err
+	}
+	if len(c.pod.Command) == 0 {
+		if len(args) == 0 {
+			args = img.Cmd
+		}
+		args = slices.Concat(img.Entrypoint, args)
+	}
+	if len(args) == 0 {
+		return c.fieldError("command", "is required, since the image has none")
+	}
+	p := b.spec.Process
+	p.Args, p.Env, p.User, p.Cwd = args, b.env.Entries(), user, path.Join("/", cmp.Or(c.pod.WorkDir, img.WorkingDir))
+	if slices.ContainsFunc(slices.Concat(p.Args, p.Env), func(s string) bool { return strings.Contains(s, "\x00") }) {
+		return c.fieldError("env", "or the command has a zero byte")
+	}
+	return nil
+}
+
+// writeBundle makes the directory of a run. The plan comes last, since it says that the run can be started.
+func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) error {
+	dir := m.dir.Run(ref)
+	locate := func(name string) string {
+		if name == "" || filepath.IsAbs(name) {
+			return name
+		}
+		return filepath.Join(dir, name)
+	}
+	spec, linux, plan := b.spec, *b.spec.Linux, b.plan
+	plan.Runtime, plan.Flags, plan.Cgroup = program, m.runtimeFlags(program), m.cgroup.Child(ref.ID())
+	spec.Linux, spec.Mounts, linux.Namespaces, linux.CgroupsPath = &linux, slices.Clone(spec.Mounts), slices.Clone(linux.Namespaces), string(plan.Cgroup)
+	for i, mount := range spec.Mounts {
+		if mount.Type == "bind" {
+			spec.Mounts[i].Source = locate(mount.Source)
+		}
+	}
+	for i, namespace := range linux.Namespaces {
+		linux.Namespaces[i].Path = locate(namespace.Path)
+	}
+	// A mount would hide those within it that came before.
+	depth := func(m specs.Mount) int { return strings.Count(m.Destination, "/") }
+	slices.SortStableFunc(spec.Mounts, func(a, b specs.Mount) int { return depth(a) - depth(b) })
+	data, err := json.Marshal(spec)
+	if err != nil {
+		return err
+	}
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	for name, text := range b.files {
+		err = errors.Join(err, os.WriteFile(locate(name), text, 0o644), os.Chmod(locate(name), 0o644)) // whatever the umask
+	}
+	if err = errors.Join(err, os.WriteFile(locate(keeper.SpecFile), data, 0o600)); err != nil {
+		return err
+	}
+	return plan.Write(dir)
+}

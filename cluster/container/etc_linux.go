@@ -1,0 +1,67 @@
+package container
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/opencontainers/runtime-spec/specs-go"
+)
+
+const loopbackHosts = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n"
+
+// ownHostname returns "" for a pod that has the machine's.
+func (c *containerRun) ownHostname() string {
+	if c.pod.HostNetwork || c.pod.NetNS == "" && c.pod.Hostname == "" {
+		return ""
+	}
+	name := cmp.Or(c.pod.Hostname, c.pod.Name)
+	if c.pod.Origin.Kind == workload.StatefulSet {
+		name = c.pod.Name
+	}
+	return strings.TrimRight(name[:min(len(name), 63)], "-.")
+}
+
+func (c *containerRun) hostname() string {
+	machines, _ := os.Hostname() // uname does not fail
+	return cmp.Or(c.ownHostname(), machines)
+}
+
+// addEtc gives the container the files by which it finds names, unless it mounts its own.
+func (c *containerRun) addEtc(b *bundle) {
+	hosts, resolver := []byte(loopbackHosts), c.pod.DNS.ResolvConf()
+	if !hasOwnNetwork(c.pod) {
+		machines, _ := os.ReadFile("/etc/hosts") // it may have none
+		hosts = append(append(hosts, machines...), '\n')
+	}
+	if names := c.ownHostname(); names != "" {
+		if c.pod.Service != "" && len(c.pod.DNS.Search) > 0 {
+			names = c.pod.Name + "." + c.pod.Service + "." + c.pod.DNS.Search[0] + " " + names
+		}
+		for _, addr := range c.pod.Status.Addrs {
+			hosts = fmt.Appendln(hosts, addr, names)
+		}
+	}
+	for _, alias := range c.pod.HostAliases {
+		hosts = fmt.Appendln(hosts, alias.IP, strings.Join(alias.Names, " "))
+	}
+	if resolver == nil {
+		resolver, _ = os.ReadFile("/etc/resolv.conf")
+	}
+	b.files["hosts"], b.files["resolv.conf"], b.files["hostname"] = hosts, resolver, []byte(c.hostname()+"\n")
+	for _, name := range []string{"hosts", "resolv.conf", "hostname"} {
+		if !slices.ContainsFunc(b.spec.Mounts, func(m specs.Mount) bool { return m.Destination == "/etc/"+name || m.Destination == "/etc" }) {
+			b.bind(name, "/etc/"+name, accessOption(c.pod.Security.ReadOnlyRoot))
+		}
+	}
+}
+
+func accessOption(readOnly bool) string {
+	if readOnly {
+		return "ro"
+	}
+	return "rw"
+}

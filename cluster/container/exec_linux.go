@@ -1,0 +1,288 @@
+package container
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+var errNotRunning = errors.New("the container does not run")
+
+// target is a running container, as the node's commands and measurements reach it.
+type target struct {
+	*linuxMachine
+	session context.Context // ends when the runner stops following it
+	pod     runner.Running
+	ref     keeper.Ref
+	baseEnv map[string]string
+	group   cgroup.Path
+
+	diskMu sync.Mutex // held across the walk, so that there is one
+	disk   int64
+	walked time.Time
+}
+
+func (t *target) measure() (u runner.Usage) {
+	u.Memory, u.CPU = t.group.Usage()
+	t.diskMu.Lock()
+	defer t.diskMu.Unlock()
+	if time.Since(t.walked) > 10*time.Second {
+		t.disk, t.walked = diskUsage(filepath.Join(t.dir.Run(t.ref), keeper.UpperDir)), time.Now()
+	}
+	u.Disk = t.disk
+	return u
+}
+
+func diskUsage(dir string) (bytes int64) {
+	_ = filepath.WalkDir(dir, func(_ string, entry fs.DirEntry, err error) error {
+		if err == nil { // files come and go
+			if info, err := entry.Info(); err == nil {
+				stat := info.Sys().(*syscall.Stat_t)
+				if bytes += stat.Blocks * 512; !entry.IsDir() && stat.Nlink > 1 {
+					bytes -= stat.Blocks * 512 * int64(stat.Nlink-1) / int64(stat.Nlink)
+				}
+			}
+		}
+		return nil
+	})
+	return bytes
+}
+
+// exec is a runner.ExecFunc.
+func (t *target) exec(ctx context.Context, e runner.Exec) error {
+	if t.session.Err() != nil {
+		return errNotRunning
+	}
+	env, err := t.pod.Environ(t.baseEnv)
+	if err != nil {
+		return err
+	}
+	process, err := t.writeProcess(e, env)
+	if err != nil {
+		return err
+	}
+	defer os.Remove(process) //nolint:errcheck // it goes with the run's directory
+	var head headWriter
+	if e.Stdout == nil && e.Stderr == nil {
+		e.Stdout, e.Stderr = &head, &head
+	}
+	exit, err := t.connect(ctx, e, true, func(stdin, stdout, stderr *os.File) (*keeper.Call, error) {
+		return t.keeper.Exec(ctx, t.ref, filepath.Base(process), e.TTY, stdin, stdout, stderr)
+	})
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return fmt.Errorf("%s: %w", e.Command[0], ctx.Err())
+	case err != nil:
+		return &exitError{126, "", env.Hide(err.Error())}
+	case exit.Code == 0:
+		return nil
+	}
+	text := env.Hide(strings.TrimSpace(string(head.text)))
+	return &exitError{exit.Code, "", strings.TrimSuffix(e.Command[0]+": "+describeCode(exit.Code)+": "+text[:min(len(text), 512)], ": ")}
+}
+
+// writeProcess describes a command to the runtime: all but its words is as for the container's own process.
+func (t *target) writeProcess(e runner.Exec, env runner.Environment) (path string, err error) {
+	if len(e.Command) == 0 {
+		return "", errors.New("container: the command is empty")
+	}
+	var spec struct{ Process specs.Process }
+	data, err := os.ReadFile(filepath.Join(t.dir.Run(t.ref), keeper.SpecFile))
+	if err != nil {
+		return "", errNotRunning
+	}
+	if err := json.Unmarshal(data, &spec); err != nil {
+		return "", err
+	}
+	p := spec.Process
+	if p.Args, err = env.Expand(e.Command); err != nil {
+		return "", err
+	}
+	if p.Terminal = e.TTY; e.TTY && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
+		p.Env = append(p.Env, "TERM=xterm")
+	}
+	data, _ = json.Marshal(p) // it was JSON
+	path = filepath.Join(t.dir.Run(t.ref), "exec-"+rand.Text()[:8]+".json")
+	return path, os.WriteFile(path, data, 0o600)
+}
+
+// headWriter keeps more than is shown, so that a value of Env is not cut before it is hidden.
+type headWriter struct{ text []byte }
+
+func (w *headWriter) Write(p []byte) (int, error) {
+	w.text = append(w.text, p[:min(len(p), 128<<10+512-len(w.text))]...)
+	return len(p), nil
+}
+
+// attach is a runner.ExecFunc for the container's own process. Its end is the runner's to report.
+func (t *target) attach(ctx context.Context, e runner.Exec) error {
+	switch {
+	case t.session.Err() != nil:
+		return errNotRunning
+	case e.Stdin != nil && !t.pod.Stdin:
+		return errors.New("container: it takes no input, since its pod does not set Stdin")
+	}
+	_, err := t.connect(ctx, e, false, func(_, stdout, stderr *os.File) (*keeper.Call, error) {
+		return t.keeper.Attach(ctx, t.ref, stdout, stderr)
+	})
+	return err
+}
+
+// connect copies the streams of e to and from the process of a call, until that or ctx ends. own says that the call starts the process.
+func (t *target) connect(ctx context.Context, e runner.Exec, own bool, dial func(stdin, stdout, stderr *os.File) (*keeper.Call, error)) (keeper.Exit, error) {
+	var p plumbing
+	defer p.close()
+	var stdin, input, stdout, stderr *os.File
+	if !own || !e.TTY {
+		stdout, stderr = p.pipeTo(e.Stdout), p.pipeTo(e.Stderr)
+	}
+	if own && !e.TTY && e.Stdin != nil {
+		input, stdin = p.pipe(1)
+	}
+	if p.err != nil {
+		return keeper.Exit{}, p.err
+	}
+	call, err := dial(stdin, stdout, stderr)
+	if p.closeTheirs(); err != nil {
+		return keeper.Exit{}, err
+	}
+	defer call.Close()
+	defer p.drain()
+	if own && call.IsTerminal {
+		p.copyOut(cmp.Or(e.Stdout, io.Discard), call.Input)
+	}
+	if to := cmp.Or(input, call.Input); e.Stdin != nil && to != nil {
+		go func() { // it ends with the next Read, which the contract leaves to the caller
+			_, _ = io.Copy(struct{ io.Writer }{to}, e.Stdin)
+			if input.Close(); own && call.IsTerminal {
+				_, _ = to.Write([]byte{4}) // a terminal's end of file
+			}
+		}()
+	}
+	return t.awaitExit(ctx, call, e.Resize)
+}
+
+func (t *target) awaitExit(ctx context.Context, call *keeper.Call, sizes <-chan runner.TerminalSize) (keeper.Exit, error) {
+	var cause error
+	var patience <-chan time.Time
+	for done, detached := ctx.Done(), t.session.Done(); ; {
+		select {
+		case event, alive := <-call.Events:
+			if event.Exit != nil {
+				return *event.Exit, cause
+			} else if !alive {
+				return keeper.Exit{}, cmp.Or(cause, keeper.ErrGone)
+			}
+			return keeper.Exit{}, cmp.Or(cause, errors.New(event.Error))
+		case size, more := <-sizes:
+			if !more {
+				sizes = nil
+			} else if call.IsTerminal {
+				resize(call.Input, size)
+			}
+			continue
+		case <-patience:
+			return keeper.Exit{}, cmp.Or(cause, errNotRunning)
+		case <-done:
+			cause = context.Cause(ctx)
+		case <-detached:
+		}
+		done, detached, patience = nil, nil, time.After(2*time.Second)
+		call.Kill()
+	}
+}
+
+func resize(terminal *os.File, size runner.TerminalSize) {
+	if raw, err := terminal.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Col: size.Width, Row: size.Height})
+		})
+	}
+}
+
+// plumbing has the pipes to one process.
+type plumbing struct {
+	err                   error
+	ours, theirs, sources []*os.File
+	copying               sync.WaitGroup
+	writing               sync.Mutex // held across writes, since Stdout and Stderr may be one
+}
+
+// pipe returns one end for this process, by its index, and one that blocks for the other.
+func (p *plumbing) pipe(end int) (ours, theirs *os.File) {
+	var fds [2]int
+	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
+		p.err = os.NewSyscallError("pipe", err)
+		return nil, nil
+	}
+	p.err = errors.Join(p.err, unix.SetNonblock(fds[end], true), unix.Fchmod(fds[0], 0o666)) // any user may open it as /dev/stdout
+	ours, theirs = os.NewFile(uintptr(fds[end]), "pipe"), os.NewFile(uintptr(fds[1-end]), "pipe")
+	p.ours, p.theirs = append(p.ours, ours), append(p.theirs, theirs)
+	return ours, theirs
+}
+
+func (p *plumbing) pipeTo(w io.Writer) (theirs *os.File) {
+	if w == nil {
+		return nil
+	}
+	ours, theirs := p.pipe(0)
+	if ours != nil {
+		p.copyOut(w, ours)
+	}
+	return theirs
+}
+
+func (p *plumbing) copyOut(w io.Writer, source *os.File) {
+	p.sources = append(p.sources, source)
+	p.copying.Go(func() { keeper.Copy(lockedWriter{&p.writing, w}, source) })
+}
+
+func (p *plumbing) closeTheirs() {
+	for _, f := range p.theirs {
+		f.Close()
+	}
+}
+
+func (p *plumbing) drain() {
+	for _, source := range p.sources {
+		_ = source.SetReadDeadline(time.Now().Add(keeper.OutputPatience))
+	}
+	p.copying.Wait()
+}
+
+func (p *plumbing) close() {
+	p.closeTheirs()
+	p.drain()
+	for _, f := range p.ours {
+		f.Close()
+	}
+}
+
+type lockedWriter struct {
+	mu *sync.Mutex
+	w  io.Writer
+}
+
+func (w lockedWriter) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.w.Write(p)
+}

@@ -1,0 +1,153 @@
+package keeper
+
+import (
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+)
+
+// Version is that of the protocol and of the files. Within one, fields are only added, and only such as a keeper may ignore.
+const Version = 1
+
+// The names in the directory of a run.
+const (
+	SpecFile  = "config.json"
+	RootDir   = "rootfs"
+	UpperDir  = "upper"
+	MountsDir = "mounts" // only the runtime sees what is in it: the namespaces "net", "ipc" and "uts", and each Source by its index
+
+	workDir     = "work"
+	planFile    = "plan.json"
+	processFile = "process.json" // written between the runtime's create and its start
+	exitFile    = "exit.json"
+)
+
+// Dir is the keeper's directory, as an absolute path.
+type Dir string
+
+// Pods has a directory for each pod.
+func (d Dir) Pods() string { return filepath.Join(string(d), "pods") }
+
+// Pod returns the directory of a pod. Its directories are its runs.
+func (d Dir) Pod(id string) string { return filepath.Join(d.Pods(), id) }
+
+// Run returns the directory of a run, which is the runtime's bundle.
+func (d Dir) Run(ref Ref) string { return filepath.Join(d.Pod(ref.Pod), ref.Run) }
+
+// Ref names one run of a container.
+type Ref struct {
+	Pod string `json:"pod"`
+	Run string `json:"run"`
+}
+
+// ID is the name by which the runtime knows the run.
+func (r Ref) ID() string { return r.Pod + "-" + r.Run }
+
+// Plan is what the keeper has to know of a run.
+type Plan struct {
+	Boot       string      `json:"boot"`
+	Runtime    string      `json:"runtime"` // the program's path
+	Flags      []string    `json:"flags,omitempty"`
+	Layers     []string    `json:"layers"`
+	UserXattrs bool        `json:"userXattrs,omitempty"`
+	Sources    []Source    `json:"sources,omitempty"`
+	Hostname   string      `json:"hostname,omitempty"` // of the pod; default: the machine's
+	Cgroup     cgroup.Path `json:"cgroup,omitempty"`
+	SharesPIDs bool        `json:"sharesPIDs,omitempty"` // so its other processes do not end with the first
+	Stdin      bool        `json:"stdin,omitempty"`
+	TTY        bool        `json:"tty,omitempty"`
+	StopSignal string      `json:"stopSignal,omitempty"`
+	Tethered   bool        `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
+}
+
+// Source is what a container mounts: a path of the machine, or a tmpfs that lasts as long as the pod.
+type Source struct {
+	Name    string `json:"name"` // for errors; a tmpfs is made once for each name
+	Path    string `json:"path,omitempty"`
+	Tmpfs   string `json:"tmpfs,omitempty"` // its options
+	SubPath string `json:"subPath,omitempty"`
+	Create  bool   `json:"create,omitempty"` // a missing SubPath is made
+	Shared  bool   `json:"shared,omitempty"` // the container's mounts there reach the machine
+}
+
+// Write puts the plan into the directory of a run.
+func (p Plan) Write(dir string) error {
+	p.Boot = bootID()
+	return writeJSON(filepath.Join(dir, planFile), p)
+}
+
+// Exit is how a process has ended.
+type Exit struct {
+	Code      int  `json:"code"`
+	OOMKilled bool `json:"oomKilled,omitempty"`
+	Lost      bool `json:"lost,omitempty"`    // its keeper had died, so nobody got the code
+	Expired   bool `json:"expired,omitempty"` // it was killed because it is Tethered
+}
+
+// processID names a process within one boot. Its pid alone may be another's by now.
+type processID struct {
+	PID   int    `json:"pid"`
+	Start string `json:"start"`
+}
+
+var bootID = sync.OnceValue(func() string {
+	text, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it the start times must do
+	return strings.TrimSpace(string(text))
+})
+
+// processStat is from /proc/PID/stat. It is zero if there is no such process.
+type processStat struct {
+	name, state, start string
+	parent, session    int
+}
+
+func readStat(pid int) (s processStat) {
+	data, _ := os.ReadFile(procPath(pid, "stat"))
+	text := string(data)
+	from, to := strings.IndexByte(text, '('), strings.LastIndexByte(text, ')')
+	if fields := strings.Fields(text[to+1:]); from >= 0 && len(fields) > 19 {
+		s.name, s.state, s.start = text[from+1:to], fields[0], fields[19]
+		s.parent, _ = strconv.Atoi(fields[1])
+		s.session, _ = strconv.Atoi(fields[3])
+	}
+	return s
+}
+
+func procPath(pid int, name string) string { return "/proc/" + strconv.Itoa(pid) + "/" + name }
+
+func listProcesses() (pids []int) {
+	entries, _ := os.ReadDir("/proc")
+	for _, entry := range entries {
+		if pid, err := strconv.Atoi(entry.Name()); err == nil {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}
+
+// writeJSON does not sync: what loses the file, a crash of the machine, ends the container too.
+func writeJSON(path string, v any) error {
+	data, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return atomicfile.Write(path, data)
+}
+
+// readJSON takes a damaged file for a missing one.
+func readJSON(path string, v any) (found bool) {
+	data, err := os.ReadFile(path)
+	return err == nil && json.Unmarshal(data, v) == nil
+}
+
+// ReadPlan returns the plan in the directory of a run.
+func ReadPlan(dir string) (p Plan, found bool) {
+	found = readJSON(filepath.Join(dir, planFile), &p)
+	return p, found
+}

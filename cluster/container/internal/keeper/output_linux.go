@@ -1,0 +1,130 @@
+package keeper
+
+import (
+	"errors"
+	"io"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+var buffers = sync.Pool{New: func() any { return new([32 << 10]byte) }}
+
+// Copy copies from a pipe or a terminal until its end or its read deadline. It then adds what is waiting there, so that a slow writer
+// loses nothing. It goes on reading if dst fails, and holds no buffer while it waits.
+func Copy(dst io.Writer, src *os.File) {
+	raw, err := src.SyscallConn()
+	if err != nil {
+		return
+	}
+	var n int
+	once := func(fd uintptr) (done bool) {
+		buffer := buffers.Get().(*[32 << 10]byte)
+		defer buffers.Put(buffer)
+		var err error
+		if n, err = unix.Read(int(fd), buffer[:]); n > 0 {
+			_, _ = dst.Write(buffer[:n])
+		}
+		return !errors.Is(err, unix.EAGAIN)
+	}
+	for {
+		if err = raw.Read(once); err != nil || n <= 0 {
+			break
+		}
+	}
+	const largestPipe = 1 << 20
+	for rest := 0; errors.Is(err, os.ErrDeadlineExceeded) && rest < largestPipe; rest += n {
+		if raw.Control(func(fd uintptr) { once(fd) }) != nil || n <= 0 {
+			return
+		}
+	}
+}
+
+// OutputPatience is how long output is read after its process has ended. Another process may hold the pipe for ever.
+const OutputPatience = time.Second
+
+// streams are the input and output of a container.
+type streams struct {
+	copying sync.WaitGroup
+
+	mu       sync.Mutex // held across writes, none of which waits for a reader
+	input    files      // fileStdin or fileTerminal
+	sources  []*os.File
+	log      *os.File
+	attached []*files
+	closed   bool
+}
+
+// copyFrom takes a source, which those who attach get under that name.
+func (s *streams) copyFrom(name string, source *os.File) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sources = append(s.sources, source)
+	s.copying.Go(func() { Copy(streamWriter{s, name}, source) })
+}
+
+type streamWriter struct {
+	*streams
+	name string
+}
+
+// Write drops what a full disk or a slow reader does not take, since the container must not wait for either.
+func (w streamWriter) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	_, _ = w.log.Write(p)
+	for _, pipes := range w.attached {
+		if pipe := (*pipes)[w.name]; pipe != nil {
+			_, _ = unix.Write(descriptor(pipe), p)
+		}
+	}
+	return len(p), nil
+}
+
+// setLog takes a file, which may be nil.
+func (s *streams) setLog(log *os.File) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if log != nil && !s.closed {
+		s.log, log = log, s.log
+	}
+	log.Close()
+}
+
+func (s *streams) setInput(name string, f *os.File) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.input = files{name: f}
+}
+
+// attach copies the output to pipes, which do not block, until detach. It calls offer with the input, which is open meanwhile.
+func (s *streams) attach(pipes files, offer func(input files)) (detach func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.attached = append(s.attached, &pipes)
+	offer(s.input)
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.attached = slices.DeleteFunc(s.attached, func(other *files) bool { return other == &pipes })
+	}
+}
+
+// close returns when the log has all. No source is added after its call.
+func (s *streams) close() {
+	for _, source := range s.sources {
+		_ = source.SetReadDeadline(time.Now().Add(OutputPatience))
+	}
+	s.copying.Wait()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, source := range s.sources {
+		source.Close()
+	}
+	s.input.close()
+	s.log.Close()
+	s.input, s.log, s.closed = nil, nil, true
+}

@@ -1,0 +1,157 @@
+package keeper
+
+import (
+	"errors"
+	"os"
+	"os/signal"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+const killedCode = 128 + int(unix.SIGKILL)
+
+// reaper is the only one that waits for children. A container becomes a child when its runtime ends, and may have ended before its
+// pid is known.
+type reaper struct {
+	mu       sync.Mutex // held across wait4, so that a pid is not reused while somebody signals it
+	children map[int]*process
+	launches map[*launch]bool
+}
+
+// launch has the codes of the unknown children that have ended since it began.
+type launch struct{ codes map[int]int }
+
+// process is a child, or one that an earlier keeper has left.
+type process struct {
+	pid    int
+	signal func(unix.Signal) // does nothing once it has ended
+	ended  chan struct{}
+	exit   Exit // once ended is closed
+}
+
+func startReaper() (*reaper, error) {
+	r := &reaper{children: map[int]*process{}, launches: map[*launch]bool{}}
+	signals := make(chan os.Signal, 1)
+	// With a handler for the other two they neither end the keeper, nor reach containers as ignored because of nohup.
+	signal.Notify(signals, unix.SIGCHLD, unix.SIGHUP, unix.SIGINT)
+	go func() {
+		for range signals {
+			r.reap()
+		}
+	}()
+	return r, os.NewSyscallError("prctl", unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
+}
+
+func (r *reaper) reap() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for {
+		var status unix.WaitStatus
+		pid, _ := unix.Wait4(-1, &status, unix.WNOHANG, nil)
+		if pid <= 0 {
+			return
+		}
+		code := status.ExitStatus()
+		if status.Signaled() {
+			code = 128 + int(status.Signal())
+		}
+		if p := r.children[pid]; p != nil {
+			delete(r.children, pid)
+			p.exit.Code = code
+			close(p.ended)
+			continue
+		}
+		for l := range r.launches {
+			l.codes[pid] = code
+		}
+	}
+}
+
+// track returns the child that start makes, directly or through a runtime.
+func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
+	l := &launch{codes: map[int]int{}}
+	r.mu.Lock()
+	r.launches[l] = true
+	r.mu.Unlock()
+	pid, err := start()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if delete(r.launches, l); err != nil {
+		return nil, err
+	}
+	p := &process{pid: pid, ended: make(chan struct{})}
+	p.signal = func(s unix.Signal) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.children[pid] == p {
+			_ = unix.Kill(pid, s) // it is ours
+		}
+	}
+	if code, hasEnded := l.codes[pid]; hasEnded {
+		p.exit.Code = code
+		close(p.ended)
+	} else {
+		r.children[pid] = p
+	}
+	return p, nil
+}
+
+// adoptProcess returns a process that is no child. It may have ended already.
+func adoptProcess(id processID) (*process, error) {
+	p := &process{pid: id.PID, signal: func(unix.Signal) {}, ended: make(chan struct{}), exit: Exit{Code: killedCode, Lost: true}}
+	fd, err := unix.PidfdOpen(id.PID, 0)
+	if stat := readStat(id.PID); stat.start != id.Start || stat.state == "Z" { // after the open, so that the descriptor is of this one
+		if err == nil {
+			unix.Close(fd)
+		}
+		close(p.ended)
+		return p, nil
+	}
+	if err != nil {
+		return nil, os.NewSyscallError("pidfd_open", err)
+	}
+	err = unix.SetNonblock(fd, true)
+	f := os.NewFile(uintptr(fd), "pidfd")
+	raw, rawErr := f.SyscallConn()
+	if err = errors.Join(err, rawErr); err != nil {
+		f.Close()
+		return nil, err
+	}
+	p.signal = func(s unix.Signal) {
+		_ = raw.Control(func(fd uintptr) { _ = unix.PidfdSendSignal(int(fd), s, nil, 0) })
+	}
+	go func() {
+		defer close(p.ended)
+		defer f.Close()
+		_ = raw.Read(func(fd uintptr) bool {
+			for {
+				if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0); !errors.Is(err, unix.EINTR) {
+					return n > 0
+				}
+			}
+		})
+	}()
+	return p, nil
+}
+
+// killTree kills what a command has started, and then the command. In the other order they could not be found.
+func (p *process) killTree() {
+	p.signal(unix.SIGSTOP)
+	family := map[int]bool{p.pid: true}
+	for grown := true; grown; {
+		grown = false
+		for _, pid := range listProcesses() {
+			if stat := readStat(pid); !family[pid] && (family[stat.parent] || stat.session == p.pid) {
+				_ = unix.Kill(pid, unix.SIGSTOP) // it may have ended
+				family[pid], grown = true, true
+			}
+		}
+	}
+	for pid := range family {
+		if pid != p.pid {
+			_ = unix.Kill(pid, unix.SIGKILL)
+		}
+	}
+	p.signal(unix.SIGKILL)
+}

@@ -1,0 +1,278 @@
+package keeper
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"golang.org/x/sys/unix"
+)
+
+// killPatience is how long a killed process may take to end before it is reported. One that takes longer is stuck in the kernel.
+const killPatience = 2 * time.Second
+
+var (
+	errKilled  = errors.New("it was killed")
+	errExpired = errors.New("its deadline has passed")
+	errAbsent  = errors.New("it was never started, or before the machine was")
+)
+
+// run is one run of a container, from its start until its directory is removed.
+type run struct {
+	server  *server
+	ref     Ref
+	dir     string
+	plan    Plan
+	streams streams
+	doomed  context.Context // ends when it is to be killed
+	kill    context.CancelCauseFunc
+
+	begun    chan struct{} // then these four are set
+	process  *process
+	startErr error
+	adopted  bool
+	mountNS  *os.File // to find its processes by, if nothing else holds them together
+
+	over chan struct{} // nothing runs, and exit is set unless startErr is
+	exit Exit
+
+	mu       sync.Mutex
+	released bool // its program may have begun
+	watchdog *time.Timer
+}
+
+func (r *run) path(name string) string { return filepath.Join(r.dir, name) }
+
+// live follows a run from begin, which starts or finds its process, to its end.
+func (r *run) live(begin func() error) {
+	defer close(r.over)
+	r.startErr = begin()
+	close(r.begun)
+	if r.process != nil {
+		stop := context.AfterFunc(r.doomed, func() { r.process.signal(unix.SIGKILL) })
+		if r.startErr != nil {
+			r.kill(r.startErr)
+		}
+		<-r.process.ended
+		stop()
+	}
+	if r.startErr == nil && !readJSON(r.path(exitFile), &r.exit) {
+		r.exit = r.process.exit
+		r.exit.OOMKilled = r.exit.Code != 0 && r.plan.Cgroup.WasOOMKilled()
+		r.exit.Expired = r.exit.Code == killedCode && errors.Is(context.Cause(r.doomed), errExpired)
+		_ = writeJSON(r.path(exitFile), r.exit) // on a full disk only this keeper knows it
+	}
+	r.server.reach("ended")
+	r.destroy()
+	r.streams.close()
+}
+
+func (r *run) start(p *pod, fromNode files) error {
+	defer fromNode.close()
+	if r.plan.Runtime == "" {
+		return errAbsent
+	}
+	if err := r.server.prepareSandbox(p, r); err != nil {
+		return err
+	}
+	if err := r.withMounts(p, fromNode, r.create); err != nil {
+		return err
+	}
+	r.server.reach("created")
+	r.holdMountNS()
+	if err := writeJSON(r.path(processFile), processID{r.process.pid, readStat(r.process.pid).start}); err != nil {
+		return err
+	}
+	r.server.reach("recorded")
+	if err := r.release(); err != nil {
+		_ = os.Remove(r.path(processFile)) // if it stays, the next keeper takes the run for lost
+		return err
+	}
+	r.server.reach("started")
+	return nil
+}
+
+func (r *run) create() (err error) {
+	stdio := files{}
+	defer stdio.close()
+	for _, name := range r.fifos() {
+		// Any user may open it, as /dev/stdout needs. The container has both ends, so that it survives the time without a keeper.
+		if err := errors.Join(unix.Mkfifo(r.path(name), 0o666), os.Chmod(r.path(name), 0o666)); err != nil {
+			return err
+		}
+		fd, err := unix.Open(r.path(name), unix.O_RDWR|unix.O_CLOEXEC, 0) // os would make it non-blocking
+		if err != nil {
+			return err
+		}
+		stdio[name] = os.NewFile(uintptr(fd), name)
+	}
+	if err := r.openFIFOs(); err != nil {
+		return err
+	}
+	var terminal *os.File
+	if r.process, terminal, err = r.spawn(r.doomed, stdio, r.plan.TTY, "create", "--bundle", r.dir); terminal != nil {
+		r.streams.setInput(fileTerminal, terminal)
+		r.streams.copyFrom(fileStdout, terminal)
+	}
+	return err
+}
+
+func (r *run) fifos() []string {
+	switch {
+	case r.plan.TTY:
+		return nil
+	case r.plan.Stdin:
+		return []string{fileStdout, fileStderr, fileStdin}
+	}
+	return []string{fileStdout, fileStderr}
+}
+
+func (r *run) openFIFOs() error {
+	for _, name := range r.fifos() {
+		mode := os.O_RDONLY
+		if name == fileStdin {
+			mode = os.O_WRONLY
+		}
+		f, err := os.OpenFile(r.path(name), mode|unix.O_NONBLOCK, 0)
+		if err != nil {
+			return err
+		}
+		if name == fileStdin {
+			r.streams.setInput(name, f)
+		} else {
+			r.streams.copyFrom(name, f)
+		}
+	}
+	return nil
+}
+
+// release lets the program of a created container begin.
+func (r *run) release() error {
+	r.mu.Lock()
+	r.released = r.doomed.Err() == nil
+	released := r.released
+	r.mu.Unlock()
+	if !released {
+		return context.Cause(r.doomed)
+	}
+	if err := r.callRuntime(r.doomed, nil, "start", r.ref.ID()); r.doomed.Err() == nil {
+		return err
+	}
+	return nil // it may have begun
+}
+
+// adopt takes over what an earlier keeper has left.
+func (r *run) adopt() (err error) {
+	var id processID
+	if readJSON(r.path(exitFile), new(Exit)) {
+		return nil
+	}
+	if r.plan.Boot != bootID() || !readJSON(r.path(processFile), &id) || id.PID <= 1 {
+		return errAbsent
+	}
+	if r.process, err = adoptProcess(id); err != nil || chans.IsClosed(r.process.ended) {
+		return err
+	}
+	r.adopted = true
+	r.holdMountNS()
+	_ = r.openFIFOs() // it may have closed its input
+	_ = r.release()   // fails unless that keeper died just before it
+	return nil
+}
+
+func (r *run) holdMountNS() {
+	if r.plan.Cgroup == "" && r.plan.SharesPIDs {
+		r.mountNS, _ = os.Open(procPath(r.process.pid, "ns/mnt")) // it may have ended
+	}
+}
+
+// stop asks the container to end. One whose program has not begun is killed.
+func (r *run) stop() {
+	r.mu.Lock()
+	if !r.released && !readJSON(r.path(processFile), new(processID)) {
+		r.kill(errKilled)
+	}
+	r.mu.Unlock()
+	// It goes through the runtime, since the process may be only a sandbox's.
+	if <-r.begun; r.process != nil && r.callRuntime(r.doomed, nil, "kill", r.ref.ID(), cmp.Or(r.plan.StopSignal, "SIGTERM")) != nil {
+		r.process.signal(unix.SIGTERM)
+	}
+}
+
+// renew sets the time at which a Tethered run is killed.
+func (r *run) renew(deadline Deadline) {
+	if !r.plan.Tethered {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.watchdog != nil {
+		r.watchdog.Stop()
+	}
+	if left := time.Duration(deadline - monotonicNow()); left > 0 {
+		r.watchdog = time.AfterFunc(left, func() { r.kill(errExpired) })
+	} else {
+		r.kill(errExpired)
+	}
+}
+
+// destroy removes all of the run but its directory, also what a runtime has left that was killed itself.
+func (r *run) destroy() {
+	if r.plan.Runtime == "" {
+		return
+	}
+	if r.plan.Boot == bootID() { // or the runtime could take another process for the container
+		_ = r.callRuntime(context.Background(), nil, "delete", "--force", r.ref.ID()) // it may know none
+	}
+	_ = os.RemoveAll(filepath.Join(r.stateDir(), r.ref.ID()))
+	_ = r.killRemains() // remove tries again, and reports it
+	r.mountNS.Close()
+}
+
+func (r *run) killRemains() (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), killPatience)
+	defer cancel()
+	for wait := (retry.Backoff{First: time.Millisecond, Max: 50 * time.Millisecond}); ; {
+		if err = errors.Join(r.plan.Cgroup.Destroy(), r.killByMountNS()); err == nil || !retry.Sleep(ctx, wait.Next()) {
+			return err
+		}
+	}
+}
+
+func (r *run) killByMountNS() (err error) {
+	own, statErr := r.mountNS.Stat()
+	if statErr != nil {
+		return nil
+	}
+	for _, pid := range listProcesses() {
+		if other, statErr := os.Stat(procPath(pid, "ns/mnt")); statErr == nil && os.SameFile(own, other) {
+			_, err = unix.Kill(pid, unix.SIGKILL), stuckError(pid)
+		}
+	}
+	return err
+}
+
+func stuckError(pid int) error {
+	stat := readStat(pid)
+	return fmt.Errorf("process %d (%s, in state %s) does not end after SIGKILL", pid, stat.name, stat.state)
+}
+
+// awaitKilled follows kill. It returns when the run is over, or names the process that stays.
+func (r *run) awaitKilled() error {
+	if <-r.begun; r.process != nil {
+		select {
+		case <-r.process.ended:
+		case <-time.After(killPatience):
+			return stuckError(r.process.pid)
+		}
+	}
+	<-r.over
+	return nil
+}

@@ -1,0 +1,234 @@
+package keeper
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
+	"golang.org/x/sys/unix"
+)
+
+// openSandbox returns the namespaces that the containers of a pod share. Its mount namespace has nothing but the pod's tmpfs mounts, so
+// it keeps no file system of the machine busy. All ends when the files are closed. scratch is any directory, and is left as it is.
+func openSandbox(scratch, hostname string) (files, error) {
+	sandbox := files{}
+	err := overlay.OnThread(func() (err error) {
+		if err := unix.Unshare(unix.CLONE_NEWNS | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS); err != nil {
+			return os.NewSyscallError("unshare", err)
+		}
+		for _, name := range []string{"mnt", "ipc", "uts"} {
+			if sandbox[name], err = os.Open("/proc/thread-self/ns/" + name); err != nil {
+				return err
+			}
+		}
+		if hostname != "" {
+			if err := unix.Sethostname([]byte(hostname)); err != nil {
+				return os.NewSyscallError("sethostname", err)
+			}
+		}
+		if err := mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+			return err
+		}
+		if err := mount("tmpfs", scratch, "tmpfs", 0, "mode=700"); err != nil {
+			return err
+		}
+		if err := os.Chdir(scratch); err != nil {
+			return err
+		}
+		if err := unix.PivotRoot(".", "."); err != nil {
+			return os.NewSyscallError("pivot_root", err)
+		}
+		return os.NewSyscallError("umount", unix.Unmount(".", unix.MNT_DETACH))
+	})
+	if err != nil {
+		sandbox.close()
+		return nil, fmt.Errorf("making the pod's namespaces: %w", err)
+	}
+	return sandbox, nil
+}
+
+func mount(source, target, kind string, flags uintptr, options string) error {
+	if err := unix.Mount(source, target, kind, flags, options); err != nil {
+		return &fs.PathError{Op: "mount", Path: target, Err: err}
+	}
+	return nil
+}
+
+// withMounts calls f on a thread whose mount namespace has the run's root and its MountsDir. They last only in what f starts, so
+// nothing is ever to be unmounted.
+func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
+	trees := files{}
+	defer trees.close()
+	p.mu.Lock()
+	namespaces := files{"ipc": p.sandbox["ipc"], "uts": p.sandbox["uts"], "net": fromNode[fileNetNS]}
+	err := overlay.OnThread(func() error {
+		if err := unix.Setns(descriptor(p.sandbox["mnt"]), unix.CLONE_NEWNS); err != nil {
+			return os.NewSyscallError("setns", err)
+		}
+		return r.cloneSources(trees, true)
+	})
+	p.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return overlay.OnThread(func() error {
+		// The node's program may have been started again with mounts of its own. An ordinary user cannot join them, and has made none.
+		if err := unix.Setns(descriptor(fromNode[fileMountNS]), unix.CLONE_NEWNS); err != nil && !errors.Is(err, unix.EPERM) {
+			return os.NewSyscallError("setns", err)
+		}
+		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+			return os.NewSyscallError("unshare", err)
+		}
+		if err := r.cloneSources(trees, false); err != nil { // while they are still peers of the machine's mounts
+			return err
+		}
+		if err := mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+			return err
+		}
+		if err := r.mountRoot(); err != nil {
+			return err
+		}
+		if err := r.fillMountsDir(trees, namespaces); err != nil {
+			return err
+		}
+		return f()
+	})
+}
+
+func (r *run) mountRoot() error {
+	for _, name := range []string{UpperDir, workDir, RootDir, MountsDir} {
+		if err := os.MkdirAll(r.path(name), 0o755); err != nil {
+			return err
+		}
+	}
+	stack := overlay.Stack{Layers: r.plan.Layers, Upper: r.path(UpperDir), Work: r.path(workDir), Volatile: true, UserXattrs: r.plan.UserXattrs}
+	return stack.Mount(r.path(RootDir))
+}
+
+func (r *run) fillMountsDir(trees, namespaces files) error {
+	if err := mount("tmpfs", r.path(MountsDir), "tmpfs", 0, "mode=700"); err != nil {
+		return err
+	}
+	for name, ns := range namespaces {
+		if target := filepath.Join(r.path(MountsDir), name); ns != nil {
+			if err := errors.Join(os.WriteFile(target, nil, 0o600), mount(fdPath(ns), target, "", unix.MS_BIND, "")); err != nil {
+				return err
+			}
+		}
+	}
+	for i, source := range r.plan.Sources {
+		if err := attachTree(trees[strconv.Itoa(i)], filepath.Join(r.path(MountsDir), strconv.Itoa(i)), source.Shared); err != nil {
+			return fmt.Errorf("volume %s: %w", source.Name, err)
+		}
+	}
+	return nil
+}
+
+func fdPath(f *os.File) string { return "/proc/self/fd/" + strconv.Itoa(descriptor(f)) }
+
+func attachTree(tree *os.File, target string, shared bool) error {
+	info, err := tree.Stat()
+	if err == nil && info.IsDir() {
+		err = os.Mkdir(target, 0o700)
+	} else if err == nil {
+		err = os.WriteFile(target, nil, 0o600)
+	}
+	if err == nil {
+		err = os.NewSyscallError("move_mount", unix.MoveMount(descriptor(tree), "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH))
+	}
+	if err != nil || shared {
+		return err
+	}
+	return mount("", target, "", unix.MS_REC|unix.MS_SLAVE, "")
+}
+
+// cloneSources adds a detached mount for each Source of one kind, under its index.
+func (r *run) cloneSources(trees files, tmpfs bool) (err error) {
+	for i, source := range r.plan.Sources {
+		if (source.Tmpfs != "") == tmpfs {
+			if trees[strconv.Itoa(i)], err = source.clone(); err != nil {
+				return fmt.Errorf("volume %s: %w", source.Name, err)
+			}
+		}
+	}
+	return nil
+}
+
+func (s Source) clone() (*os.File, error) {
+	if s.Tmpfs != "" {
+		if s.Path = "/" + s.Name; os.Mkdir(s.Path, 0o700) == nil {
+			if err := mount("tmpfs", s.Path, "tmpfs", unix.MS_NODEV, s.Tmpfs); err != nil {
+				return nil, errors.Join(err, os.Remove(s.Path))
+			}
+		}
+	}
+	top, err := os.OpenFile(s.Path, unix.O_PATH, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer top.Close()
+	if s.SubPath != "" {
+		part, err := openBeneath(top, filepath.Clean(s.SubPath), s.Create)
+		if errors.Is(err, unix.EXDEV) {
+			err = errors.New("it leads out of the volume")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("subPath %q: %w", s.SubPath, err)
+		}
+		defer part.Close()
+		top = part
+	}
+	fd, err := unix.OpenTree(descriptor(top), "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE|unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("open_tree", err)
+	}
+	return os.NewFile(uintptr(fd), s.Name), nil
+}
+
+// openBeneath never leaves top, whatever links a container puts there meanwhile. Directories that it makes get the mode of top.
+func openBeneath(top *os.File, path string, create bool) (*os.File, error) {
+	f, err := OpenAt(top, path, unix.O_PATH, unix.RESOLVE_BENEATH)
+	if !create || !errors.Is(err, unix.ENOENT) || path == "." || strings.HasPrefix(path, "/") {
+		return f, err
+	}
+	parent, err := openBeneath(top, filepath.Dir(path), true)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Close()
+	var stat unix.Stat_t
+	if err := unix.Fstat(descriptor(top), &stat); err != nil {
+		return nil, err
+	}
+	if err := unix.Mkdirat(descriptor(parent), filepath.Base(path), 0o700); errors.Is(err, unix.EEXIST) {
+		return OpenAt(top, path, unix.O_PATH, unix.RESOLVE_BENEATH)
+	} else if err != nil {
+		return nil, err
+	}
+	if f, err = OpenAt(parent, filepath.Base(path), unix.O_DIRECTORY, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS); err != nil {
+		return nil, err
+	}
+	if err := unix.Fchmod(descriptor(f), stat.Mode&0o3777); err != nil {
+		f.Close()
+		return nil, err
+	}
+	return f, nil
+}
+
+// OpenAt is openat2. It follows none of the links in /proc that lead anywhere.
+func OpenAt(dir *os.File, path string, flags, resolve uint64) (*os.File, error) {
+	for try := 0; ; try++ {
+		fd, err := unix.Openat2(descriptor(dir), path, &unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: resolve | unix.RESOLVE_NO_MAGICLINKS})
+		if err == nil {
+			return os.NewFile(uintptr(fd), path), nil
+		}
+		if again := errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR); !again || try == 100 { // any rename on the machine can cause it
+			return nil, err
+		}
+	}
+}

@@ -1,0 +1,338 @@
+package keeper
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"golang.org/x/sys/unix"
+)
+
+// processName is the first word of a keeper's command line. The second is its directory, and descriptor 3 is its socket.
+const processName = "clusterparts-keeper"
+
+// AfterStep is for tests, which kill the keeper or the node's program there. Set it before Main.
+var AfterStep func(step string)
+
+// Main is the keeper if this process was started as one, and does not return then.
+func Main() {
+	if len(os.Args) == 2 && os.Args[0] == processName {
+		fmt.Fprintln(os.Stderr, time.Now().Format(time.RFC3339), "keeper:", serve(Dir(os.Args[1])))
+		os.Exit(1)
+	}
+}
+
+type server struct {
+	dir    Dir
+	reaper *reaper
+	null   *os.File
+
+	mu       sync.Mutex
+	sessions int
+	pods     map[string]*pod
+	runs     map[Ref]*run
+}
+
+type pod struct {
+	mu      sync.Mutex // held while the sandbox is made or mounts are made in it
+	sandbox files
+}
+
+func serve(dir Dir) (err error) {
+	_ = os.WriteFile("/proc/self/comm", []byte("keeper"), 0) // for ps, which would say "exe"
+	s := &server{dir: dir, pods: map[string]*pod{}, runs: map[Ref]*run{}}
+	if s.reaper, err = startReaper(); err != nil {
+		return err
+	}
+	if s.null, err = os.OpenFile(os.DevNull, os.O_RDWR, 0); err != nil {
+		return err
+	}
+	socket := os.NewFile(3, "socket")
+	l, err := net.FileListener(socket)
+	if socket.Close(); err != nil {
+		return err
+	}
+	for {
+		if c, err := l.(*net.UnixListener).AcceptUnix(); err == nil {
+			go s.serveCall(c)
+		} else { // out of descriptors, until a container ends
+			time.Sleep(100 * time.Millisecond)
+		}
+	}
+}
+
+func (s *server) reach(step string) {
+	if AfterStep != nil {
+		AfterStep(step)
+	}
+}
+
+func (s *server) serveCall(c *net.UnixConn) {
+	defer c.Close()
+	m, err := receive(c)
+	defer m.files.close()
+	switch {
+	case err != nil:
+	case m.Version != Version:
+		err = fmt.Errorf("the keeper speaks version %d, not %d", Version, m.Version)
+	case m.Op == opHello:
+		s.serveSession(c)
+	case !isName(m.Ref.Pod) || m.Op != opRelease && !isName(m.Ref.Run):
+		err = fmt.Errorf("%q names no run", m.Ref.ID())
+	case m.Op == opStart || m.Op == opWatch:
+		s.serveWatch(c, m)
+		return
+	case m.Op == opExec:
+		err = s.serveExec(c, m)
+	case m.Op == opAttach:
+		err = s.serveAttach(c, m)
+	case m.Op == opRemove:
+		err = s.remove(m.Ref)
+	case m.Op == opRelease:
+		err = s.release(m.Ref.Pod)
+	default:
+		err = fmt.Errorf("the keeper knows no call %q", m.Op)
+	}
+	var last Event
+	if err != nil {
+		last.Error = err.Error()
+	}
+	answer(c, last)
+}
+
+func isName(s string) bool { return s != "." && filepath.IsLocal(s) && filepath.Base(s) == s }
+
+// answer has no result: a client that is gone finds the run again, or has no use for it.
+func answer(c *net.UnixConn, e Event) { _ = send(c, message{Event: e}) }
+
+// serveSession ends the keeper if its last client leaves or dies while it holds nothing.
+func (s *server) serveSession(c *net.UnixConn) {
+	s.mu.Lock()
+	s.sessions++
+	s.mu.Unlock()
+	answer(c, Event{PID: os.Getpid()})
+	_, _ = receive(c)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.sessions--; s.sessions == 0 && len(s.pods) == 0 && len(s.runs) == 0 {
+		os.Exit(0)
+	}
+}
+
+// find returns the run that a call is about. If it is new to this keeper, it is started or adopted.
+func (s *server) find(m message) *run {
+	s.mu.Lock() // held across the reading of the plan, so that nobody sees a run without it
+	defer s.mu.Unlock()
+	if r := s.runs[m.Ref]; r != nil {
+		r.streams.setLog(m.files.take(fileLog))
+		return r
+	}
+	r := &run{server: s, ref: m.Ref, dir: s.dir.Run(m.Ref), begun: make(chan struct{}), over: make(chan struct{})}
+	r.doomed, r.kill = context.WithCancelCause(context.Background())
+	s.runs[m.Ref] = r
+	r.plan, _ = ReadPlan(r.dir) // without one it was never started
+	r.streams.setLog(m.files.take(fileLog))
+	r.renew(m.Deadline)
+	if m.Op != opStart {
+		go r.live(r.adopt)
+		return r
+	}
+	if s.pods[m.Ref.Pod] == nil {
+		s.pods[m.Ref.Pod] = new(pod)
+	}
+	p, fromNode := s.pods[m.Ref.Pod], files{fileNetNS: m.files.take(fileNetNS), fileMountNS: m.files.take(fileMountNS)}
+	go r.live(func() error { return r.start(p, fromNode) })
+	return r
+}
+
+// prepareSandbox makes the pod's if it has none. Containers that run in that of a dead keeper are killed, since they would share
+// nothing with the new one.
+func (s *server) prepareSandbox(p *pod, first *run) (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.sandbox != nil {
+		return nil
+	}
+	refs, err := s.listRuns(first.ref.Pod)
+	if err != nil {
+		return err
+	}
+	for _, ref := range refs {
+		if readJSON(filepath.Join(s.dir.Run(ref), processFile), new(processID)) {
+			s.find(message{Ref: ref}).kill(errKilled)
+		}
+	}
+	p.sandbox, err = openSandbox(first.dir, first.plan.Hostname)
+	return err
+}
+
+func (s *server) listRuns(pod string) (refs []Ref, err error) {
+	entries, err := os.ReadDir(s.dir.Pod(pod))
+	for _, entry := range entries {
+		if entry.IsDir() {
+			refs = append(refs, Ref{pod, entry.Name()})
+		}
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return refs, err
+}
+
+func (s *server) serveWatch(c *net.UnixConn, first message) {
+	r := s.find(first)
+	gone := make(chan struct{})
+	go func() {
+		defer close(gone)
+		defer r.renew(0)
+		for m, err := receive(c); err == nil; m, err = receive(c) {
+			switch m.files.close(); m.Op {
+			case opRenew:
+				r.renew(m.Deadline)
+			case opStop:
+				go r.stop()
+			case opKill:
+				r.kill(errKilled)
+			}
+		}
+	}()
+	if <-r.begun; r.startErr == nil && r.process != nil && (first.Op == opStart || !chans.IsClosed(r.process.ended)) {
+		answer(c, Event{PID: r.process.pid, Adopted: r.adopted})
+	}
+	select {
+	case <-gone:
+		return
+	case <-r.over:
+	case <-r.doomed.Done():
+		if err := r.awaitKilled(); err != nil {
+			answer(c, Event{Error: err.Error()})
+			return
+		}
+	}
+	if r.startErr != nil {
+		_, byRuntime := errors.AsType[runtimeError](r.startErr)
+		answer(c, Event{Error: r.startErr.Error(), NotStarted: true, ByRuntime: byRuntime})
+	} else {
+		answer(c, Event{Exit: &r.exit})
+	}
+	// To close a socket with unread messages would reset it, and the client might not get the answer.
+	<-gone
+}
+
+// running returns a run that some client watches.
+func (s *server) running(ref Ref) (*run, error) {
+	s.mu.Lock()
+	r := s.runs[ref]
+	s.mu.Unlock()
+	if r == nil || !chans.IsClosed(r.begun) || r.startErr != nil || r.process == nil || chans.IsClosed(r.process.ended) {
+		return nil, errors.New("the container does not run")
+	}
+	return r, nil
+}
+
+// whileConnected returns a context that ends when the client hangs up.
+func whileConnected(c *net.UnixConn) context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	go func() {
+		defer cancel()
+		m, _ := receive(c)
+		m.files.close()
+	}()
+	return ctx
+}
+
+func (s *server) serveExec(c *net.UnixConn, m message) error {
+	r, err := s.running(m.Ref)
+	if err != nil {
+		return err
+	}
+	ctx, args := whileConnected(c), []string{"exec", "--detach", "--process", r.path(filepath.Base(m.Process))}
+	if m.TTY {
+		args = append(args, "--tty")
+	}
+	// The runtime is not cut short, or it could leave a process that nobody knows.
+	p, terminal, err := r.spawn(context.Background(), m.files, m.TTY, args...)
+	if m.files.close(); err != nil {
+		return err
+	}
+	_ = send(c, message{Event: Event{PID: p.pid}, files: files{fileTerminal: terminal}})
+	defer terminal.Close()
+	select {
+	case <-p.ended:
+	case <-ctx.Done():
+		p.killTree()
+		<-p.ended
+	}
+	answer(c, Event{Exit: &p.exit})
+	return nil
+}
+
+func (s *server) serveAttach(c *net.UnixConn, m message) error {
+	r, err := s.running(m.Ref)
+	if err != nil {
+		return err
+	}
+	for _, pipe := range m.files {
+		_, _ = unix.FcntlInt(uintptr(descriptor(pipe)), unix.F_SETPIPE_SZ, 1<<20) // a smaller one drops output sooner
+		if err := unix.SetNonblock(descriptor(pipe), true); err != nil {
+			return err
+		}
+	}
+	defer r.streams.attach(m.files, func(input files) { _ = send(c, message{Event: Event{PID: r.process.pid}, files: input}) })()
+	select {
+	case <-r.over:
+		answer(c, Event{Exit: &r.exit})
+	case <-whileConnected(c).Done():
+	}
+	return nil
+}
+
+func (s *server) remove(ref Ref) error {
+	r := s.find(message{Ref: ref})
+	r.kill(errKilled)
+	if err := r.awaitKilled(); err != nil {
+		return err
+	}
+	if err := r.killRemains(); err != nil {
+		return err
+	}
+	s.reach("destroyed")
+	if err := os.RemoveAll(r.dir); err != nil { // no mount is below it here
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.runs, ref)
+	return nil
+}
+
+func (s *server) release(id string) error {
+	refs, err := s.listRuns(id)
+	s.mu.Lock()
+	for ref := range s.runs {
+		if ref.Pod == id {
+			refs = append(refs, ref)
+		}
+	}
+	s.mu.Unlock()
+	for _, ref := range refs {
+		err = errors.Join(err, s.remove(ref))
+	}
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if p := s.pods[id]; p != nil {
+		p.sandbox.close()
+	}
+	delete(s.pods, id)
+	return nil
+}

@@ -1,0 +1,189 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"golang.org/x/sys/unix"
+)
+
+const defaultCgroup cgroup.Path = "/clusterparts"
+
+func enterMain() error {
+	keeper.Main()
+	if err := userns.Enter(); err != nil {
+		return fmt.Errorf("an ordinary user needs a user namespace: %w", err)
+	}
+	return nil
+}
+
+type linuxMachine struct {
+	cfg        Config
+	life       context.Context
+	dir        keeper.Dir
+	lock       *os.File // dir
+	keeper     *keeper.Client
+	cgroup     cgroup.Path
+	ownsImages bool
+	sweeping   sync.WaitGroup
+
+	proven                        atomic.Pointer[string] // the runtime from PATH that has started a container
+	running                       atomic.Int64
+	starts, failedStarts, oomKill atomic.Uint64
+
+	mu   sync.Mutex
+	pods map[string]*podUse
+}
+
+func openMachine(life context.Context, cfg Config) (machine, *image.Store, error) {
+	lock, err := lockDir(cfg.Dir)
+	if err != nil {
+		return nil, nil, err
+	}
+	cfg.Classes = maps.Clone(cfg.Classes)
+	m := &linuxMachine{cfg: cfg, life: life, dir: keeper.Dir(lock.Name()), lock: lock, cgroup: chooseCgroup(cfg), pods: map[string]*podUse{}}
+	err = os.MkdirAll(m.dir.Pods(), 0o700)
+	if m.ownsImages = cfg.Images == nil; m.ownsImages && err == nil {
+		m.cfg.Images, err = image.Open(image.Config{Dir: filepath.Join(lock.Name(), "images"), Logger: cfg.Logger})
+	}
+	if err != nil {
+		unlockDir(lock)
+		return nil, nil, err
+	}
+	if err := m.cgroup.Vacate(); err != nil {
+		cfg.Logger.Warn("the containers' cgroup has processes of its own, so limits cannot be set", "cgroup", m.cgroup, "error", err)
+	}
+	m.keeper = keeper.NewClient(m.dir, lock, m.cgroup.Child("keeper"), cfg.Logger)
+	m.sweeping.Go(m.keepSweeping)
+	return m, m.cfg.Images, nil
+}
+
+func chooseCgroup(cfg Config) cgroup.Path {
+	if cfg.Cgroup != "" || userns.Current().Nested {
+		return cgroup.Path(cfg.Cgroup)
+	}
+	if unit := cgroup.PodsUnit(); unit != "" {
+		return unit
+	}
+	return defaultCgroup
+}
+
+// lockDir opens the directory by a path without links, as runc wants it.
+func lockDir(dir string) (*os.File, error) {
+	err := errors.Join(os.MkdirAll(filepath.Dir(filepath.Clean(dir)), 0o755), os.MkdirAll(dir, 0o700))
+	if err == nil {
+		dir, err = filepath.Abs(dir)
+	}
+	if err == nil {
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	if err != nil {
+		return nil, err
+	}
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	var stat unix.Stat_t
+	var system unix.Statfs_t
+	switch err = errors.Join(unix.Fstat(int(f.Fd()), &stat), unix.Fstatfs(int(f.Fd()), &system)); {
+	case err != nil:
+	case int(stat.Uid) != os.Geteuid():
+		err = fmt.Errorf("%w: it belongs to user %d", os.ErrPermission, stat.Uid)
+	case system.Type == unix.OVERLAYFS_SUPER_MAGIC:
+		err = errors.New("it lies on an overlayfs, which cannot hold the writable layer of another")
+	default:
+		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+			err = image.ErrLocked
+		} else if err == nil {
+			err = f.Chmod(0o700) // whoever reaches the keeper's socket is root
+		}
+	}
+	if err != nil {
+		f.Close()
+		return nil, fmt.Errorf("opening %s: %w", dir, err)
+	}
+	return f, nil
+}
+
+// unlockDir also closes it. Closing alone would leave the lock with a child that is between fork and exec.
+func unlockDir(f *os.File) {
+	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN)
+	f.Close()
+}
+
+func (m *linuxMachine) close() (err error) {
+	m.sweeping.Wait()
+	m.keeper.Close()
+	m.cgroup.RemoveIfEmpty()
+	if m.ownsImages {
+		err = m.cfg.Images.Close()
+	}
+	unlockDir(m.lock)
+	return err
+}
+
+func (m *linuxMachine) stats() Stats {
+	return Stats{
+		Running: int(m.running.Load()), Starts: m.starts.Load(), FailedStarts: m.failedStarts.Load(), OOMKills: m.oomKill.Load(),
+		KeeperStarts: m.keeper.Started(), Images: m.cfg.Images.Stats(),
+	}
+}
+
+// findPrograms returns the runtimes to try for a class, in their order. It looks each time, so that one can be installed meanwhile.
+func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
+	name, field := m.cfg.Program, "Program"
+	if program, known := m.cfg.Classes[class]; known {
+		name, field = program, "Classes["+class+"]"
+	}
+	if name != "" {
+		path, err := findProgram(name)
+		if err != nil {
+			return nil, fmt.Errorf("the OCI runtime of container.Config.%s is missing: %w", field, err)
+		}
+		return []string{path}, nil
+	}
+	for _, name := range []string{"crun", "runc"} {
+		if path, err := findProgram(name); err == nil {
+			if proven := m.proven.Load(); proven != nil && *proven == path {
+				return []string{path}, nil
+			}
+			paths = append(paths, path)
+		}
+	}
+	if len(paths) == 0 {
+		return nil, errors.New("this machine has no OCI runtime in PATH: install the package crun or runc")
+	}
+	return paths, nil
+}
+
+func findProgram(name string) (string, error) {
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return "", err
+	}
+	return filepath.Abs(path)
+}
+
+// runtimeFlags tell the two known runtimes to do without cgroups, which each would otherwise decide by signs of its own.
+func (m *linuxMachine) runtimeFlags(program string) []string {
+	switch name := filepath.Base(program); {
+	case m.cgroup != "":
+	case name == "crun":
+		return []string{"--cgroup-manager=disabled"}
+	case name == "runc":
+		return []string{"--rootless=true"}
+	}
+	return nil
+}

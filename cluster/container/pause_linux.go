@@ -1,0 +1,149 @@
+package container
+
+import (
+	"context"
+	"debug/elf"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/moby/profiles/seccomp"
+	"github.com/opencontainers/runtime-spec/specs-go"
+)
+
+// The containers of a pod with SharePID join the PID namespace of one more, whose process only reaps orphans. They can see and perhaps
+// trace that process, so it cannot be the keeper or this program, which have the machine's files. It is a few instructions instead.
+const pauseName = "pause"
+
+// joinPIDs starts the pod's first process unless that runs.
+func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
+	if !c.pod.SharePID || c.pod.HostPID {
+		return nil
+	}
+	ref := keeper.Ref{Pod: c.id, Run: pauseName}
+	event, err := firstEvent(ctx)(c.keeper.Watch(ctx, ref, 0, nil))
+	for _, program := range b.programs {
+		if err == nil && (event.PID == 0 || event.Adopted) { // an adopted one is in namespaces that are lost
+			event, err = c.startPause(ctx, ref, program)
+		}
+	}
+	if err == nil && event.PID == 0 {
+		err = errors.New(strings.TrimSpace("it has ended " + event.Error))
+	}
+	if err != nil {
+		return fmt.Errorf("starting the first process of the pod: %w", err)
+	}
+	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace, Path: fmt.Sprintf("/proc/%d/ns/pid", event.PID)})
+	return nil
+}
+
+func firstEvent(ctx context.Context) func(*keeper.Call, error) (keeper.Event, error) {
+	return func(call *keeper.Call, err error) (keeper.Event, error) {
+		if err != nil {
+			return keeper.Event{}, err
+		}
+		defer call.Close()
+		select {
+		case event, alive := <-call.Events:
+			if !alive {
+				return event, keeper.ErrGone
+			}
+			return event, nil
+		case <-ctx.Done():
+			return keeper.Event{}, context.Cause(ctx)
+		}
+	}
+}
+
+func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program string) (keeper.Event, error) {
+	code, err := pauseProgram(runtime.GOARCH)
+	if err != nil {
+		return keeper.Event{}, err
+	}
+	layer := filepath.Join(c.dir.Run(ref), "layer")
+	b := &bundle{
+		plan: keeper.Plan{Hostname: c.ownHostname(), Layers: []string{layer}, UserXattrs: userns.Current().Nested},
+		spec: specs.Spec{
+			Version: specVersion, Root: &specs.Root{Path: keeper.RootDir, Readonly: true},
+			Process: &specs.Process{Args: []string{"/" + pauseName}, Env: []string{"HOME=/"}, Cwd: "/", Capabilities: &specs.LinuxCapabilities{}, NoNewPrivileges: true},
+			Mounts:  []specs.Mount{{Type: "proc", Source: "proc", Destination: "/proc", Options: []string{"ro"}}, {Type: "tmpfs", Source: "tmpfs", Destination: "/dev", Options: []string{"mode=755", "size=64k"}}},
+			Linux: &specs.Linux{MaskedPaths: strings.Fields(maskedPaths), Namespaces: []specs.LinuxNamespace{
+				{Type: specs.MountNamespace}, {Type: specs.PIDNamespace}, {Type: specs.NetworkNamespace}, {Type: specs.IPCNamespace}, {Type: specs.UTSNamespace},
+			}},
+		},
+	}
+	if ids := userns.Current(); ids.HasUser(65535) && ids.HasGroup(65535) {
+		b.spec.Process.User = specs.User{UID: 65535, GID: 65535}
+	}
+	if b.spec.Linux.Seccomp, err = seccomp.GetDefaultProfile(&b.spec); err == nil {
+		err = c.keeper.Remove(ctx, ref)
+	}
+	if err == nil {
+		err = c.writeBundle(b, ref, program)
+	}
+	if file := filepath.Join(layer, pauseName); err == nil {
+		err = errors.Join(os.Mkdir(layer, 0o755), os.WriteFile(file, code, 0o755), os.Chmod(file, 0o755))
+	}
+	if err != nil {
+		return keeper.Event{}, err
+	}
+	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, nil, nil))
+}
+
+// pauseProgram returns an executable that ignores SIGCHLD, so that the kernel reaps its children, and then sleeps for ever.
+func pauseProgram(arch string) ([]byte, error) {
+	const base, headers = 0x400000, 64 + 56
+	action := make([]byte, 32) // a struct sigaction, just before the code
+	action[0] = 1              // SIG_IGN
+	var machine elf.Machine
+	var code []byte
+	switch arch {
+	case "amd64":
+		machine, code = elf.EM_X86_64, []byte{
+			0x48, 0x8d, 0x35, 0xd9, 0xff, 0xff, 0xff, // lea rsi, [rip-39]
+			0xbf, 17, 0, 0, 0, // mov edi, SIGCHLD
+			0x31, 0xd2, // xor edx, edx
+			0x41, 0xba, 8, 0, 0, 0, // mov r10d, 8
+			0xb8, 13, 0, 0, 0, // mov eax, SYS_rt_sigaction
+			0x0f, 0x05, // syscall
+			0xb8, 34, 0, 0, 0, // mov eax, SYS_pause
+			0xeb, 0xf7, // jmp to the syscall
+		}
+	case "arm64":
+		machine = elf.EM_AARCH64
+		code, _ = binary.Append(nil, binary.LittleEndian, []uint32{
+			0x10ffff01, // adr x1, -32
+			0xd2800220, // mov x0, SIGCHLD
+			0xd2800002, // mov x2, 0
+			0xd2800103, // mov x3, 8
+			0xd28010c8, // mov x8, SYS_rt_sigaction
+			0xd4000001, // svc 0
+			0xd2800000, // mov x0, 0
+			0xd2800001, // mov x1, 0
+			0xd2800003, // mov x3, 0
+			0xd2800928, // mov x8, SYS_ppoll
+			0x17fffffb, // b to the svc
+		})
+	default:
+		return nil, fmt.Errorf("%w: sharePID needs amd64 or arm64", errors.ErrUnsupported)
+	}
+	size := uint64(headers + len(action) + len(code))
+	head, err := binary.Append(nil, binary.LittleEndian, struct {
+		elf.Header64
+		elf.Prog64
+	}{
+		elf.Header64{
+			Ident: [16]byte{0x7f, 'E', 'L', 'F', byte(elf.ELFCLASS64), byte(elf.ELFDATA2LSB), byte(elf.EV_CURRENT)}, Type: uint16(elf.ET_EXEC),
+			Machine: uint16(machine), Version: uint32(elf.EV_CURRENT), Entry: uint64(base + headers + len(action)), Phoff: 64, Ehsize: 64, Phentsize: 56, Phnum: 1,
+		},
+		elf.Prog64{Type: uint32(elf.PT_LOAD), Flags: uint32(elf.PF_R | elf.PF_X), Vaddr: base, Paddr: base, Filesz: size, Memsz: size, Align: 0x10000},
+	})
+	return slices.Concat(head, action, code), err
+}

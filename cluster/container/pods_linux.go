@@ -1,0 +1,156 @@
+package container
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// A pod has a directory with the keeper, and a lease on its images, from its first start until the node lets go of it. The link
+// ownerLink there leads to ownerFile in the node's directory of the pod, which has the pod's ID for as long.
+const (
+	ownerLink = "owner"
+	ownerFile = "containers.id"
+
+	sweepInterval = 10 * time.Second
+	// sweepPatience bounds a sweep, and so what the last adds to Close.
+	sweepPatience = 30 * time.Second
+)
+
+// podID names one stay of a pod on a node.
+func podID(p workload.Pod) string {
+	sum := sha256.Sum256(fmt.Appendln(nil, p.Key(), p.Status.Node, p.Status.Placement, p.Status.Created.UnixNano()))
+	return fmt.Sprintf("%x", sum[:8])
+}
+
+func leaseOf(id string) string { return "pod-" + id }
+
+// podUse exists while calls are about a pod.
+type podUse struct {
+	calls int           // guarded by linuxMachine.mu
+	turn  chan struct{} // has a value while one of them changes what the containers share
+}
+
+// usePod also reports whether no other call is about the pod.
+func (m *linuxMachine) usePod(id string) (use *podUse, alone bool, done func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if use = m.pods[id]; use == nil {
+		use = &podUse{turn: make(chan struct{}, 1)}
+		m.pods[id] = use
+	}
+	use.calls++
+	return use, use.calls == 1, func() {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if use.calls--; use.calls == 0 {
+			delete(m.pods, id)
+		}
+	}
+}
+
+func (u *podUse) inTurn(ctx context.Context, f func() error) error {
+	select {
+	case u.turn <- struct{}{}:
+		defer func() { <-u.turn }()
+		return f()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// registerPod precedes all else that is made for a pod, so that a sweep finds it.
+func (m *linuxMachine) registerPod(id string, r runner.Running) error {
+	if m.isOwned(id) {
+		return nil
+	}
+	owner, err := filepath.Abs(filepath.Join(r.PodStateDir, ownerFile))
+	if err != nil {
+		return err
+	}
+	link := filepath.Join(m.dir.Pod(id), ownerLink)
+	// Its volumes are open to any user of a container, and so must be out of reach of the machine's.
+	err = errors.Join(os.Chmod(r.PodStateDir, 0o700), atomicfile.Write(owner, []byte(id)), os.MkdirAll(m.dir.Pod(id), 0o700), os.RemoveAll(link))
+	if err != nil {
+		return err
+	}
+	return os.Symlink(owner, link)
+}
+
+// isOwned takes a file that cannot be read for the pod's.
+func (m *linuxMachine) isOwned(id string) bool {
+	text, err := os.ReadFile(filepath.Join(m.dir.Pod(id), ownerLink))
+	return string(text) == id || err != nil && !errors.Is(err, fs.ErrNotExist)
+}
+
+func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
+	ctx, cancel := m.untilClose(ctx)
+	defer cancel()
+	id := podID(p)
+	use, _, done := m.usePod(id)
+	defer done()
+	if err := use.inTurn(ctx, func() error { return m.removePod(ctx, id) }); err != nil {
+		return fmt.Errorf("container: %w", err)
+	}
+	return nil
+}
+
+func (m *linuxMachine) removePod(ctx context.Context, id string) error {
+	if _, err := os.Lstat(m.dir.Pod(id)); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err := m.keeper.Release(ctx, id); err != nil {
+		return err
+	}
+	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {
+		return err
+	}
+	return os.RemoveAll(m.dir.Pod(id))
+}
+
+// keepSweeping removes the pods whose directory a node has removed without a word: one without the addon, or one that was wiped.
+func (m *linuxMachine) keepSweeping() {
+	for more := true; more; more = retry.Sleep(m.life, sweepInterval) {
+		m.sweep()
+	}
+	m.sweep()
+}
+
+func (m *linuxMachine) sweep() {
+	ctx, cancel := context.WithTimeout(context.Background(), sweepPatience)
+	defer cancel()
+	entries, _ := os.ReadDir(m.dir.Pods()) // the next sweep looks again
+	for _, entry := range entries {
+		id := entry.Name()
+		use, alone, done := m.usePod(id)
+		if alone {
+			err := use.inTurn(ctx, func() error {
+				if m.isOwned(id) {
+					return nil
+				}
+				return m.removePod(ctx, id)
+			})
+			if err != nil {
+				m.cfg.Logger.Warn("the containers of a pod that is gone are not removed", "dir", m.dir.Pod(id), "error", err)
+			}
+		}
+		done()
+	}
+}
+
+// untilClose returns a context that also ends with the Runtime.
+func (m *linuxMachine) untilClose(ctx context.Context) (context.Context, func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(m.life, func() { cancel(context.Cause(m.life)) })
+	return ctx, func() { stop(); cancel(nil) }
+}

@@ -1,0 +1,81 @@
+package container
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"golang.org/x/sys/unix"
+)
+
+const recordFile = "container.json" // in Running.StateDir
+
+// record is how the next node process finds a container. It is written before the start, and stays after the end, because the node
+// process may die before it has noted that. It is not synced: a crash of the machine ends the container too.
+type record struct {
+	Version  int               `json:"version"`
+	Ref      keeper.Ref        `json:"ref"`
+	Restarts int               `json:"restarts"`       // of the container, when it was last seen running
+	Env      map[string]string `json:"env,omitempty"`  // the variables that the pod's own were added to
+	Over     bool              `json:"over,omitempty"` // the run is only to be removed
+	Exit     *keeper.Exit      `json:"exit,omitempty"` // if it has ended by itself
+}
+
+func (r record) write(dir string) error {
+	r.Version = keeper.Version
+	data, _ := json.Marshal(r) // plain fields
+	return atomicfile.Write(filepath.Join(dir, recordFile), data)
+}
+
+// readRecord takes a damaged record, which a crash of the machine has left, for none.
+func readRecord(dir string) (r record, found bool, err error) {
+	data, err := os.ReadFile(filepath.Join(dir, recordFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return record{}, false, nil
+	} else if err != nil {
+		return record{}, false, err
+	}
+	if err = json.Unmarshal(data, &r); r.Version > keeper.Version {
+		return record{}, false, fmt.Errorf("%s in %s has format version %d, and this program reads %d: %w", recordFile, dir, r.Version, keeper.Version, raftstore.ErrVersion)
+	}
+	return r, err == nil && r.Ref.Pod != "" && r.Ref.Run != "", nil
+}
+
+// exitError is the end of a container or of a command in it.
+type exitError struct {
+	code         int
+	reason, text string
+}
+
+func (e *exitError) Error() string      { return e.text }
+func (e *exitError) ExitCode() int      { return e.code }
+func (e *exitError) ExitReason() string { return e.reason }
+
+func describeCode(code int) string {
+	if signal := unix.SignalName(syscall.Signal(code - 128)); code > 128 && signal != "" {
+		return fmt.Sprintf("exit status %d (%s)", code, signal)
+	}
+	return fmt.Sprint("exit status ", code)
+}
+
+// errorOf does not quote the log, since the status is shown to more people.
+func errorOf(exit keeper.Exit, memoryLimit int64) error {
+	switch {
+	case exit.Code == 0:
+		return nil
+	case exit.OOMKilled && memoryLimit > 0:
+		return &exitError{exit.Code, "OOMKilled", fmt.Sprintf("OOMKilled: it ran out of memory, with a limit of %d bytes", memoryLimit)}
+	case exit.OOMKilled:
+		return &exitError{exit.Code, "OOMKilled", "OOMKilled: its machine ran out of memory"}
+	case exit.Lost:
+		return &exitError{exit.Code, "ContainerStatusUnknown", "it has ended, and its exit status is lost because the keeper had died"}
+	}
+	return &exitError{exit.Code, "", describeCode(exit.Code) + "; Node.Logs has its output"}
+}

@@ -1,0 +1,288 @@
+package container
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// errAgain means that nothing runs, and that there is no end to report.
+var errAgain = errors.New("the container is to be started")
+
+// containerRun is one call of the runner, for one container.
+type containerRun struct {
+	*linuxMachine
+	pod runner.Running
+	id  string // of the pod
+	use *podUse
+
+	record   record
+	deadline keeper.Deadline // the last that the keeper was given
+}
+
+// outcome is how the watch of a run has ended.
+type outcome struct {
+	keeper.Event      // the last
+	seen         bool // it was running
+	stopped      bool // it has not ended by itself
+}
+
+func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running) error {
+	c := &containerRun{linuxMachine: m, pod: r, id: podID(r.Pod)}
+	var done func()
+	c.use, _, done = m.usePod(c.id)
+	defer done()
+	ctx, cancel := m.untilClose(ctx)
+	defer cancel()
+	if r.AtMostOne {
+		r.Agent.EndsWithNode()
+	}
+	err := c.resume(ctx)
+	for started := false; errors.Is(err, errAgain); started = true {
+		if started && r.AtMostOne { // either the lease comes back, or the node ends this run
+			retry.Sleep(ctx, min(r.Lease/6, 100*time.Millisecond))
+		}
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if !r.AtMostOne || !r.Agent.GoneBy().IsZero() {
+			err = c.start(ctx)
+		}
+	}
+	return err
+}
+
+func (c *containerRun) reach(step string) {
+	if keeper.AfterStep != nil {
+		keeper.AfterStep("node " + step)
+	}
+}
+
+// resume deals with what an earlier call has left. It does not ask Running.Resumed: a pod with AtMostOne is told to stop once before
+// its node has a lease, and its exit status must survive that.
+func (c *containerRun) resume(ctx context.Context) (err error) {
+	var found bool
+	if c.record, found, err = readRecord(c.pod.StateDir); err != nil {
+		return waiting(fmt.Errorf("container: %w", err))
+	} else if !found {
+		return errAgain
+	}
+	if _, err := os.Lstat(c.dir.Run(c.record.Ref)); err == nil && c.record.Over {
+		if err := c.keeper.Remove(c.life, c.record.Ref); err != nil {
+			return waiting(fmt.Errorf("removing the container's last run: %w", err))
+		}
+	} else if err == nil {
+		o, err := c.supervise(ctx, false)
+		if err != nil {
+			return err
+		}
+		if result := c.conclude(o); o.seen {
+			return result
+		}
+	}
+	counted := c.record.Restarts < c.pod.Status.Restarts || c.record.Restarts > c.pod.Status.Restarts && !c.pod.Resumed
+	if c.record.Exit == nil || counted {
+		return errAgain
+	}
+	return errorOf(*c.record.Exit, c.pod.Limits["memory"])
+}
+
+// start runs the container from a new bundle, on the first runtime that takes it.
+func (c *containerRun) start(ctx context.Context) error {
+	b, err := c.prepare(ctx)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	} else if err != nil {
+		return waiting(err)
+	}
+	var refusals []string
+	for _, program := range b.programs {
+		c.record = record{Ref: keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
+		if err := c.record.write(c.pod.StateDir); err != nil {
+			return waiting(err)
+		}
+		c.reach("recorded")
+		if err := c.writeBundle(b, c.record.Ref, program); err != nil {
+			return waiting(err) // the next call removes it
+		}
+		c.reach("planned")
+		o, err := c.supervise(ctx, true)
+		if err != nil {
+			return err
+		}
+		result := c.conclude(o)
+		if !o.NotStarted || o.stopped || c.hasExpired() {
+			return result
+		}
+		if c.failedStarts.Add(1); !o.ByRuntime {
+			return waiting(errors.New(o.Error))
+		}
+		refusals = append(refusals, b.env.Hide(o.Error))
+	}
+	return &exitError{128, "StartError", strings.Join(refusals, "; ")}
+}
+
+func (c *containerRun) hasExpired() bool {
+	return c.pod.AtMostOne && c.deadline <= keeper.DeadlineAt(time.Now())
+}
+
+// conclude removes a run that is over, and returns the runner's result.
+func (c *containerRun) conclude(o outcome) error {
+	c.reach("ended")
+	if c.record.Over = true; o.Exit != nil && !o.stopped && !o.Exit.Expired {
+		c.record.Exit = o.Exit
+	}
+	if o.seen {
+		c.record.Restarts = c.pod.Status.Restarts
+	}
+	noted := c.record.write(c.pod.StateDir)
+	c.reach("concluded")
+	if o.Exit == nil && !o.NotStarted { // it is stuck; the next call or the pod's release tries again
+		return &exitError{137, "", o.Error}
+	}
+	err := c.keeper.Remove(c.life, c.record.Ref)
+	if noted != nil { // the disk may have been full of its files
+		err = errors.Join(err, c.record.write(c.pod.StateDir))
+	}
+	if err != nil && c.life.Err() == nil {
+		c.pod.Logger.Warn("a container that has ended is not cleared away", "pod", c.pod.Key(), "error", err)
+	}
+	switch {
+	case o.Exit == nil:
+		return errAgain
+	case o.Exit.Expired && !o.stopped:
+		c.pod.Logger.Warn("a container was killed by its watchdog, because the node process was stalled or dead", "pod", c.pod.Key())
+		return errAgain
+	case o.Exit.OOMKilled:
+		c.oomKill.Add(1)
+	}
+	return errorOf(*o.Exit, c.pod.Limits["memory"])
+}
+
+// renew takes the node's latest promise, less the time that a kill needs.
+func (c *containerRun) renew() {
+	if c.pod.AtMostOne {
+		if goneBy := c.pod.Agent.GoneBy(); !goneBy.IsZero() {
+			c.deadline = keeper.DeadlineAt(goneBy.Add(-c.pod.Lease / 20))
+		}
+	}
+}
+
+func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
+	log, err := c.pod.Agent.OpenLog()
+	if err != nil && start {
+		return nil, fmt.Errorf("opening the container's log: %w", err)
+	}
+	defer log.Close()
+	if c.renew(); !start {
+		return c.keeper.Watch(c.life, c.record.Ref, c.deadline, log)
+	}
+	var netNS *os.File
+	if hasOwnNetwork(c.pod) {
+		if netNS, err = os.Open(c.pod.NetNS); err != nil {
+			return nil, err
+		}
+		defer netNS.Close()
+	}
+	return c.keeper.Start(c.life, c.record.Ref, c.deadline, log, netNS)
+}
+
+// supervise follows the recorded run to its end, also through the deaths of keepers. After an error it may run on.
+func (c *containerRun) supervise(ctx context.Context, start bool) (o outcome, err error) {
+	session, end := context.WithCancel(c.life) // of commands and attachments
+	defer end()
+	defer func() {
+		if o.seen {
+			c.running.Add(-1)
+		}
+	}()
+	for pause, deaths := (retry.Backoff{First: 10 * time.Millisecond, Max: time.Second}), 0; ; deaths++ {
+		call, err := c.callKeeper(start && deaths == 0)
+		if err == nil {
+			c.reach("called")
+			err = c.follow(ctx, call, &o, func() { c.announce(session, start) })
+			if call.Close(); !errors.Is(err, keeper.ErrGone) {
+				o.ByRuntime = o.ByRuntime && deaths == 0
+				return o, err
+			}
+		} else if !o.seen || chans.IsClosed(c.pod.Kill) {
+			return o, waiting(err)
+		}
+		c.pod.Logger.Warn("the keeper of containers is gone, and is started again", "pod", c.pod.Key(), "error", err)
+		if !retry.Sleep(c.life, pause.Next()) {
+			return o, context.Cause(c.life)
+		}
+	}
+}
+
+// follow passes the node's orders to the keeper until that has said its last.
+func (c *containerRun) follow(ctx context.Context, call *keeper.Call, o *outcome, running func()) error {
+	var feed <-chan time.Time
+	if c.pod.AtMostOne {
+		ticker := time.NewTicker(max(c.pod.Lease/6, time.Millisecond))
+		defer ticker.Stop()
+		feed = ticker.C
+	}
+	for stop, kill := ctx.Done(), c.pod.Kill; ; {
+		var order func()
+		var event keeper.Event
+		alive := true
+		select {
+		case event, alive = <-call.Events:
+		case <-feed:
+			c.renew()
+			call.Renew(c.deadline)
+		case <-stop:
+			stop, order = nil, call.Stop
+		case <-kill:
+			kill, order = nil, call.Kill
+		case <-c.life.Done():
+		}
+		switch {
+		case detaches(ctx, c.pod): // even if it has just ended: the node would not record that any more, and the next node process will
+			return runner.ErrDetached
+		case c.life.Err() != nil:
+			return context.Cause(c.life)
+		case !alive:
+			return keeper.ErrGone
+		case order != nil:
+			o.stopped = true
+			order()
+		case event.PID != 0 && !o.seen:
+			o.seen = true
+			running()
+		case event.Exit != nil || event.Error != "":
+			o.Event = event
+			o.stopped = o.stopped && (o.seen || event.Exit == nil)
+			return nil
+		}
+	}
+}
+
+// announce tells the node that the container runs, and how to reach it until session ends.
+func (c *containerRun) announce(session context.Context, started bool) {
+	c.reach("running")
+	c.running.Add(1)
+	if started {
+		c.starts.Add(1)
+	}
+	t := &target{linuxMachine: c.linuxMachine, session: session, pod: c.pod, ref: c.record.Ref, baseEnv: c.record.Env}
+	if plan, found := keeper.ReadPlan(c.dir.Run(t.ref)); found {
+		if _, named := c.cfg.Classes[c.pod.RuntimeClass]; started && !named {
+			c.proven.Store(&plan.Runtime)
+		}
+		t.group = plan.Cgroup
+	}
+	c.pod.MeasureWith(t.measure)
+	c.pod.Agent.AttachWith(t.attach)
+	c.pod.Agent.Started(t.exec)
+}

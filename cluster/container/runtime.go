@@ -1,0 +1,173 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// ErrNoMain is the error of [Open] in a program that has not called [Main].
+var ErrNoMain = errors.New("container: call container.Main() first of all in main, or in TestMain")
+
+// afterMain is nil before Main, and then has why containers cannot run, if so.
+var afterMain atomic.Pointer[error]
+
+// Main must be the first call in the program's main function, before flags are parsed or anything is opened. The keeper is this program
+// started again, and there Main does not return. So the program's package initialisers also run in the keeper.
+//
+// For an ordinary user, Main starts the program again as the root of a user namespace, with that user's IDs from /etc/subuid if
+// newuidmap is installed. It returns there. The first process passes signals on, and ends as the second does.
+func Main() {
+	if afterMain.Load() == nil {
+		afterMain.Store(new(enterMain()))
+	}
+}
+
+// Runtime runs pods as containers. It is safe for concurrent use, and may serve several nodes of one program.
+type Runtime struct {
+	machine machine
+	images  *image.Store
+
+	life  context.Context // ends with Close
+	end   context.CancelCauseFunc
+	close func() error
+
+	mu    sync.Mutex
+	calls sync.WaitGroup // added to under mu, while life lasts
+}
+
+// machine is the part that needs Linux.
+type machine interface {
+	runContainer(ctx context.Context, r runner.Running) error
+	releasePod(ctx context.Context, p workload.Pod) error
+	stats() Stats
+	close() error
+}
+
+// Stats holds the state of a [Runtime], and its counters since Open.
+type Stats struct {
+	Running      int    // containers, of the pods that nodes have asked for
+	Starts       uint64 // of containers
+	FailedStarts uint64 // that the OCI runtime or the kernel refused
+	OOMKills     uint64 // containers that ended for lack of memory
+	KeeperStarts uint64 // more than one means that a keeper has died
+	Images       image.Stats
+}
+
+// Open prepares a directory, and finds the containers that an earlier Runtime has left there. It needs no OCI runtime yet: without
+// one, a pod's status says what to install.
+//
+// Errors: *clusterparts.FieldError, ErrNoMain, those of image.Open; image.ErrLocked if another Runtime has Dir; os.ErrPermission for
+// an ordinary user who may not make a user namespace; errors.ErrUnsupported on other systems than Linux.
+func Open(cfg Config) (*Runtime, error) {
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	if obstacle := afterMain.Load(); obstacle == nil {
+		return nil, ErrNoMain
+	} else if *obstacle != nil {
+		return nil, fmt.Errorf("container: %w", *obstacle)
+	}
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	rt := new(Runtime)
+	rt.life, rt.end = context.WithCancelCause(context.Background())
+	var err error
+	if rt.machine, rt.images, err = openMachine(rt.life, cfg); err != nil {
+		rt.end(err)
+		return nil, fmt.Errorf("container: %w", err)
+	}
+	rt.close = sync.OnceValue(func() error {
+		rt.mu.Lock()
+		rt.end(clusterparts.ErrClosed)
+		rt.mu.Unlock()
+		rt.calls.Wait()
+		return rt.machine.close()
+	})
+	return rt, nil
+}
+
+// Addon returns what makes a node run its pods with an Image here. Close the node first, and the Runtime then.
+func (rt *Runtime) Addon() cluster.Addon {
+	return cluster.Addon{Name: "containers", RunImage: rt.Run, Open: func(*cluster.Node) (cluster.Attachment, error) {
+		release := func(ctx context.Context, p workload.Pod) error {
+			if p.Image == "" {
+				return nil
+			}
+			return rt.whileOpen(func() error { return rt.machine.releasePod(ctx, p) })
+		}
+		return cluster.Attachment{Steps: []runner.Step{{Name: "containers", Undo: release}}, Stats: func() any { return rt.Stats() }}, rt.Err()
+	}}
+}
+
+// Run is the runner that [Runtime.Addon] gives to a node. Call it from a runner of your own to choose or change pods first. What
+// the containers of a pod have shared is then freed some seconds after the pod's directory.
+//
+// The error of a container that fails has the methods ExitCode() int and ExitReason() string. The reason is "OOMKilled", "StartError"
+// (with 128), "ContainerStatusUnknown" (with 137, if its keeper had died) or empty. A container whose image, volumes or runtime are
+// missing has not failed: it waits, and its status says for what.
+func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
+	if r.Agent == nil {
+		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}
+	}
+	return runner.RunContainers(ctx, r, func(ctx context.Context, r runner.Running) error {
+		r.Agent.HoldProbes()
+		err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, r) })
+		switch {
+		case !errors.Is(err, clusterparts.ErrClosed):
+			return err
+		case detaches(ctx, r):
+			return runner.ErrDetached
+		}
+		return waiting(fmt.Errorf("container: the Runtime is closed: %w", err))
+	})
+}
+
+func (rt *Runtime) whileOpen(call func() error) error {
+	rt.mu.Lock()
+	err := rt.Err()
+	if err == nil {
+		rt.calls.Add(1)
+		defer rt.calls.Done()
+	}
+	if rt.mu.Unlock(); err != nil {
+		return err
+	}
+	return call()
+}
+
+func detaches(ctx context.Context, r runner.Running) bool {
+	return !r.AtMostOne && errors.Is(context.Cause(ctx), runner.ErrNodeClosed)
+}
+
+// Images returns the store of images, for instance to import one.
+func (rt *Runtime) Images() *image.Store { return rt.images }
+
+// Stats returns a copy of the figures.
+func (rt *Runtime) Stats() Stats { return rt.machine.stats() }
+
+// Close lets go of the containers, which run on unless their pods have AtMostOne. The keeper ends if no pod is left.
+func (rt *Runtime) Close() error { return rt.close() }
+
+// Done is closed when Close has been called.
+func (rt *Runtime) Done() <-chan struct{} { return rt.life.Done() }
+
+// Err returns nil, or clusterparts.ErrClosed once Close has been called.
+func (rt *Runtime) Err() error { return context.Cause(rt.life) }
+
+// waiting marks an error after which the node tries again, whatever the pod's Restart says.
+func waiting(err error) error { return waitError{err} }
+
+type waitError struct{ error }
+
+func (e waitError) Unwrap() []error { return []error{e.error, &runner.GuardError{}} }

@@ -1,0 +1,168 @@
+package container
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/moby/profiles/seccomp"
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+// capabilityNames are in the order of their numbers.
+const capabilityNames = `CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE
+	NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE
+	SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM
+	BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`
+
+// The defaults of Docker and containerd, which images are made for.
+const (
+	usualCapabilities = `CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT MKNOD AUDIT_WRITE SETFCAP`
+	maskedPaths       = `/proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys /proc/latency_stats /proc/sched_debug /proc/scsi
+		/proc/timer_list /proc/timer_stats /sys/devices/virtual/powercap /sys/firmware`
+	readOnlyPaths = `/proc/bus /proc/fs /proc/irq /proc/sys /proc/sysrq-trigger`
+)
+
+// declareGuards tells the node what will hold. Whether the user is root is known only with the image.
+func (c *containerRun) declareGuards(nonRoot bool) error {
+	guards := []string{
+		workload.GuardUser, workload.GuardGroup, workload.GuardNoNewPrivileges, workload.GuardReadOnlyRoot, workload.GuardReadOnlyClaims,
+		workload.GuardCapabilities,
+	}
+	obstacles := map[string]string{}
+	judge := func(guard string, holds bool, otherwise string) {
+		if obstacles[guard] = otherwise; holds {
+			guards = append(guards, guard)
+		}
+	}
+	_, hasClass := c.cfg.Classes[c.pod.RuntimeClass]
+	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.Classes has no %q", c.pod.RuntimeClass))
+	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it a user")
+	if slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
+		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
+	} else {
+		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"), "container.Config.SeccompDir is not set")
+	}
+	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())
+	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
+		for _, guard := range refusal.Guards {
+			if obstacle := obstacles[guard]; obstacle != "" {
+				err = fmt.Errorf("%w; %s", err, obstacle)
+			}
+		}
+	}
+	return err
+}
+
+// confine applies the pod's Security, but for the user.
+func (c *containerRun) confine(b *bundle) (err error) {
+	s, linux := c.pod.Security, b.spec.Linux
+	kept, err := c.keptCapabilities()
+	if err != nil {
+		return err
+	}
+	b.spec.Process.Capabilities = &specs.LinuxCapabilities{Bounding: kept, Effective: kept, Permitted: kept} // only root keeps them past exec
+	b.spec.Process.NoNewPrivileges, b.spec.Root.Readonly = s.NoNewPrivileges, s.ReadOnlyRoot
+	if !userns.Current().Nested { // there, no device can be made, and the user's own rights decide
+		linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: s.Privileged, Access: "rwm"}} // the runtime adds null and the like
+	}
+	if s.Privileged {
+		if !slices.ContainsFunc(c.pod.Mounts, func(m workload.Mount) bool { return filepath.Clean(m.Path) == "/dev" }) {
+			linux.Devices = listDevices()
+		}
+		return nil
+	}
+	linux.MaskedPaths, linux.ReadonlyPaths = append(linux.MaskedPaths, strings.Fields(maskedPaths)...), strings.Fields(readOnlyPaths)
+	linux.Seccomp, err = c.loadSeccomp(&b.spec)
+	return err
+}
+
+// keptCapabilities follows the order of containerd: add all, drop all, add, drop. It leaves out those that this process lacks.
+func (c *containerRun) keptCapabilities() (kept []string, err error) {
+	all := strings.Fields(capabilityNames)
+	parse := func(path string, names []string) (parsed []string) {
+		for _, name := range names {
+			if name = strings.TrimPrefix(strings.ToUpper(name), "CAP_"); name != "ALL" && !slices.Contains(all, name) {
+				err = errors.Join(err, c.fieldError("security."+path, "has %q, which is no capability", name))
+			}
+			parsed = append(parsed, name)
+		}
+		return parsed
+	}
+	s := c.pod.Security
+	add, drop, base := parse("addCapabilities", s.AddCapabilities), parse("dropCapabilities", s.DropCapabilities), strings.Fields(usualCapabilities)
+	if slices.Contains(drop, "ALL") {
+		base = nil
+	} else if slices.Contains(add, "ALL") {
+		base = all
+	}
+	for number, name := range all {
+		if !s.Privileged && (slices.Contains(drop, name) || !slices.Contains(base, name) && !slices.Contains(add, name)) {
+			continue
+		}
+		if held, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(number), 0, 0, 0); held == 1 {
+			kept = append(kept, "CAP_"+name)
+		} else if slices.Contains(add, name) {
+			c.pod.Agent.WarnOnce("capability "+name, "containers do not get a capability that the node lacks", "capability", name, "pod", c.pod.Key())
+		}
+	}
+	return kept, err
+}
+
+// loadSeccomp needs the spec's capabilities, since a profile allows the calls that go with them.
+func (c *containerRun) loadSeccomp(spec *specs.Spec) (*specs.LinuxSeccomp, error) {
+	choice := c.pod.Security.Seccomp
+	name, isLocal := strings.CutPrefix(choice, "Localhost/")
+	switch {
+	case choice == "Unconfined":
+		return nil, nil
+	case choice == "" || choice == "RuntimeDefault" || isLocal && c.cfg.SeccompDir == "": // the node waives the last
+		return seccomp.GetDefaultProfile(spec)
+	case !isLocal || !filepath.IsLocal(name):
+		return nil, c.fieldError("security.seccomp", `is %q; must be "RuntimeDefault", "Unconfined", or "Localhost/" and a relative path`, choice)
+	}
+	text, err := os.ReadFile(filepath.Join(c.cfg.SeccompDir, name))
+	if err != nil {
+		return nil, fmt.Errorf("seccomp profile: %w", err)
+	}
+	profile, err := seccomp.LoadProfile(string(text), spec)
+	if err == nil && (profile == nil || profile.DefaultAction == "") {
+		err = errors.New("it has no defaultAction")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("seccomp profile %s: %w", name, err)
+	}
+	return profile, nil
+}
+
+// listDevices returns the machine's devices, but for the terminals, of which a container has its own.
+func listDevices() (devices []specs.LinuxDevice) {
+	_ = filepath.WalkDir("/dev", func(path string, entry fs.DirEntry, err error) error {
+		var stat unix.Stat_t
+		switch {
+		case err != nil: // it has gone, or is closed to this user
+		case path == "/dev/pts" || path == "/dev/shm" || path == "/dev/mqueue":
+			return fs.SkipDir
+		case entry.Type()&fs.ModeDevice != 0 && path != "/dev/console" && path != "/dev/ptmx" && unix.Lstat(path, &stat) == nil:
+			number := uint64(stat.Rdev) //nolint:unconvert // its type varies
+			device := specs.LinuxDevice{
+				Path: path, Type: "b", Major: int64(unix.Major(number)), Minor: int64(unix.Minor(number)),
+				FileMode: new(fs.FileMode(stat.Mode).Perm()), UID: &stat.Uid, GID: &stat.Gid,
+			}
+			if entry.Type()&fs.ModeCharDevice != 0 {
+				device.Type = "c"
+			}
+			devices = append(devices, device)
+		}
+		return nil
+	})
+	return devices
+}

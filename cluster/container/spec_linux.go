@@ -1,0 +1,143 @@
+package container
+
+import (
+	"cmp"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+// specVersion is the oldest that has all that is used, so that old runtimes take it.
+const specVersion = "1.0.2"
+
+func hasOwnNetwork(r runner.Running) bool { return r.NetNS != "" && !r.HostNetwork }
+
+// newBundle returns the namespaces and the file systems that every container has.
+func (c *containerRun) newBundle() *bundle {
+	var files unix.Rlimit
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &files) // the resource exists
+	most := min(files.Max, 1<<20)                  // with more, programs that close each descriptor take minutes
+	b := &bundle{
+		files: map[string][]byte{},
+		plan:  keeper.Plan{Hostname: c.ownHostname(), Stdin: c.pod.Stdin, TTY: c.pod.TTY, Tethered: c.pod.AtMostOne, SharesPIDs: c.pod.HostPID || c.pod.SharePID},
+		spec: specs.Spec{
+			Version: specVersion, Root: &specs.Root{Path: keeper.RootDir},
+			Process: &specs.Process{Terminal: c.pod.TTY, Rlimits: []specs.POSIXRlimit{{Type: "RLIMIT_NOFILE", Soft: most, Hard: most}}},
+			Linux: &specs.Linux{Resources: &specs.LinuxResources{}, Namespaces: []specs.LinuxNamespace{
+				{Type: specs.MountNamespace}, {Type: specs.IPCNamespace, Path: keeper.MountsDir + "/ipc"}, {Type: specs.UTSNamespace, Path: keeper.MountsDir + "/uts"},
+			}},
+		},
+	}
+	linux := b.spec.Linux
+	if !b.plan.SharesPIDs {
+		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace})
+	}
+	if hasOwnNetwork(c.pod) {
+		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.NetworkNamespace, Path: keeper.MountsDir + "/net"})
+		linux.Sysctl = map[string]string{"net.ipv4.ip_unprivileged_port_start": "0"} // images count on it, as Docker and containerd set it
+		if !userns.Current().Nested {
+			linux.Sysctl["net.ipv4.ping_group_range"] = "0 2147483647"
+		}
+	}
+	if cgroup.Unified() && c.cgroup != "" && !c.pod.Security.Privileged {
+		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.CgroupNamespace})
+	}
+	c.addSystemMounts(b)
+	return b
+}
+
+func (c *containerRun) addSystemMounts(b *bundle) {
+	ids, access := userns.Current(), "ro"
+	if c.pod.Security.Privileged {
+		access = "rw"
+	}
+	add := func(kind, destination string, options ...string) {
+		b.spec.Mounts = append(b.spec.Mounts, specs.Mount{Type: kind, Source: kind, Destination: destination, Options: append(options, "nosuid")})
+	}
+	terminals := []string{"noexec", "newinstance", "ptmxmode=0666", "mode=0620"}
+	if ids.HasGroup(5) {
+		terminals = append(terminals, "gid=5")
+	}
+	if ids.Nested && c.pod.HostPID { // only the owner of a namespace may mount its proc or sysfs
+		b.bind("/proc", "/proc")
+	} else {
+		add("proc", "/proc", "noexec", "nodev")
+	}
+	add("tmpfs", "/dev", "strictatime", "mode=755", "size=65536k")
+	add("devpts", "/dev/pts", terminals...)
+	add("mqueue", "/dev/mqueue", "noexec", "nodev")
+	if ids.Nested {
+		b.bind("/sys", "/sys", "nosuid", "noexec", "nodev", access)
+		b.spec.Linux.MaskedPaths = []string{"/sys/fs/cgroup"} // its user may write there
+	} else {
+		add("sysfs", "/sys", "noexec", "nodev", access)
+		add("cgroup", "/sys/fs/cgroup", "noexec", "nodev", "relatime", access)
+	}
+	b.bindSource(keeper.Source{Name: ".shm", Tmpfs: "mode=1777,size=65536k"}, "/dev/shm", "nosuid", "noexec", "nodev")
+}
+
+// bind adds a mount in place of any other at its destination.
+func (b *bundle) bind(source, destination string, options ...string) {
+	destination = path.Join("/", destination)
+	b.spec.Mounts = slices.DeleteFunc(b.spec.Mounts, func(m specs.Mount) bool { return m.Destination == destination })
+	b.spec.Mounts = append(b.spec.Mounts, specs.Mount{Type: "bind", Source: source, Destination: destination, Options: append([]string{"rbind"}, options...)})
+}
+
+func (b *bundle) bindSource(source keeper.Source, destination string, options ...string) {
+	b.bind(keeper.MountsDir+"/"+strconv.Itoa(len(b.plan.Sources)), destination, options...)
+	b.plan.Sources = append(b.plan.Sources, source)
+}
+
+// addLimits takes a limit of 0 for none, as Kubernetes does.
+func (c *containerRun) addLimits(b *bundle) {
+	const period, maxMillicores, maxPIDs = 100_000, 1 << 30, 1 << 22 // µs; the others are beyond any machine
+	b.spec.Process.OOMScoreAdj = new(oomScore(c.pod))
+	limits, resources, controllers := c.pod.Limits, b.spec.Linux.Resources, c.cgroup.Controllers()
+	if slices.Contains(controllers, "cpu") {
+		resources.CPU = &specs.LinuxCPU{}
+		if millicores := min(cmp.Or(c.pod.Requests["cpu"], limits["cpu"]), maxMillicores); millicores > 0 {
+			resources.CPU.Shares = new(uint64(min(max(millicores*1024/1000, 2), 1<<18)))
+		}
+		if millicores := min(limits["cpu"], maxMillicores); millicores > 0 { // the kernel's least quota is 1 ms
+			resources.CPU.Quota, resources.CPU.Period = new(max(millicores*period/1000, 1000)), new(uint64(period))
+		}
+	}
+	if bytes := limits["memory"]; bytes > 0 && slices.Contains(controllers, "memory") {
+		resources.Memory = &specs.LinuxMemory{Limit: &bytes}
+		if cgroup.Unified() || cgroup.Path("/").Has("memory", "memory.memsw.limit_in_bytes") {
+			resources.Memory.Swap = &bytes // both together, so no swap
+		}
+		if cgroup.Unified() { // a container that has lost one of its processes is not whole
+			resources.Unified = map[string]string{"memory.oom.group": "1"}
+		}
+	}
+	if count := limits["pids"]; count > 0 && slices.Contains(controllers, "pids") {
+		resources.Pids = &specs.LinuxPids{Limit: new(min(count, maxPIDs))}
+	}
+	if c.cgroup == "" {
+		b.spec.Linux.Resources = nil
+	}
+}
+
+// oomScore has the kernel kill containers before the node and the keeper, and first those that have requested no memory.
+func oomScore(r runner.Running) int {
+	if r.Requests["memory"] == 0 {
+		return 1000
+	}
+	return min(max(ownOOMScore(), 0)+900, 1000)
+}
+
+func ownOOMScore() int {
+	text, _ := os.ReadFile("/proc/self/oom_score_adj") // then it is 0
+	score, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	return score
+}

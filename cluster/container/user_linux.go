@@ -1,0 +1,117 @@
+package container
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/overlay"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/moby/sys/user"
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+)
+
+const (
+	maxAccountFile = 4 << 20
+	moreIDsAdvice  = "the node's program runs as an ordinary user, who needs ranges in /etc/subuid and /etc/subgid, and newuidmap (package uidmap)"
+)
+
+// findUser follows Kubernetes: the pod's user replaces the image's with its group, and the image's files tell the groups and the home.
+func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err error) {
+	passwd, groups, err := c.readAccounts(img)
+	if err != nil {
+		return u, "", fmt.Errorf("reading the users of %s: %w", c.pod.Image, err)
+	}
+	s := c.pod.Security
+	name, group, _ := strings.Cut(img.User, ":")
+	if s.User != nil {
+		name, group = strconv.Itoa(*s.User), ""
+	}
+	lookUp := func(who string) (*user.ExecUser, error) {
+		return user.GetExecUser(who, &user.ExecUser{Home: "/"}, bytes.NewReader(passwd), bytes.NewReader(groups))
+	}
+	found, err := lookUp(name)
+	if err == nil && s.Group != nil {
+		found.Gid = *s.Group
+	} else if err == nil && group != "" {
+		var with *user.ExecUser
+		if with, err = lookUp(name + ":" + group); err == nil {
+			found.Gid = with.Gid
+		}
+	}
+	if err != nil {
+		return u, "", fmt.Errorf("the user of %s: %w", c.pod.Image, err)
+	}
+	more := slices.Concat([]int{found.Gid}, found.Sgids, s.Groups)
+	if s.FSGroup != nil {
+		more = append(more, *s.FSGroup)
+	}
+	ids := userns.Current()
+	for _, id := range append(more, found.Uid) {
+		if id < 0 || id > 1<<31-1 { // it could wrap around to root
+			return u, "", fmt.Errorf("the user of %s: the ID %d is out of range", c.pod.Image, id)
+		}
+	}
+	if !ids.HasUser(found.Uid) || !ids.HasGroup(found.Gid) {
+		return u, "", fmt.Errorf("there is no user %d:%d here: %s", found.Uid, found.Gid, moreIDsAdvice)
+	}
+	u = specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(more))) {
+		if ids.MaySetGroups && ids.HasGroup(id) {
+			u.AdditionalGids = append(u.AdditionalGids, uint32(id))
+		}
+	}
+	if u.UID == 0 && s.NonRoot {
+		err = c.declareGuards(false)
+	}
+	return u, found.Home, err
+}
+
+// readAccounts returns the image's /etc/passwd and /etc/group as a container would see them.
+func (c *containerRun) readAccounts(img image.Image) (passwd, groups []byte, err error) {
+	empty := c.dir.Pods() + ".empty" // a stack that is only read needs two layers
+	if err := os.MkdirAll(empty, 0o755); err != nil {
+		return nil, nil, err
+	}
+	stack := overlay.Stack{Layers: append(slices.Clip(img.Layers), empty), UserXattrs: img.UserXattr}
+	err = stack.With(empty, func() error {
+		root, err := os.Open(empty)
+		if err != nil {
+			return err
+		}
+		defer root.Close()
+		if passwd, err = readInRoot(root, "/etc/passwd"); err == nil {
+			groups, err = readInRoot(root, "/etc/group")
+		}
+		return err
+	})
+	return passwd, groups, err
+}
+
+// readInRoot returns nothing for a missing file. It opens no device or pipe.
+func readInRoot(root *os.File, path string) ([]byte, error) {
+	place, err := keeper.OpenAt(root, path, unix.O_PATH, unix.RESOLVE_IN_ROOT)
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
+		return nil, nil
+	} else if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	defer place.Close()
+	if info, err := place.Stat(); err != nil || !info.Mode().IsRegular() || info.Size() > maxAccountFile {
+		return nil, fmt.Errorf("%s is no regular file of at most 4 MiB", path)
+	}
+	f, err := keeper.OpenAt(root, path, unix.O_RDONLY, unix.RESOLVE_IN_ROOT)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", path, err)
+	}
+	defer f.Close()
+	return io.ReadAll(f)
+}

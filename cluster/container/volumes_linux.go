@@ -1,0 +1,243 @@
+package container
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"golang.org/x/sys/unix"
+)
+
+func isEmptyDir(v workload.Volume) bool {
+	return v.Claim == "" && v.HostPath == "" && len(v.Files) == 0 && v.Other == ""
+}
+
+func (c *containerRun) isReadOnly(v workload.Volume) bool {
+	names := c.pod.Security.ReadOnlyClaims
+	return len(v.Files) > 0 || v.Claim != "" && (slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
+}
+
+// fsGroup returns nil also for a group that does not exist here. No process is in that one, so no file needs it.
+func (c *containerRun) fsGroup() *int {
+	if group := c.pod.Security.FSGroup; group != nil && userns.Current().HasGroup(*group) {
+		return group
+	}
+	return nil
+}
+
+func (c *containerRun) addVolumes(b *bundle) (err error) {
+	for i, m := range c.pod.Mounts {
+		field := fmt.Sprintf("mounts[%d].", i)
+		v, found := c.pod.Volume(m.Volume)
+		source := keeper.Source{Name: m.Volume, SubPath: m.SubPath, Create: len(v.Files) == 0, Shared: m.Propagation == "Bidirectional"}
+		switch dir := c.pod.VolumeDir(m.Volume); {
+		case !found:
+			return c.fieldError(field+"volume", "is %q, which the pod does not have", m.Volume)
+		case v.Other != "":
+			return c.fieldError(field+"volume", "is %q, of the kind %s, which this node does not provide", m.Volume, v.Other)
+		case isEmptyDir(v) && v.Memory:
+			source.Tmpfs = c.tmpfsOptions(v)
+		case dir == "":
+			return c.fieldError(field+"volume", "is %q, for which this node has no directory", m.Volume)
+		default:
+			if source.Path, err = filepath.Abs(dir); err != nil {
+				return err
+			}
+		}
+		if path.Join("/", m.Path) == "/" {
+			return c.fieldError(field+"path", "is %q; must be below the root", m.Path)
+		}
+		if m.SubPath != "" && !filepath.IsLocal(m.SubPath) {
+			return c.fieldError(field+"subPath", "is %q; must stay within the volume", m.SubPath)
+		}
+		propagation, obstacle := c.choosePropagation(m, v, source.Path)
+		if obstacle != "" {
+			return c.fieldError(field+"propagation", "is %q, but %s", m.Propagation, obstacle)
+		}
+		if root := &b.spec.Linux.RootfsPropagation; propagation != "rprivate" && *root != "rshared" {
+			*root = propagation
+		}
+		b.bindSource(source, m.Path, propagation, accessOption(m.ReadOnly || c.isReadOnly(v)))
+	}
+	return nil
+}
+
+func (c *containerRun) tmpfsOptions(v workload.Volume) string {
+	options := "mode=1777"
+	if group := c.fsGroup(); group != nil {
+		options = fmt.Sprint("mode=3777,gid=", *group)
+	}
+	if v.SizeLimit > 0 {
+		options += fmt.Sprint(",size=", v.SizeLimit)
+	}
+	return options
+}
+
+func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, dir string) (option, obstacle string) {
+	switch m.Propagation {
+	case "", "None":
+		return "rprivate", ""
+	case "HostToContainer":
+		if v.HostPath == "" { // the machine mounts nothing there
+			return "rprivate", ""
+		}
+		if tags := propagationOf(dir); !strings.Contains(tags, "shared:") && !strings.Contains(tags, "master:") {
+			return "", v.HostPath + " is on a private mount; see mount --make-rshared"
+		}
+		return "rslave", ""
+	case "Bidirectional":
+		switch {
+		case !c.pod.Security.Privileged:
+			return "", "the container is not privileged"
+		case v.HostPath == "" || userns.Current().Nested:
+			return "", "that needs a hostPath, and a node that is root"
+		case !strings.Contains(propagationOf(dir), "shared:"):
+			return "", v.HostPath + " is not on a shared mount; see mount --make-rshared"
+		}
+		return "rshared", ""
+	}
+	return "", "it must be HostToContainer or Bidirectional"
+}
+
+// propagationOf returns the optional fields, and some others, that mountinfo has for the mount of a file.
+func propagationOf(file string) string {
+	var stat unix.Statx_t
+	if unix.Statx(unix.AT_FDCWD, file, 0, unix.STATX_MNT_ID, &stat) != nil {
+		return ""
+	}
+	text, _ := os.ReadFile("/proc/self/mountinfo") // then nothing is known to be shared
+	for line := range strings.Lines(string(text)) {
+		before, _, _ := strings.Cut(line, " - ")
+		if fields := strings.Fields(before); len(fields) > 5 && fields[0] == fmt.Sprint(stat.Mnt_id) {
+			return strings.Join(fields[5:], " ")
+		}
+	}
+	return ""
+}
+
+// openVolumes lets the container's user write to its claims and empty volumes. That is done once for each while the pod is here.
+func (c *containerRun) openVolumes(ctx context.Context) error {
+	for _, m := range c.pod.Mounts {
+		v, _ := c.pod.Volume(m.Volume)
+		if wanted := v.Claim != "" || isEmptyDir(v) && !v.Memory; !wanted || c.isReadOnly(v) {
+			continue
+		}
+		mark := filepath.Join(c.dir.Pod(c.id), "opened-"+filepath.Base(m.Volume))
+		if _, err := os.Lstat(mark); err == nil {
+			continue
+		}
+		if err := c.openVolume(ctx, m.Volume); err != nil {
+			return fmt.Errorf("setting the permissions of volume %s: %w", m.Volume, err)
+		}
+		if err := os.WriteFile(mark, nil, 0o600); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *containerRun) openVolume(ctx context.Context, name string) error {
+	top, err := os.Open(c.pod.VolumeDir(name))
+	if err != nil {
+		return err
+	}
+	defer top.Close()
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(top.Fd()), &stat); err != nil {
+		return err
+	}
+	// As in Kubernetes, a volume that nobody has used yet is open to every user.
+	if names, _ := top.Readdirnames(2); stat.Uid == 0 && (len(names) == 0 || slices.Equal(names, []string{"lost+found"})) {
+		if err := unix.Fchmod(int(top.Fd()), stat.Mode&0o7000|0o777); err != nil {
+			return err
+		}
+	}
+	group := c.fsGroup()
+	if group == nil || c.pod.Security.FSGroupAtRoot && int(stat.Gid) == *group && sharedMode(stat.Mode) == stat.Mode {
+		return nil
+	}
+	report, count := c.progress(), 0
+	return shareTree(top, ".", *group, func() error {
+		if count++; count%1000 == 0 {
+			report("giving volume %s to group %d: %d files so far", name, *group, count)
+		}
+		return context.Cause(ctx)
+	})
+}
+
+func sharedMode(mode uint32) uint32 {
+	if mode&unix.S_IFMT == unix.S_IFDIR {
+		return mode | unix.S_ISGID | 0o770
+	}
+	return mode | 0o660
+}
+
+// shareTree gives a group what differs, and a directory after its content, so that the top says whether all is done. It goes by
+// descriptors, since another pod may swap a name for a link meanwhile, and stays out of mounts.
+func shareTree(parent *os.File, name string, group int, next func() error) error {
+	if err := next(); err != nil {
+		return err
+	}
+	f, err := keeper.OpenAt(parent, name, unix.O_PATH|unix.O_NOFOLLOW, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_XDEV)
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EXDEV) {
+		return nil
+	} else if err != nil {
+		return &fs.PathError{Op: "open", Path: name, Err: err}
+	}
+	defer f.Close()
+	var stat unix.Stat_t
+	if err := unix.Fstat(int(f.Fd()), &stat); err != nil {
+		return err
+	}
+	self := fmt.Sprint("/proc/self/fd/", f.Fd())
+	switch stat.Mode & unix.S_IFMT {
+	case unix.S_IFLNK, unix.S_IFCHR, unix.S_IFBLK:
+		return nil
+	case unix.S_IFDIR:
+		if err := shareContent(self, group, next); err != nil {
+			return err
+		}
+	}
+	if int(stat.Gid) == group && sharedMode(stat.Mode) == stat.Mode {
+		return nil
+	}
+	mode := sharedMode(stat.Mode) & 0o7777
+	if stat.Mode&unix.S_IFMT != unix.S_IFDIR { // whoever may write to a program must not run it as its owner
+		mode &^= unix.S_ISUID | unix.S_ISGID
+	}
+	if err := errors.Join(unix.Chown(self, -1, group), unix.Chmod(self, mode)); err != nil {
+		return &fs.PathError{Op: "chown", Path: name, Err: err}
+	}
+	return nil
+}
+
+func shareContent(path string, group int, next func() error) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		names, err := dir.Readdirnames(256)
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		for _, name := range names {
+			if err := shareTree(dir, name, group, next); err != nil {
+				return err
+			}
+		}
+	}
+}
