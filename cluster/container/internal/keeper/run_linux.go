@@ -43,6 +43,8 @@ type run struct {
 	over chan struct{} // nothing runs, and exit is set unless startErr is
 	exit Exit
 
+	calling sync.Mutex // held across the runtime's kill and delete, so that none writes to a directory that is being removed
+
 	mu       sync.Mutex
 	released bool // its program may have begun
 	watchdog *time.Timer
@@ -162,7 +164,9 @@ func (r *run) release() error {
 	if !released {
 		return context.Cause(r.doomed)
 	}
-	if err := r.callRuntime(r.doomed, nil, "start", r.ref.ID()); r.doomed.Err() == nil {
+	// The runtime is not cut short: crun mounts itself for a moment as it begins, and would leave that on the machine.
+	defer context.AfterFunc(r.doomed, func() { r.process.signal(unix.SIGKILL) })()
+	if err := r.callRuntime(context.Background(), nil, "start", r.ref.ID()); r.doomed.Err() == nil {
 		return err
 	}
 	return nil // it may have begun
@@ -200,8 +204,14 @@ func (r *run) stop() {
 		r.kill(errKilled)
 	}
 	r.mu.Unlock()
+	<-r.begun
+	r.calling.Lock()
+	defer r.calling.Unlock()
+	if r.process == nil || chans.IsClosed(r.process.ended) {
+		return
+	}
 	// It goes through the runtime, since the process may be only a sandbox's.
-	if <-r.begun; r.process != nil && r.callRuntime(r.doomed, nil, "kill", r.ref.ID(), cmp.Or(r.plan.StopSignal, "SIGTERM")) != nil {
+	if r.callRuntime(context.Background(), nil, "kill", r.ref.ID(), cmp.Or(r.plan.StopSignal, "SIGTERM")) != nil {
 		r.process.signal(unix.SIGTERM)
 	}
 }
@@ -225,6 +235,8 @@ func (r *run) renew(deadline Deadline) {
 
 // destroy removes all of the run but its directory, also what a runtime has left that was killed itself.
 func (r *run) destroy() {
+	r.calling.Lock()
+	defer r.calling.Unlock()
 	if r.plan.Runtime == "" {
 		return
 	}
