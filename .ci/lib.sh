@@ -112,7 +112,8 @@ install_tools() {
 	if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 		local want=() bin
 		for bin in nft:nftables ip:iproute2 curl:curl dig:dnsutils kdig:knot-dnsutils drill:ldnsutils musl-gcc:musl-tools chromium:chromium \
-			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo mkfs.ext4:e2fsprogs pebble:pebble; do
+			nghttp:nghttp2-client openssl:openssl etcdctl:etcd-client skopeo:skopeo mkfs.ext4:e2fsprogs pebble:pebble \
+			busybox:busybox-static; do
 			command -v "${bin%%:*}" >/dev/null || want+=("${bin##*:}")
 		done
 		if [ ${#want[@]} -gt 0 ]; then
@@ -120,7 +121,17 @@ install_tools() {
 			DEBIAN_FRONTEND=noninteractive apt-get install -y -q "${want[@]}" >/dev/null
 		fi
 		command -v docker-registry >/dev/null || extract_program docker-registry
+		{ command -v crun && command -v runc; } >/dev/null || install_runtimes
 	fi
+}
+
+# The tests of containers are written against conda-forge's crun and runc, which are years newer than Debian's.
+install_runtimes() {
+	local dir
+	dir=$(go env GOPATH)
+	command -v micromamba >/dev/null || { echo "install crun and runc, or micromamba" && return 1; }
+	micromamba create -q -y -p "$dir/runtimes" -c conda-forge crun runc >/dev/null
+	mkdir -p "$dir/bin" && ln -sf "$dir/runtimes/bin/"{crun,runc} "$dir/bin/"
 }
 
 # extract_program NAME: takes the program from Debian's package of that name, whose installation would start a server.

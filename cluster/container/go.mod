@@ -3,14 +3,17 @@ module github.com/clusterparts/clusterparts/cluster/container
 go 1.26.6
 
 require (
-	github.com/clusterparts/clusterparts v0.0.0-20261228034025-4daa9daae5e2
+	github.com/clusterparts/clusterparts v0.0.0-20261228013214-eed7effeea27
 	github.com/containerd/containerd/v2 v2.4.2
 	github.com/containerd/log v0.2.0
 	github.com/containerd/platforms v1.0.0-rc.5
 	github.com/distribution/reference v0.6.0
 	github.com/klauspost/compress v1.20.5
+	github.com/moby/profiles/seccomp v0.3.0
+	github.com/moby/sys/user v0.5.1
 	github.com/opencontainers/go-digest v1.0.0
 	github.com/opencontainers/image-spec v1.1.1
+	github.com/opencontainers/runtime-spec v1.3.0
 	github.com/sirupsen/logrus v1.10.2
 	golang.org/x/sys v0.50.0
 	oras.land/oras-go/v2 v2.7.0
