@@ -38,6 +38,8 @@ func TestPodsOnANode(t *testing.T) {
 		local := must(cluster.Local(t.Context(), cluster.LocalConfig{Nodes: 1, Dir: dir, Node: cluster.Config{Addons: []cluster.Addon{rt.Addon()}}}))
 		defer local.Close()
 		node := local.Nodes()[0]
+		must(node.Secrets.Put(t.Context(), "default/db", cluster.Secret{Data: map[string][]byte{"PW": []byte("hidden")}}))
+		shared := workload.Mount{Volume: "tmp", Path: "/tmp"}
 		memory := []workload.Volume{{Name: "v", Memory: true, SizeLimit: 1 << 20}}
 		for name, c := range map[string]struct {
 			pod               workload.Pod
@@ -56,8 +58,19 @@ func TestPodsOnANode(t *testing.T) {
 				pod:    workload.Pod{Volumes: memory, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}, {Volume: "v", Path: "/part", SubPath: "a/b", ReadOnly: true}}},
 				script: "echo hi >/v/a/b/f; cat /part/f; touch /part/g 2>&- || echo read-only; head -c 2000000 /dev/zero >/v/big 2>&- || echo full", log: "hi\nread-only\nfull\n",
 			},
-			"oom":      {pod: workload.Pod{Limits: map[string]int64{"memory": 32 << 20}}, script: "exec dd if=/dev/zero of=/dev/null bs=200M count=1", says: "OOMKilled", needsRoot: true},
-			"pids":     {pod: workload.Pod{SharePID: true}, script: "cat /proc/1/comm; (true &); while ps -o stat | grep -q Z; do sleep 0.1; done", log: "pause\n"},
+			"oom":  {pod: workload.Pod{Limits: map[string]int64{"memory": 32 << 20}}, script: "exec dd if=/dev/zero of=/dev/null bs=200M count=1", says: "OOMKilled", needsRoot: true},
+			"pids": {pod: workload.Pod{SharePID: true}, script: "cat /proc/1/comm; (true &); while ps -o stat | grep -q Z; do sleep 0.1; done", log: "pause\n"},
+			"several": {
+				pod: workload.Pod{
+					Volumes: []workload.Volume{{Name: "tmp"}, {Name: "db", Files: []workload.FileSource{{Secret: "db"}}}},
+					Init: []workload.Container{
+						{Name: "init", Image: busybox, Command: []string{"sh", "-c", "echo init >/tmp/f"}, Mounts: []workload.Mount{shared}},
+						{Name: "side", Image: busybox, Command: []string{"sh", "-c", "trap exit TERM; sleep 600 & wait"}, Sidecar: true},
+					},
+					Mounts: []workload.Mount{shared, {Volume: "db", Path: "/db"}}, EnvFrom: []workload.EnvSource{{Secret: "db"}}, Grace: 2 * time.Second,
+				},
+				script: "cat /tmp/f /db/PW; echo :$PW; touch /db/x 2>&- || echo read-only", log: "init\nhidden:hidden\nread-only\n",
+			},
 			"terminal": {pod: workload.Pod{TTY: true, Stdin: true}, script: "tty", log: "/dev/pts/0\r\n"},
 			"missing":  {pod: workload.Pod{Command: []string{"nothing"}}, says: "not found"},
 			"no-image": {pod: workload.Pod{Image: "test.invalid/none:1", PullPolicy: workload.PullNever}, says: "test.invalid/none:1"},
