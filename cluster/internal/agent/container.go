@@ -151,9 +151,10 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	beside.Go(func() { ended <- callRunner(ctx, g.run, r) })
 	var failure error
 	var grace <-chan time.Time
+	failed := unhealthy // nil once it stops
 	beginStop := func(cause error) {
 		stopWatching()
-		grace, unhealthy = time.After(r.GracePeriod()), nil
+		grace, failed = time.After(r.GracePeriod()), nil
 		beside.Go(func() {
 			if c.PreStop != nil && ctx.Err() == nil && !run.IsStarting() && !errors.Is(cause, runner.ErrNodeClosed) {
 				if err := runHook(killed, r, run, c.PreStop); err != nil && killed.Err() == nil {
@@ -167,7 +168,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 		select {
 		case err = <-ended:
 			over = true
-		case failure = <-unhealthy:
+		case failure = <-failed:
 			c.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(failure.Error()) })
 			beginStop(failure)
 		case <-stopping:
