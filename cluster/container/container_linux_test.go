@@ -54,6 +54,10 @@ func TestPodsOnANode(t *testing.T) {
 			},
 			"user":     {pod: workload.Pod{Security: workload.Security{User: new(1000), FSGroup: new(2000)}}, script: "id -G; echo $HOME", log: "1001 2000\n/home/app\n", needsRoot: true},
 			"non-root": {pod: workload.Pod{Security: workload.Security{NonRoot: true}}, script: "echo ran", says: "would run as root"},
+			"privileged": {
+				pod:    workload.Pod{Security: workload.Security{Privileged: true, DropCapabilities: []string{"ALL"}}},
+				script: "echo ran", says: "has all capabilities",
+			},
 			"tmpfs": {
 				pod:    workload.Pod{Volumes: memory, Mounts: []workload.Mount{{Volume: "v", Path: "/v"}, {Volume: "v", Path: "/part", SubPath: "a/b", ReadOnly: true}}},
 				script: "echo hi >/v/a/b/f; cat /part/f; touch /part/g 2>&- || echo read-only; head -c 2000000 /dev/zero >/v/big 2>&- || echo full", log: "hi\nread-only\nfull\n",

@@ -35,7 +35,6 @@ const (
 func (c *containerRun) declareGuards(nonRoot bool) error {
 	guards := []string{
 		workload.GuardUser, workload.GuardGroup, workload.GuardNoNewPrivileges, workload.GuardReadOnlyRoot, workload.GuardReadOnlyClaims,
-		workload.GuardCapabilities,
 	}
 	obstacles := map[string]string{}
 	judge := func(guard string, holds bool, otherwise string) {
@@ -46,7 +45,10 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	_, hasClass := c.cfg.Classes[c.pod.RuntimeClass]
 	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.Classes has no %q", c.pod.RuntimeClass))
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it a user")
-	if slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
+	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
+	if c.pod.Security.Privileged {
+		judge(workload.GuardSeccomp, false, "a privileged container has no seccomp filter")
+	} else if slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
 	} else {
 		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"), "container.Config.SeccompDir is not set")
