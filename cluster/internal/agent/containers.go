@@ -52,10 +52,10 @@ func needsGroup(p *workload.Pod) bool {
 }
 
 // bootID is "" on other systems than Linux.
-func bootID() string {
+var bootID = sync.OnceValue(func() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return string(id)
-}
+})
 
 func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error) *group {
 	g := &group{worker: w, r: r, outer: outer, run: run, cause: func() error { return cmp.Or(context.Cause(ctx), context.Canceled) }}

@@ -75,7 +75,7 @@ func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit,
 	stopWatching()
 	stop(nil)
 	s.kill()
-	if beside.Wait(); !needsGroup(p) && (!s.stopping || s.failure != nil) {
+	if beside.Wait(); w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
 		log.MarkEndOfRun()
 	}
 	run.End()
