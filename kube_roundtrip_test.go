@@ -83,6 +83,9 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 		}
 		s.Ports = append(s.Ports, p)
 	}
+	if s.Owner = drawOptional(t, rapid.Just("/apps/shop"), "owner"); s.Owner != "" {
+		s.OwnerCreated = rapid.Uint64().Draw(t, "owner created")
+	}
 	if s.Type == cp.TypeExternalName {
 		s.ExternalName = domainGen.Draw(t, "external")
 		return s

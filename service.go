@@ -44,6 +44,11 @@ type Service struct {
 	// NoNodePorts is allocateLoadBalancerNodePorts: false. A LoadBalancer then gets only the node ports that it names.
 	NoNodePorts bool
 
+	// Owner is a key of a cluster's store, of at most 1,024 bytes. Package cluster deletes the service when that key does not exist or,
+	// if OwnerCreated is not 0, was created at another revision. In JSON they are [AnnotationOwner] and [AnnotationOwnerCreated].
+	Owner        string
+	OwnerCreated uint64
+
 	Slices []*EndpointSlice // immutable; written by the tracker
 }
 

@@ -1,8 +1,11 @@
 package clusterparts
 
 import (
+	"maps"
 	"net/netip"
+	"strconv"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
@@ -13,6 +16,10 @@ const (
 	AnnotationSourceRanges  = "service.beta.kubernetes.io/load-balancer-source-ranges" // prefixes, separated by commas
 	AnnotationTopologyMode  = "service.kubernetes.io/topology-mode"
 	AnnotationTopologyHints = "service.kubernetes.io/topology-aware-hints" // the older name of AnnotationTopologyMode
+
+	// These two stand for Service.Owner and OwnerCreated in JSON, and are not among Service.Annotations.
+	AnnotationOwner        = "clusterparts.github.io/owner"
+	AnnotationOwnerCreated = "clusterparts.github.io/owner-created"
 )
 
 // EffectiveSourceRanges returns SourceRanges or, if that is empty, the prefixes in [AnnotationSourceRanges]. If it cannot
@@ -44,6 +51,7 @@ func (s *Service) parseAnnotatedRanges(f *manifest.Faults) (ranges []netip.Prefi
 }
 
 func (s *Service) validateKnownAnnotations(f *manifest.Faults) {
+	s.validateOwner(f)
 	mode, hasMode := s.Annotations[AnnotationTopologyMode]
 	if hints, hasHints := s.Annotations[AnnotationTopologyHints]; hasMode && hasHints && mode != hints {
 		f.Addf(annotationPath(AnnotationTopologyMode), "is %q, must equal %s, which is %q", mode, AnnotationTopologyHints, hints)
@@ -53,6 +61,46 @@ func (s *Service) validateKnownAnnotations(f *manifest.Faults) {
 			f.Add(annotationPath(AnnotationSourceRanges), "must not be set when type is not LoadBalancer")
 		}
 		s.parseAnnotatedRanges(f)
+	}
+}
+
+// decodeOwner moves the owner out of the annotations, which it must be free to change.
+func (s *Service) decodeOwner(f *manifest.Faults) {
+	if text, has := s.Annotations[AnnotationOwnerCreated]; has {
+		var err error
+		if s.OwnerCreated, err = strconv.ParseUint(text, 10, 64); err != nil {
+			f.Addf(annotationPath(AnnotationOwnerCreated), "is %.40q, must be a revision", text)
+		}
+	}
+	s.Owner = s.Annotations[AnnotationOwner]
+	delete(s.Annotations, AnnotationOwner)
+	delete(s.Annotations, AnnotationOwnerCreated)
+	s.Annotations = nilIfEmpty(s.Annotations)
+}
+
+// annotationsWithOwner is the reverse of decodeOwner. A node of an earlier version keeps annotations when it rewrites a service.
+func (s *Service) annotationsWithOwner() map[string]string {
+	if s.Owner == "" {
+		return s.Annotations
+	}
+	all := map[string]string{AnnotationOwner: s.Owner}
+	if maps.Copy(all, s.Annotations); s.OwnerCreated != 0 {
+		all[AnnotationOwnerCreated] = strconv.FormatUint(s.OwnerCreated, 10)
+	}
+	return all
+}
+
+func (s *Service) validateOwner(f *manifest.Faults) {
+	if len(s.Owner) > 1024 || !utf8.ValidString(s.Owner) {
+		f.Add(annotationPath(AnnotationOwner), "must be at most 1024 bytes of UTF-8")
+	}
+	if s.Owner == "" && s.OwnerCreated != 0 {
+		f.Add(annotationPath(AnnotationOwnerCreated), "must not be set without an owner")
+	}
+	for _, key := range [...]string{AnnotationOwner, AnnotationOwnerCreated} {
+		if _, has := s.Annotations[key]; has {
+			f.Add(annotationPath(key), "must not be among Annotations; set Owner and OwnerCreated")
+		}
 	}
 }
 

@@ -62,6 +62,7 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 	for _, fam := range sp.IPFamilies {
 		s.Families = append(s.Families, Family(fam))
 	}
+	s.decodeOwner(f)
 	k.decodeClusterIPs(f, &s)
 	if s.Type != TypeExternalName {
 		s.defaultFamilies()
@@ -176,7 +177,7 @@ func (k *kubeServicePort) toServicePort(f *manifest.Faults, path string) Service
 func (s Service) MarshalJSON() ([]byte, error) {
 	k := kubeService{
 		TypeMeta: manifest.TypeMeta{APIVersion: "v1", Kind: "Service"},
-		Metadata: manifest.Meta{Namespace: s.Namespace, Name: s.Name, Labels: s.Labels, Annotations: s.Annotations},
+		Metadata: manifest.Meta{Namespace: s.Namespace, Name: s.Name, Labels: s.Labels, Annotations: s.annotationsWithOwner()},
 		Spec: kubeServiceSpec{
 			Type: string(s.EffectiveType()), Selector: s.Selector, ExternalName: s.ExternalName,
 			ClusterIPs: addrStrings(s.VIPs), IPFamilyPolicy: pointerOrNil(string(s.FamilyPolicy)), ExternalIPs: addrStrings(s.ExternalIPs),

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/runner/process"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -23,7 +24,7 @@ type Addon struct {
 	// for the cluster, or close the node. Its error or panic is that of Open. Required.
 	Open func(*Node) (Attachment, error)
 	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most one addon has it.
-	// Default: Config.Run gets all pods.
+	// A pod that [Processes] has started before stays with that while it runs. Default: Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
 }
 
@@ -44,8 +45,8 @@ type Attachment struct {
 	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
 	// are concurrent, and may come after Close.
 	Stats func() any
-	// Shutdown is called first of all by [Node.Shutdown], for the last addon first, while Run and the cluster still work. Its error or
-	// panic is that of Node.Shutdown.
+	// Shutdown is called first of all by [Node.Shutdown] and by [Node.Leave], for the last addon first, while Run and the cluster still
+	// work. Its error or panic is theirs.
 	Shutdown func(ctx context.Context) error
 	// Close is called once, after the pods' runs and Run have returned and before the node's parts close, for the last addon first.
 	// Its error or panic is that of [Node.Close]. Only [LocalCluster.Close] calls the Undo of Steps after it.
@@ -86,8 +87,12 @@ func combineRunners(others func(context.Context, Running) error, addons []Addon)
 	}
 	images := addons[i].RunImage
 	return func(ctx context.Context, r Running) error {
-		if r.Image == "" && others != nil {
+		isProcess := process.Remains(r) // from before the node had the addon, which would start a container beside it
+		switch {
+		case others != nil && (r.Image == "" || isProcess):
 			return others(ctx, r)
+		case isProcess:
+			return process.Runner{}.Run(ctx, r)
 		}
 		return images(ctx, r)
 	}
@@ -122,6 +127,9 @@ func (w *wiring) openAddons() error {
 				w.agent.AddStep(step)
 			}
 		}
+	}
+	if w.agent != nil {
+		w.agent.AddStep(w.volumes.LastStep())
 	}
 	return nil
 }

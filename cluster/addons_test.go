@@ -352,3 +352,14 @@ func TestFailingAddonClosesTheOthers(t *testing.T) {
 	}
 	j.expect(t, "n1", "close")
 }
+
+func TestShutdownWithoutAMajorityWaitsForNoAddon(t *testing.T) {
+	waits := attach("waits", cluster.Attachment{Shutdown: func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }})
+	simulate(t, cluster.LocalConfig{Node: cluster.Config{Addons: []cluster.Addon{waits}}}, func(s *simulation) {
+		check(t, errors.Join(s.Node("n2").Close(), s.Node("n3").Close()))
+		began := time.Now()
+		if err := s.Node("n1").Shutdown(s.ctx); err == nil || time.Since(began) > failover {
+			t.Error(err, time.Since(began))
+		}
+	})
+}

@@ -13,11 +13,14 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// reconcileClaims makes the store and the node's directories of claims agree, before the node first joins. They differ after a
-// restore, and after the node was forgotten.
+// reconcileClaims makes the store and the node's directories of claims and volumes agree, before the node first joins. They differ
+// after a restore, and after the node was forgotten.
 func (w *wiring) reconcileClaims(ctx context.Context) error {
 	if w.volumes == nil {
 		return nil
+	}
+	if err := w.reconcileVolumes(ctx); err != nil {
+		return err
 	}
 	stale, err := w.setAsideDeletedClaims(ctx)
 	if err != nil {
@@ -78,7 +81,7 @@ func (w *wiring) adoptClaims(ctx context.Context, keys []string) error {
 			switch {
 			case !w.volumes.HasDirectory(key): // its deletion has ended meanwhile
 				continue
-			case unread != nil && !errors.Is(unread, raftstore.ErrNotFound) || c.Shared:
+			case unread != nil && !errors.Is(unread, raftstore.ErrNotFound) || c.Shared || c.Status.Volume != "":
 				continue
 			case c.Status.Node == "":
 				c.Namespace, c.Name, _ = strings.Cut(key, "/")

@@ -1,14 +1,17 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"fmt"
 	"io"
+	"net"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -22,7 +25,7 @@ func (w *wiring) serveLogsToClient(ctx context.Context, c *peer.Conn, names []st
 		if err := w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.GetKey, Key: w.Pods.Prefix() + q.Pod}); err != nil {
 			return nil, err
 		}
-		return w.logs(ctx, q.Pod, LogOptions{Tail: q.Tail, Follow: q.Follow, Container: q.Container, Previous: q.Previous})
+		return w.logs(ctx, q.Pod, LogOptions{Tail: q.Tail, Follow: q.Follow, Container: q.Container, Previous: q.Previous, Timestamps: q.Timestamps})
 	})
 }
 
@@ -40,15 +43,76 @@ func (w *wiring) serveExecToClient(ctx context.Context, c *peer.Conn, names []st
 	})
 }
 
-// authorizeClient returns nil if the store would let a client with those names in its certificate do op.
-func (w *wiring) authorizeClient(clusterID string, names []string, op raftstore.Op) error {
+// serveDialToClient is the node's side of remote.Client.DialPod. It needs what Exec does, since it too passes all policies.
+func (w *wiring) serveDialToClient(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
+	var q relay.DialQuery
+	err := json.Unmarshal(args, &q)
+	if err == nil {
+		err = w.authorizeClient(q.Cluster, names, raftstore.Op{Kind: raftstore.PutKey, Key: w.Pods.Prefix() + q.Pod})
+	}
+	var pod net.Conn
+	if err == nil {
+		dialing, cancel := context.WithTimeout(ctx, 2*w.cfg.Failover) // the pod's node gives up earlier, and knows why
+		pod, err = w.dialPod(dialing, q.Pod, q.Port)
+		cancel()
+	}
+	if err != nil {
+		return relay.SendResult(c, err)
+	}
+	return joinConnections(ctx, c, pod, func() error { return relay.SendResult(c, nil) })
+}
+
+// serveCallToClient is the node's side of the methods of remote.Client that have a single result.
+func (w *wiring) serveCallToClient(ctx context.Context, c *peer.Conn, names []string, args json.RawMessage) error {
+	return relay.Serve(ctx, c, func(ctx context.Context) (io.ReadCloser, error) {
+		var q relay.CallQuery
+		if err := json.Unmarshal(args, &q); err != nil {
+			return nil, err
+		}
+		needs, call := w.findCall(ctx, q)
+		if err := w.authorizeClient(q.Cluster, names, needs...); err != nil {
+			return nil, err
+		}
+		result, err := call()
+		if err != nil {
+			return nil, err
+		}
+		data, err := json.Marshal(result)
+		return io.NopCloser(bytes.NewReader(data)), err
+	})
+}
+
+// findCall returns a method, and the access to the store that would give a client the same knowledge or power.
+func (w *wiring) findCall(ctx context.Context, q relay.CallQuery) (needs []raftstore.Op, call func() (any, error)) {
+	all := func(kind raftstore.Kind, prefix string) []raftstore.Op {
+		return []raftstore.Op{{Kind: kind, Range: &raftstore.Range{Prefix: prefix}}}
+	}
+	switch q.Method {
+	case relay.Usage:
+		return all(raftstore.GetKey, w.Pods.Prefix()+q.Name), func() (any, error) { return w.podUsage(ctx, q.Name) }
+	case relay.Events:
+		return all(raftstore.GetKey, workload.Prefix), func() (any, error) { return w.latestEvents(), nil }
+	case relay.WaitRevision:
+		return nil, func() (any, error) { return nil, w.waitRevision(ctx, q.Revision) }
+	case relay.Drain:
+		return []raftstore.Op{{Kind: raftstore.PutKey, Key: w.Nodes.Prefix() + q.Name}}, func() (any, error) { return nil, w.drain(ctx, q.Name) }
+	case relay.Forget: // it changes the store's voters
+		return all(raftstore.DeleteKey, ""), func() (any, error) { return nil, w.forget(ctx, q.Name) }
+	}
+	return nil, func() (any, error) {
+		return nil, fmt.Errorf("%w: %s does not know the method %.40q", raftstore.ErrVersion, w.name, q.Method)
+	}
+}
+
+// authorizeClient returns nil if the store would let a client with those names in its certificate do ops.
+func (w *wiring) authorizeClient(clusterID string, names []string, ops ...raftstore.Op) error {
 	if w.parts.Store == nil {
 		return fmt.Errorf("%w: %s does not know the permissions of its Parts.OwnStore", raftstore.ErrDenied, w.name)
 	}
 	if clusterID != w.Store.Stats().Cluster {
 		return fmt.Errorf("%w: %s is not in the client's", raftstore.ErrCluster, w.name)
 	}
-	return w.parts.Store.Permissions.Check(names, raftstore.Txn{Then: []raftstore.Op{op}})
+	return w.parts.Store.Permissions.Check(names, raftstore.Txn{Then: ops})
 }
 
 // onlyForNodes keeps a client from getting round its permissions by asking as a node. A node has a replica, so it may read all.

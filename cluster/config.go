@@ -9,12 +9,14 @@ import (
 	"net"
 	"net/netip"
 	"runtime"
+	"slices"
 	"strconv"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/pressure"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/certs"
 	"github.com/clusterparts/clusterparts/internal/manifest"
@@ -57,7 +59,7 @@ type Config struct {
 	// for different pods are concurrent. [Processes] and [Goroutines] are ready to use. Default: the node takes no pods.
 	Run func(ctx context.Context, r Running) error
 	// Probe is the check of pods that have no Readiness of their own, and of probes that name no check. It returns nil if the
-	// pod is well, and by ctx's end at the latest. Default [ProbeTCP].
+	// pod is well, and by ctx's end at the latest. Default [ProbeTCP], and runner.ProbeAnyTCP for the pods of an addon that runs images.
 	Probe func(ctx context.Context, r Running) error
 	// Waive names guards, such as "seccompProfile", without which a pod may start on this node if Run does not enforce them: see
 	// workload.Security. The pod's status then lists them. Default: such a pod does not start.
@@ -86,6 +88,16 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+func defaultProbe(addons []Addon) func(context.Context, Running) error {
+	hasImages := slices.ContainsFunc(addons, runsImages)
+	return func(ctx context.Context, r Running) error {
+		if hasImages && r.Image != "" {
+			return runner.ProbeAnyTCP(ctx, r)
+		}
+		return runner.ProbeTCP(ctx, r)
+	}
+}
+
 // defaultAndValidate checks what no part checks by itself, before anything is opened.
 func (c *Config) defaultAndValidate() error {
 	c.Cluster, c.Listen, c.Failover = cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, "127.0.0.1:0"), cmp.Or(c.Failover, 30*time.Second)
@@ -94,7 +106,7 @@ func (c *Config) defaultAndValidate() error {
 		c.Network = clusterparts.SystemNetwork{}
 	}
 	if c.Probe == nil {
-		c.Probe = ProbeTCP
+		c.Probe = defaultProbe(c.Addons)
 	}
 	if c.Run = combineRunners(c.Run, c.Addons); c.Resources == nil && c.Run != nil {
 		c.Resources = machineResources()
@@ -168,5 +180,13 @@ func (c *Config) completePodNetwork() (err error) {
 }
 
 func (c *Config) agreedSettings() schema.Agreed {
-	return schema.Agreed{Version: schema.Version, Mode: string(c.PodNetwork.Mode), NodeBits: c.PodNetwork.NodeBits, Services: c.PodNetwork.Services}
+	return schema.Agreed{
+		Version: schema.Version, Mode: string(c.PodNetwork.Mode), NodeBits: c.PodNetwork.NodeBits, Services: c.PodNetwork.Services,
+		Runtime: schema.Runtime(c.runtime()),
+	}
+}
+
+func (c *Config) runtime() workload.Runtime {
+	images := slices.ContainsFunc(c.Addons, runsImages)
+	return workload.Runtime{Containers: images, Namespaces: images && c.PodNetwork.Mode == Namespaces}
 }

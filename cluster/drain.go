@@ -38,7 +38,8 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 }
 
 // Drain cordons the named node and moves its pods away, within their disruption budgets. It returns when only those of DaemonSets
-// and finished ones are left. A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the eviction pause.
+// and finished ones are left. A Deployment that may surge starts each new pod before the old one stops: see workload.Env.Drain.
+// A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the eviction pause.
 //
 // The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon, and ctx's error with
 // what the drain waits for.
@@ -156,7 +157,7 @@ func (w *wiring) leave(ctx context.Context) error {
 		}
 	}
 	w.shuttingDown.Store(true)
-	var errs []error
+	errs := w.shutDownAddons(ctx)
 	if hasRow {
 		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
 			return errors.Join(fmt.Errorf("cluster: announcing the departure: %w", err), w.Close())

@@ -148,15 +148,20 @@ func (w *wiring) acceptDial(_ string, args json.RawMessage) (func(context.Contex
 		if err != nil {
 			return c.SendLine(dialResult{events.Shorten(err.Error()), errors.Is(err, ErrNotRunning)})
 		}
-		defer context.AfterFunc(ctx, func() { pod.Close() })()
-		var back sync.WaitGroup
-		defer back.Wait()
-		defer pod.Close()
-		if err := c.SendLine(dialResult{}); err != nil {
-			return err
-		}
-		back.Go(func() { _, _ = io.Copy(c, pod); c.Close() })
-		_, err = io.Copy(pod, c)
-		return err
+		return joinConnections(ctx, c, pod, func() error { return c.SendLine(dialResult{}) })
 	}, nil
+}
+
+// joinConnections calls accept and then copies in both directions, until one of them or ctx ends. It closes pod.
+func joinConnections(ctx context.Context, c *peer.Conn, pod net.Conn, accept func() error) error {
+	defer context.AfterFunc(ctx, func() { pod.Close() })()
+	var back sync.WaitGroup
+	defer back.Wait()
+	defer pod.Close()
+	if err := accept(); err != nil {
+		return err
+	}
+	back.Go(func() { _, _ = io.Copy(c, pod); c.Close() })
+	_, err := io.Copy(pod, c)
+	return err
 }

@@ -19,7 +19,7 @@ func (w *wiring) loadCaches(ctx context.Context) error {
 			return err
 		}
 	}
-	v, err := view.Open(ctx, &w.Tables)
+	v, err := view.Open(ctx, w.Store, &w.Tables)
 	if err != nil {
 		return err
 	}
@@ -50,6 +50,7 @@ func (w *wiring) startFollowers(v *view.View) {
 	if w.agent != nil {
 		w.keepRunning("pods", w.agent.Follow)
 		w.keepRunning("volumes", w.volumes.Run)
+		w.keepRunning("persistent volumes", w.volumes.RunPersistent)
 		w.keepRunning("configuration", w.followConfiguration)
 		w.keepRunning("files of pods", w.files.Run)
 	}

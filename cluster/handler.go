@@ -29,7 +29,8 @@ import (
 // allows only GET and HEAD.
 //
 // It reads only this node's memory, so it also answers before the node is ready, without a majority, and after Close. It does no
-// work between requests. All viewers share one state, which is computed at most twice a second, and less often where that would take
+// work between requests, except that a request makes the node fetch the [Node.Usage] of the pods shown, for the next one.
+// All viewers share one state, which is computed at most twice a second, and less often where that would take
 // more than about a tenth of the time. Each state serves 32 different filters; further ones get status 429 until the next. Long lists
 // are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may add members to the JSON.
 func (n *Node) Handler() http.Handler { return n.wiring.handler() }
@@ -48,7 +49,7 @@ func (w *wiring) newPage() http.Handler {
 		DryRun: p.Enforcer != nil && p.Enforcer.DryRun, ProxyChecks: p.Proxy != nil && p.Proxy.Admit == nil && p.Proxy.Mode == proxy.Userspace,
 		View: w.caches.Load, Loaded: w.planes.Loaded, WaitEndpoints: w.planes.WaitEndpoints,
 		UnservedServices: w.unservedServices, UnreachableNodes: func() []string { return w.network.Unreachable() },
-		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics,
+		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics, Usage: w.usageForPage,
 	})
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/netpolicy"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // keepRunning runs a loop until the node stops. Its failure is logged, and ends nothing.
@@ -117,13 +118,28 @@ func (w *wiring) close() error {
 	return w.closeErr
 }
 
+func (w *wiring) awaitMajority(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
+	defer cancel()
+	if _, err := w.Store.Get(ctx, w.Nodes.Prefix()+w.name); !errors.Is(err, raftstore.ErrNotFound) {
+		return err
+	}
+	return nil
+}
+
 func (w *wiring) shutdown(ctx context.Context) error {
 	if w.ctx.Err() != nil {
 		return w.Close()
 	}
 	w.shuttingDown.Store(true)
+	announces := w.Store != nil && !w.parts.WatchOnly
+	if announces { // or each addon would wait for a majority in its turn
+		if err := w.awaitMajority(ctx); err != nil {
+			return errors.Join(fmt.Errorf("cluster: announcing the shutdown: %w", err), w.Close())
+		}
+	}
 	errs := w.shutDownAddons(ctx)
-	if w.Store != nil && !w.parts.WatchOnly {
+	if announces {
 		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
 			return errors.Join(fmt.Errorf("cluster: announcing the shutdown: %w", err), w.Close())
 		}

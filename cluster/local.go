@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
 )
@@ -209,7 +210,7 @@ func (c *LocalCluster) Close() error {
 	wg.Wait()
 	left := errors.Join(uncleared...)
 	if errs = append(errs, left, c.network.Close()); c.temporary && left == nil {
-		errs = append(errs, os.RemoveAll(c.cfg.Dir))
+		errs = append(errs, rmtree.Remove(c.cfg.Dir))
 	}
 	return errors.Join(errs...)
 }

@@ -39,7 +39,7 @@ func (n *Node) Logs(ctx context.Context, podKey string, opts LogOptions) (io.Rea
 }
 
 func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io.ReadCloser, err error) {
-	request := podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}
+	request := podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous, Timestamps: opts.Timestamps}
 	if err := request.Validate(); err != nil {
 		return nil, err
 	}

@@ -58,6 +58,7 @@ type nodeWiring interface {
 	dialAddon(ctx context.Context, node, addon string) (net.Conn, error)
 	exec(ctx context.Context, podKey string, opts ExecOptions) error
 	dialPod(ctx context.Context, podKey string, port uint16) (net.Conn, error)
+	podUsage(ctx context.Context, prefix string) ([]Usage, error)
 	config() Config
 	leader() string
 	stats() Stats
@@ -132,5 +133,6 @@ func (n *Node) Close() error { return n.wiring.close() }
 // their services, stopped within their grace period, and rescheduled; disruption budgets are not asked, so call [Node.Drain]
 // first if they matter.
 //
-// If ctx ends or the cluster has no majority, Shutdown closes the node at once and returns the reason.
+// If ctx ends, or the cluster has had no majority for 0.6 Failover, Shutdown closes the node at once and returns the reason. That is
+// how the last nodes of a cluster stop.
 func (n *Node) Shutdown(ctx context.Context) error { return n.wiring.shutdown(ctx) }

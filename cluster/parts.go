@@ -51,9 +51,10 @@ type Parts struct {
 	Endpoints *service.TrackerConfig
 	// Zone holds the names under "cluster.local.".
 	Zone *dns.ZoneConfig
-	// DNS serves Zone, besides any Routes that it is given. It listens on a free port of 127.0.0.1; for Namespaces, where pods find it.
+	// DNS serves Zone, besides any Routes that it is given. It listens on a free port of 127.0.0.1; for Namespaces and
+	// PodNetwork.DNS, where pods find it.
 	DNS *dns.Config
-	// Forward is where DNS sends the queries for other names. It is set only for Namespaces, to the machine's resolvers. If
+	// Forward is where DNS sends the queries for other names. It is set only where pods use DNS, to the machine's resolvers. If
 	// Open finds none, it logs that, and such queries are refused.
 	Forward *dns.ForwardConfig
 	// Proxy serves the virtual IPs and node ports. The node fills in NodeAddrs and, in user space, Admit, if they are nil.
@@ -106,8 +107,15 @@ func (w *wiring) deriveParts() Parts {
 
 		Pressure: &PressureConfig{}, LogFileSize: 10 << 20, LogFiles: 5,
 	}
-	if pods.Mode == Namespaces {
+	if pods.Mode == Namespaces || pods.DNS {
+		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(pods.Network), Logger: log}
+	}
+	switch {
+	case pods.Mode == Namespaces:
 		p.useKernelDataPlanes(c, log)
+	case pods.DNS:
+		p.DNS.Listen = []string{netip.AddrPortFrom(podnet.LoopbackResolverAddr(c.Dir), 53).String()}
+		p.DNS.Recursion = []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}
 	}
 	return p
 }
@@ -120,7 +128,6 @@ func (p *Parts) useKernelDataPlanes(c *Config, log *slog.Logger) {
 	p.Proxy.VIPs = append(p.Proxy.VIPs, network.Services...)
 	p.Enforcer = &netpolicy.Config{Node: c.Name, NetNS: network.NetNS, OnClose: netpolicy.Keep, Logger: log}
 	p.DNS.FreeBind = true // its addresses come once it knows all names
-	p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(network.Network), Logger: log}
 	for _, pods := range network.Pods {
 		p.Proxy.Inside, p.DNS.Recursion = append(p.Proxy.Inside, pods), append(p.DNS.Recursion, pods)
 		// No pod has the first address. It tells the Enforcer which families to check the machine for, until it gets the node's prefixes.

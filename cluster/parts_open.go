@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -117,7 +119,7 @@ func (w *wiring) openPodNetwork() (err error) {
 		return err
 	}
 	w.closers = append(w.closers, w.network.Close)
-	if cfg.Mode == Namespaces && p.DNS != nil && w.cfg.Run != nil && len(w.network.DNS("").Servers) == 0 {
+	if (cfg.Mode == Namespaces || cfg.DNS) && p.DNS != nil && w.cfg.Run != nil && len(w.network.DNS("").Servers) == 0 {
 		w.log.Warn("pods get no resolv.conf: the DNS server is not on port 53 of an address that they reach", "listen", p.DNS.Listen)
 	}
 	return nil
@@ -203,6 +205,8 @@ func (w *wiring) openDNS() (err error) {
 	}
 	if w.DNS, err = dns.Open(cfg); err == nil {
 		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)
+	} else if w.cfg.PodNetwork.DNS && errors.As(err, new(*net.OpError)) {
+		err = fmt.Errorf("cluster: PodNetwork.DNS needs root, and no other server on port 53 of all addresses: %w", err)
 	}
 	return errors.Join(err, w.network.SetResolving(false))
 }

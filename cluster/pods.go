@@ -47,7 +47,7 @@ func (w *wiring) wirePods() (err error) {
 			_, err := w.Claims.Release(ctx, key, w.name)
 			return err
 		},
-		MarkProvisioned: w.markProvisioned,
+		MarkProvisioned: w.markProvisioned, Persistent: w.wirePersistentVolumes(dirs),
 	})
 	w.files = w.newPodFiles(dirs)
 	w.agent, err = agent.New(agent.Config{
@@ -58,6 +58,9 @@ func (w *wiring) wirePods() (err error) {
 		Guards:    podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
 		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
 	})
+	if err == nil {
+		w.agent.AddStep(w.volumes.Step())
+	}
 	return err
 }
 
@@ -106,5 +109,8 @@ func (w *wiring) clearPods() error {
 	if w.agent == nil {
 		return nil
 	}
-	return w.agent.Clear()
+	if err := w.agent.Clear(); !errors.Is(err, raftstore.ErrVersion) { // the pods of a later program are not this one's to clear
+		return err
+	}
+	return nil
 }

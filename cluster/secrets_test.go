@@ -3,8 +3,11 @@ package cluster_test
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -102,4 +105,32 @@ func TestPodsWaitForTheirConfigurationAndFollowIt(t *testing.T) {
 			t.Errorf("its files: %v; starts: %v", err, s.startsByPod())
 		}
 	})
+}
+
+func TestSecretsAreInNoLogEventOrPage(t *testing.T) {
+	var shown, logged bytes.Buffer
+	fail := func(_ context.Context, r cluster.Running) error {
+		return fmt.Errorf("it had %v and %v", r.Sourced, r.PullConfigs)
+	}
+	logger := slog.New(slog.NewTextHandler(&logged, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	onOneNode(t, cluster.Config{Run: fail, Logger: logger}, func(s *simulation, n *cluster.Node) {
+		values := map[string][]byte{"password": []byte(password), "binary": []byte(password + "\x00"), ".dockerconfigjson": []byte(password)}
+		must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: values}))(t)
+		for name, pod := range map[string]workload.Pod{
+			"fails":   {EnvFrom: []workload.EnvSource{{Secret: "db", Key: "password", Name: "PW"}}, PullSecrets: []string{"db"}},
+			"binary":  {EnvFrom: []workload.EnvSource{{Secret: "db"}}},
+			"missing": {Volumes: []workload.Volume{{Name: "etc", Files: []workload.FileSource{{Secret: "db", Key: "other", Path: "a"}}}}},
+		} {
+			must(n.Pods.Put(s.ctx, "default/"+name, pod))(t)
+		}
+		time.Sleep(time.Second)
+		for _, path := range []string{"/state.json", "/metrics"} {
+			n.Handler().ServeHTTP(&httptest.ResponseRecorder{Body: &shown}, httptest.NewRequest("GET", path, nil))
+		}
+		fmt.Fprint(&shown, n.Events(), s.dumpRows(n, ""))
+	})
+	all := shown.String() + logged.String()
+	if !strings.Contains(all, "it had (1 variables)") || strings.Contains(all, "horse") || strings.Contains(all, base64.StdEncoding.EncodeToString([]byte(password))) {
+		t.Errorf("it has shown:\n%s", all)
+	}
 }

@@ -29,6 +29,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -48,6 +49,8 @@ type wiring struct {
 	addons   atomic.Pointer[[]attachedAddon]
 	troubles troubles
 	sets     setCounter
+	usage    usageCache
+	meter    usageMeter
 
 	certificateExpiry atomic.Pointer[time.Time] // nil without TLS
 
@@ -83,6 +86,8 @@ type wiring struct {
 func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, timings: timing.For(cfg.Failover), loaded: make(chan struct{}), ready: make(chan struct{})}
 	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
+	w.usage = usageCache{wanted: make(chan []*workload.Pod, 1), answers: map[string]usageAnswer{}, asking: map[string]chan struct{}{}}
+	w.meter.turn = make(chan struct{}, 1)
 	w.troubles = troubles{changed: make(chan struct{}, 1), reasons: map[trouble]string{}}
 	w.log, w.markReady = w.events.Logger(cfg.Logger), sync.OnceFunc(func() { close(w.ready) })
 	w.ctx, w.cancel = context.WithCancelCause(context.Background())
@@ -125,7 +130,9 @@ func (w *wiring) open() (err error) {
 
 func (w *wiring) wireBarrier() error {
 	w.peers = &peer.Endpoint{Port: w.port, Cluster: w.cfg.Cluster, Node: w.name, TLS: w.cfg.TLS, DialTimeout: w.timings.Lease}
-	w.peers.Clients = map[string]peer.ClientHandler{relay.Logs: w.serveLogsToClient, podexec.Request: w.serveExecToClient}
+	w.peers.Clients = map[string]peer.ClientHandler{
+		relay.Logs: w.serveLogsToClient, podexec.Request: w.serveExecToClient, relay.Dial: w.serveDialToClient, relay.Call: w.serveCallToClient,
+	}
 	w.barrier = barrier.NewClient(barrier.ClientConfig{Peers: w.peers, WaitLocally: w.waitLocally, Patience: w.cfg.Failover, Logger: w.log})
 	w.hub = barrier.NewHub(w.name, 2*w.timings.Lease, w.log) // a dead node is Down by then
 	return nil
@@ -133,7 +140,9 @@ func (w *wiring) wireBarrier() error {
 
 // wireTables connects the tables and what reads and writes them.
 func (w *wiring) wireTables() error {
-	w.Tables = state.NewTables(state.Config{Store: w.Store, Network: w.cfg.PodNetwork, SecretKey: w.parts.SecretKey, Logger: w.log})
+	w.Tables = state.NewTables(state.Config{
+		Store: w.Store, Network: w.cfg.PodNetwork, Runtime: new(w.cfg.runtime()), SecretKey: w.parts.SecretKey, Logger: w.log,
+	})
 	w.planes = &dataplane.Planes{
 		Node: w.name, Mode: w.cfg.PodNetwork.Mode, Routes: w.network, Endpoints: w.Endpoints, Dialer: w.Dialer, Zone: w.Zone,
 		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events,
@@ -148,7 +157,7 @@ func (w *wiring) wireTables() error {
 	}
 	w.election = leader.NewElection(leader.Config{
 		Store: w.Store, Self: leader.Candidate{Name: w.name, Addr: w.addr}, Timings: w.timings, Controllers: w.cfg.Controllers,
-		Network: w.cfg.Network, PodNetwork: w.cfg.PodNetwork.Network,
+		Network: w.cfg.Network, PodNetwork: w.cfg.PodNetwork.Network, Services: w.Services, Usage: w.fetchUsage,
 		Scheduler: w.parts.Scheduler, Quotas: w.Quotas.Watch, Gangs: w.Gangs.Watch, Repeat: w.repeatLoop, Logger: w.log,
 	})
 	w.heartbeat = heartbeat.New(heartbeat.Config{
@@ -158,7 +167,7 @@ func (w *wiring) wireTables() error {
 		BeforeJoin: w.reconcileClaims, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
-				w.volumes.WarnOfStrays()
+				w.volumes.Start(w.Store.Stats().Cluster)
 				w.agent.Start(prefixes)
 			}
 			w.barrier.Reconnect()
@@ -195,9 +204,10 @@ func (w *wiring) startLoops() {
 	w.loops.Go(func() {
 		w.peers.Serve(w.ctx, map[string]peer.Handler{
 			barrier.Request: w.hub.Accept, podlog.Request: w.onlyForNodes(logs.Accept), addonRequest: w.onlyForNodes(w.acceptForAddon),
-			podexec.Request: w.onlyForNodes(w.acceptExec), dialRequest: w.onlyForNodes(w.acceptDial),
+			podexec.Request: w.onlyForNodes(w.acceptExec), dialRequest: w.onlyForNodes(w.acceptDial), usageRequest: w.onlyForNodes(w.acceptUsage),
 		})
 	})
+	w.loops.Go(func() { w.fetchUsageForPage(w.ctx) })
 	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
 		w.keepRunning("pressure", w.pressure.Run)
 	}

@@ -134,5 +134,6 @@ func parseMemberlistLine(s string) (slog.Level, string) {
 
 func isAboutUnreachedMember(text string) bool {
 	return strings.HasPrefix(text, "Failed to send ") || strings.HasPrefix(text, "Failed to forward ack") ||
-		strings.HasPrefix(text, "Failed fallback TCP ping") || strings.HasPrefix(text, "Push/Pull with ")
+		strings.HasPrefix(text, "Failed fallback TCP ping") || strings.HasPrefix(text, "Push/Pull with ") ||
+		strings.HasPrefix(text, "Got ping for unexpected node") // a probe of the member that had this address, as before a restart
 }

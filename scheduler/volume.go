@@ -20,6 +20,7 @@ type Volume struct {
 	Nodes    []NodeTerm          // node affinity: one term must match; empty: any node
 	Zones    clusterparts.Labels // zone and region labels that a node must match, unless it has none of them; "__" separates values
 	Claim    string              // namespace/name of the claim that it is bound to; empty: available
+	Labels   clusterparts.Labels // for Claim.Selector
 }
 
 // Claim is a PersistentVolumeClaim.
@@ -29,6 +30,8 @@ type Claim struct {
 	Request         int64    // bytes
 	Modes           []string // access modes; see ReadWriteOncePod
 	Volume          string   // the volume that it is bound to; empty: unbound
+	// Selector limits the available volumes to those with these labels, and none is provisioned. nil: no limit.
+	Selector *clusterparts.Selector
 }
 
 // StorageClass says when claims are bound and how their volumes are provisioned.
@@ -75,7 +78,7 @@ func (s *State) SetVolume(new Volume) error {
 		c.Addf("spec.claimRef", "%q is not namespace/name", new.Claim)
 	}
 	v := &volumeInfo{Name: new.Name, Class: new.Class, Driver: new.Driver, Capacity: new.Capacity, Modes: slices.Clone(new.Modes),
-		Affinity: c.compileVolumeAffinity("spec.nodeAffinity.required.nodeSelectorTerms", new.Nodes), Claim: new.Claim}
+		Affinity: c.compileVolumeAffinity("spec.nodeAffinity.required.nodeSelectorTerms", new.Nodes), Claim: new.Claim, Labels: maps.Clone(new.Labels)}
 	if len(new.Zones) > 0 {
 		v.Zones = map[string][]string{}
 	}
@@ -93,7 +96,7 @@ func (s *State) SetClaim(new Claim) error {
 	c.checkNameSyntax("metadata.name", new.Name, manifest.DNSSubdomain)
 	c.checkByteSize("spec.resources.requests[storage]", new.Request)
 	v := &claimInfo{Key: new.Key(), Name: new.Name, Class: new.Class, Request: new.Request, Modes: slices.Clone(new.Modes),
-		SinglePod: slices.Contains(new.Modes, ReadWriteOncePod), Volume: new.Volume}
+		SinglePod: slices.Contains(new.Modes, ReadWriteOncePod), Volume: new.Volume, Selector: new.Selector}
 	return s.applyIfValid(c.Err(), &mapMutation[claimInfo]{s.binder.claims, new.Key(), v, (*sharedState).claimsAffectedByClaim})
 }
 

@@ -17,6 +17,7 @@ type volumeInfo struct {
 	Affinity            volumeAffinity
 	Zones               map[string][]string // by node label: the allowed values
 	Claim               string              // the claim that it is bound to; empty: available
+	Labels              clusterparts.Labels
 }
 
 func (v *volumeInfo) compareBySize(o *volumeInfo) int {
@@ -30,6 +31,7 @@ type claimInfo struct {
 	Modes            []string
 	SinglePod        bool   // ReadWriteOncePod
 	Volume           string // empty: unbound
+	Selector         *clusterparts.Selector
 }
 
 // storageClassInfo is a StorageClass prepared for matching.
@@ -122,6 +124,7 @@ func (b *volumeBinder) findMatchingVolume(c *claimInfo, node string, labels clus
 				return
 			}
 			if v.Class == c.Class && !b.isVolumeAssumed(v.Name) && v.Affinity.matchesNode(node, labels) &&
+				(c.Selector == nil || v.Claim != "" || c.Selector.Matches(v.Labels)) &&
 				!slices.ContainsFunc(chosen, func(o VolumeChoice) bool { return o.Volume == v.Name }) &&
 				!slices.ContainsFunc(c.Modes, func(m string) bool { return !slices.Contains(v.Modes, m) }) {
 				best = v
@@ -236,7 +239,7 @@ func (n *podVolumes) findBindings(node string, labels clusterparts.Labels) (all 
 		switch {
 		case v != nil:
 			all = append(all, VolumeChoice{c.Key, node, v.Name})
-		case class != nil && class.Driver != "" && class.Affinity.matchesNode(node, labels):
+		case c.Selector == nil && class != nil && class.Driver != "" && class.Affinity.matchesNode(node, labels):
 			all = append(all, VolumeChoice{c.Key, node, ""})
 		default:
 			return nil, c.Name

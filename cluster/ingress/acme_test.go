@@ -1,6 +1,8 @@
 package ingress_test
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
@@ -17,6 +19,7 @@ import (
 	"runtime"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/miekg/dns"
 
@@ -76,7 +79,20 @@ func startPebble(t *testing.T, port int) (authority *ingress.ACME, root string) 
 	return &ingress.ACME{Directory: "https://" + api + "/dir", Client: donor.Client()}, "https://" + management + "/roots/0"
 }
 
-func TestOneCertificateIsOrderedForAllGateways(t *testing.T) {
+// agedSecret passes for one of the authority, with a certificate that has an hour of its three left when it is due.
+func agedSecret(l *lab, authority *ingress.ACME, due time.Time, hosts ...string) cluster.Secret {
+	public, key, _ := ed25519.GenerateKey(nil)
+	template := &x509.Certificate{DNSNames: hosts, NotBefore: due.Add(-2 * time.Hour), NotAfter: due.Add(time.Hour)}
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, key)
+	l.check(nil, err)
+	private, _ := x509.MarshalPKCS8PrivateKey(key)
+	return cluster.Secret{Type: "kubernetes.io/tls", Annotations: map[string]string{ingress.AnnotationIssuedBy: authority.Directory}, Data: map[string][]byte{
+		"tls.crt": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}),
+		"tls.key": pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
+	}}
+}
+
+func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("the nodes need the whole loopback network")
 	}
@@ -131,6 +147,13 @@ func TestOneCertificateIsOrderedForAllGateways(t *testing.T) {
 		expectIssued("shop.test", 1)
 		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test", "www.shop.test"}, Service: "web", ACME: true}))
 		expectIssued("www.shop.test", 2)
+
+		due := time.Now().Add(2 * time.Second).Truncate(time.Second)
+		l.check(l.n.Secrets.Put(l.ctx, "default/shop-tls", agedSecret(l, authority, due, "shop.test", "www.shop.test")))
+		if expectIssued("shop.test", 3); time.Now().Before(due) {
+			l.Error("it was renewed before two thirds of its life")
+		}
+
 		l.check(l.n.Routes.Put(l.ctx, "default/astray", workload.Route{Hosts: []string{"x.test"}, Service: "web", ACME: true}))
 		l.awaitProblem("Route/default/astray", "ordering the certificate in Secret default/astray-tls")
 	})

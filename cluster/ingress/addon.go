@@ -88,7 +88,7 @@ func (a *addon) run(ctx context.Context) error {
 	if a.node.WaitReady(ctx) == nil && a.reached.Wait(ctx, 0) == nil {
 		wg.Go(func() { a.present.Run(ctx, a.ttl, a.log, "offering the gateway", a.stayPresent) })
 		a.leading.Run(ctx, a.ttl, a.log, "writing statuses", func(ctx context.Context) error {
-			return a.node.Store.Lead(ctx, election, nil, a.lead, raftstore.HoldTTL(a.ttl))
+			return duty.Lead(ctx, a.node.Store, election, a.ttl, a.lead)
 		})
 	}
 	wg.Wait()

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -49,8 +50,8 @@ type feeder struct {
 	materials       map[string]kube.Object          // Secrets, ConfigMaps, Namespaces and Config.Classes, by key
 	services        map[string]clusterparts.Service // without endpoints
 	changedServices map[string]bool                 // since the last sync
-	lockedSecrets   map[string]bool
-	challenges      map[string]challenge // by token
+	lockedSecrets   map[string]error                // why this node cannot read them
+	challenges      map[string]challenge            // by token
 }
 
 // entry is a row of any table.
@@ -65,7 +66,7 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	f = &feeder{
 		addon: a, gateway: g, options: a.Options, synced: make(chan struct{}, 1), serviceChanged: make(chan struct{}, 1), isDirty: true,
 		sources: map[string]*source{}, materials: map[string]kube.Object{}, services: map[string]clusterparts.Service{},
-		changedServices: map[string]bool{}, lockedSecrets: map[string]bool{}, challenges: map[string]challenge{},
+		changedServices: map[string]bool{}, lockedSecrets: map[string]error{}, challenges: map[string]challenge{},
 	}
 	if len(f.options.Advertise) == 0 {
 		f.options.Advertise = []string{anyGateway}
@@ -79,7 +80,7 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	removeAs := func(kind string) func(string) { return func(key string) { f.deleteMaterial(kind + "/" + key) } }
 	n := a.node
 	f.addTable(n.RouteObjects.Prefix(), f.setRouteObject, f.deleteSource)
-	f.addTable(n.Routes.Prefix(), f.setRoute, func(key string) { f.deleteSource("Ingress/" + key + state.RouteIngressSuffix) })
+	f.addTable(n.Routes.Prefix(), f.setRoute, func(key string) { f.deleteSource("Ingress/" + key + schema.RouteIngressSuffix) })
 	f.addTable(n.ConfigMaps.Prefix(), f.setConfigMap, removeAs("ConfigMap"))
 	f.addTable(n.Namespaces.Prefix(), f.setNamespace, removeAs("Namespace"))
 	f.addTable(n.Secrets.Prefix(), func(e entry) { f.loadSecret(e.key) }, f.loadSecret)
@@ -219,7 +220,7 @@ func (f *feeder) loadSecret(key string) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second) // the read is local
 	defer cancel()
 	row, err := f.node.Secrets.Get(ctx, key, raftstore.Local())
-	if err != nil && f.lockedSecrets[key] && !errors.Is(err, raftstore.ErrNotFound) {
+	if err != nil && f.lockedSecrets[key] != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return
 	}
 	if delete(f.lockedSecrets, key); err == nil {
@@ -228,7 +229,7 @@ func (f *feeder) loadSecret(key string) {
 		return
 	}
 	if f.deleteMaterial("Secret/" + key); !errors.Is(err, raftstore.ErrNotFound) {
-		f.lockedSecrets[key] = true
+		f.lockedSecrets[key] = err
 	}
 }
 

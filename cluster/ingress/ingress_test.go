@@ -3,11 +3,15 @@ package ingress_test
 import (
 	"context"
 	"fmt"
+	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -124,5 +128,95 @@ func TestAnInvalidRouteKeepsItsLastVersionAlsoOnANewGateway(t *testing.T) {
 		l.check(nil, err)
 		l.check(nil, n.WaitReady(l.ctx))
 		l.expectEverywhere("http://web.test/", "200 1")
+	})
+}
+
+func TestANodeThatLeavesWithdrawsItsGatewayFirst(t *testing.T) {
+	simulate(t, ingress.Config{}, func(l *lab) {
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Service: "web"}))
+		countAddresses := func() int {
+			row, _ := l.n.Routes.Get(l.ctx, "default/shop")
+			return len(row.Value.Status.Addresses)
+		}
+		l.eventually("the route has all gateways", func() bool { return countAddresses() == 3 })
+		l.check(nil, l.Node("n3").Leave(l.ctx))
+		if time.Sleep(100 * time.Millisecond); countAddresses() != 2 { // far less than its lease
+			l.Errorf("the route has %d addresses; want 2", countAddresses())
+		}
+	})
+}
+
+func TestCloseDoesNotWaitForAMajority(t *testing.T) {
+	simulate(t, ingress.Config{}, func(l *lab) {
+		nodes := l.Nodes()
+		leads := func(n *cluster.Node) bool { return n.Stats().Addons["ingress"].(ingress.Stats).Leads }
+		l.eventually("a node leads", func() bool { return slices.ContainsFunc(nodes, leads) })
+		leader := nodes[slices.IndexFunc(nodes, leads)]
+		for _, n := range nodes {
+			if n != leader {
+				l.check(nil, n.Close())
+			}
+		}
+		began := time.Now()
+		if l.check(nil, leader.Close()); time.Since(began) > time.Second {
+			l.Errorf("Close has taken %v", time.Since(began))
+		}
+	})
+}
+
+func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
+	simulate(t, ingress.Config{Service: "default/gateways"}, func(l *lab) {
+		shared := netip.MustParseAddr("192.0.2.1")
+		l.check(l.n.Services.Put(l.ctx, "default/gateways", clusterparts.Service{
+			Type: clusterparts.TypeLoadBalancer, LoadBalancerIPs: []netip.Addr{shared}, Ports: []clusterparts.ServicePort{{Port: 80}},
+		}))
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Service: "web"}))
+		listNodes := func() (nodes []string) {
+			for row := range l.n.Slices.All(l.ctx) {
+				nodes = append(nodes, row.Value.Endpoints[0].Node)
+			}
+			return nodes
+		}
+		l.eventually("each gateway is an endpoint", func() bool { return len(listNodes()) == 3 })
+		l.eventually("the route has the service's address", func() bool {
+			row, _ := l.n.Routes.Get(l.ctx, "default/shop")
+			return slices.Equal(row.Value.Status.Addresses, []string{shared.String()})
+		})
+		if l.check(nil, l.Node("n3").Shutdown(l.ctx)); slices.Contains(listNodes(), "n3") {
+			l.Error("a gateway that has shut down is an endpoint")
+		}
+		l.check(l.Start("n3"))
+		l.eventually("it is back", func() bool { return len(listNodes()) == 3 })
+		l.check(nil, l.Node("n2").Close())
+		l.eventually("a gateway that has died is no endpoint", func() bool { return !slices.Contains(listNodes(), "n2") })
+	})
+}
+
+func TestTheStatusTellsALockedSecretFromAMissingOne(t *testing.T) {
+	simulate(t, ingress.Config{}, func(l *lab) {
+		l.rollOut("1")
+		l.check(l.n.Secrets.Put(l.ctx, "default/keys", cluster.Secret{}))
+		sealed, err := l.n.Store.Get(l.ctx, l.n.Secrets.Prefix()+"default/keys")
+		l.check(nil, err)
+		l.check(nil, l.n.Secrets.RotateKey(l.ctx))
+		l.check(l.n.Store.Put(l.ctx, sealed.Key, sealed.Value)) // with a key that is gone
+
+		l.check(l.n.Routes.Put(l.ctx, "default/shop", workload.Route{Hosts: []string{"shop.test"}, Service: "web", Secret: "keys"}))
+		l.apply(fmt.Sprintf(anIngress, "guarded", "nginx.ingress.kubernetes.io/auth-type: basic, nginx.ingress.kubernetes.io/auth-secret: keys", "nginx"))
+		l.apply(`{apiVersion: gateway.networking.k8s.io/v1, kind: Gateway, metadata: {name: edge}, spec: {gatewayClassName: clusterparts,
+  listeners: [{name: https, port: 8443, protocol: HTTPS, tls: {certificateRefs: [{name: keys}]}}]}}`)
+		users := []string{"Route/default/shop", "Ingress/default/guarded", "Gateway/default/edge"}
+		for _, key := range users {
+			s := l.awaitProblem(key, "Secret default/keys is locked")
+			if text := fmt.Sprint(s.Problems, string(s.Kubernetes)); strings.Contains(text, "does not exist") {
+				l.Errorf("%s: %s", key, text)
+			}
+		}
+		l.expectEverywhere("http://guarded.test/", "500")
+
+		l.check(l.n.Secrets.Delete(l.ctx, "default/keys"))
+		for _, key := range users {
+			l.awaitProblem(key, "Secret default/keys does not exist")
+		}
 	})
 }

@@ -69,7 +69,7 @@ func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (pro
 		hosts, problem := requests[secret], ""
 		_, exists := i.materials["Secret/"+secret]
 		switch isOurs := i.ACME != nil && (named == "" || slices.Contains(i.ACME.Issuers, named)); {
-		case !isOurs && exists:
+		case !isOurs && (exists || i.lockedSecrets[secret] != nil):
 		case i.ACME == nil:
 			problem = "the nodes have no ingress.Config.ACME"
 		case !isOurs:

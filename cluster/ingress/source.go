@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
@@ -72,7 +73,7 @@ func (f *feeder) setRoute(e entry) {
 }
 
 func (f *feeder) convertRoute(r *workload.Route) {
-	f.setSource("Ingress/"+r.Key()+state.RouteIngressSuffix, &source{
+	f.setSource("Ingress/"+r.Key()+schema.RouteIngressSuffix, &source{
 		rowKey: r.Key(), route: r, RouteVersion: r.RouteVersion, stored: r.Status, manifest: routeAsIngress(r, f.options.ClassName, f.services),
 	})
 }
@@ -171,7 +172,7 @@ func routeAsIngress(r *workload.Route, class string, services map[string]cluster
 		annotations[annotationACME] = "true"
 	}
 	maps.Copy(annotations, r.Annotations)
-	meta := metadata{r.Namespace, r.Name + state.RouteIngressSuffix, r.Labels, annotations, r.Created, r.Generation}
+	meta := metadata{r.Namespace, r.Name + schema.RouteIngressSuffix, r.Labels, annotations, r.Created, r.Generation}
 	return encodeManifest("networking.k8s.io/v1", "Ingress", meta, "spec", spec)
 }
 

@@ -2,6 +2,7 @@ package ingress
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -9,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/service/gateway"
@@ -43,7 +45,7 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 	if found.addresses = l.Options.Advertise; len(found.addresses) == 0 {
 		found.addresses = listAddresses(l.services[l.Service], l.gateways.All())
 	}
-	wanted := map[string][]string{}
+	wanted, locked := map[string][]string{}, l.explainLockedSecrets()
 	for key, s := range l.sources {
 		theirs, isOurs := l.controller.Status(key)
 		status := found.describe(key, s, theirs, isOurs)
@@ -53,11 +55,31 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 		if s.object.Kind() == "IngressClass" && status.Serving && controllerOf(s.manifest) != l.options.ControllerName {
 			status.Serving, status.Problems = false, []string{"it is the class of another controller"}
 		}
+		for i, problem := range status.Problems {
+			status.Problems[i] = locked.Replace(problem)
+		}
+		if status.Kubernetes != nil {
+			status.Kubernetes = []byte(locked.Replace(string(status.Kubernetes)))
+		}
 		status.Problems = tidyProblems(status.Problems)
 		reports = append(reports, report{s, status})
 	}
 	l.issuer.setWanted(wanted)
 	return reports, l.revision, nil
+}
+
+// explainLockedSecrets corrects the messages of the controller, which is not given these Secrets and so takes them for missing.
+// The new words need no escaping in JSON. It needs mu.
+func (f *feeder) explainLockedSecrets() *strings.Replacer {
+	var pairs []string
+	for key, err := range f.lockedSecrets {
+		why := " cannot be read"
+		if errors.Is(err, state.ErrSecretLocked) {
+			why = " is locked: the node lacks the key that it is encrypted with; after a restore, a node needs its secrets.key"
+		}
+		pairs = append(pairs, "Secret "+key+" does not exist", "Secret "+key+why)
+	}
+	return strings.NewReplacer(pairs...)
 }
 
 func controllerOf(ingressClass []byte) string {
@@ -228,7 +250,7 @@ func isIP(address string) bool {
 
 func tidyProblems(problems []string) (tidy []string) {
 	for _, p := range problems {
-		if p = fmt.Sprintf("%.1000s", strings.ReplaceAll(p, state.RouteIngressSuffix, " (a Route)")); len(tidy) < 20 && !slices.Contains(tidy, p) {
+		if p = fmt.Sprintf("%.1000s", strings.ReplaceAll(p, schema.RouteIngressSuffix, " (a Route)")); len(tidy) < 20 && !slices.Contains(tidy, p) {
 			tidy = append(tidy, p)
 		}
 	}

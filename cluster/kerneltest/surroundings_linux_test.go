@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -75,7 +76,8 @@ func TestHostPorts(t *testing.T) {
 	s.startNodes("n1")
 	p := podOn("n1", "web")
 	p.Ports = append(p.Ports, clusterparts.PodPort{Name: "inbox", Port: inboxPort, Protocol: clusterparts.UDP})
-	p.HostPorts = []scheduler.HostPort{{Port: 8080}, {Port: inboxPort, Protocol: clusterparts.UDP}}
+	p.HostPorts = []scheduler.HostPort{{Port: 8080}, {Port: inboxPort, Protocol: clusterparts.UDP}, {Port: 81}}
+	p.PortMappings = []workload.PortMapping{{Host: 81, Pod: 8080}}
 	world := s.host("world")
 	early, err := world.DialContext(s.ctx, "udp", netip.AddrPortFrom(s.machineAddrs(1)[0], inboxPort).String())
 	s.must(err)
@@ -87,6 +89,7 @@ func TestHostPorts(t *testing.T) {
 	for i, addr := range s.machineAddrs(1) {
 		port := netip.AddrPortFrom(addr, 8080)
 		s.expectAnswer(world, port, "web", s.machineAddrs(worldHost)[i])
+		s.expectAnswer(world, netip.AddrPortFrom(addr, 81), "web", s.machineAddrs(worldHost)[i])
 		s.expectAnswer(s.host("n1"), port, "web", netip.Addr{})
 		s.expectAnswer(web.sockets, port, "web", netip.Addr{})
 	}

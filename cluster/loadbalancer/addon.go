@@ -14,7 +14,6 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
-	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/service/announce"
 )
 
@@ -82,7 +81,7 @@ func (a *addon) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		a.leading.Run(ctx, a.ttl, a.log, "assigning addresses", func(ctx context.Context) error {
-			return a.node.Store.Lead(ctx, election, nil, a.lead, raftstore.HoldTTL(a.ttl))
+			return duty.Lead(ctx, a.node.Store, election, a.ttl, a.lead)
 		})
 	})
 	if len(a.Pool) > 0 {

@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 const failover = 5 * time.Second // that of Local
@@ -120,6 +121,103 @@ func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
 		time.Sleep(failover)
 		if _, gone := loadbalancer.Statuses(n.Store).Get(l.Context(), "default/web"); err != nil || gone == nil || exists.Load() {
 			t.Errorf("after the deletion: %v, %v, %v", err, gone, exists.Load())
+		}
+	})
+}
+
+// smallPool has the addresses 192.0.2.8 and 192.0.2.9, and tells announced of each call.
+func smallPool(announced func(node string, addrs []netip.Addr)) func(string) loadbalancer.Config {
+	return func(node string) loadbalancer.Config {
+		return loadbalancer.Config{
+			Pool:     []netip.Prefix{netip.MustParsePrefix("192.0.2.8/32"), netip.MustParsePrefix("192.0.2.9/32")},
+			Announce: func(_ context.Context, addrs []netip.Addr) error { announced(node, addrs); return nil },
+		}
+	}
+}
+
+func (l lab) check(_ any, err error) {
+	l.Helper()
+	if err != nil {
+		l.Fatal(err)
+	}
+}
+
+func (l lab) status(name string) loadbalancer.Status {
+	time.Sleep(failover)
+	row, _ := loadbalancer.Statuses(l.Nodes()[0].Store).Get(l.Context(), "default/"+name)
+	return row.Value
+}
+
+func TestAddressGoesToTheNextServiceWhenItsOwnChangesType(t *testing.T) {
+	simulate(t, smallPool(func(string, []netip.Addr) {}), func(l lab) {
+		first, _ := l.put("a", "")
+		l.put("b", "")
+		if status, addrs := l.put("c", ""); status.Problem == "" || len(addrs) > 0 {
+			t.Errorf("the pool is used up, and the third has %+v", status)
+		}
+		l.check(l.Node("n1").Services.Update(l.Context(), "default/a", func(s *clusterparts.Service) error { s.Type = clusterparts.TypeClusterIP; return nil }))
+		heir := l.status("c")
+		if a, _ := l.Node("n1").Services.Get(l.Context(), "default/a"); len(a.Value.LoadBalancerIPs) > 0 || !slices.Equal(heir.Addrs, first.Addrs) || heir.Problem != "" {
+			t.Errorf("the first has %v, and the third %+v", a.Value.LoadBalancerIPs, heir)
+		}
+	})
+}
+
+func TestAddressThatWasSetByHandStays(t *testing.T) {
+	simulate(t, smallPool(func(string, []netip.Addr) {}), func(l lab) {
+		n := l.Node("n1")
+		for _, addr := range []string{"192.0.2.8", "192.0.2.9"} { // one of them is the pool's first choice
+			s := clusterparts.Service{Type: clusterparts.TypeLoadBalancer, Ports: []clusterparts.ServicePort{{Port: 80}}}
+			old := s
+			old.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr(addr)}
+			l.check(n.Store.Update(l.Context(), func(tx *raftstore.Tx) error {
+				return errors.Join(n.Services.PutTx(tx, "default/new", s), n.Services.PutTx(tx, "default/old", old))
+			}))
+			if status := l.status("old"); !slices.Equal(status.Addrs, old.LoadBalancerIPs) {
+				t.Errorf("it had %s, and has %+v", addr, status)
+			}
+			l.check(n.Services.Delete(l.Context(), "default/new"))
+			l.check(n.Services.Delete(l.Context(), "default/old"))
+			time.Sleep(failover)
+		}
+	})
+}
+
+func TestAddressIsHandedOverAtAShutdown(t *testing.T) {
+	var announcer atomic.Value
+	simulate(t, smallPool(func(node string, addrs []netip.Addr) {
+		if len(addrs) > 0 {
+			announcer.Store(node)
+		}
+	}), func(l lab) {
+		before, _ := l.put("web", "")
+		l.check(nil, l.Node(before.Node).Shutdown(l.Context()))
+		if time.Sleep(failover / 50); announcer.Load() == before.Node { // far less than its lease
+			t.Error("no other node announces")
+		}
+		if after := l.status("web"); !slices.Equal(after.Addrs, before.Addrs) || after.Node != announcer.Load() {
+			t.Errorf("%+v became %+v", before, after)
+		}
+	})
+}
+
+func TestLocalServiceIsAnnouncedWhereItsEndpointIs(t *testing.T) {
+	simulate(t, smallPool(func(string, []netip.Addr) {}), func(l lab) {
+		n := l.Node("n1")
+		l.check(n.Services.Put(l.Context(), "default/web", clusterparts.Service{
+			Type: clusterparts.TypeLoadBalancer, ExternalPolicy: clusterparts.PolicyLocal, Ports: []clusterparts.ServicePort{{Port: 80}},
+		}))
+		if status := l.status("web"); len(status.Addrs) != 1 || status.Node != "" || !strings.Contains(status.Problem, "Local") {
+			t.Errorf("without an endpoint: %+v", status)
+		}
+		for _, node := range []string{"n3", "n2"} {
+			l.check(n.Slices.Put(l.Context(), "default/web", clusterparts.EndpointSlice{
+				Service: "web", Ports: []clusterparts.EndpointPort{{Port: 80}},
+				Endpoints: []clusterparts.Endpoint{{Addr: netip.MustParseAddr("198.51.100.1"), Node: node, Ready: true, Serving: true}},
+			}))
+			if status := l.status("web"); status.Node != node || status.Problem != "" {
+				t.Errorf("with an endpoint on %s: %+v", node, status)
+			}
 		}
 	})
 }

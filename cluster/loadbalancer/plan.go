@@ -78,11 +78,18 @@ func (in *planInput) ableNodes(s *clusterparts.Service) []string {
 }
 
 func assignAddresses(pools *service.LoadBalancers, in planInput) []Status {
+	hold := func(s clusterparts.Service, addrs []netip.Addr) {
+		if s = withoutRequests(s); len(addrs) > 0 {
+			s.LoadBalancerIPs = addrs
+			_, _ = pools.Assign(s) // what is taken, or no longer in a pool, is replaced below
+		}
+	}
 	for _, s := range in.services { // first what is in use, so that no request takes it away
-		if held := in.stored[s.Key()].Addrs; len(held) > 0 {
-			s = withoutRequests(s)
-			s.LoadBalancerIPs = held
-			_, _ = pools.Assign(s) // what is no longer in a pool is replaced below
+		hold(s, in.stored[s.Key()].Addrs)
+	}
+	for _, s := range in.services { // then what was set by hand before the cluster had this addon
+		if _, known := in.stored[s.Key()]; !known {
+			hold(s, s.LoadBalancerIPs)
 		}
 	}
 	statuses := make([]Status, len(in.services))

@@ -1,5 +1,6 @@
 // Package remote uses a cluster from a program that is not one of its nodes. A [Client] has a node's tables, with their checks, Wait
-// and Apply, and the logs of pods and Exec. It needs no setup on the nodes, and does not link package cluster.
+// and Apply; the logs and the usage of pods, Exec and DialPod; and what an operator does to nodes. It can write Secrets, and cannot read
+// them. It needs no setup on the nodes, and does not link package cluster.
 //
 //	c, err := remote.Open(client.Config{Servers: []string{"10.0.0.1:7000"}, TLS: tlsConfig})
 //	defer c.Close()
@@ -74,11 +75,11 @@ func (c *Client) Logs(ctx context.Context, podKey string, opts state.LogOptions)
 	if err := (podlog.Query{Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}).Validate(); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(c.ctx, func() { cancel(clusterparts.ErrClosed) })
-	release := func() { stop(); cancel(nil) }
+	ctx, release := c.untilClosed(ctx)
 	conn, err := c.askAboutPod(ctx, podKey, relay.Logs, func(cluster string) any {
-		return relay.LogQuery{Cluster: cluster, Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous}
+		return relay.LogQuery{
+			Cluster: cluster, Pod: podKey, Tail: opts.Tail, Follow: opts.Follow, Container: opts.Container, Previous: opts.Previous, Timestamps: opts.Timestamps,
+		}
 	})
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
@@ -94,9 +95,8 @@ func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions
 	if err := podexec.Validate(podKey, opts); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	defer context.AfterFunc(c.ctx, func() { cancel(clusterparts.ErrClosed) })()
+	ctx, release := c.untilClosed(ctx)
+	defer release()
 	conn, err := c.askAboutPod(ctx, podKey, podexec.Request, func(cluster string) any { return podexec.Target{Cluster: cluster, Pod: podKey} })
 	if err != nil {
 		return fmt.Errorf("remote: asking to run a command in %s: %w", podKey, cmp.Or(context.Cause(ctx), err))
@@ -104,10 +104,16 @@ func (c *Client) Exec(ctx context.Context, podKey string, opts state.ExecOptions
 	return podexec.Call(ctx, conn, opts)
 }
 
-// askAboutPod sends a request to the client's server. It tries for as long as the client may need to leave one that is lost.
+// askAboutPod is ask for a pod that must exist.
 func (c *Client) askAboutPod(ctx context.Context, podKey, request string, args func(cluster string) any) (*peer.Conn, error) {
+	return c.ask(ctx, func() error { _, err := c.Store.Get(ctx, c.Pods.Prefix()+podKey); return err }, request, args)
+}
+
+// ask sends a request to the client's server, for which awaitServer waits. It tries for as long as the client may need to leave one
+// that is lost.
+func (c *Client) ask(ctx context.Context, awaitServer func() error, request string, args func(cluster string) any) (*peer.Conn, error) {
 	for began := time.Now(); ; {
-		if _, err := c.Store.Get(ctx, c.Pods.Prefix()+podKey); err != nil { // it waits for a server
+		if err := awaitServer(); err != nil {
 			return nil, err
 		}
 		server := c.Store.Stats()

@@ -3,6 +3,7 @@ package runner
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -16,7 +17,7 @@ import (
 // such ports passes.
 func ProbeTCP(ctx context.Context, r Running) error {
 	for i, port := range r.Ports {
-		if cmp.Or(port.Protocol, clusterparts.TCP) != clusterparts.TCP || r.isOtherContainers(port.Port) {
+		if !r.isProbed(port) {
 			continue
 		}
 		if err := r.checkPortOpen(ctx, i); err != nil {
@@ -26,9 +27,30 @@ func ProbeTCP(ctx context.Context, r Running) error {
 	return nil
 }
 
-func (r *Running) isOtherContainers(port uint16) bool {
-	has := func(c workload.Container) bool { return slices.Contains(c.Ports, port) }
-	return slices.ContainsFunc(r.Containers, has) || slices.ContainsFunc(r.Init, has)
+// ProbeAnyTCP is [ProbeTCP] for images, whose manifests often list ports that are not in use: one open port is enough.
+func ProbeAnyTCP(ctx context.Context, r Running) (first error) {
+	for i, port := range r.Ports {
+		if !r.isProbed(port) {
+			continue
+		}
+		err := r.checkPortOpen(ctx, i)
+		switch {
+		case err == nil:
+			return nil
+		case first != nil:
+		case r.addrOfPort(i).Port() != port.Port:
+			first = fmt.Errorf("%w; in the mode SharedAddress it must listen on $PORT, and a fixed port such as %d needs the mode Namespaces", err, port.Port)
+		default:
+			first = fmt.Errorf("%w; if it uses none of its ports, remove them or give it a readiness probe", err)
+		}
+	}
+	return first
+}
+
+// isProbed reports whether a port is a TCP port of the main container.
+func (r *Running) isProbed(port clusterparts.PodPort) bool {
+	has := func(c workload.Container) bool { return slices.Contains(c.Ports, port.Port) }
+	return cmp.Or(port.Protocol, clusterparts.TCP) == clusterparts.TCP && !slices.ContainsFunc(r.Containers, has) && !slices.ContainsFunc(r.Init, has)
 }
 
 // ProbeHTTP returns a cluster.Config.Probe: a GET of path on the pod's first TCP port has a status from 200 to 399, after
@@ -42,10 +64,12 @@ func ProbeHTTP(path string) func(context.Context, Running) error {
 	}
 }
 
-// Check makes the TCP or HTTP check of a probe once, as the node does. Only ctx limits its time. It returns nil if the pod passes,
+// Check makes the TCP, gRPC or HTTP check of a probe once, as the node does. Only ctx limits its time. It returns nil if the pod passes,
 // and a *clusterparts.FieldError for a probe that has neither check.
 func (r Running) Check(ctx context.Context, p workload.Probe) error {
 	switch {
+	case p.TCP && p.GRPC != nil:
+		return r.checkGRPC(ctx, r.probeAddr(p.Port), *p.GRPC)
 	case p.TCP:
 		return r.checkTCP(ctx, r.probeAddr(p.Port))
 	case p.HTTP != "":

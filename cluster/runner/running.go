@@ -58,9 +58,9 @@ type Running struct {
 	// VolumeDirs has the directory of each of Pod.Volumes that is no claim, by its name. See [Running.VolumeDir].
 	VolumeDirs map[string]string
 	// Sourced has the variables from EnvFrom, as they were when this run began. See [Running.Environ].
-	Sourced map[string]string
+	Sourced Variables
 	// PullConfigs has the content of the pod's PullSecrets, each in the format of Docker's config.json.
-	PullConfigs [][]byte
+	PullConfigs Credentials
 	// Log is the pod's log, which cluster.Node.Logs reads. It is safe for concurrent use.
 	Log io.Writer
 
@@ -69,7 +69,7 @@ type Running struct {
 	Network clusterparts.Network
 	// NetNS is the path of the pod's network namespace until Run returns. It is empty unless the mode is Namespaces.
 	NetNS string
-	// DNS says how a pod in that namespace resolves names. It is zero if the pod is to use the machine's resolver.
+	// DNS says how the pod resolves names. It is zero if the pod is to use the machine's resolver.
 	DNS DNS
 
 	// Lease is how long the node's lease lasts. The node renews it six times in that span, and [Agent.GoneBy] moves on each time.
@@ -80,6 +80,18 @@ type Running struct {
 	// Running that no node has made.
 	Agent Agent
 }
+
+// Variables may come from Secrets, so package fmt does not print them.
+type Variables map[string]string
+
+// Format prints their number, whatever the verb.
+func (v Variables) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "(%d variables)", len(v)) }
+
+// Credentials come from Secrets, so package fmt does not print them.
+type Credentials [][]byte
+
+// Format prints their number, whatever the verb.
+func (c Credentials) Format(f fmt.State, _ rune) { fmt.Fprintf(f, "(%d credentials)", len(c)) }
 
 // DNS is the content of a pod's resolv.conf. Do not modify its slices.
 type DNS struct {

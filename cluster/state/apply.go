@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -25,7 +26,7 @@ type Applied struct {
 	Kind string // as in the manifest
 	// Key is that of its row: kind/namespace/name in Tables.Manifests, and namespace/name or the name in the other tables.
 	Key string
-	// Unread has the paths of the fields that take no effect.
+	// Unread has the paths of the fields that take no effect, or may not: see workload.Runtime.
 	Unread []string
 	// Skipped means that Apply left the object out, because its controller is among the manifests and makes its own. The output
 	// of kubectl get all has such objects: a Deployment's ReplicaSets and their pods.
@@ -34,11 +35,12 @@ type Applied struct {
 
 // Apply puts the objects of Kubernetes manifests into their tables, like kubectl apply -f: all in one transaction, or none. The
 // text is YAML or JSON, in UTF-8 or UTF-16, and may have several documents and Lists. The default namespace is "default". Each
-// object replaces its row; no fields are merged.
+// object replaces its row; no fields are merged. One with only a generateName is named by that and a hash of its content.
 //
 //	Deployment, ReplicaSet, StatefulSet, DaemonSet,    Tables.Manifests; see workload.FromManifest
 //	Job, CronJob, HorizontalPodAutoscaler
 //	Pod, PersistentVolumeClaim, PodDisruptionBudget    Tables.Pods, Claims and Budgets
+//	PersistentVolume, StorageClass                     Tables.PersistentVolumes and StorageClasses
 //	Service, EndpointSlice, Namespace                  Tables.Services, Slices and Namespaces
 //	ConfigMap, Secret                                  Tables.ConfigMaps and Secrets
 //	ServiceAccount, roles and their bindings           only stored
@@ -71,7 +73,7 @@ func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revisio
 
 // Delete deletes the objects that manifests name, like kubectl delete -f --ignore-not-found: all in one transaction, or none. It
 // reads only their kinds and names. The pods of a deleted workload stop afterwards. Deleting a Namespace removes only its labels,
-// and deleting a PersistentVolumeClaim removes its data. Text, results and errors are as for [Tables.Apply].
+// and deleting a PersistentVolumeClaim removes its data, unless its volume is retained. Text, results and errors are as for [Tables.Apply].
 func (t *Tables) Delete(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
 	if err := errs.join(); err != nil {
@@ -101,8 +103,11 @@ func (o *manifestObject) preparePut() error {
 	put, unread, err := o.kind.rows.read(o.data)
 	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
 		replaced, err := put(tx, o.Key)
-		if o.Unread = unread; len(replaced) > 0 {
-			o.Unread = slices.Sorted(slices.Values(slices.Concat(unread, replaced)))
+		if o.Unread = unread; len(unread) > 0 && o.kind.rows.narrowUnread != nil {
+			o.Unread = o.kind.rows.narrowUnread(tx, o.data, unread)
+		}
+		if len(replaced) > 0 {
+			o.Unread = slices.Sorted(slices.Values(slices.Concat(o.Unread, replaced)))
 		}
 		if err != nil || o.kind.rows.asWritten {
 			return err
@@ -160,6 +165,7 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		Metadata struct {
 			Namespace       string `json:"namespace"`
 			Name            string `json:"name"`
+			GenerateName    string `json:"generateName"`
 			OwnerReferences []struct {
 				Kind       string `json:"kind"`
 				Name       string `json:"name"`
@@ -180,7 +186,9 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 	if group := groupOf(found.APIVersion); strings.Contains(group, ".") && group != groupOf(kind.APIVersion) {
 		errs.Addf("apiVersion", "is %q; must be %s", found.APIVersion, kind.APIVersion)
 	}
-	if len(errs.Faults) == 0 && meta.Name == "" {
+	if len(errs.Faults) == 0 && meta.Name == "" && meta.GenerateName != "" && kind.rows.redact == nil { // a Secret's hash would confirm a guess
+		meta.Name, found.Data = generateName(meta.GenerateName, found.Data)
+	} else if len(errs.Faults) == 0 && meta.Name == "" {
 		errs.Add("metadata.name", "is required")
 	}
 	if len(errs.Faults) > 0 {
@@ -202,6 +210,20 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		o.data, _ = json.Marshal(fields)
 	}
 	return o, nil
+}
+
+// generateName gives an object a name that follows from its content, so that applying it again makes no second one.
+func generateName(prefix string, data []byte) (name string, named []byte) {
+	var object map[string]any
+	manifest.Decode(data, &object) // it has been decoded once
+	canonical, _ := json.Marshal(object)
+	sum := sha256.Sum256(canonical)
+	name = fmt.Sprintf("%.55s%x", prefix, sum[:4])
+	if meta, ok := object["metadata"].(map[string]any); ok {
+		meta["name"] = name
+	}
+	named, _ = json.Marshal(object)
+	return name, named
 }
 
 func groupOf(apiVersion string) string {

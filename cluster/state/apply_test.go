@@ -132,6 +132,8 @@ var samples = joinSamples(routeSamples, kindSamples{
 	"HorizontalPodAutoscaler": {"spec: {EXTRA scaleTargetRef: {kind: Deployment, name: a}, maxReplicas: 2}", "minReplica"},
 	"Pod":                     {"spec: {EXTRA containers: [{name: c}]}", "toleration"},
 	"PersistentVolumeClaim":   {"spec: {EXTRA accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}", "storageClasName"},
+	"PersistentVolume":        {"spec: {EXTRA accessModes: [ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /a}}", "claimref"},
+	"StorageClass":            {"EXTRA provisioner: a.example", "reclaimpolicy"},
 	"PodDisruptionBudget":     {"spec: {EXTRA selector: {matchLabels: {app: a}}}", "minAvailabel"},
 	"Service":                 {"spec: {EXTRA ports: [{port: 80}]}", "selecter"},
 	"EndpointSlice":           {"EXTRA addressType: IPv4, endpoints: [{addresses: [10.0.0.1]}]", "prots"},

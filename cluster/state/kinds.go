@@ -34,7 +34,8 @@ type Kind struct {
 // package has the field.
 func (t *Tables) openKinds(f tableFactory) []Kind {
 	const namespaced, global = true, false
-	workloads := storeAsWritten(t.Manifests, workload.UnreadFields)
+	workloads, pods := storeAsWritten(t.Manifests, workload.UnreadFields), derivePods(t.Pods)
+	workloads.narrowUnread, pods.narrowUnread = f.narrowUnread, f.narrowUnread
 	secrets := derive(t.Secrets, secretFromManifest)
 	secrets.redact = withoutValues
 	return slices.Concat([]Kind{
@@ -46,8 +47,10 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("batch/v1", "CronJob", namespaced, workloads),
 		f.newKind("autoscaling/v2", "HorizontalPodAutoscaler", namespaced, workloads),
 
-		f.newKind("v1", "Pod", namespaced, derivePods(t.Pods)),
+		f.newKind("v1", "Pod", namespaced, pods),
 		f.newKind("v1", "PersistentVolumeClaim", namespaced, derive(t.Claims, workload.ClaimFromManifest)),
+		f.newKind("v1", "PersistentVolume", global, derive(t.PersistentVolumes, workload.PersistentVolumeFromManifest)),
+		f.newKind("storage.k8s.io/v1", "StorageClass", global, derive(t.StorageClasses, workload.StorageClassFromManifest)),
 		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
 
 		f.newKind("v1", "ConfigMap", namespaced, deriveInto(f, &t.ConfigMaps, "config/maps/", configMapFromManifest, admitConfigMap)),
@@ -98,6 +101,8 @@ type kindRows struct {
 	asWritten bool
 	// redact returns what is kept of an object. nil: all of it.
 	redact func(json.RawMessage) json.RawMessage
+	// narrowUnread leaves out of the unread fields those that the cluster's runner honours. nil: none depend on it.
+	narrowUnread func(tx *raftstore.Tx, data json.RawMessage, unread []string) []string
 	// read converts an object, and returns the write of its row.
 	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
 }
@@ -161,6 +166,13 @@ func derivePods(t *workload.Pods) kindRows {
 			return nil, t.PutManifestTx(tx, data, previous)
 		}, unread, err
 	}}
+}
+
+func (f tableFactory) narrowUnread(tx *raftstore.Tx, data json.RawMessage, unread []string) []string {
+	if rt := f.findRuntime(tx); rt.Containers {
+		unread, _ = rt.UnreadFields(data) // it has been read once
+	}
+	return unread
 }
 
 // deriveServices opens the table of services. The cluster IPs of a service that another cluster has exported were that cluster's choice.

@@ -17,4 +17,7 @@ type LogOptions struct {
 	Container string
 	// Previous reads only what the last run that has ended by itself wrote: nothing, if none has. It excludes Follow.
 	Previous bool
+	// Timestamps begins each line with when it was written, as "2006-01-02T15:04:05.000000000Z ". Lines that follow each other within
+	// about 100 ms may all have the time of the last. For a process that is a second, or as long as the node's program was away.
+	Timestamps bool
 }

@@ -26,7 +26,7 @@ const (
 	Namespaces NetworkMode = "Namespaces"
 )
 
-// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for NetNS and Network.
+// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for DNS, NetNS and Network.
 type PodNetwork struct {
 	// Mode has the default that cluster.Config.PodNetwork describes.
 	Mode NetworkMode
@@ -44,6 +44,10 @@ type PodNetwork struct {
 	// Masquerade lets pods in Namespaces reach addresses outside the cluster under their node's address. Default: their packets
 	// leave with their own address.
 	Masquerade bool
+	// DNS lets pods resolve the cluster's names in Loopback and SharedAddress, as they always do in Namespaces. The node answers
+	// them at port 53 of an address in 127.53.0.0/16, and asks the machine's resolvers for other names. It needs Linux and root.
+	// While the node's program is down, its pods resolve no name. Default: pods use the machine's resolver.
+	DNS bool
 	// NetNS is the path of the network namespace that stands for the machine in Namespaces mode. Config.Network must listen in
 	// it. Default: the process's own.
 	NetNS string

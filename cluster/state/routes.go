@@ -10,22 +10,14 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 const routeObjectPrefix = workload.Prefix + "routeobjects/"
-
-// RouteTables say how requests from outside reach the cluster's services. Any node or client takes their rows; the nodes with the
-// addon of package cluster/ingress serve them, and write their status.
-type RouteTables struct {
-	Routes *table.Table[workload.Route]
-	// RouteObjects has the Ingresses, IngressClasses and objects of the Gateway API, by kind/namespace/name, or kind/name for classes.
-	RouteObjects *table.Table[RouteObject]
-}
 
 // RouteObject is an Ingress, an IngressClass or an object of the Gateway API, without the fields that take no effect. Put checks the
 // names and types of its fields, and the values of an Ingress. The gateways check the rest, and say in Status what they refuse.
@@ -54,11 +46,7 @@ func (o RouteObject) Key() string {
 	return o.Kind + "/" + o.Namespace + "/" + o.Name
 }
 
-// RouteIngressSuffix ends the name under which the gateways serve a row of Routes as an Ingress. No other Ingress may have it.
-const RouteIngressSuffix = ".route.clusterparts"
-
-func (t *RouteTables) openRouteKinds(f tableFactory) (kinds []Kind) {
-	t.Routes = workload.NewRoutes(f.store, f.log)
+func (t *Tables) openRouteKinds(f tableFactory) (kinds []Kind) {
 	t.RouteObjects = dropObjects(newTable(f, routeObjectPrefix, admitRouteObject))
 	for _, name := range slices.Sorted(maps.Keys(routeKinds)) {
 		rows := dropObjects(newTable(f, routeObjectPrefix+name+"/", func(tx *raftstore.Tx, key string, old, o *RouteObject) error {
@@ -92,7 +80,7 @@ func admitRouteObject(_ *raftstore.Tx, key string, old, o *RouteObject) error {
 	o.RouteVersion, o.Status = old.RouteVersion, old.Status
 	before, _ := json.Marshal(old)
 	after, _ := json.Marshal(o) // check finds a Spec that is not JSON
-	o.RouteVersion = old.Next(!bytes.Equal(before, after))
+	schema.AdvanceGeneration(&o.Created, &o.Generation, !bytes.Equal(before, after))
 	errs := validation.FieldErrors{Object: kind + " " + rest}
 	o.check(&errs)
 	return errs.Err()
@@ -104,8 +92,8 @@ func (o *RouteObject) check(errs *validation.FieldErrors) {
 	if versions := k.apiVersions(); !slices.Contains(versions, o.APIVersion) {
 		errs.Addf("apiVersion", "is %q; must be one of %v", o.APIVersion, versions)
 	}
-	if errs.Check("metadata.name", manifest.DNSSubdomain(o.Name)); o.Kind == "Ingress" && strings.HasSuffix(o.Name, RouteIngressSuffix) {
-		errs.Addf("metadata.name", "must not end with %s", RouteIngressSuffix)
+	if errs.Check("metadata.name", manifest.DNSSubdomain(o.Name)); o.Kind == "Ingress" && strings.HasSuffix(o.Name, schema.RouteIngressSuffix) {
+		errs.Addf("metadata.name", "must not end with %s", schema.RouteIngressSuffix)
 	}
 	if !k.global {
 		errs.Check("metadata.namespace", manifest.DNSLabel(o.Namespace))

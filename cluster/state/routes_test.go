@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -41,7 +42,7 @@ func TestRouteObjectsAreRefusedByField(t *testing.T) {
 		for path, text := range map[string]string{
 			"spec":                                    route + ", metadata: {name: a}",
 			"apiVersion":                              "apiVersion: networking.k8s.io/v1beta1, kind: Ingress, metadata: {name: a}, spec: {}",
-			"metadata.name":                           ingress + ", metadata: {name: a" + state.RouteIngressSuffix + "}, spec: {}",
+			"metadata.name":                           ingress + ", metadata: {name: a" + schema.RouteIngressSuffix + "}, spec: {}",
 			"metadata.annotations.a/auth":             route + ", metadata: {name: a, annotations: {a/auth: true}}, spec: {}",
 			"spec.annotations":                        route + ", metadata: {name: a}, spec: {annotations: {a/auth: b}}",
 			"spec.rules[0].filters[0].jwt":            route + ", metadata: {name: a}, spec: {rules: [{filters: [{jwt: {}}]}]}",

@@ -45,7 +45,9 @@ func (s Secret) LogValue() slog.Value { return slog.StringValue("Secret " + s.Ke
 func (s Secret) Validate() error {
 	errs, size := checkConfigHead("Secret", s.Namespace, s.Name, s.Labels), 0
 	for _, key := range slices.Sorted(maps.Keys(s.Data)) {
-		checkDataKey(errs, "data", key)
+		if why := manifest.DataKey(key); why != "" { // it may be a value that lacks a space before it
+			errs.Add("data", "has an invalid key; it "+why)
+		}
 		size += len(key) + len(s.Data[key])
 	}
 	if size > maxSecretBytes {

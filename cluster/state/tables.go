@@ -20,8 +20,11 @@ import (
 // own Namespace and Name may be left empty. Put and Update refuse invalid values with joined *clusterparts.FieldErrors, and
 // keep what the cluster has written, so the same value may be put any number of times.
 type Tables struct {
-	workload.Tables // Pods, Sets, Manifests, Budgets and Claims
-	RouteTables
+	workload.Tables // Pods, Sets, Manifests, Budgets, Claims, PersistentVolumes, StorageClasses and Routes
+
+	// RouteObjects has the Ingresses, IngressClasses and objects of the Gateway API, by kind/namespace/name, or kind/name for classes.
+	// Like Routes, they are served by the nodes with the addon of package cluster/ingress, which write their status.
+	RouteObjects *table.Table[RouteObject]
 
 	// ConfigMaps and Secrets have what pods get as variables and as files.
 	ConfigMaps *table.Table[ConfigMap]
@@ -51,6 +54,8 @@ type Config struct {
 	// Network has the cluster's Services, which a service needs, and its Mode, which a policy needs. Default: each such write reads
 	// them from the store, where the nodes have put them.
 	Network PodNetwork
+	// Runtime decides what Apply lists as unread. Default: that of the node which last joined, as it is stored.
+	Runtime *workload.Runtime
 	// SecretKey is that of one of the nodes: see cluster.Parts.SecretKey. Default: Secrets can be written, and not read.
 	SecretKey []byte
 	// Logger gets a line for each row that cannot be decoded. Default: no logging.
@@ -60,7 +65,7 @@ type Config struct {
 // NewTables returns the tables of a store. It does no I/O.
 func NewTables(cfg Config) Tables {
 	store, log := cfg.Store, cfg.Logger
-	f := tableFactory{store, cfg.Network, cfg.SecretKey, log}
+	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log}
 	t := Tables{
 		Tables: workload.NewTablesOn(store, log), store: store, Secrets: newSecrets(f), Nodes: newTable(f, schema.Nodes, admitNode),
 		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })),
@@ -77,6 +82,7 @@ func isStore(s table.Store) bool { return s != nil && s != (*raftstore.Store)(ni
 type tableFactory struct {
 	store     table.Store
 	network   PodNetwork
+	runtime   *workload.Runtime
 	secretKey []byte
 	log       *slog.Logger
 }
@@ -154,6 +160,16 @@ func (f tableFactory) findNetwork(tx *raftstore.Tx) (PodNetwork, error) {
 		stored.Services = f.network.Services
 	}
 	return PodNetwork{Mode: NetworkMode(stored.Mode), Services: stored.Services}, err
+}
+
+// findRuntime returns the zero value if no node has stored its settings.
+func (f tableFactory) findRuntime(tx *raftstore.Tx) workload.Runtime {
+	if f.runtime != nil {
+		return *f.runtime
+	}
+	kv, _ := tx.Get(schema.Settings) // an error of the store also fails the transaction
+	stored, _ := schema.DecodeAgreed(kv.Value)
+	return workload.Runtime(stored.Runtime)
 }
 
 func errUnknownNetwork(field string) error {

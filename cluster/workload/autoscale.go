@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Autoscale sets the number of a set's pods from numbers that the application reports ([Table.Report], [Pods.ReportMetric]),
-// by the algorithm of Kubernetes' HorizontalPodAutoscaler.
+// Autoscale sets the number of a set's pods from their use of CPU and memory, or from numbers that the application reports ([Table.Report],
+// [Pods.ReportMetric]), by the algorithm of Kubernetes' HorizontalPodAutoscaler.
 type Autoscale struct {
 	// Min and Max bound the replicas. Max is required. With Min 0 the set can scale to zero while it has a number for the
 	// whole set, and comes back when that rises. The pods' own numbers never lead below 1.
@@ -27,7 +27,7 @@ type Autoscale struct {
 	Down ScalingRules `json:"down,omitzero"`
 }
 
-// Target is the value that a metric should have. Set one of PerPod and Value, above 0.
+// Target is the value that a metric should have. Set one of PerPod, Value and Utilization, above 0.
 type Target struct {
 	// Metric is the name under which the number is reported: a label key, such as "queue" or "cpu". The "cpu" of a
 	// pod that is not ready does not count while it is starting.
@@ -36,10 +36,15 @@ type Target struct {
 	PerPod float64 `json:"perPod,omitempty"`
 	// Value is the target for the set's number itself, such as a latency.
 	Value float64 `json:"value,omitempty"`
+	// Measured takes the pods' numbers from their [Usage]: "cpu" in millicores, "memory" in bytes. It needs PerPod. A number that is
+	// reported for a pod or for the set counts instead.
+	Measured bool `json:"measured,omitempty"`
+	// Utilization is the target for the pods' average in percent of their request for Metric, which they must have. "cpu" and "memory"
+	// are measured then.
+	Utilization int `json:"utilization,omitempty"`
 
-	// Only an autoscaler's manifest sets these.
-	percent, request float64 // of a utilization, which gives PerPod
-	stepsPerUnit     float64 // an average is rounded down to such steps
+	request      float64 // that Utilization is of
+	stepsPerUnit float64 // in a manifest, an average is rounded down to such steps
 }
 
 // ScalingRules limit autoscaling in one direction.
@@ -202,6 +207,10 @@ func (r *plan) allowedStep(rules ScalingRules, current, sign int) int {
 // proposeReplicas returns how many pods would meet a target, or -1 and false if there is no reading. It compares with the pods that
 // are wanted, since those that exist come and go during a rollout.
 func (r *plan) proposeReplicas(t Target, current int, tolerated func(ratio float64) bool) (int, bool) {
+	if t.Utilization > 0 {
+		t.request = float64(r.set.Pod.Requests[t.Metric])
+		t.PerPod = float64(t.Utilization) * t.request / 100
+	}
 	readings := r.in.Readings[t.Metric]
 	if readings.Set == nil {
 		return r.proposeFromPods(t, readings.Pods, current, tolerated)
@@ -266,10 +275,10 @@ func (r *plan) proposeFromPods(t Target, readings map[string]float64, current in
 // cpuStartup is how long a pod that is not ready may be busy with its own start, so that its "cpu" says nothing about the load.
 const cpuStartup = 5 * time.Minute
 
-// usageRatio compares the average of some pods with the target. For a manifest it rounds as Kubernetes does.
+// usageRatio compares the average of some pods with the target. For a utilization and a manifest it rounds as Kubernetes does.
 func (t Target) usageRatio(sum, pods float64) float64 {
-	if t.percent > 0 {
-		return math.Floor(sum*100/(pods*t.request)) / t.percent
+	if t.Utilization > 0 {
+		return math.Floor(sum*100/(pods*t.request)) / float64(t.Utilization)
 	}
 	if t.stepsPerUnit > 0 {
 		return math.Floor(sum*t.stepsPerUnit/pods) / t.stepsPerUnit / t.PerPod

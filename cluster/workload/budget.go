@@ -226,15 +226,30 @@ func (l *budgetLedger) observeStatus(owner string, s *Status) {
 }
 
 // surplusOf returns how many healthy pods a budget has beyond its minimum. It is negative if the budget is not met.
-func (l *budgetLedger) surplusOf(b *budgetTally) int {
+func (l *budgetLedger) surplusOf(b *budgetTally) int { return l.surplusWith(b, b.healthy) }
+
+func (l *budgetLedger) surplusWith(b *budgetTally, healthy int) int {
 	expected := l.countExpected(b)
 	if percent, relative := b.MinAvailable.asPercent(); expected == 0 && (relative && percent > 0 || b.MinAvailable == 0) {
 		return 0 // as in Kubernetes, for sets that are scaled to zero
 	}
 	if b.MinAvailable != 0 {
-		return b.healthy - b.MinAvailable.resolve(expected, true)
+		return healthy - b.MinAvailable.resolve(expected, true)
 	}
-	return b.healthy - max(expected-b.MaxUnavailable.resolve(expected, true), 0)
+	return healthy - max(expected-b.MaxUnavailable.resolve(expected, true), 0)
+}
+
+// pinnedBy returns the key of a budget of the pod that allows nothing even when all is well, or "". Its author wants no drain to move
+// the pod.
+func (l *budgetLedger) pinnedBy(p *Pod) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, b := range l.budgetsOf(p) {
+		if l.surplusWith(b, l.countExpected(b)) < 1 {
+			return b.Key()
+		}
+	}
+	return ""
 }
 
 // countExpected returns how many pods a budget has when all is well.

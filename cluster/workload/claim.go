@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -14,16 +15,26 @@ import (
 )
 
 // Claim is storage that outlives the pods that use it (PersistentVolumeClaim). By default it is a directory on the node of
-// its first pod, and later pods are placed on that node: they wait while it is down.
+// its first pod, and later pods are placed on that node: they wait while it is down. It is bound to a [PersistentVolume]
+// instead if one fits it, or if its [StorageClass] makes one. Once it is, only Size and Owner can change.
 type Claim struct {
 	Namespace string `json:"namespace,omitempty"` // default: from the row's key
 	Name      string `json:"name,omitempty"`      // default: from the row's key
 	// Shared means that the application's Run attaches the storage on any node. There is no directory, and the pods may
 	// move. It cannot change.
 	Shared bool `json:"shared,omitempty"`
-	// Class and Size, in bytes, are for such a Run. The size of a directory is not limited.
+	// Class names a [StorageClass], or is [SizedClass] or [NoClass]. With any other name the claim waits for a volume of that class if
+	// there are any, and is a directory otherwise. Default: the default class, if there is one.
 	Class string `json:"class,omitempty"`
-	Size  int64  `json:"size,omitempty"`
+	// Size is in bytes. That of a directory is not limited. A larger one grows the volume, if its class is Expandable.
+	Size int64 `json:"size,omitempty"`
+	// Modes are those that its volume must have. A directory serves all, with the pods on its node. Default: ReadWriteOnce.
+	Modes AccessModes `json:"modes,omitempty"`
+	// Volume names the only volume that will do, and Selector, such as "tier=fast", has labels that it must match. Default: any.
+	Volume   string `json:"volume,omitempty"`
+	Selector string `json:"selector,omitempty"`
+	// Other is something that it asks for and nothing here provides, such as "a data source". Its pods wait.
+	Other string `json:"other,omitempty"`
 	// Owner and OwnerCreated are as in [Set].
 	Owner        string             `json:"owner,omitempty"`
 	OwnerCreated raftstore.Revision `json:"ownerCreated,omitempty"`
@@ -44,7 +55,17 @@ type ClaimStatus struct {
 	Adopted bool `json:"adopted,omitempty"`
 	// AlsoOn names, separated by commas, the other nodes that have found a directory for an adopted claim. Its pods wait while there are any.
 	AlsoOn string `json:"alsoOn,omitempty"`
+
+	// Volume is the [PersistentVolume] that it is bound to. Then it has no directory, and no Node.
+	Volume string `json:"volume,omitempty"`
+	// Class is the one that it was bound with, or the one with a row that it waits in. It is empty for a directory that was adopted, or
+	// placed by an earlier version.
+	Class string `json:"class,omitempty"`
+	// Message says why it cannot be bound.
+	Message string `json:"message,omitempty"`
 }
+
+func (c Claim) isUnbound() bool { return !c.Shared && c.Status.Node == "" && c.Status.Volume == "" }
 
 // Key is namespace/name.
 func (c Claim) Key() string { return c.Namespace + "/" + c.Name }
@@ -58,7 +79,32 @@ func (c Claim) Validate() error {
 	if c.Size < 0 {
 		v.Addf("size", "is %d; must not be negative", c.Size)
 	}
+	v.checkClaimChoice("", c)
 	return v.Err()
+}
+
+func (v *validator) checkClaimChoice(prefix string, c Claim) {
+	v.checkModes(prefix+"modes", c.Modes)
+	if c.Volume != "" {
+		v.Check(prefix+"volume", manifest.DNSSubdomain(c.Volume))
+	}
+	v.Check(prefix+"selector", checkClaimSelector(c.Selector))
+	if len(c.Other) > 128 {
+		v.Add(prefix+"other", "must have at most 128 bytes")
+	}
+	if c.Shared && c.Volume+c.Selector != "" {
+		v.Add(prefix+"shared", "excludes volume and selector")
+	}
+}
+
+func checkClaimSelector(text string) string {
+	if len(text) > 4096 {
+		return "must have at most 4096 bytes"
+	}
+	if _, err := clusterparts.ParseSelector(text); err != nil {
+		return err.Error()
+	}
+	return ""
 }
 
 func checkClaimName(name string) string {
@@ -73,19 +119,32 @@ func (v *validator) checkClaimTemplate(prefix string, c Claim, earlier []Claim) 
 	if slices.ContainsFunc(earlier, func(other Claim) bool { return other.Name == c.Name }) {
 		v.Addf(prefix+"name", "is %q again; must be unique", c.Name)
 	}
-	if c.Size < 0 || c != (Claim{Name: c.Name, Shared: c.Shared, Class: c.Class, Size: c.Size}) {
-		v.Add(prefix[:len(prefix)-1], "is a template; may have only name, shared, class, and a size that is not negative")
+	if c.Size < 0 || c.Namespace != "" || c.asDependent() != (dependent{}) || c.Status != (ClaimStatus{}) {
+		v.Add(prefix[:len(prefix)-1], "is a template; may have no namespace, owner or status, and no negative size")
+	}
+	v.checkClaimChoice(prefix, c)
+}
+
+// keepStoredClaims is for a row of Tables.Sets that is put again from a manifest. Its templates cannot change, and an earlier version has
+// read less of them.
+func keepStoredClaims(stored, s *Set) {
+	readsMore := func(old, c Claim) bool {
+		return old == Claim{Name: c.Name, Class: old.Class, Size: c.Size} && (old.Class == c.Class || old.Class == "")
+	}
+	if stored != nil && s != nil && s.writtenHash() != "" && slices.EqualFunc(stored.Claims, s.Claims, readsMore) {
+		s.Claims = stored.Claims
 	}
 }
 
 // Claims is the table of claims, by namespace/name.
 type Claims struct {
 	*table.Table[Claim]
-	store table.Store
-	raw   *table.Table[Claim] // without Admit
+	store   table.Store
+	raw     *table.Table[Claim] // without Admit
+	volumes *PersistentVolumes
 }
 
-func admitClaim(tx *raftstore.Tx, key string, old, c *Claim) error {
+func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 	if c == nil {
 		return nil
 	}
@@ -100,14 +159,39 @@ func admitClaim(tx *raftstore.Tx, key string, old, c *Claim) error {
 			return fieldError("Claim", key, "shared", "cannot change")
 		}
 		v := newValidator("Claim", key)
-		if v.checkNewOwner(tx, old.asDependent(), c.asDependent()); len(v.Faults) > 0 {
+		v.checkNewOwner(tx, old.asDependent(), c.asDependent())
+		if v.checkBoundClaim(old, c); len(v.Faults) > 0 {
 			return v.Err()
 		}
 	}
-	return c.Validate()
+	switch err := c.Validate(); {
+	case err != nil:
+		return err
+	case c.isUnbound():
+		c.Status = waitingStatusTx(tx, *c)
+	case c.Status.Volume != "" && c.Size != old.Size:
+		return t.volumes.resizeTx(tx, old, c)
+	}
+	return nil
 }
 
-// Delete deletes a claim with its data. If it has a directory, the row stays until no pod uses it and its node has removed it.
+// checkBoundClaim refuses to ask for other storage than the claim has. A directory of an earlier version, which did not read these
+// fields, takes any; and all directories take another class.
+func (v *validator) checkBoundClaim(old, c *Claim) {
+	refuseIf := func(changed bool, path string) {
+		if changed && !c.isUnbound() && c.Status.Class != "" {
+			v.Add(path, "cannot change once the claim is bound")
+		}
+	}
+	refuseIf(c.Volume != old.Volume && c.Volume != c.Status.Volume, "volume")
+	refuseIf(c.Selector != old.Selector, "selector")
+	refuseIf(c.Other != old.Other, "other")
+	refuseIf(c.Status.Volume != "" && c.Class != old.Class && c.Class != c.Status.Class, "class")
+	refuseIf(c.Status.Volume != "" && c.Modes.orDefault() != old.Modes.orDefault(), "modes")
+}
+
+// Delete deletes a claim with its data, unless it has a volume without DeleteWithClaim. The row stays until no pod uses it, and until
+// its node has removed its directory.
 // A missing claim is no error. Of the options only raftstore.If is allowed.
 func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.DeleteTx(tx, key) }, opts...)
@@ -116,7 +200,7 @@ func (t *Claims) Delete(ctx context.Context, key string, opts ...raftstore.Write
 // DeleteTx is Delete in a transaction.
 func (t *Claims) DeleteTx(tx *raftstore.Tx, key string) error {
 	row, err := t.raw.GetTx(tx, key)
-	if err != nil || row.Value.Status.Node == "" {
+	if err != nil || row.Value.Status.Node == "" && row.Value.Status.Volume == "" {
 		return t.removeRowTx(tx, key)
 	}
 	return t.raw.UpdateTx(tx, key, func(c *Claim) error { c.Status.Deleting = true; return nil })
@@ -132,14 +216,14 @@ func (t *Claims) removeRowTx(tx *raftstore.Tx, key string) error {
 func (t *Claims) Release(ctx context.Context, key, node string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := t.raw.GetTx(tx, key)
-		if err != nil || row.Value.Status.Node != node || !row.Value.Status.Deleting {
+		if err != nil || node == "" || row.Value.Status.Node != node || !row.Value.Status.Deleting {
 			return ignoreNotFound(err)
 		}
 		return t.removeRowTx(tx, key)
 	}, opts...)
 }
 
-// bindTx ties a claim to the node that one of its pods is being placed on.
+// bindTx ties a claim, or its volume, to the node that one of its pods is being placed on.
 func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 	if _, err := tx.Get(claimPrefix + key); errors.Is(err, raftstore.ErrNotFound) {
 		return schema.MissingClaimError(key)
@@ -154,8 +238,16 @@ func (t *Claims) bindTx(tx *raftstore.Tx, key, node string) error {
 			c.Status.Adopted = false
 		case c.Status.Node != "":
 			return fmt.Errorf("workload: claim %s is on %s", key, c.Status.Node)
-		default:
-			c.Status.Node, c.Status.New = node, true
+		case c.Status.Volume == "":
+			if err := t.volumes.bindTx(tx, c, node); err != nil {
+				return err
+			}
+			if c.isUnbound() {
+				return schema.UnboundClaimError(key, c.Status.Message)
+			}
+		}
+		if c.Status.Volume != "" {
+			return t.volumes.placeTx(tx, c.Status.Volume, key, node)
 		}
 		return nil
 	})

@@ -2,8 +2,11 @@ package workload
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
+
+	"github.com/clusterparts/clusterparts"
 )
 
 // Container is one program of a pod. A pod's own fields describe its main container, so most pods need none of these: see Pod.Init
@@ -26,6 +29,9 @@ type Container struct {
 	TTY      bool             `json:"tty,omitempty"`
 	Limits   map[string]int64 `json:"limits,omitempty"`
 	Security Security         `json:"security,omitzero"`
+	// Requests are this container's part of Pod.Requests, which alone the scheduler counts. They set its weight for the CPU. The main
+	// container has what the sidecars and Pod.Containers leave.
+	Requests map[string]int64 `json:"requests,omitempty"`
 
 	// Readiness has no default here: without it the container is ready once it runs.
 	Readiness *Probe `json:"readiness,omitempty"`
@@ -93,6 +99,21 @@ type HostAlias struct {
 	Names []string `json:"names"`
 }
 
+// Resolver is added to a pod's resolv.conf.
+type Resolver struct {
+	Servers []string `json:"servers,omitempty"` // IP addresses; at most 3
+	Search  []string `json:"search,omitempty"`  // domains; at most 32
+	Options []string `json:"options,omitempty"` // such as "ndots:2"; each replaces the cluster's of its name
+	Only    bool     `json:"only,omitempty"`    // nothing of the cluster's stays; it needs Servers
+}
+
+// PortMapping leads a port of the machine to a port of a pod.
+type PortMapping struct {
+	Host     uint16                `json:"host"`               // one of Pod.HostPorts; required
+	Pod      uint16                `json:"pod"`                // required
+	Protocol clusterparts.Protocol `json:"protocol,omitempty"` // default TCP
+}
+
 // ContainerStatus is what has become of one container of a pod that has several.
 type ContainerStatus struct {
 	Name     string `json:"name"`
@@ -126,12 +147,29 @@ func (p *Pod) mainContainer() Container {
 		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
 		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
 		Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup, PostStart: p.PostStart, PreStop: p.PreStop,
+		Requests: p.mainRequests(),
 	}
+}
+
+// mainRequests may have negative amounts if the pod is not valid.
+func (p *Pod) mainRequests() map[string]int64 {
+	if len(p.Init)+len(p.Containers) == 0 {
+		return p.Requests
+	}
+	left := maps.Clone(p.Requests)
+	for i, c := range slices.Concat(p.Init, p.Containers) {
+		for name, amount := range c.Requests {
+			if (c.Sidecar || i >= len(p.Init)) && left[name] >= 0 && p.Requests[name] > 0 {
+				left[name] -= amount
+			}
+		}
+	}
+	return left
 }
 
 // Only returns the pod as it would be with c as its main container, and no other.
 func (p Pod) Only(c Container) Pod {
-	p.Init, p.Containers = nil, nil
+	p.Init, p.Containers, p.Requests = nil, nil, c.Requests
 	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom = c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
 	p.WorkDir, p.Mounts, p.Stdin, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.TTY, c.Limits, c.Security
 	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop

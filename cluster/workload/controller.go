@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/internal/watch"
@@ -41,6 +42,12 @@ type Config struct {
 	PodCache *table.Cache[*Pod]
 	// Nodes are those that DaemonSets may use. Default: none.
 	Nodes clusterparts.Watch[scheduler.Node]
+	// Draining are the nodes whose pods [Env.Drain] is called for. Only their names count. Default: none.
+	Draining clusterparts.Watch[scheduler.Node]
+	// Services is the table of state.Tables. Default: none, so Owner.Services has no effect, and no service is deleted with its owner.
+	Services *table.Table[clusterparts.Service]
+	// Usage returns what those of the pods use that are measured, within a few seconds. Default: none is, so a measured [Target] has no reading.
+	Usage func(ctx context.Context, pods []*Pod) []Usage
 	// Controllers run besides those of [Tables.Sets] and [Tables.Manifests], and the garbage collector. Default: none.
 	Controllers []Controller
 	// Logger gets a warning for each failure of a controller, and for each invalid row. Default: no logging.
@@ -51,7 +58,6 @@ type Config struct {
 type Env struct {
 	Config
 	Tables
-	Routes *table.Table[Route]
 
 	caches any // *envCaches, whose generic types each importer would compile again if it could reach them
 
@@ -68,7 +74,13 @@ type envCaches struct {
 	budgets  *table.Cache[Budget]
 	claims   *table.Cache[Claim]
 	routes   *table.Cache[Route]
+	services *table.Cache[ownedService]
 	ledger   *budgetLedger
+
+	configMaps, secrets *table.Cache[string] // the versions of their values
+
+	began  time.Time
+	surges sync.Map // by owner: Changes.Surges of a Deployment's last plan
 }
 
 // Run runs the controllers until ctx ends, and then returns nil. Call it under raftstore.Store.Lead; package cluster does. A
@@ -83,10 +95,13 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	if cfg.Nodes == nil {
 		cfg.Nodes = clusterparts.Of(scheduler.Node.Key)
 	}
+	if cfg.Draining == nil {
+		cfg.Draining = clusterparts.Of(scheduler.Node.Key)
+	}
 	running, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	caches := &envCaches{ledger: newBudgetLedger()}
-	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), Routes: NewRoutes(cfg.Store, cfg.Logger), caches: caches}
+	caches := &envCaches{ledger: newBudgetLedger(), began: time.Now()}
+	env := &Env{Config: cfg, Tables: NewTables(cfg.Store, cfg.Logger), caches: caches}
 	var wg sync.WaitGroup
 	closeCaches, err := env.openCaches(running)
 	defer closeCaches()
@@ -100,7 +115,7 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 		stop(err)
 	} else {
 		caches.ledger.allowances.Sync(0)
-		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage)}, cfg.Controllers...) {
+		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage), ControllerFunc(bindClaims)}, cfg.Controllers...) {
 			wg.Go(func() { env.superviseController(running, c) })
 		}
 	}
@@ -149,6 +164,9 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 	ownedRoutes := table.Index[Route]{Name: ByOwner, Keys: func(r Route) []string { return listUnlessEmpty(r.Owner) }}
 	caches := cachesOf(e)
 	caches.routes = openCacheUnlessFailed(ctx, table.New(e.Store, routePrefix, ownedRoutes), &closers, &err)
+	caches.services = openCacheUnlessFailed(ctx, newOwnedServices(e.Store), &closers, &err)
+	caches.configMaps = openCacheUnlessFailed(ctx, newConfigVersions(e.Store, schema.ConfigMaps), &closers, &err)
+	caches.secrets = openCacheUnlessFailed(ctx, newConfigVersions(e.Store, schema.Secrets), &closers, &err)
 	caches.statuses = openCacheUnlessFailed(ctx, Statuses(e.Store), &closers, &err)
 	caches.setCache = openCacheUnlessFailed(ctx, table.New(e.Store, setPrefix, ownedSets), &closers, &err)
 	caches.claims = openCacheUnlessFailed(ctx, table.New(e.Store, claimPrefix, ownedClaims), &closers, &err)

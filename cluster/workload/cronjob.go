@@ -78,7 +78,7 @@ func (r *plan) sortOutJobs() (running []string) {
 		if jobs[name].Memory.Failure != "" {
 			count, keep = &s.Failed, countOrDefault(r.set.KeepFailed, 1)
 		}
-		if jobs[name].Memory.Failure != "" && name == names[len(running)] {
+		if jobs[name].Memory.Failure != "" && !jobs[name].Cancelled && name == names[len(running)] {
 			s.Troubled, s.Message = 1, "its last job, "+name+", has failed: "+jobs[name].Memory.Failure
 		}
 		switch {

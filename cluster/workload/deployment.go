@@ -26,6 +26,7 @@ func (r *plan) planDeployment() {
 	}
 	s.Memory.Ceiling = s.Replicas + surge
 	r.removeDiscardedPods()
+	r.replaceLeavingPods(surge)
 	for _, t := range s.Templates {
 		r.deleteSurplusPods(t)
 	}
@@ -223,7 +224,7 @@ func (r *plan) deleteSurplusPods(t TemplateStatus) {
 	if pods == nil {
 		return
 	}
-	surplus := pods.byValue.Len() - t.Replicas
+	surplus := pods.byValue.Len() - t.Replicas - r.successorsOf(t)
 	for p := range r.deleted {
 		if p.Origin.Template == t.Hash && p.isActive() {
 			surplus--
@@ -277,7 +278,7 @@ func (r *plan) createMissingPods() {
 		if r.set.Strategy == Recreate && (active < r.status.Active || r.pods.stopping[t.Hash] < r.status.Stopping) {
 			continue
 		}
-		for ; active < t.Replicas && allowed > 0 && r.createPod(t.Hash) != nil; active++ {
+		for ; active < t.Replicas+r.successorsOf(t) && allowed > 0 && r.createPod(t.Hash) != nil; active++ {
 			allowed--
 		}
 	}

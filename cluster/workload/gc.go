@@ -53,6 +53,7 @@ func collectGarbage(ctx context.Context, env *Env) error {
 			watchOrphans(gc, gc.setCache, Set.asDependent),
 			watchOrphans(gc, gc.claims, Claim.asDependent),
 			watchOrphans(gc, gc.routes, Route.asDependent),
+			watchOrphans(gc, gc.services, ownedService.asDependent),
 		},
 	})
 }
@@ -118,13 +119,20 @@ func (gc *garbageCollector) deleteOrphanedObject(ctx context.Context, owner stri
 	return err
 }
 
+func (gc *garbageCollector) deleteOrphanedServices(ctx context.Context, owner string, orphaned func(dependent) bool) error {
+	if gc.Services == nil {
+		return nil
+	}
+	return deleteOrphans(ctx, gc.Env, servicePrefix, gc.services.By(ByOwner, owner), ownedService.asDependent, orphaned, gc.Services.DeleteTx)
+}
+
 func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (time.Duration, error) {
 	_, suspect := gc.suspects.LoadAndDelete(owner) // before the read, which then has what raised the suspicion
 	kv, readErr := gc.Store.Get(ctx, owner, raftstore.Local())
 	if suspect {
 		orphaned := func(d dependent) bool { return d.isOrphaned(kv, readErr) }
 		err := errors.Join(
-			gc.deleteOrphanedObject(ctx, owner),
+			gc.deleteOrphanedObject(ctx, owner), gc.deleteOrphanedServices(ctx, owner, orphaned),
 			deleteOrphans(ctx, gc.Env, routePrefix, gc.routes.By(ByOwner, owner), Route.asDependent, orphaned, gc.Routes.DeleteTx),
 			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), Set.asDependent, orphaned, gc.Sets.DeleteTx),
 			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardTx),

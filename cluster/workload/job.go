@@ -124,6 +124,8 @@ func (r *plan) advanceJob() {
 func (r *plan) findJobFailure() string {
 	s, set := r.status, r.set
 	switch end := s.Started.Add(set.Deadline); {
+	case s.Cancelled:
+		return "it was cancelled"
 	case s.Failed > set.Retries:
 		return fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed, "pod"), set.Retries, r.describeLastFailure())
 	case set.Pod.Restart == OnFailure && s.Failed+r.pods.restarts > set.Retries:

@@ -22,7 +22,7 @@ var workloadVersions = map[string][]string{
 // of Kubernetes' API server. A ReplicaSet becomes a Deployment, so a new template replaces its pods. A manifest without
 // replicas begins with one pod, and keeps the number that it has later.
 //
-// Set.Pod is the first container, with the placement and the requests of the whole pod. Its Command is command and args. A
+// Set.Pod has the first container as its main one, and the requests of all. A container's Command is command and args. A
 // variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE),
 // $(POD_IP) or $(NODE_NAME), which cluster.Processes expands; or $(=NODE_NAME) and so on, if the container has its own
 // variable of that name. Set.Manifest is the whole template, with sorted keys and without
@@ -32,17 +32,36 @@ var workloadVersions = map[string][]string{
 // or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as in Tables.Sets, counts as
 // written field by field.
 //
-// Set.Unread has the paths of the fields that take no effect: further containers, volumes other than claims, podFailurePolicy, and
-// any unknown field; and of securityContext, readOnly and hostname, which are in Set.Pod but are up to the runner.
+// Set.Unread has the paths of the fields that take no effect, such as podFailurePolicy and any unknown field; and of those that are in
+// Set.Pod but are up to the runner, such as further containers, volumes other than claims, and securityContext. See [Runtime].
 // Status and the metadata that an API server writes are not listed. The error joins
 // a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter away from
-// a field that would take effect. Such a slip in a selector, in placement or in a volume is only listed here, and refused by
-// [Table]'s Put and Update.
+// a field that would take effect. Such a slip in a selector or in placement, and any fault in a field that is up to the runner, is only
+// listed here, and refused by [Table]'s Put and Update.
 func FromManifest(data json.RawMessage) (Set, error) {
+	first, err := readSet(data, false)
+	if err != nil || len(first.Unread) == 0 {
+		return first, err
+	}
+	s, err := readSet(data, true)
+	if err != nil { // a stored row may have these faults, and runs as it did
+		var faults validator
+		faults.AddErrors("", err)
+		first.converted.nearMisses = append(first.converted.nearMisses, faults.Faults...)
+		return first, nil
+	}
+	s.Unread, s.converted.first, s.converted.upToRunner = first.Unread, first.converted.pod, first.Unread
+	return s, nil
+}
+
+// readSet makes one of two readings. The first has a pod's first container alone, and no volumes but claims: that is what an
+// application's own Run may rely on, and all that earlier releases have checked in the rows that they stored. The other is whole.
+func readSet(data json.RawMessage, whole bool) (Set, error) {
 	r, err := openManifest(data, workloadVersions)
 	if err != nil {
 		return Set{}, err
 	}
+	r.whole = whole
 	s, spec := Set{Kind: Kind(r.kind)}, r.root.takeObject("spec")
 	omitsReplicas := !spec.hasField("replicas")
 	switch r.kind {
@@ -60,6 +79,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 	case "CronJob":
 		r.readCronJob(spec, &s)
 	}
+	r.readRollOn(&s)
 	if s.converted != nil {
 		sorting.Func(r.nearMisses, func(a, b manifest.Fault) int { return strings.Compare(a.Path, b.Path) })
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
@@ -68,6 +88,7 @@ func FromManifest(data json.RawMessage) (Set, error) {
 	if s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) }); err != nil {
 		return Set{}, err
 	}
+	s.converted.left, s.converted.upToRunner = leftOut{s.Unread, r.needNamespaces}, s.Unread
 	return s, nil
 }
 

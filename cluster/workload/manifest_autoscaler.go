@@ -60,7 +60,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 		a.Up, a.Down = readScalingRules(behavior.takeObject("scaleUp")), readScalingRules(behavior.takeObject("scaleDown"))
 	}
 	if len(a.Targets) == 0 {
-		a.Targets = []Target{utilizationTarget("cpu", cpu)}
+		a.Targets = []Target{{Metric: "cpu", Utilization: cpu}}
 	}
 	if a.Min == 0 && !a.wholeSet {
 		r.Add("spec.metrics", "must have an Object or External metric when minReplicas is 0")
@@ -102,19 +102,14 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	switch takeOneOf(target, "type", types...) {
 	case "Utilization":
 		target.requireFields("averageUtilization")
-		t = utilizationTarget(t.Metric, target.takeInt("averageUtilization", 0, 1, math.MaxInt32))
+		t = Target{Metric: t.Metric, Utilization: target.takeInt("averageUtilization", 0, 1, math.MaxInt32)}
 	case "Value":
 		t.Value = takeValue("value")
 	default:
-		t.PerPod = takeValue("averageValue")
+		t.PerPod, t.Measured = takeValue("averageValue"), strings.HasSuffix(kind, "Resource") && isMeasurable(t.Metric)
 		target.dropIfEqual("value", "0") // an API server adds it to an Object metric
 	}
 	a.Targets = append(a.Targets, t)
-}
-
-// utilizationTarget has a PerPod that stands in until the pods' request is known.
-func utilizationTarget(resource string, percent int) Target {
-	return Target{Metric: resource, PerPod: 1, percent: float64(percent)}
 }
 
 func readScalingRules(o jsonObject) (rules ScalingRules) {
@@ -149,11 +144,7 @@ func (a autoscaler) applyToSet(s Set) Set {
 		s.Unread = append(s.Unread, a.key+": "+path)
 	}
 	for _, t := range a.Targets {
-		if t.percent > 0 {
-			t.request = float64(s.Pod.Requests[t.Metric])
-			t.PerPod = t.percent * t.request / 100
-		}
-		if t.PerPod > 0 || t.Value > 0 {
+		if t.Utilization == 0 || s.Pod.Requests[t.Metric] > 0 {
 			scale.Targets = append(scale.Targets, t)
 		} else { // like a metric without a reading, it may need every pod
 			s.Unread = append(s.Unread, fmt.Sprintf("%s: the utilization of %s, which the pods do not request", a.key, t.Metric))

@@ -1,34 +1,50 @@
 package workload
 
 import (
+	"cmp"
 	"encoding/json"
+	"slices"
+	"strings"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// ClaimFromManifest converts the JSON manifest of a v1 PersistentVolumeClaim, and also returns the paths of the fields that the
-// Claim leaves out. The claim is a directory on one node, so each access mode but ReadWriteOnce is among them. The error joins
-// a *clusterparts.FieldError for each invalid field.
+const annotationClass = "volume.beta.kubernetes.io/storage-class" // it precedes storageClassName
+
+// ClaimFromManifest converts the JSON manifest of a v1 PersistentVolumeClaim, and also returns the paths of the fields that take no
+// effect. With a dataSource or the volumeMode Block, the Claim has Other. A claim that kubectl has exported loses its volumeName if
+// that was provisioned. The error joins a *clusterparts.FieldError for each invalid field.
 func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolumeClaim": {"v1"}})
 	if err != nil {
 		return Claim{}, nil, err
 	}
-	spec := r.root.takeObject("spec")
-	if r.exported {
-		spec.dropFields("volumeName")
+	c = readClaimSpec(r.root.takeObject("spec"))
+	if r.exported && strings.HasPrefix(c.Volume, "pvc-") { // if it is exported too, it is reserved for the claim
+		c.Volume = ""
 	}
-	c = readClaimSpec(spec)
-	c.Namespace, c.Name = r.namespace, r.name
+	c.Namespace, c.Name, c.Class = r.namespace, r.name, classOf(r.annotations, c.Class)
 	if unread, err = r.finishReading(c.Validate); err != nil {
 		return Claim{}, nil, err
 	}
 	return c, unread, nil
 }
 
+func classOf(annotations map[string]string, inSpec string) string {
+	if class, has := annotations[annotationClass]; has {
+		return cmp.Or(class, NoClass)
+	}
+	return inSpec
+}
+
 func (r *manifestReader) readClaimTemplate(template jsonObject, earlier []Claim) Claim {
 	template.dropFields("apiVersion", "kind", "status")
 	c, meta := readClaimSpec(template.takeObject("spec")), template.takeObject("metadata")
+	annotations, _ := meta.fields["annotations"].(map[string]any)
+	if class, has := annotations[annotationClass].(string); has {
+		c.Class = cmp.Or(class, NoClass)
+	}
 	meta.dropFields("namespace", "creationTimestamp", "labels", "annotations") // a Claim has none
 	c.Name = meta.takeString("name")
 	r.checkClaimTemplate(meta.path+".", Claim{Name: c.Name}, earlier)
@@ -36,21 +52,59 @@ func (r *manifestReader) readClaimTemplate(template jsonObject, earlier []Claim)
 }
 
 func readClaimSpec(spec jsonObject) Claim {
-	spec.requireFields("accessModes")
-	paths, modes := spec.takeList("accessModes")
-	for i, value := range modes {
-		mode := expectJSON[string](spec.r, paths[i], value, "a string")
-		checkOneOf(spec.r.validator, paths[i], mode, "ReadWriteOnce", "ReadWriteOncePod", "ReadWriteMany", "ReadOnlyMany")
-		if mode != "ReadWriteOnce" {
-			spec.r.unread = append(spec.r.unread, paths[i])
-		}
-	}
-	spec.dropIfEqual("volumeMode", "Filesystem")
 	requests := spec.takeObject("resources").takeObject("requests")
 	requests.requireFields("storage")
-	c := Claim{Class: spec.takeString("storageClassName"), Size: requests.takeQuantity("storage", "storage")}
-	if c.Class != "" {
-		spec.r.Check(spec.pathOf("storageClassName"), manifest.DNSSubdomain(c.Class))
+	c := Claim{Modes: takeAccessModes(spec), Size: requests.takeQuantity("storage", "storage")}
+	if spec.hasField("storageClassName") {
+		if c.Class = spec.takeString("storageClassName"); c.Class != "" {
+			spec.r.Check(spec.pathOf("storageClassName"), manifest.DNSSubdomain(c.Class))
+		}
+		c.Class = cmp.Or(c.Class, NoClass)
+	}
+	// Stored sets may have any fault in the fields that follow, so these are refused only when a set is written.
+	r, faults, missed := spec.r, len(spec.r.Faults), len(*spec.missed)
+	r.noteNearMisses(spec.path, spec.fields, "volumeName", "selector", "dataSource", "dataSourceRef", "volumeMode")
+	readClaimChoice(spec, &c)
+	if *spec.missed = (*spec.missed)[:missed]; len(r.Faults) > faults {
+		r.nearMisses, r.Faults = append(r.nearMisses, r.Faults[faults:]...), r.Faults[:faults]
+		c.Modes, c.Volume, c.Selector, c.Other = 0, "", "", "invalid fields"
 	}
 	return c
+}
+
+func readClaimChoice(spec jsonObject, c *Claim) {
+	spec.r.checkModes(spec.pathOf("accessModes"), c.Modes)
+	if c.Volume = spec.takeString("volumeName"); c.Volume != "" {
+		spec.r.Check(spec.pathOf("volumeName"), manifest.DNSSubdomain(c.Volume))
+	}
+	var selector *clusterparts.Selector
+	decode := func(data []byte) error { return json.Unmarshal(data, &selector) }
+	if value := spec.takeValue("selector"); value != nil && spec.r.decodeKnownFields(spec.pathOf("selector"), value, decode) && !selector.Empty() {
+		c.Selector = selector.String()
+		spec.r.Check(spec.pathOf("selector"), checkClaimSelector(c.Selector))
+	}
+	if spec.dropIfEqual("volumeMode", "Filesystem"); spec.hasField("volumeMode") {
+		c.Other = "a block device"
+	}
+	for _, name := range []string{"dataSource", "dataSourceRef"} {
+		if spec.dropIfEqual(name, struct{}{}); spec.hasField(name) {
+			c.Other = "a data source"
+		}
+	}
+}
+
+func takeAccessModes(spec jsonObject) (modes AccessModes) {
+	spec.requireFields("accessModes")
+	paths, values := spec.takeList("accessModes")
+	for i, value := range values {
+		name := expectJSON[string](spec.r, paths[i], value, "a string")
+		checkOneOf(spec.r.validator, paths[i], name, accessModeNames...)
+		if bit := slices.Index(accessModeNames, name); bit >= 0 {
+			modes |= 1 << bit
+		}
+	}
+	if modes == ReadWriteOnce {
+		return 0
+	}
+	return modes
 }

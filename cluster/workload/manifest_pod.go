@@ -1,14 +1,10 @@
 package workload
 
 import (
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
-	"math"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
@@ -20,10 +16,15 @@ import (
 // fields that the Pod leaves out. From the output of kubectl get it drops what the other cluster has added: the node, the
 // service account's token and the default tolerations. The error joins a *clusterparts.FieldError for each invalid field.
 func PodFromManifest(data json.RawMessage) (p Pod, unread []string, err error) {
+	return Runtime{}.readPod(data)
+}
+
+func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err error) {
 	r, err := openManifest(data, map[string][]string{"Pod": {"v1"}})
 	if err != nil {
-		return Pod{}, nil, err
+		return Pod{}, leftOut{}, err
 	}
+	r.whole = whole
 	canonicalizeTemplate(r.root.fields["spec"], "spec")
 	spec := r.root.takeObject("spec")
 	if r.exported {
@@ -38,10 +39,11 @@ func PodFromManifest(data json.RawMessage) (p Pod, unread []string, err error) {
 		p.Annotations = r.annotations
 	}
 	podReader{r, &p, ""}.readPodSpec("", spec, nil)
-	if unread, err = r.finishReading(p.Validate); err != nil {
-		return Pod{}, nil, err
+	unread, err := r.finishReading(p.Validate)
+	if err != nil {
+		return Pod{}, leftOut{}, err
 	}
-	return p, unread, nil
+	return p, leftOut{unread, r.needNamespaces}, nil
 }
 
 // dropAdmittedFields removes what a cluster adds to a pod's spec. Only the ends of lists go, so the other paths stay true.
@@ -64,8 +66,11 @@ func dropAdmittedFields(spec jsonObject) {
 	trimList(spec.fields, "tolerations", func(t map[string]any) bool {
 		return (t["key"] == "node.kubernetes.io/not-ready" || t["key"] == "node.kubernetes.io/unreachable") && t["tolerationSeconds"] == int64(300)
 	})
-	if containers, _ := spec.fields["containers"].([]any); len(containers) > 0 {
-		trimList(containers[0], "volumeMounts", isToken)
+	for _, list := range []string{"initContainers", "containers"} {
+		containers, _ := spec.fields[list].([]any)
+		for _, c := range containers {
+			trimList(c, "volumeMounts", isToken)
+		}
 	}
 }
 
@@ -87,15 +92,71 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 		p.Restart = restart
 	}
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
-	r.readSecurity(spec, claims)
 	r.readHostname(spec)
-	r.readVolumes(spec, claims)
-	paths, containers := spec.takeList("containers")
-	if len(containers) > 0 {
-		r.readContainer(r.openObject(paths[0], containers[0]))
-		r.unread = append(r.unread, paths[1:]...)
+	if r.whole {
+		r.readSharedFields(spec)
+		r.readResolver(spec)
 	}
-	r.readLimits(spec.takeObject("resources"))
+	for _, name := range []string{"automountServiceAccountToken", "enableServiceLinks", "shareProcessNamespace"} {
+		spec.dropIfEqual(name, false)
+	}
+	r.readContainers(spec, claims)
+	r.readVolumes(spec, claims)
+	resources := spec.takeObject("resources")
+	if r.readLimits(resources, &p.Limits, p.Requests); len(p.Init)+len(p.Containers) > 0 && resources.isPresent() {
+		spec.markUnread("resources") // its limits bound the main container alone
+	}
+}
+
+// systemPriorities are those of the priority classes that every Kubernetes cluster has.
+var systemPriorities = map[string]int32{"system-cluster-critical": 2_000_000_000, "system-node-critical": 2_000_001_000}
+
+// readSharedFields reads what holds for all containers.
+func (r podReader) readSharedFields(spec jsonObject) {
+	p := r.pod
+	p.HostNetwork, p.HostPID, p.SharePID = spec.takeBool("hostNetwork"), spec.takeBool("hostPID"), spec.takeBool("shareProcessNamespace")
+	p.RuntimeClass = spec.takeString("runtimeClassName")
+	if p.ServiceAccount = spec.takeString("serviceAccountName"); p.ServiceAccount != "" && spec.fields["automountServiceAccountToken"] != false {
+		spec.markUnread("serviceAccountName") // it asks for a token
+	}
+	if class, _ := spec.fields["priorityClassName"].(string); systemPriorities[class] != 0 {
+		p.Priority = systemPriorities[class]
+		spec.dropFields("priorityClassName")
+	}
+	if p.Hostname != "" {
+		spec.dropFields("hostname")
+	}
+	spec.dropIfEqual("os", map[string]any{"name": "linux"})
+	spec.dropIfEqual("setHostnameAsFQDN", false)
+	for _, secret := range spec.takeObjects("imagePullSecrets") {
+		if name := secret.takeString("name"); manifest.DNSSubdomain(name) == "" { // no other can exist, and charts write empty ones
+			p.PullSecrets = append(p.PullSecrets, name)
+		}
+	}
+	for i, alias := range spec.takeObjects("hostAliases") {
+		alias.convertsTo("ip", fmt.Sprintf("%shostAliases[%d].ip", r.prefix, i))
+		alias.convertsTo("hostnames", fmt.Sprintf("%shostAliases[%d].names", r.prefix, i))
+		p.HostAliases = append(p.HostAliases, HostAlias{IP: alias.takeString("ip"), Names: alias.takeStrings("hostnames")})
+	}
+}
+
+func (r podReader) readResolver(spec jsonObject) {
+	resolver := &r.pod.Resolver
+	spec.dropIfEqual("dnsPolicy", "ClusterFirstWithHostNet")
+	if resolver.Only = spec.fields["dnsPolicy"] == "None"; resolver.Only {
+		spec.dropFields("dnsPolicy")
+		spec.markNeedsNamespaces("dnsPolicy")
+	}
+	spec.convertsTo("dnsConfig", r.prefix+"resolver")
+	config := spec.takeObject("dnsConfig")
+	if len(config.fields) > 0 {
+		spec.markNeedsNamespaces("dnsConfig")
+	}
+	resolver.Servers, resolver.Search = config.takeStrings("nameservers"), config.takeStrings("searches")
+	for _, option := range config.takeObjects("options") {
+		option.requireFields("name")
+		resolver.Options = append(resolver.Options, strings.TrimSuffix(option.takeString("name")+":"+option.takeString("value"), ":"))
+	}
 }
 
 // placementFields are the fields of a pod's spec that package scheduler decodes, besides those of the containers.
@@ -160,200 +221,4 @@ func pickFields(object any, names ...string) map[string]any {
 		}
 	}
 	return picked
-}
-
-func (r podReader) readVolumes(spec jsonObject, replacing []Claim) {
-	paths, volumes := spec.takeList("volumes")
-	for i, value := range volumes {
-		fields := expectJSON[map[string]any](r.manifestReader, paths[i], value, "an object")
-		switch {
-		case slices.ContainsFunc(replacing, func(c Claim) bool { return fields["name"] == c.Name }):
-		case fields["persistentVolumeClaim"] == nil:
-			r.noteNearMisses(paths[i], fields, "persistentVolumeClaim")
-			r.unread = append(r.unread, paths[i])
-		default:
-			volume := r.openObject(paths[i], fields)
-			volume.dropFields("name")
-			claim := volume.takeObject("persistentVolumeClaim")
-			claim.convertsTo("claimName", fmt.Sprintf("%sclaims[%d]", r.prefix, len(r.pod.Claims)))
-			if name := claim.takeString("claimName"); !slices.Contains(r.pod.Claims, name) {
-				r.pod.Claims = append(r.pod.Claims, name)
-			}
-		}
-	}
-}
-
-func (r podReader) readContainer(c jsonObject) {
-	p := r.pod
-	c.requireFields("name")
-	r.Check(c.pathOf("name"), manifest.DNSLabel(c.takeString("name")))
-	p.Image, p.WorkDir = c.takeString("image"), c.takeString("workingDir")
-	command, args := c.takeStrings("command"), c.takeStrings("args")
-	if len(command) > 0 {
-		p.Command = append(command, args...)
-	} else if len(args) > 0 { // they follow the image's entry point, which only a container runtime knows
-		c.markUnread("args")
-	}
-	r.readEnv(c)
-	for i, port := range c.takeObjects("ports") {
-		port.requireFields("containerPort")
-		port.convertsTo("name", fmt.Sprintf("%sports[%d].name", r.prefix, i))
-		p.Ports = append(p.Ports, clusterparts.PodPort{
-			Name: port.takeString("name"), Port: uint16(port.takeInt("containerPort", 0, 1, math.MaxUint16)),
-			Protocol: takeOneOf(port, "protocol", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
-		}) // a hostPort stays unread: it leads to the pod only if it equals containerPort, and not in every network mode
-	}
-	p.Readiness, p.Liveness, p.Startup = r.readProbe(c, "readiness"), r.readProbe(c, "liveness"), r.readProbe(c, "startup")
-	p.StopDelay = c.takeObject("lifecycle").takeObject("preStop").takeObject("sleep").takeSeconds("seconds", 0)
-	r.readLimits(c.takeObject("resources"))
-}
-
-// readLimits raises a limit to the pod's request, which includes those of the other containers.
-func (r podReader) readLimits(resources jsonObject) {
-	p := r.pod
-	requests := expectJSON[map[string]any](r.manifestReader, resources.pathOf("requests"), resources.takeValue("requests"), "an object")
-	limits := expectJSON[map[string]any](r.manifestReader, resources.pathOf("limits"), resources.takeValue("limits"), "an object")
-	for name, value := range limits {
-		limit, err := scheduler.ParseQuantity(name, quantityText(value))
-		if err != nil || limit <= 0 || name == p.Share.Resource { // readPlacement has reported what is invalid
-			continue
-		}
-		if request, _ := scheduler.ParseQuantity(name, quantityText(requests[name])); request > limit {
-			r.Addf(resources.pathOf("requests["+name+"]"), "is %v; must be at most the limit, %v", requests[name], value)
-		}
-		if p.Limits == nil {
-			p.Limits = map[string]int64{}
-		}
-		p.Limits[name] = max(limit, p.Requests[name])
-	}
-}
-
-// fieldVariables are the variables of cluster.Processes, by the field of a pod that they hold.
-var fieldVariables = map[string]string{
-	"metadata.name": "POD_NAME", "metadata.namespace": "POD_NAMESPACE", "status.podIP": "POD_IP", "spec.nodeName": "NODE_NAME",
-}
-
-var variableReference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
-
-// readEnv resolves the references between the container's variables, since they depend on an order that Pod.Env does not have.
-func (r podReader) readEnv(c jsonObject) {
-	c.convertsTo("env", r.prefix+"env")
-	env, later, replaced, room := map[string]string{}, map[string]bool{}, map[string]bool{}, maxPodBytes
-	variables := c.takeObjects("env")
-	for _, v := range variables {
-		name, _ := v.fields["name"].(string)
-		later[name] = true
-		replaced[name] = replaced[name] || fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name
-	}
-	substitute := func(text string) string {
-		return variableReference.ReplaceAllStringFunc(text, func(reference string) string {
-			name := strings.TrimSuffix(strings.TrimPrefix(reference, "$("), ")")
-			value, defined := env[name]
-			switch {
-			case reference == "$$":
-			case defined:
-				if room -= len(value); room >= 0 { // each variable can double the size
-					return value
-				}
-			case later[name]: // Kubernetes leaves it as it is
-				return "$" + reference
-			}
-			return reference
-		})
-	}
-	for _, v := range variables {
-		v.requireFields("name")
-		name, value := v.takeString("name"), substitute(v.takeString("value"))
-		if source := v.takeValue("valueFrom"); source != nil {
-			var ok bool
-			if value, ok = r.resolveFieldRef(fieldPathOf(source), replaced); !ok {
-				v.markUnread("valueFrom")
-				delete(later, name)
-				continue
-			}
-		}
-		env[name] = value
-	}
-	for i, word := range r.pod.Command {
-		r.pod.Command[i] = substitute(word)
-	}
-	if room < 0 {
-		r.Addf(c.pathOf("env"), "expands to more than %d bytes", maxPodBytes)
-	}
-	if len(env) > 0 {
-		r.pod.Env = env
-	}
-}
-
-func fieldPathOf(valueFrom any) string {
-	field, _ := pickFields(pickFields(valueFrom, "fieldRef")["fieldRef"], "fieldPath")["fieldPath"].(string)
-	return field
-}
-
-// resolveFieldRef returns the value of a field that is known here, or to cluster.Processes. replaced has the variables to which
-// the container gives another meaning.
-func (r podReader) resolveFieldRef(field string, replaced map[string]bool) (string, bool) {
-	if variable, ok := fieldVariables[field]; ok {
-		if replaced[variable] {
-			variable = "=" + variable
-		}
-		return "$(" + variable + ")", true
-	}
-	list, key, _ := strings.Cut(strings.TrimSuffix(field, "']"), "['")
-	value, ok := map[string]map[string]string{"metadata.labels": r.pod.Labels, "metadata.annotations": r.pod.Annotations}[list][key]
-	return strings.ReplaceAll(value, "$", "$$"), ok
-}
-
-// readProbe reads the container's readinessProbe, livenessProbe or startupProbe.
-func (r podReader) readProbe(c jsonObject, purpose string) *Probe {
-	o := c.takeObject(purpose + "Probe")
-	if !o.isPresent() {
-		return nil
-	}
-	o.convertsTo("successThreshold", r.prefix+purpose+".successes")
-	p := &Probe{
-		Delay: o.takeSeconds("initialDelaySeconds", 0), Period: o.takeSeconds("periodSeconds", 0),
-		Timeout: o.takeSeconds("timeoutSeconds", 0), Failures: o.takeInt("failureThreshold", 0, 0, math.MaxInt32),
-		Successes: o.takeInt("successThreshold", 0, 0, math.MaxInt32),
-	}
-	checks := slices.DeleteFunc([]string{"exec", "httpGet", "tcpSocket", "grpc"}, func(name string) bool { return !o.hasField(name) })
-	if len(checks) != 1 {
-		r.Add(o.path, "must have exactly one of exec, httpGet, tcpSocket and grpc")
-		return nil
-	}
-	check := o.takeObject(checks[0])
-	switch checks[0] {
-	case "exec":
-		check.requireFields("command")
-		p.Command = check.takeStrings("command")
-		return p
-	case "httpGet":
-		p.HTTP = "/" + strings.TrimPrefix(check.takeString("path"), "/")
-		p.HTTPS = takeOneOf(check, "scheme", "HTTP", "HTTPS") == "HTTPS"
-		for _, header := range check.takeObjects("httpHeaders") {
-			header.requireFields("name")
-			name, value := header.takeString("name"), header.takeString("value")
-			if earlier, ok := p.Headers[name]; ok {
-				value = earlier + ", " + value
-			}
-			if p.Headers == nil {
-				p.Headers = map[string]string{}
-			}
-			p.Headers[name] = value
-		}
-	case "grpc": // an open port is as near as a Probe comes
-		o.markUnread("grpc")
-		check.dropFields("service")
-		p.TCP = true
-	default:
-		p.TCP = true
-	}
-	check.requireFields("port")
-	check.convertsTo("port", r.prefix+purpose+".port")
-	name, isName := check.fields["port"].(string)
-	if isName {
-		check.dropFields("port")
-	}
-	p.Port = cmp.Or(name, strconv.Itoa(check.takeInt("port", 0, 1, math.MaxUint16)))
-	return p
 }

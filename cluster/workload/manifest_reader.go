@@ -25,8 +25,10 @@ type manifestReader struct {
 	namespace, name       string
 	labels, annotations   map[string]string
 	exported              bool // it has a UID, so an API server has added to it
+	whole                 bool // see readSet
 	opened                []jsonObject
 	unread                []string
+	needNamespaces        []string          // the fields that take effect only where pods have network namespaces
 	nearMisses            []manifest.Fault  // see noteNearMisses
 	pathsOfConvertedField map[string]string // by the path that validation gives to the converted field
 }
@@ -209,6 +211,10 @@ func (o jsonObject) dropIfEqual(name string, value any) {
 
 func (o jsonObject) markUnread(name string) { o.r.unread = append(o.r.unread, o.pathOf(name)) }
 
+func (o jsonObject) markNeedsNamespaces(name string) {
+	o.r.needNamespaces = append(o.r.needNamespaces, o.pathOf(name))
+}
+
 // convertsTo records which field of the result the named field becomes, for the paths of faults.
 func (o jsonObject) convertsTo(name, converted string) {
 	o.r.pathsOfConvertedField[converted] = o.pathOf(name)
@@ -224,6 +230,18 @@ func (o jsonObject) requireFields(names ...string) {
 
 func (o jsonObject) takeObject(name string) jsonObject {
 	return o.r.openObject(o.pathOf(name), o.takeValue(name))
+}
+
+// takeUnion reads an object that has one of several members. Without any, name is "".
+func (o jsonObject) takeUnion(names ...string) (name string, member jsonObject) {
+	for _, given := range names {
+		if o.hasField(given) && name != "" {
+			o.r.Addf(o.pathOf(given), "must be absent with %s", name)
+		} else if o.hasField(given) {
+			name, member = given, o.takeObject(given)
+		}
+	}
+	return name, member
 }
 
 // takeList returns the elements of a list with their paths.

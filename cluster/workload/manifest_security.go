@@ -4,6 +4,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
@@ -11,7 +12,7 @@ import (
 // A field of a securityContext is read, known to be harmless, or a guard of Security.Other. Rows were stored while nothing looked
 // inside one, so what is wrong there leaves a row valid: it is refused when it is written, and keeps a stored row's pods from starting.
 //
-// Nothing here removes a field, so all stay listed as unread: they have no effect under a Run that does not look at them.
+// Nothing here removes a field, so in the first reading all are listed as unread: they have no effect under a Run that does not look at them.
 
 var securityFields = []string{
 	"allowPrivilegeEscalation", "appArmorProfile", "capabilities", "fsGroup", "fsGroupChangePolicy", "privileged", "procMount",
@@ -25,22 +26,22 @@ type securityField struct {
 	value any
 }
 
-// readSecurity reads the guards of the pod and of its first container. It precedes the reading of volumes and containers.
-func (r podReader) readSecurity(spec jsonObject, templates []Claim) {
-	s, container := &r.pod.Security, jsonObject{path: spec.pathOf("containers[0]")}
-	if containers, _ := spec.fields["containers"].([]any); len(containers) > 0 {
-		container.fields, _ = containers[0].(map[string]any)
-	}
+// readSecurity reads the guards of the pod and of the container. It precedes the reading of volumes and of the container.
+func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
+	s, container := &r.into.Security, r.object
 	fields := map[string]securityField{}
 	r.collectSecurityContext(spec, fields)
 	r.collectSecurityContext(container, fields) // it overrides the pod's
+	if r.whole && fields["privileged"].value == true && !strings.HasPrefix(fields["seccompProfile"].path, container.path) {
+		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
+	}
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		r.readSecurityField(name, fields[name])
 	}
 	if spec.fields["hostUsers"] != nil && spec.fields["hostUsers"] != true {
 		s.Other = append(s.Other, "hostUsers")
 	}
-	if class := spec.fields["runtimeClassName"]; class != nil && class != "" { // such as a sandbox
+	if class := spec.fields["runtimeClassName"]; class != nil && class != "" || r.pod.RuntimeClass != "" { // such as a sandbox
 		s.Other = append(s.Other, "runtimeClassName")
 	}
 	name, _ := container.fields["name"].(string)
@@ -53,8 +54,8 @@ func (r podReader) readSecurity(spec jsonObject, templates []Claim) {
 }
 
 // collectSecurityContext also finds the guards that a slip of the pen or of the indentation has put beside it.
-func (r podReader) collectSecurityContext(o jsonObject, fields map[string]securityField) {
-	s, path, value := &r.pod.Security, o.pathOf("securityContext"), o.fields["securityContext"]
+func (r containerReader) collectSecurityContext(o jsonObject, fields map[string]securityField) {
+	s, path, value := &r.into.Security, o.pathOf("securityContext"), o.fields["securityContext"]
 	context, isObject := value.(map[string]any)
 	if !isObject && value != nil {
 		r.refuseGuard("securityContext", securityField{path, value}, "an object")
@@ -71,8 +72,8 @@ func (r podReader) collectSecurityContext(o jsonObject, fields map[string]securi
 	}
 }
 
-func (r podReader) readSecurityField(name string, f securityField) {
-	s := &r.pod.Security
+func (r containerReader) readSecurityField(name string, f securityField) {
+	s := &r.into.Security
 	switch name {
 	case "runAsUser":
 		s.User = r.readID(name, f)
@@ -94,22 +95,50 @@ func (r podReader) readSecurityField(name string, f securityField) {
 		s.NoNewPrivileges = !expectGuard[bool](r, name, f, "true or false")
 	case "capabilities":
 		r.readCapabilities(f)
-	case "fsGroupChangePolicy", "seLinuxChangePolicy", "supplementalGroupsPolicy": // how to do what other fields ask for
-	case "privileged", "procMount", "windowsOptions": // they grant, or are for another system
+	case "fsGroupChangePolicy":
+		s.FSGroupAtRoot = r.whole && f.value == "OnRootMismatch"
+	case "privileged":
+		s.Privileged = r.whole && f.value == true
+	case "seLinuxChangePolicy", "supplementalGroupsPolicy", "procMount", "windowsOptions": // they grant, say how to do what others ask for, or are for another system
+		if r.whole && f.value != "Default" && f.value != "Merge" && string(encodeTree(f.value)) != "{}" {
+			if r.unread = append(r.unread, f.path); name == "supplementalGroupsPolicy" { // Strict takes the image's groups away
+				s.Other = append(s.Other, name)
+			}
+		}
 	default:
-		if text := string(encodeTree(f.value)); text != "{}" && text != `{"type":"Unconfined"}` {
-			s.Other = append(s.Other, name)
+		text := string(encodeTree(f.value))
+		if name == "seccompProfile" && r.whole {
+			s.Seccomp = readSeccompProfile(f.value)
+		}
+		if text != "{}" && text != `{"type":"Unconfined"}` {
+			if s.Other = append(s.Other, name); r.whole && (name != "seccompProfile" || s.Seccomp == "") {
+				r.unread = append(r.unread, f.path)
+			}
 		}
 	}
 }
 
+// readSeccompProfile returns "" for a profile that it does not understand.
+func readSeccompProfile(value any) string {
+	profile, _ := value.(map[string]any)
+	kind, _ := profile["type"].(string)
+	path, _ := profile["localhostProfile"].(string)
+	switch {
+	case len(profile) == 1 && (kind == "RuntimeDefault" || kind == "Unconfined"):
+		return kind
+	case len(profile) == 2 && kind == "Localhost" && path != "":
+		return "Localhost/" + path
+	}
+	return ""
+}
+
 // refuseGuard deals with a field whose value is not what it must be.
-func (r podReader) refuseGuard(name string, f securityField, must string) {
-	r.pod.Security.Other = append(r.pod.Security.Other, "invalid "+name)
+func (r containerReader) refuseGuard(name string, f securityField, must string) {
+	r.into.Security.Other = append(r.into.Security.Other, "invalid "+name)
 	r.nearMisses = append(r.nearMisses, manifest.Fault{Path: f.path, Reason: "must be " + must})
 }
 
-func expectGuard[T any](r podReader, name string, f securityField, must string) T {
+func expectGuard[T any](r containerReader, name string, f securityField, must string) T {
 	value, ok := f.value.(T)
 	if !ok {
 		r.refuseGuard(name, f, must)
@@ -117,7 +146,7 @@ func expectGuard[T any](r podReader, name string, f securityField, must string) 
 	return value
 }
 
-func (r podReader) readID(name string, f securityField) *int {
+func (r containerReader) readID(name string, f securityField) *int {
 	if id, ok := f.value.(int64); ok && id >= 0 && id <= math.MaxInt32 {
 		return new(int(id))
 	}
@@ -125,9 +154,9 @@ func (r podReader) readID(name string, f securityField) *int {
 	return nil
 }
 
-func (r podReader) readCapabilities(f securityField) {
+func (r containerReader) readCapabilities(f securityField) {
 	const name, must = "capabilities", "an object with the lists of names add and drop"
-	s := &r.pod.Security
+	s := &r.into.Security
 	for member, value := range expectGuard[map[string]any](r, name, f, must) {
 		names := map[string]*[]string{"add": &s.AddCapabilities, "drop": &s.DropCapabilities}[member]
 		if names == nil {
@@ -141,7 +170,7 @@ func (r podReader) readCapabilities(f securityField) {
 }
 
 // readReadOnlyClaims finds the claims that the container has mounted for reading alone, under whichever names.
-func (r podReader) readReadOnlyClaims(spec, container jsonObject, templates []Claim) {
+func (r containerReader) readReadOnlyClaims(spec, container jsonObject, templates []Claim) {
 	claimOf, onlyRead := map[string]string{}, map[string]bool{} // by the volume's name
 	reads, writes := map[string]bool{}, map[string]bool{}       // by the claim's
 	volumes, _ := spec.fields["volumes"].([]any)
@@ -168,7 +197,7 @@ func (r podReader) readReadOnlyClaims(spec, container jsonObject, templates []Cl
 	}
 	for _, claim := range slices.Sorted(maps.Keys(reads)) {
 		if claim != "" && reads[claim] && !writes[claim] {
-			r.pod.Security.ReadOnlyClaims = append(r.pod.Security.ReadOnlyClaims, claim)
+			r.into.Security.ReadOnlyClaims = append(r.into.Security.ReadOnlyClaims, claim)
 		}
 	}
 }
@@ -188,6 +217,10 @@ func (r Revision) Guards() []string {
 		return nil
 	}
 	reader := podReader{&manifestReader{validator: newValidator("Manifest", "")}, &Pod{Annotations: r.Pod.Annotations}, ""}
-	reader.readSecurity(reader.openObject("spec", template["spec"]), nil)
-	return reader.pod.Security.Guards()
+	spec, first := reader.openObject("spec", template["spec"]), containerReader{podReader: reader, into: new(Container)}
+	if containers, _ := spec.fields["containers"].([]any); len(containers) > 0 {
+		first.object.fields, _ = containers[0].(map[string]any)
+	}
+	first.readSecurity(spec, nil)
+	return first.into.Security.Guards()
 }

@@ -134,11 +134,13 @@ func TestTemplateBecomesAPod(t *testing.T) {
 		Env:    map[string]string{"EARLY": "$$(IP)", "IP": "$(POD_IP)", "URL": "http://$(POD_IP)", "APP": "web"},
 		Ports:  []clusterparts.PodPort{{Name: "http", Port: 80, Protocol: clusterparts.TCP}, {Port: 53, Protocol: clusterparts.UDP}},
 		Claims: []string{"files"}, Grace: 1, StopDelay: 3 * time.Second, NodeSelector: clusterparts.Labels{"disk": "ssd"},
-		Requests: map[string]int64{"cpu": 250, "memory": 2048}, Limits: map[string]int64{"cpu": 1000, "memory": 2048},
+		Requests: map[string]int64{"cpu": 250, "memory": 2048}, Limits: map[string]int64{"cpu": 1000, "memory": 1024},
 		Readiness: &Probe{HTTP: "/ready", Port: "http", HTTPS: true, Headers: map[string]string{"A": "b"}, Period: 2 * time.Second},
-		Liveness:  &Probe{Command: []string{"check"}, Failures: 5}, Startup: &Probe{TCP: true, Port: "81"},
+		Liveness:  &Probe{Command: []string{"check"}, Failures: 5}, Startup: &Probe{TCP: true, Port: "81", GRPC: new("")},
 		Tolerations: []scheduler.Toleration{{Key: "spot", Operator: scheduler.OpExists}},
 		Security:    Security{User: new(7), ReadOnlyClaims: []string{"files"}},
+		EnvFrom:     []EnvSource{{Secret: "s", Key: "k", Name: "KEY"}}, Volumes: []Volume{{Name: "tmp"}}, Container: "web",
+		Init: []Container{{Name: "setup", Requests: map[string]int64{"memory": 2048}, Security: Security{ReadOnlyClaims: []string{"files"}}}},
 	}
 	expectSameJSON(t, "the pod", s.Pod, want)
 	unread := []string{"spec.laterField"}
@@ -244,7 +246,7 @@ func TestExportedManifestsNameNoNoise(t *testing.T) {
 	if err != nil || unread != nil {
 		t.Errorf("unread %q, %v", unread, err)
 	}
-	expectSameJSON(t, "the pod", p, Pod{Namespace: "shop", Name: "db-0", Labels: clusterparts.Labels{"app": "db"}, Image: "db:1", Service: "db"})
+	expectSameJSON(t, "the pod", p, Pod{Namespace: "shop", Name: "db-0", Labels: clusterparts.Labels{"app": "db"}, Image: "db:1", Service: "db", Container: "db"})
 }
 
 func listFaultPaths(err error) (paths []string) {
@@ -326,10 +328,12 @@ func TestAutoscalerBecomesAutoscale(t *testing.T) {
 	}
 	s := a.applyToSet(Set{Pod: Pod{Requests: map[string]int64{"cpu": 500}}})
 	expectSameJSON(t, "autoscale", s.Autoscale, Autoscale{
-		Max:     9,
-		Targets: []Target{{Metric: "cpu", PerPod: 300}, {Metric: "cpu", PerPod: 300}, {Metric: "http_rate", PerPod: 1.5}, {Metric: "lag", Value: 2000}},
-		Up:      ScalingRules{Tolerance: -1, Strictest: true, Rates: []ScalingRate{{Percent(50), time.Minute}}},
-		Down:    ScalingRules{Window: -1, Disabled: true},
+		Max: 9,
+		Targets: []Target{
+			{Metric: "cpu", Utilization: 60}, {Metric: "cpu", PerPod: 300, Measured: true}, {Metric: "http_rate", PerPod: 1.5}, {Metric: "lag", Value: 2000},
+		},
+		Up:   ScalingRules{Tolerance: -1, Strictest: true, Rates: []ScalingRate{{Percent(50), time.Minute}}},
+		Down: ScalingRules{Window: -1, Disabled: true},
 	})
 	expectSameJSON(t, "unread", s.Unread, []string{
 		"HorizontalPodAutoscaler/default/web: spec.metrics[4].external.metric.selector",
@@ -402,7 +406,7 @@ func FuzzManifests(f *testing.F) {
 		b, _, err := BudgetFromManifest(data)
 		expectValid(err, b.Validate)
 		a, err := decodeAutoscaler(data)
-		expectValid(err, Set{Autoscale: &a.Autoscale}.Validate)
+		expectValid(err, func() error { v := newValidator(autoscalerKind, ""); v.checkAutoscale(&a.Autoscale); return v.Err() })
 		s, err := FromManifest(data)
 		if expectValid(err, s.Validate); err != nil {
 			return

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -22,6 +23,13 @@ type Owner[T any] struct {
 	// Set says what a row wants. It must be pure. If it fails, or its result is invalid, the row's state is Invalid and its
 	// pods stay. Required.
 	Set func(T) (Set, error)
+	// Services and Routes say how the set is reached, with at most 64 of each. They must be pure. The controller keeps these rows as
+	// they say, and they are deleted with the row; [Table.Wait] waits for them. They are in the set's namespace, get the row as their
+	// Owner and [LabelDerived], and by default have the set's name. A service without a Selector or an ExternalName selects the set's
+	// pods by [LabelSet], and a route without a Service or Paths leads to the service with the set's name. A name that somebody else
+	// has taken is left alone, and the status says so. Default: none.
+	Services func(T) []clusterparts.Service
+	Routes   func(T) []Route
 	// Rollback makes the row for [Table.Rollback] of the current one and an earlier one. Default: the earlier one as a whole,
 	// unless that would delete claims.
 	Rollback func(current, earlier T) (T, error)
@@ -31,7 +39,13 @@ type Owner[T any] struct {
 
 // Run implements [Controller].
 func (o Owner[T]) Run(ctx context.Context, env *Env) error {
-	return runOwnerController(ctx, env, o.Prefix, o.decodeRow)
+	return runOwnerController(ctx, env, o.Prefix, func(rowKey string, data []byte) (Set, error) {
+		s, err := o.decodeRow(rowKey, data)
+		if len(s.Unread) > 0 {
+			s = storedRuntime(ctx, env.Store).narrowUnread(s)
+		}
+		return s, err
+	})
 }
 
 // decodeRow is convertRow for a row as it is stored.
@@ -47,7 +61,7 @@ func (o Owner[T]) decodeRow(rowKey string, data []byte) (Set, error) {
 func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 	defer func() {
 		if p := recover(); p != nil {
-			err = fmt.Errorf("workload: Owner.Set panicked on %s%s: %v", o.Prefix, rowKey, p)
+			err = fmt.Errorf("workload: a function of the Owner panicked on %s%s: %v", o.Prefix, rowKey, p)
 		}
 	}()
 	if strings.Contains(rowKey, "|") { // it separates the parts of the keys of revisions
@@ -64,7 +78,19 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 	if s.Owner != "" && o.Prefix != setPrefix {
 		return Set{}, fieldError("Row", o.Prefix+rowKey, "owner", "applies only to the rows of Tables.Sets")
 	}
-	return s, validateSet(splitSetKey(rowKey), &s)
+	if err := validateSet(splitSetKey(rowKey), &s); err != nil || o.Services == nil && o.Routes == nil {
+		return s, err
+	}
+	var services []clusterparts.Service
+	var routes []Route
+	if o.Services != nil {
+		services = o.Services(row)
+	}
+	if o.Routes != nil {
+		routes = o.Routes(row)
+	}
+	s.exposure, err = newExposure(splitSetKey(rowKey), services, routes)
+	return s, err
 }
 
 // checkAmong checks the Owner against the prefixes that are taken, and returns its own.

@@ -45,7 +45,7 @@ func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, chan
 		}
 	}
 	rev, err := c.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod {
+		if kv, err := tx.Get(m.owner); err != nil || kv.Mod != m.row.Mod || missesCancellationTx(tx, m.owner, s) {
 			return errOutdated
 		}
 		for _, key := range expiredReadings {
@@ -154,6 +154,10 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 			return err
 		}
 	}
+	why := "its Job has failed"
+	if changes.Status.Cancelled {
+		why = "its Job was cancelled"
+	}
 	for _, p := range changes.Delete {
 		row, err := c.Pods.raw.GetTx(tx, p.Key())
 		if err != nil || row.Value.Origin != p.Origin || row.Value.Finished() != p.Finished() {
@@ -161,7 +165,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		}
 		// A node of an earlier version takes Fail for Move. So a pod that has not begun is deleted, or it might be placed again and again.
 		if s := row.Value.Status; changes.Status.Memory.Failure != "" && !p.Finished() && s.Node != "" && len(s.Addrs) > 0 && s.Stop != Delete {
-			err = c.Pods.failTx(tx, p.Key(), "its Job has failed")
+			err = c.Pods.failTx(tx, p.Key(), why)
 		} else {
 			err = c.Pods.discardTx(tx, p.Key())
 		}

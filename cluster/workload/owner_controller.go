@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/watch"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -31,6 +32,10 @@ type ownerController struct {
 	daemonSets  map[string]*managedSet // those of sets that follow the nodes
 	nodes       map[string]*scheduler.Node
 	nodesSynced bool
+	draining    map[string]bool          // nodes
+	rollingOn   multiMap[string, string] // the keys of the rows with Set.RollOn, by the namespace of their set
+
+	drainsRead watch.Revision
 }
 
 // managedSet is the controller's state of one row. Only the worker that has the row's key uses it, except for the changes.
@@ -46,6 +51,11 @@ type managedSet struct {
 	alone      bool               // no pod of an earlier row with the same key is left
 	claimsAt   raftstore.Revision // the version of the row that the owners of the stored claims are known to follow
 
+	exposedAt     raftstore.Revision // the version of the row that its services and routes are known to follow
+	unexposed     string             // why they do not
+	pinned        bool               // a budget keeps one of its pods on a node that is drained
+	followsConfig bool               // it is among rollingOn
+
 	status    Status // of the last plan
 	stored    Status // as in the store
 	storedAt  time.Time
@@ -54,6 +64,7 @@ type managedSet struct {
 	// Guarded by the controller's mu.
 	changedPods  map[string]bool
 	changedNodes map[string]bool
+	exposureLost bool // one of its services or routes has changed
 }
 
 func runOwnerController(ctx context.Context, env *Env, prefix string, decode func(string, []byte) (Set, error)) error {
@@ -67,10 +78,13 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 	c := &ownerController{
 		Env: env, envCaches: cachesOf(env), prefix: prefix, decode: decode,
 		sets: map[string]*managedSet{}, daemonSets: map[string]*managedSet{}, nodes: map[string]*scheduler.Node{},
+		draining: map[string]bool{}, rollingOn: multiMap[string, string]{},
 	}
+	defer c.forgetSurges()
 	sources := []func(context.Context, func(string)) error{
-		c.watchPods, c.watchNodes,
-		table.Mapped(c.statuses.Watch, func(_ string, job Status) []string { return c.rowsOf(job.Owner) }),
+		c.watchPods, c.watchNodes, c.watchDrains, c.watchServices, c.watchRoutes,
+		c.watchConfig(c.configMaps), c.watchConfig(c.secrets),
+		table.Mapped(c.statuses.Watch, c.rowsToPlanFor),
 	}
 	if prefix == manifestPrefix {
 		if c.autoscalers, err = openAutoscalerCache(ctx, env); err != nil {
@@ -152,6 +166,8 @@ func (c *ownerController) watchNodes(ctx context.Context, due func(string)) erro
 func (c *ownerController) forgetSet(key string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.surges.Delete(c.prefix + key)
+	c.rollingOn.setEntry(path.Dir(splitSetKey(key)), key, false)
 	delete(c.sets, key)
 	delete(c.daemonSets, key)
 }
@@ -169,12 +185,18 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if err != nil {
 		return 0, err
 	}
-	if m.planner == nil {
+	if c.noteCancellation(m); m.planner == nil {
 		after, err := c.commitChanges(ctx, m, Changes{Status: m.status}, nil)
 		return retryIfOutdated(after, err)
 	}
 	if err := c.applyClaimRetention(ctx, m); err != nil {
 		return retryIfOutdated(0, err)
+	}
+	if err := c.exposeSet(ctx, m); err != nil {
+		return retryIfOutdated(0, err)
+	}
+	if err := c.followConfig(ctx, m); err != nil {
+		return 0, err
 	}
 	if !c.updatePlanner(m) {
 		return 0, nil
@@ -195,7 +217,10 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		}
 		return exhausted
 	})
-	if changes.waitsForBudget { // the pods of other sets may be what frees it
+	if m.explainExposure(&changes); changes.Status.Kind == Deployment {
+		c.surges.Store(m.owner, changes.Surges)
+	}
+	if changes.waitsForBudget || m.pinned { // the pods of other sets may be what frees it, or a change of the budget
 		changes.Again = soonerOf(changes.Again, blockedRetry)
 	}
 	if m.set.Kind == CronJob && changes.Again > 0 { // a timer does not notice that the clock is set forward
@@ -275,6 +300,7 @@ func (c *ownerController) adoptRow(ctx context.Context, m *managedSet, data []by
 	case len(data) > maxRowBytes:
 		return fieldError(string(set.effectiveKind()), m.key, "", fmt.Sprintf("has %d bytes; must have at most %d", len(data), maxRowBytes))
 	}
+	set.markConfigChanges(m.status.Memory.ConfigChanges)
 	m.set, m.validRow, m.podBytes = set, data, max(m.podBytes, encodedSize(set.Pod))
 	if m.planner != nil && m.planner.fitsSet(&set) {
 		return nil
@@ -371,15 +397,22 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 		in.Set = m.keepScaledReplicas(in.Set, until)
 	}
 	room := maxBytesPerWrite
-	if m.stored.Observed != m.row.Mod {
+	if m.stored.Observed != m.row.Mod || !hasNewestTemplate(m.stored, m.planner.hash) {
 		room -= len(m.validRow) + len(m.set.Manifest) + m.podBytes // the revision
 	}
 	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1), max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
+	if m.set.effectiveKind() == Deployment {
+		if in.Leaving, err = c.listLeavingPods(ctx, m); err != nil {
+			return in, nil, err
+		}
+	}
 	if m.set.Kind == CronJob {
 		in.Jobs, err = c.readJobs(ctx, m)
 	}
 	if in.Set.Autoscale.isDue(m.status, in.Now) {
-		in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, in.Set.Autoscale, in.Now)
+		if in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, in.Set.Autoscale, in.Now); err == nil {
+			c.addMeasurements(ctx, m, in.Set.Autoscale, in.Readings)
+		}
 	}
 	return in, expired, err
 }

@@ -8,6 +8,7 @@ import (
 	"strconv"
 
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err error) {
@@ -40,6 +41,56 @@ func (t *ownedRows) runNow(ctx context.Context, key string) (job string, err err
 		return "", err
 	}
 	return job, nil
+}
+
+// cancelJob notes the request in the status, since a row has one author and may be of any type.
+func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
+	_, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		if _, err := tx.Get(t.prefix + key); err != nil {
+			return err
+		}
+		row, s := readStatusTx(tx, t.prefix+key)
+		if s.Kind == "" { // no controller has made a plan
+			set, err := t.decode(key, row.Value)
+			if err != nil {
+				return err
+			}
+			s = Status{Kind: set.effectiveKind(), Created: row.Create, Owner: set.Owner, State: Progressing}
+		}
+		if s.Kind != Job {
+			return fieldError(string(s.Kind), key, "kind", "must be Job to be cancelled")
+		}
+		if s.Cancelled || !s.Finished.IsZero() || s.Memory.Failure != "" {
+			return nil
+		}
+		s.Cancelled = true
+		return table.NewOn[Status](t.store, statusPrefix).PutTx(tx, row.Key, s)
+	})
+	return err
+}
+
+// rowsToPlanFor returns the rows that a status concerns: the CronJob of a job, and a Job that is cancelled.
+func (c *ownerController) rowsToPlanFor(owner string, s Status) []string {
+	if s.Cancelled && s.Finished.IsZero() {
+		return append(c.rowsOf(s.Owner), c.rowsOf(owner)...)
+	}
+	return c.rowsOf(s.Owner)
+}
+
+// noteCancellation takes over the one field of a status that is not the controller's.
+func (c *ownerController) noteCancellation(m *managedSet) {
+	if row, _ := c.statuses.Get(m.owner); row.Value.Cancelled && row.Value.Created == m.row.Create {
+		m.status.Cancelled = true
+	}
+}
+
+// missesCancellationTx reports whether writing s would undo a cancellation.
+func missesCancellationTx(tx *raftstore.Tx, owner string, s *Status) bool {
+	if s.Kind != Job || s.Cancelled {
+		return false
+	}
+	_, stored := readStatusTx(tx, owner)
+	return stored.Cancelled
 }
 
 // listConflictingJobsTx returns the keys of the jobs of a CronJob that a new one must not run beside.

@@ -83,8 +83,17 @@ func (t *Table[T]) RunNow(ctx context.Context, key string) (job string, err erro
 	return t.owned.runNow(ctx, key)
 }
 
+// Cancel ends a Job for good, and keeps its row, its status, and its pods with their logs. The pods are stopped in good order, and
+// stay as Failed; those that have not begun are removed. It returns at once: [Table.Wait] then returns a *StateError with JobFailed
+// and Status.Cancelled. A Job that has ended or is failing stays as it is. A CronJob's jobs are rows of [Tables.Sets].
+//
+// Errors: raftstore.ErrNotFound if the row does not exist; *clusterparts.FieldError if it is no valid Job; those of the store.
+//
+//go:noinline
+func (t *Table[T]) Cancel(ctx context.Context, key string) error { return t.owned.cancelJob(ctx, key) }
+
 // Statuses returns the table of the statuses of all sets, by the store keys of their rows. An autoscaler has one while
-// its target is missing. Only the controllers may write it.
+// its target is missing. Only this package may write it.
 func Statuses(store *raftstore.Store) *table.Table[Status] {
 	return table.New[Status](store, statusPrefix)
 }

@@ -31,6 +31,7 @@ type Input struct {
 	Jobs     map[string]Status   // for a CronJob: its jobs, by name
 	Readings map[string]Readings // for Set.Autoscale, by metric
 	Budgets  []scheduler.Budget  // how many ready pods an update may take away
+	Leaving  []string            // for a Deployment: the names of its pods whose nodes are drained
 
 	// Limit is the most pods to create and delete, so that the changes fit one transaction. Later plans do the rest. Default:
 	// no limit.
@@ -47,6 +48,10 @@ type Changes struct {
 	CreateJobs   map[string]Set
 	DeleteJobs   []string
 	Expired      bool // the Job's TTL is over: its row is to be deleted
+
+	// Surges means that the Deployment replaces those of Input.Leaving that are ready, each once its successor is available.
+	// Otherwise they are to be evicted.
+	Surges bool
 
 	Status Status
 	Again  time.Duration // when to plan again if nothing changes; 0: never
@@ -141,6 +146,7 @@ type plan struct {
 	room       int // how many more pods may be created or deleted
 	nextNumber int // those below are taken
 	deleted    map[*indexedPod]bool
+	successors int // how many pods the current template has beyond its replicas, for those that are leaving
 }
 
 // planChanges ignores the Pods, Nodes and Budgets of in.

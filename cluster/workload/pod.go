@@ -40,7 +40,7 @@ type Pod struct {
 	Service string `json:"service,omitempty"`
 	// Claims are the names of the [Claim]s in its namespace that the pod uses. It is not placed before they exist.
 	Claims []string `json:"claims,omitempty"`
-	// Limits bound what the pod may use, in the units of Requests, if Run enforces them: see PodStatus.Unenforced.
+	// Limits bound what the main container may use, in the units of Requests, if Run enforces them: see PodStatus.Unenforced.
 	Limits map[string]int64 `json:"limits,omitempty"`
 	// Security is the pod's user, and what it must not do. Default: whatever Run does.
 	Security Security `json:"security,omitzero"`
@@ -65,18 +65,23 @@ type Pod struct {
 	// PreStop precedes the request to stop, within Grace. Its failure changes nothing.
 	PreStop *Hook `json:"preStop,omitempty"`
 
-	// Container names the main container, which the fields above describe, for logs and exec. Default "main".
+	// Container names the main container, which the fields above describe, for logs and exec. Default "main". A stored pod
+	// without one does not get it unless more changes.
 	Container string `json:"container,omitempty"`
 	// Init are containers that run one after the other, each until it has succeeded, before the main one starts. Containers run beside
 	// the main one. Each is restarted by itself, as Restart says. The pod is ready when all are, and has finished when all have.
 	Init       []Container `json:"init,omitempty"`
 	Containers []Container `json:"containers,omitempty"`
 
-	// HostNetwork and HostPID give containers the machine's network and its processes, and SharePID each other's processes.
+	// HostNetwork gives the pod the machine's network and ports. HostPID gives containers its processes, and SharePID each other's.
 	HostNetwork bool        `json:"hostNetwork,omitempty"`
 	HostPID     bool        `json:"hostPID,omitempty"`
 	SharePID    bool        `json:"sharePID,omitempty"`
 	HostAliases []HostAlias `json:"hostAliases,omitempty"`
+	// Resolver changes how the pod resolves names, if it has a network namespace or PodNetwork.DNS is set. Default: by the cluster's DNS.
+	Resolver Resolver `json:"resolver,omitzero"`
+	// PortMappings lead some of HostPorts to a port of the pod with another number. Default: none.
+	PortMappings []PortMapping `json:"portMappings,omitempty"`
 	// RuntimeClass names the runtime for its containers, such as a sandbox. It is the guard "runtimeClassName". Default: the node's usual one.
 	RuntimeClass string `json:"runtimeClass,omitempty"`
 	// ServiceAccount is only stored: no pod gets a token.
@@ -225,6 +230,8 @@ type Probe struct {
 	Port    string            `json:"port,omitempty"`    // a port's name or number; default: the pod's first TCP port
 	HTTPS   bool              `json:"https,omitempty"`   // the certificate is not verified
 	Headers map[string]string `json:"headers,omitempty"`
+	// GRPC goes with TCP: Port also answers gRPC's health check, without TLS, with SERVING for this service. new("") is the whole server.
+	GRPC *string `json:"grpc,omitempty"`
 
 	Delay     time.Duration `json:"delay,omitempty"`     // before the first check; default none
 	Period    time.Duration `json:"period,omitempty"`    // default 10 s; a pod that has not been ready yet is checked more often

@@ -26,8 +26,11 @@ func (t *Pods) putManifestTx(tx *raftstore.Tx, data, previous json.RawMessage, r
 	before, _, err := read(previous)
 	after := p
 	if err != nil {
-		before, after = row.Value, keepFirstReading(p)
-		before.Status = PodStatus{}
+		before = row.Value
+		if before.Status = (PodStatus{}); before.Container == "" { // every later reader names it
+			after, _, _ = readPodManifest(data, false) // read has accepted it
+			after = keepFirstReading(after)
+		}
 	}
 	if !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(after)) {
 		return t.PutTx(tx, p.Key(), p)
@@ -38,8 +41,8 @@ func (t *Pods) putManifestTx(tx *raftstore.Tx, data, previous json.RawMessage, r
 	})
 }
 
-// keepFirstReading returns what commit d18717c, which did not store a pod's manifest, would have read of the same one. When the
-// reader learns to put more into one of these fields, take that out here. Never add a field.
+// keepFirstReading returns what commit d18717c, which did not store a pod's manifest, would have read in place of the first reading
+// (see readSet). Never add a field.
 func keepFirstReading(p Pod) Pod {
 	return Pod{
 		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Annotations: p.Annotations, Image: p.Image, Command: p.Command,

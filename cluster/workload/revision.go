@@ -72,11 +72,12 @@ func (o Owner[T]) rollBackRow(key string, row *T, history []Revision, number int
 		content, written = current.templateHash(), current.writtenHash()
 	}
 	isCurrent := func(r Revision) bool {
-		if r.Hash == content || written == "" {
+		rolled := r.Pod.Annotations[AnnotationConfigChanges] != ""
+		if r.Hash == content || written == "" && !rolled {
 			return r.Hash == content
 		}
 		earlier, err := o.decodeRow(key, r.Row)
-		return err == nil && earlier.writtenHash() == written
+		return err == nil && earlier.writtenHash() == written && (written != "" || earlier.templateHash() == content)
 	}
 	for _, r := range slices.Backward(history) {
 		if number == 0 && isCurrent(r) || number != 0 && r.Number != number {

@@ -5,17 +5,16 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"log/slog"
 	"net/netip"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 const routePrefix = Prefix + "routes/"
@@ -68,17 +67,6 @@ type RouteVersion struct {
 	Created time.Time `json:"created,omitzero"`
 	// Generation begins at 1, and grows with each change of anything but the status.
 	Generation int64 `json:"generation,omitempty"`
-}
-
-// Next returns the version of a row that is put again. The zero value is that of a row that does not exist.
-func (v RouteVersion) Next(changed bool) RouteVersion {
-	if v.Generation == 0 {
-		return RouteVersion{time.Now().UTC(), 1}
-	}
-	if changed {
-		v.Generation++
-	}
-	return v
 }
 
 // RouteStatus says what the gateways have made of a route, an Ingress or an object of the Gateway API. One of the nodes with the
@@ -165,13 +153,6 @@ func (v *validator) checkBackend(prefix, service, port string) {
 
 func (r Route) asDependent() dependent { return dependent{r.Owner, r.OwnerCreated} }
 
-// NewRoutes returns the table of routes in a store, by namespace/name. It does no I/O. log is as for [NewTables].
-func NewRoutes(store table.Store, log *slog.Logger) *table.Table[Route] {
-	t := table.NewOn[Route](store, routePrefix)
-	t.Admit, t.Logger = admitRoute, log
-	return t
-}
-
 func admitRoute(_ *raftstore.Tx, key string, old, r *Route) error {
 	if r == nil {
 		return nil
@@ -183,6 +164,6 @@ func admitRoute(_ *raftstore.Tx, key string, old, r *Route) error {
 	r.RouteVersion, r.Status = old.RouteVersion, old.Status
 	before, _ := json.Marshal(old) // as JSON, an empty list equals none
 	after, _ := json.Marshal(r)
-	r.RouteVersion = old.Next(!bytes.Equal(before, after))
+	schema.AdvanceGeneration(&r.Created, &r.Generation, !bytes.Equal(before, after))
 	return r.Validate()
 }

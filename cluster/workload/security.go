@@ -38,7 +38,7 @@ type Security struct {
 	Privileged bool `json:"privileged,omitempty"`
 	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of a profile among the node's. Default: the runner decides.
 	Seccomp string `json:"seccomp,omitempty"`
-	// Other names further guards, which have no field here. A manifest's reader lists "seccompProfile", "appArmorProfile",
+	// Other names further guards, most of which have no field here. A manifest's reader lists "seccompProfile", "appArmorProfile",
 	// "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not understand in a securityContext.
 	// A runner that enforces one finds its value with [RevisionOf].
 	Other []string `json:"other,omitempty"`

@@ -27,11 +27,11 @@ func TestSecurityIsReadOrNamedAsAGuard(t *testing.T) {
 		},
 		{
 			`securityContext: {seccompProfile: {type: RuntimeDefault}, sysctls: [], seLinuxOptions: {}}`,
-			`securityContext: {seccompProfile: {type: Unconfined}, privileged: false, allowPrivilegeEscalation: true}`, Security{}, both,
+			`securityContext: {seccompProfile: {type: Unconfined}, privileged: false, allowPrivilegeEscalation: true}`, Security{Seccomp: "Unconfined"}, both,
 		},
 		{
-			`securityContext: {seccompProfile: {type: RuntimeDefault}, laterField: 1}, hostUsers: false, runtimeClassName: gvisor`, `securityContext: {privileged: true}`,
-			Security{Other: []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"}},
+			`securityContext: {seccompProfile: {type: RuntimeDefault}, laterField: 1}, hostUsers: false, runtimeClassName: gvisor`, `securityContext: {procMount: Unmasked}`,
+			Security{Seccomp: "RuntimeDefault", Other: []string{"hostUsers", "laterField", "runtimeClassName", "seccompProfile"}},
 			"containers[0].securityContext hostUsers runtimeClassName securityContext",
 		},
 		{"", "runAsNonRoot: true", Security{Other: []string{"misplaced runAsNonRoot"}}, "containers[0].runAsNonRoot"},

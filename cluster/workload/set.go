@@ -57,7 +57,7 @@ type Set struct {
 	// Autoscale adjusts the number of pods of a Deployment or StatefulSet. Default: none.
 	Autoscale *Autoscale `json:"autoscale,omitempty"`
 
-	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next five fields. Default RollingUpdate.
+	// Strategy applies to Deployment, StatefulSet and DaemonSet, as do the next six fields. Default RollingUpdate.
 	Strategy Strategy `json:"strategy,omitempty"`
 	// MaxSurge is how many extra pods a rolling update may have, and MaxUnavailable how many may be unavailable. If both are
 	// zero, a Deployment has 25 % of each, and the other kinds have one unavailable pod. A StatefulSet and a set of AtMostOne
@@ -71,6 +71,10 @@ type Set struct {
 	// ProgressDeadline is how long a rollout may make no progress before its state is Stalled. It goes on all the same. A pod
 	// that becomes ready once more is no progress. Default 10 min, or twice MinReady if that is longer; negative: no limit.
 	ProgressDeadline time.Duration `json:"progressDeadline,omitempty"`
+	// RollOn names ConfigMaps and Secrets of the set's namespace, at most 100: "ConfigMap/app", "Secret/db". "ConfigMap/*" and "Secret/*"
+	// are those that the template has in an EnvFrom or a Volume. A change of their values replaces the pods, as a new template does.
+	// A deletion does not, nor does a change of this field. [Plan] ignores it. Default: none.
+	RollOn []string `json:"rollOn,omitempty"`
 
 	// Unordered lets a StatefulSet start and remove its pods all at once. Updates still go from the last to the first.
 	Unordered bool `json:"unordered,omitempty"`
@@ -132,6 +136,7 @@ type Set struct {
 	Unread []string `json:"unread,omitempty"`
 
 	converted *conversion // set by FromManifest
+	exposure  *exposure   // set by an Owner that has Services or Routes
 }
 
 func (s *Set) effectiveKind() Kind { return cmp.Or(s.Kind, Deployment) }

@@ -17,7 +17,7 @@ const (
 	Complete    State = "Complete"    // all pods are updated and available; a Job has succeeded; a CronJob is scheduled
 	Paused      State = "Paused"
 	Stalled     State = "Stalled"   // a rollout is past its ProgressDeadline; a schedule never comes; an autoscaler has no target
-	JobFailed   State = "JobFailed" // a Job has run out of retries or time, for good
+	JobFailed   State = "JobFailed" // a Job has run out of retries or time, or was cancelled, for good
 	Invalid     State = "Invalid"   // the row does not describe a valid set; its last valid version stays in effect
 )
 
@@ -31,6 +31,8 @@ type Status struct {
 	State    State              `json:"state"`
 	Message  string             `json:"message,omitempty"` // what it waits for or why it failed, and the reason of a pod in trouble
 	Unread   []string           `json:"unread,omitempty"`  // Set.Unread
+	// Cancelled means that [Table.Cancel] was called before the Job had ended or begun to fail. [Plan] then fails it.
+	Cancelled bool `json:"cancelled,omitempty"`
 
 	Replicas int `json:"replicas"` // wanted: after autoscaling; the nodes of a DaemonSet; the completions of a Job
 	PodCounts
@@ -78,6 +80,10 @@ type Memory struct {
 	Peak   [2]int   `json:"peak,omitzero"`    // the most pods that were ready, and available, since the rollout's last step
 
 	Autoscaler string `json:"autoscaler,omitempty"` // of a manifest: the key of the one that scales it, or did until it named another
+
+	// For Set.RollOn: the versions last seen, by kind/name, and how often they have changed.
+	Config        map[string]string `json:"config,omitempty"`
+	ConfigChanges int               `json:"configChanges,omitempty"`
 
 	// CronJob: its schedule and zone, and since when their times count.
 	Schedule string    `json:"schedule,omitempty"`

@@ -22,6 +22,8 @@ const (
 	manifestPrefix  = Prefix + "manifests/"
 	budgetPrefix    = Prefix + "budgets/"
 	claimPrefix     = Prefix + "claims/"
+	volumePrefix    = Prefix + "volumes/"
+	classPrefix     = Prefix + "storageclasses/"
 	// These are keyed by the owner's store key.
 	statusPrefix   = Prefix + "status/"
 	revisionPrefix = Prefix + "revisions/" // owner|hash
@@ -37,6 +39,11 @@ type Tables struct {
 	Manifests *Table[json.RawMessage]
 	Budgets   *table.Table[Budget]
 	Claims    *Claims
+	// PersistentVolumes and StorageClasses are by name.
+	PersistentVolumes *PersistentVolumes
+	StorageClasses    *table.Table[StorageClass]
+	// Routes are served by the nodes with the addon of package cluster/ingress, which write their status.
+	Routes *table.Table[Route]
 }
 
 // NewTables returns the tables of a store. It does no I/O. log gets a line for each row that cannot be decoded, and may be nil.
@@ -45,11 +52,20 @@ func NewTables(store *raftstore.Store, log *slog.Logger) Tables { return NewTabl
 // NewTablesOn is [NewTables] for any store, such as a client.
 func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 	claims := &Claims{Table: table.NewOn[Claim](store, claimPrefix), store: store, raw: table.NewOn[Claim](store, claimPrefix)}
+	claims.volumes = newPersistentVolumes(store, log)
 	t := Tables{
 		Pods: newPods(store, claims, log), Sets: setOwner().TableOn(store), Manifests: manifestOwner().TableOn(store),
 		Budgets: table.NewOn[Budget](store, budgetPrefix), Claims: claims,
+		PersistentVolumes: claims.volumes, StorageClasses: table.NewOn[StorageClass](store, classPrefix), Routes: table.NewOn[Route](store, routePrefix),
 	}
-	t.Claims.Admit, t.Budgets.Admit = admitClaim, admitBudget
+	admitSet := t.Sets.Admit
+	t.Sets.Admit = func(tx *raftstore.Tx, key string, old, s *Set) error {
+		keepStoredReading(old, s)
+		keepStoredClaims(old, s)
+		return admitSet(tx, key, old, s)
+	}
+	t.Claims.Admit, t.Budgets.Admit, t.StorageClasses.Admit = claims.admit, admitBudget, admitStorageClass
+	t.Routes.Admit, t.Routes.Logger, t.StorageClasses.Logger = admitRoute, log, log
 	t.Sets.Logger, t.Manifests.Logger, t.Budgets.Logger, t.Claims.Logger = log, log, log, log
 	return t
 }

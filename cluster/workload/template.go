@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strconv"
 
@@ -21,6 +22,10 @@ type conversion struct {
 	template, pod []byte           // as JSON
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
 	omitsReplicas bool
+
+	first      []byte   // the pod of the first reading, if pod is that of the whole one; see readSet
+	upToRunner []string // the Set's Unread
+	left       leftOut
 }
 
 func (s *Set) nearMisses() []manifest.Fault {
@@ -32,10 +37,14 @@ func (s *Set) nearMisses() []manifest.Fault {
 
 // templateHash is the hash of the template's content. Stored pods carry it, so the result for a given Set must never change.
 func (s *Set) templateHash() string {
+	p := s.Pod
+	if s.Manifest != nil { // it has the name, and leaders of earlier releases should find the same hash
+		p.Container = ""
+	}
 	template, _ := json.Marshal(struct { // Validate has encoded both
 		Pod      Pod             `json:"pod"`
 		Manifest json.RawMessage `json:"manifest,omitempty"`
-	}{s.Pod, s.Manifest})
+	}{p, s.Manifest})
 	return shortHash(template, 10)
 }
 
@@ -131,13 +140,29 @@ func (c *ownerController) rereadRevision(m *managedSet, t TemplateStatus, r Revi
 	return s, bytes.Equal(s.Manifest, r.Manifest) && (c.prefix == manifestPrefix || s.onlyReadsMoreThan(r.Pod))
 }
 
-// onlyReadsMoreThan reports whether the set's pod is an earlier one with further members, all of which come from the reader.
+// onlyReadsMoreThan reports whether the set's pod differs from an earlier one only by what the reader has learnt since.
 func (s *Set) onlyReadsMoreThan(earlier Pod) bool {
-	had, edits := flattenJSON(encodeTree(earlier)), s.listEdits()
+	had, edits, first := flattenJSON(encodeTree(earlier)), s.listEdits(), flattenJSON(s.converted.first)
 	for path := range diffMembers(had, flattenJSON(encodeTree(s.Pod))) {
-		if _, edited := edits[path]; edited || had[path] != "" {
+		if _, edited := edits[path]; edited || had[path] != "" && had[path] != first[path] {
 			return false
 		}
 	}
 	return true
+}
+
+// keepStoredReading is for a row of Tables.Sets that a release with only the first reading has stored, and that is put again from the
+// same manifest. Such a row counts field by field, so the whole reading would replace its pods.
+func keepStoredReading(stored, s *Set) {
+	if stored == nil || s == nil || stored.Pod.Container != "" || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) {
+		return
+	}
+	asRead := s.converted.first
+	if asRead == nil {
+		asRead = s.converted.pod
+	}
+	editsThen := diffMembers(flattenJSON(asRead), flattenJSON(encodeTree(stored.Pod)))
+	if delete(editsThen, `"container"`); maps.Equal(editsThen, s.listEdits()) {
+		s.Pod = stored.Pod
+	}
 }

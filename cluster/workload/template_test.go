@@ -18,8 +18,13 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// unreadManifest has what a later reader will understand, and slips in it that the present one cannot see.
+// unreadManifest has what commit d18717c did not understand.
 func unreadManifest(kind, spec, image string) string {
+	return strings.Replace(manifestWithSlips(kind, spec, image), "serviceAcountName", "serviceAccountName", 1)
+}
+
+// manifestWithSlips also has a slip that it could not see.
+func manifestWithSlips(kind, spec, image string) string {
 	text := manifestText(kind, spec, `initContainers: [{name: setup, image: setup}], securityContext: {fsGroup: 7}, serviceAcountName: a,
   volumes: [{name: tmp, emptyDir: {}}, {name: conf, configMap: {name: conf, defaultMode: 420, optional: false}}]`,
 		"image: "+image+`, args: [serve], envFrom: [{secretRef: {name: s}}], volumeMounts: [{name: tmp, mountPath: /tmp}], volumeMount: [a],
@@ -39,14 +44,14 @@ func TestTemplateHashesNeverChange(t *testing.T) {
 	for want, text := range map[string]string{
 		"eb5a3238b1 762d405ef0862159": richManifest,
 		"b631742c5a fa7808a4d670bf08": exportedJob,
-		"5c65ddedca f7f2f8febe5b7c3f": unreadManifest("Deployment", "", "web:1"),
-		"dc04933a20 9f7e1c16095c8b6c": unreadManifest("StatefulSet", "serviceName: db, "+claimTemplateText, "web:1"),
-		"770dab4dbc 9e03cc589c28ab3d": unreadManifest("DaemonSet", "", "web:2"),
-		"a47ea9cd02 e0403ef48268e0b8": unreadManifest("Job", "", "web:1"),
-		"cb44096813 f6935a2aafff78fb": unreadManifest("CronJob", "", "web:1"),
+		"5c65ddedca f7f2f8febe5b7c3f": manifestWithSlips("Deployment", "", "web:1"),
+		"dc04933a20 9f7e1c16095c8b6c": manifestWithSlips("StatefulSet", "serviceName: db, "+claimTemplateText, "web:1"),
+		"770dab4dbc 9e03cc589c28ab3d": manifestWithSlips("DaemonSet", "", "web:2"),
+		"a47ea9cd02 e0403ef48268e0b8": manifestWithSlips("Job", "", "web:1"),
+		"cb44096813 f6935a2aafff78fb": manifestWithSlips("CronJob", "", "web:1"),
 	} {
 		s := convertText(t, text)
-		first := Set{Pod: keepFirstReading(s.Pod), Manifest: s.Manifest}
+		first, _ := readAsReleased(yamlToJSON(t, text))
 		if got := first.templateHash() + " " + s.writtenHash(); got != want {
 			t.Errorf("%s, want %s", got, want)
 		}
@@ -60,8 +65,8 @@ type readFunc = func(json.RawMessage) (Set, error)
 
 // readAsReleased is like commit d18717c, which knows a template only by its content.
 func readAsReleased(data json.RawMessage) (Set, error) {
-	s, err := FromManifest(data)
-	s.converted = nil
+	s, err := readSet(data, false)
+	s.Pod, s.converted = keepFirstReading(s.Pod), nil
 	return s, err
 }
 
@@ -126,6 +131,11 @@ func (l *upgradeLab) check(_ any, err error) {
 }
 
 func (l *upgradeLab) leadWith(read readFunc) {
+	l.startLeading(read)
+	l.settle()
+}
+
+func (l *upgradeLab) startLeading(read readFunc) {
 	l.stepDown()
 	manifests, owner := manifestOwner(), manifestOwner()
 	owner.Prefix, owner.Set = l.prefix, read
@@ -149,7 +159,6 @@ func (l *upgradeLab) leadWith(read readFunc) {
 		})
 	}()
 	l.rows, l.stepDown = owner.Table(l.store), func() { cancel(); <-done }
-	l.settle()
 }
 
 // settle starts and stops pods until nothing is left to do, and returns them.
@@ -323,7 +332,11 @@ func TestTheSamePodManifestReplacesNoPod(t *testing.T) {
 				l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) error { return l.Pods.putManifestTx(tx, data, c.previous, readMore) }))
 				return l.settle()[0]
 			}
-			l.check(l.store.Update(l.Context(), func(tx *raftstore.Tx) error { return l.Pods.PutManifestTx(tx, first, nil) }))
+			stored, _, err := readPodManifest(first, c.previous != nil)
+			if l.check(nil, err); c.previous == nil {
+				stored = keepFirstReading(stored)
+			}
+			l.check(l.Pods.Put(l.Context(), stored.Key(), stored))
 			pods := l.settle()
 			put(first)
 			l.expectKept("the same manifest", pods)
@@ -378,4 +391,76 @@ func TestObjectsOfDeletedKeysAreCollected(t *testing.T) {
 		}
 		expectSameJSON(l.T, "the objects", left, []string{schema.ObjectKey("/a/kept")})
 	})
+}
+
+func TestAStoredRowWithFaultsThatWereNotReadRunsOn(t *testing.T) {
+	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
+		const key = "Deployment/default/web"
+		faulty := func(spec string) json.RawMessage {
+			return yamlToJSON(l, manifestText("Deployment", spec, "", "image: web, volumeMounts: [{name: missing, mountPath: /a}]"))
+		}
+		l.leadWith(readAsReleased)
+		l.check(l.rows.Put(l.Context(), key, faulty("")))
+		pods := l.settle()
+		l.leadWith(FromManifest)
+		l.expectKept("the upgrade", pods)
+		l.check(l.rows.Put(l.Context(), key, faulty("replicas: 2")))
+		if pods = l.settle(); len(pods) != 2 {
+			l.Errorf("it was scaled to %d", len(pods))
+		}
+		l.check(l.rows.Delete(l.Context(), key))
+		if _, err := l.rows.Put(l.Context(), key, faulty("")); !slices.Equal(listFaultPaths(err), []string{"spec.template.spec.containers[0].volumeMounts[0].name"}) {
+			l.Errorf("as a new row: %v", err)
+		}
+	})
+}
+
+// readFirstOnly is like the releases that read guards, but no further containers.
+func readFirstOnly(data json.RawMessage) (Set, error) {
+	s, err := readSet(data, false)
+	s.Pod.Container, s.converted = "", nil
+	return s, err
+}
+
+func TestPutRestoresWhatAnEarlierProgramTookOut(t *testing.T) {
+	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
+		data := yamlToJSON(l, manifestText("Deployment", "", "", "securityContext: {runAsNonRoot: true}"))
+		earlier, _ := readFirstOnly(data)
+		earlier.Pod.Security = Security{}
+		l.check(l.Sets.Put(l.Context(), "default/web", earlier))
+		s, _ := FromManifest(data)
+		l.check(l.Sets.Put(l.Context(), "default/web", s))
+		if row, err := l.Sets.Get(l.Context(), "default/web"); err != nil || !row.Value.Pod.Security.NonRoot {
+			l.Errorf("%+v, %v", row.Value.Pod.Security, err)
+		}
+	})
+}
+
+func TestTheNameOfItsContainerMovesNoPod(t *testing.T) {
+	inUpgradeLab(t, "", manifestPrefix, func(l *upgradeLab) {
+		l.check(l.Pods.Put(l.Context(), "default/p", Pod{Image: "a"}))
+		pods := l.settle()
+		l.check(l.Pods.Put(l.Context(), "default/p", Pod{Image: "a", Container: "c"}))
+		l.expectKept("the same manifest", pods)
+	})
+}
+
+func TestTheSameManifestPutAsASetReplacesNoPod(t *testing.T) {
+	for _, kind := range []string{"Deployment", "Job"} {
+		inUpgradeLab(t, kind, manifestPrefix, func(l *upgradeLab) {
+			put := func(read readFunc) []Pod {
+				s, err := read(yamlToJSON(l, unreadManifest(kind, "", "web:1")))
+				l.check(nil, err)
+				l.check(l.Sets.Put(l.Context(), "default/web", s))
+				return l.settle()
+			}
+			l.leadWith(FromManifest)
+			pods := put(editAfter(readFirstOnly, "B", "b"))
+			put(editAfter(FromManifest, "B", "b"))
+			if l.expectKept("the same manifest", pods); kind != "Job" {
+				put(editAfter(FromManifest, "B", "c"))
+				l.expectReplaced("another edit", pods)
+			}
+		})
+	}
 }

@@ -106,7 +106,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	}
 	v.checkEnv(prefix, p.Env)
 	for _, name := range slices.Sorted(maps.Keys(p.Limits)) {
-		if limit := p.Limits[name]; limit < max(p.Requests[name], 0) {
+		if limit := p.Limits[name]; limit < 0 || limit < p.Requests[name] && len(p.Init)+len(p.Containers) == 0 { // Requests are those of all
 			v.Addf(prefix+"limits["+name+"]", "is %d; must be at least the request, %d", limit, p.Requests[name])
 		}
 	}
@@ -211,6 +211,7 @@ func (v *validator) checkSet(s *Set) {
 	v.checkContainers("pod.", &s.Pod, s.claimNames())
 	v.checkOwner("owner", s.Owner)
 	v.checkFieldsFitKind(s)
+	v.checkRollOn(s.RollOn)
 	for path, n := range map[string]int{
 		"replicas": s.Replicas, "partition": s.Partition, "firstOrdinal": s.FirstOrdinal,
 		"completions": max(s.Completions, 0), "parallelism": max(s.Parallelism, 0),
@@ -235,6 +236,7 @@ func (v *validator) checkSet(s *Set) {
 	}
 	if s.Autoscale != nil {
 		v.checkAutoscale(s.Autoscale)
+		v.checkRequestsForTargets(s)
 	}
 	if len(v.Faults) == 0 {
 		v.checkSize("", s, maxRowBytes)
@@ -256,7 +258,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 	onlyFor([]Kind{Deployment, DaemonSet}, map[string]bool{"maxSurge": s.MaxSurge != 0})
 	onlyFor([]Kind{Deployment, StatefulSet, DaemonSet}, map[string]bool{
 		"strategy": s.Strategy != "", "maxUnavailable": s.MaxUnavailable != 0, "minReady": s.MinReady != 0, "history": s.History != 0,
-		"progressDeadline": s.ProgressDeadline != 0,
+		"progressDeadline": s.ProgressDeadline != 0, "rollOn": len(s.RollOn) > 0,
 	})
 	onlyFor([]Kind{StatefulSet}, map[string]bool{
 		"unordered": s.Unordered, "partition": s.Partition != 0, "firstOrdinal": s.FirstOrdinal != 0, "claims": len(s.Claims) > 0,
@@ -324,9 +326,7 @@ func (v *validator) checkAutoscale(a *Autoscale) {
 	for i, t := range a.Targets {
 		path := fmt.Sprintf("autoscale.targets[%d]", i)
 		v.Check(path+".metric", manifest.LabelKey(t.Metric))
-		if !(t.PerPod > 0 && t.Value == 0 || t.Value > 0 && t.PerPod == 0) {
-			v.Add(path, "must have either perPod or value, above 0")
-		}
+		v.checkTarget(path, t)
 	}
 	for path, rules := range map[string]ScalingRules{"autoscale.up.": a.Up, "autoscale.down.": a.Down} {
 		checkRange(v, path+"window", max(rules.Window, 0), 0, time.Hour)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // checkContainers checks a pod's volumes and containers, but of the main one only what checkPodSpec does not. claims are the names that
@@ -27,7 +28,8 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		volumes = append(volumes, volume.Name)
 	}
 	v.Check(prefix+"container", manifest.DNSLabel(p.MainName()))
-	v.checkContainer(prefix, p, p.mainContainer(), volumes)
+	main := p.mainContainer()
+	v.checkContainer(prefix, p, main, volumes)
 	names := []string{p.MainName()}
 	for i, c := range slices.Concat(p.Init, p.Containers) {
 		at, isInit := fmt.Sprintf("%sinit[%d].", prefix, i), i < len(p.Init)
@@ -45,6 +47,12 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 			v.Add(at+"sidecar", "is required with probes and hooks")
 		}
 		v.checkContainer(at, p, c, volumes)
+		for _, name := range slices.Sorted(maps.Keys(c.Requests)) {
+			alone := isInit && !c.Sidecar
+			if amount := c.Requests[name]; amount < 0 || amount > p.Requests[name] || !alone && amount > 0 && main.Requests[name] < 0 {
+				v.Addf(at+"requests["+name+"]", "is %d; must be a part of the pod's %d, which are for all containers that run together", amount, p.Requests[name])
+			}
+		}
 		v.checkEnv(at, c.Env)
 		v.checkProbes(at, c, p.Ports)
 		v.checkSecurity(at+"security.", c.Security, claims)
@@ -61,7 +69,35 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 			v.Check(at+"names", manifest.DNSSubdomain(name))
 		}
 	}
+	v.checkResolver(prefix+"resolver.", p.Resolver)
+	for i, m := range p.PortMappings {
+		isHosts := func(h scheduler.HostPort) bool {
+			return h.Port == m.Host && cmp.Or(h.Protocol, clusterparts.TCP) == cmp.Or(m.Protocol, clusterparts.TCP)
+		}
+		if m.Pod == 0 || !slices.ContainsFunc(p.HostPorts, isHosts) {
+			v.Add(fmt.Sprintf("%sportMappings[%d]", prefix, i), "must lead from one of hostPorts to a port above 0")
+		}
+	}
 }
+
+// checkResolver lets nothing through that would be another line or word in resolv.conf.
+func (v *validator) checkResolver(prefix string, r Resolver) {
+	if len(r.Servers) > 3 || len(r.Search) > 32 || r.Only && len(r.Servers) == 0 {
+		v.Add(prefix+"servers", "must be at most 3, and at least one if they are the only ones; search must have at most 32")
+	}
+	for _, server := range r.Servers {
+		if addr, err := netip.ParseAddr(server); err != nil || addr.Zone() != "" {
+			v.Addf(prefix+"servers", "has %.50q; must be IP addresses", server)
+		}
+	}
+	for path, words := range map[string][]string{"search": r.Search, "options": r.Options} {
+		if i := slices.IndexFunc(words, func(word string) bool { return !resolverWord.MatchString(word) }); i >= 0 {
+			v.Addf(prefix+path, "has %.50q; must have only letters, digits and . _ : -", words[i])
+		}
+	}
+}
+
+var resolverWord = regexp.MustCompile(`^[\w.:-]+$`)
 
 func (v *validator) checkEnv(prefix string, env map[string]string) {
 	for _, name := range slices.Sorted(maps.Keys(env)) {

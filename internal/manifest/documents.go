@@ -176,7 +176,11 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 	if err != nil {
 		// Multiple errors come as indented lines below a heading.
 		for _, fault := range strings.Split(strings.TrimPrefix(err.Error(), "yaml: unmarshal errors:\n  "), "\n  ") {
-			if !yield(document{line: first}, errors.New("yaml: "+shiftLine(strings.TrimPrefix(fault, "yaml: "), before))) {
+			// The faults without a line quote the text, which may be a password that begins with * or {.
+			if fault = strings.TrimPrefix(fault, "yaml: "); !strings.HasPrefix(fault, "line ") && mayHaveSecret(text) {
+				fault = "a value is not valid; put it in quotes"
+			}
+			if !yield(document{line: first}, errors.New("yaml: "+shiftLine(fault, before))) {
 				return
 			}
 		}
@@ -185,6 +189,15 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 	if string(b) != "null" {
 		yield(document{text: b, line: first}, nil)
 	}
+}
+
+func mayHaveSecret(text []byte) bool {
+	for rest, found := text, true; found; {
+		if _, rest, found = bytes.Cut(rest, []byte("kind")); bytes.HasPrefix(bytes.TrimLeft(rest, "\"': \t"), []byte("Secret")) {
+			return true
+		}
+	}
+	return false
 }
 
 // shiftLine adds to the number of a fault that begins with "line 3: ".

@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -256,7 +257,24 @@ func (ns *NS) RemoveLink(name string) error {
 
 // AddAddr adds an address to an interface. It is usable at once, since duplicate address detection is off.
 func (ns *NS) AddAddr(name string, p netip.Prefix) error {
-	return ns.withLink(name, "adding "+p.String()+" to", func(c *rtnetlink.Conn, l rtnetlink.Link) error { return c.AddAddr(addrOnLink(l, p)) })
+	return ns.withLink(name, "adding "+p.String()+" to", func(c *rtnetlink.Conn, l rtnetlink.Link) error {
+		err := c.AddAddr(addrOnLink(l, p))
+		if err == nil && p.Addr().Is6() && p.Addr().IsGlobalUnicast() && l.Flags&unix.IFF_UP != 0 {
+			err = awaitLocalRoute(c, p.Addr())
+		}
+		return err
+	})
+}
+
+// awaitLocalRoute waits until packets for a new IPv6 address are delivered. The kernel adds that route from a work queue, even without
+// duplicate address detection, and drops them until then.
+func awaitLocalRoute(c *rtnetlink.Conn, addr netip.Addr) error {
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(time.Millisecond) {
+		if r, err := c.LookUpRoute(addr); err == nil && r.Type == rtnetlink.Local {
+			return nil
+		}
+	}
+	return errors.New("the kernel has added no local route")
 }
 
 // RemoveAddr takes the address from the interface.

@@ -223,7 +223,7 @@ func (g *Gateway) Ready() bool {
 }
 
 // Shutdown stops listening, gives the requests in progress, upgraded connections and streams up to Limits.Drain, and then closes
-// the gateway. If ctx ends first, it closes it at once and returns ctx's error.
+// the gateway. A connection that has had no request yet gets 2 s to send one. If ctx ends first, it closes it at once and returns ctx's error.
 func (g *Gateway) Shutdown(ctx context.Context) error {
 	defer context.AfterFunc(ctx, g.stop)()
 	defer time.AfterFunc(g.limits.Drain, g.stop).Stop()

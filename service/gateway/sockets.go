@@ -44,6 +44,7 @@ type socket struct {
 	listener net.Listener
 	server   *http.Server
 	accepted chan net.Conn // ready for the server
+	retired  chan struct{} // closed when the server takes no more of them
 }
 
 // currentRoutes returns the routes for a new request. One that was on its way when the socket closed gets those that it had last.
@@ -174,7 +175,7 @@ func (g *Gateway) switchSockets(current *snapshot, opened []*socket) {
 			g.work.Go(s.relayDatagrams)
 			continue
 		}
-		s.server, s.accepted = g.newHTTPServer(), make(chan net.Conn)
+		s.server, s.accepted, s.retired = g.newHTTPServer(), make(chan net.Conn), make(chan struct{})
 		g.work.Go(s.acceptClients)
 		g.work.Go(s.serveHTTPClients)
 	}
@@ -202,6 +203,7 @@ func (s *socket) pauseAfterError(err error, sampler *logSampler) bool {
 
 func (s *socket) acceptClients() {
 	g := s.gateway
+	defer s.retireServer()
 	var sampler logSampler
 	for {
 		conn, err := s.listener.Accept()
@@ -224,16 +226,42 @@ func (s *socket) acceptClients() {
 	}
 }
 
+// firstRequestTime is how long a closed socket waits for the first request of a connection that it has accepted.
+const firstRequestTime = 2 * time.Second
+
+// retireServer follows the socket's closing. http.Server.Shutdown drops a request that arrives after it, and a client repeats that only
+// on a connection that it has used before.
+func (s *socket) retireServer() {
+	defer close(s.retired)
+	s.server.SetKeepAlivesEnabled(false)
+	ctx, cancel := context.WithTimeout(s.gateway.ctx, min(firstRequestTime, s.gateway.limits.Drain))
+	defer cancel()
+	for s.gateway.clients.hasUnused(s) && retry.Sleep(ctx, 10*time.Millisecond) {
+	}
+}
+
+// hasUnused reports whether a connection of the socket has had no request and is no tunnel.
+func (s *clientSet) hasUnused(at *socket) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.open {
+		if c.socket == at && c.peer.Load() == nil && c.tunnel.Load() == nil {
+			return true
+		}
+	}
+	return false
+}
+
 func (s *socket) passToServer(conn net.Conn) {
 	select {
 	case s.accepted <- conn:
-	case <-s.closed.Done():
+	case <-s.retired:
 		conn.Close()
 	}
 }
 
 func (s *socket) serveHTTPClients() {
-	s.server.Serve(acceptedConns{s}) //nolint:errcheck // it ends when the socket closes
+	s.server.Serve(acceptedConns{s}) //nolint:errcheck // it ends when the server is retired
 	ctx, cancel := context.WithTimeout(s.gateway.ctx, s.gateway.limits.Drain)
 	defer cancel()
 	if s.server.Shutdown(ctx) != nil {
@@ -248,7 +276,7 @@ func (a acceptedConns) Accept() (net.Conn, error) {
 	select {
 	case conn := <-a.accepted:
 		return conn, nil
-	case <-a.closed.Done():
+	case <-a.retired:
 		return nil, net.ErrClosed
 	}
 }

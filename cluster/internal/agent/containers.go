@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
@@ -16,7 +18,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // group is one call of runner.RunContainers: it starts a pod's containers in their order, and stops them in the opposite one.
@@ -51,26 +55,48 @@ func needsGroup(p *workload.Pod) bool {
 	return len(p.Init)+len(p.Containers) > 0 || p.PostStart != nil || p.PreStop != nil
 }
 
-// bootID is "" on other systems than Linux.
+// bootID ends with the start time of the first process, since a machine that is itself a container
+// keeps the kernel's id when it is started again.
 var bootID = sync.OnceValue(func() string {
-	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return string(id)
+	stat, _ := os.ReadFile("/proc/1/stat")
+	const startTime = 19 // proc_pid_stat(5), counted from after the name
+	if fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:]); len(fields) > startTime {
+		return fmt.Sprintf("%s\n%s\n", bootid.Read(), fields[startTime])
+	}
+	return bootid.Read() + "\n"
 })
+
+// forgetRun removes what the runner keeps about a container that has ended, or it would report that end once more.
+func (w *worker) forgetRun(container string) {
+	dir := w.agent.cfg.Logs.Dir(w.key, container)
+	entries, _ := os.ReadDir(dir) // it may have none
+	for _, entry := range entries {
+		isNodes := func(prefix string) bool { return strings.HasPrefix(entry.Name(), prefix) }
+		if slices.ContainsFunc([]string{"pod.", "log", "work"}, isNodes) { // see Running.StateDir
+			continue
+		}
+		if err := rmtree.Remove(filepath.Join(dir, entry.Name())); err != nil {
+			w.log.Warn("an init container may not run again", "pod", w.key, "container", container, "error", err)
+		}
+	}
+}
 
 func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error) *group {
 	g := &group{worker: w, r: r, outer: outer, run: run, cause: func() error { return cmp.Or(context.Cause(ctx), context.Canceled) }}
 	var saved groupRecord
 	if data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile)); err != nil || json.Unmarshal(data, &saved) != nil {
-		saved = groupRecord{Containers: map[string]containerRecord{}}
+		saved = groupRecord{Boot: "unknown", Containers: map[string]containerRecord{}}
 		for _, s := range r.Status.Containers { // a crash of the machine has damaged it
 			saved.Containers[s.Name] = containerRecord{Restarts: s.Restarts, Exit: s.Exit}
 		}
 	}
-	rebooted := saved.Boot != bootID()
+	rebooted := outer.RepeatsInit() || !strings.HasPrefix(bootID(), saved.Boot) // an older record has only the kernel's id
 	for i, spec := range r.AllContainers() {
 		c := newContainer(g, spec, i < len(r.Init), saved.Containers[spec.Name])
-		if rebooted { // what an init container has prepared may be gone
-			c.record.Hooked, c.record.Done = false, c.record.Done && !(c.isInit && c.record.Exit.Code == 0)
+		c.record.Hooked = c.record.Hooked && !rebooted
+		if rebooted && c.isInit && !c.Sidecar && !c.record.Live && c.record.Exit != nil && c.record.Exit.Code == 0 {
+			c.record.Done = false // what it has prepared may be gone
+			w.forgetRun(c.Name)
 		}
 		c.resumes = c.record.Live && !rebooted
 		if j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name }); j >= 0 && c.resumes {

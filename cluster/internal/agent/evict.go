@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // The node evicts for lack of room by its own decision. Killing the pod and removing its files need no store, which may be waiting
@@ -89,7 +90,7 @@ func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 func (a *Agent) Counts() (restarts, evictions uint64) { return a.restarts.Load(), a.evictions.Load() }
 
 func (a *Agent) removeFiles(key, dir string) {
-	if err := os.RemoveAll(dir); err != nil {
+	if err := rmtree.Remove(dir); err != nil {
 		a.cfg.Logger.Warn("the files of a pod are not removed", "pod", key, "error", err)
 	}
 }

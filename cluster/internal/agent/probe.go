@@ -41,7 +41,7 @@ func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 		})
 	}
 	wg.Go(func() { // a pod that is ready at once saves this write
-		if r.Status.Phase != workload.Running && retry.Sleep(ctx, time.Second) {
+		if r.Status.Phase != workload.Running && retry.Sleep(ctx, time.Second) && (!run.IsStarting() || run.AwaitStart(ctx)) {
 			p.changeStatus(func(s *workload.PodStatus) { s.Phase = workload.Running })
 		}
 	})

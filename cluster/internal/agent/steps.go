@@ -186,7 +186,7 @@ func (w *worker) releaseFiles(p *workload.Pod) error {
 	return nil
 }
 
-// connect gives the pod its namespace, if pods have one.
+// connect gives the pod its resolver, and its namespace if pods have one.
 func (w *worker) connect(_ context.Context, r *runner.Running) (err error) {
 	network := w.agent.cfg.Network
 	if w.link == nil {
@@ -195,7 +195,10 @@ func (w *worker) connect(_ context.Context, r *runner.Running) (err error) {
 		}
 	}
 	if w.link != nil {
-		r.Network, r.NetNS, r.DNS = network.Sockets(r.Status.Addrs, w.link), w.link.Path(), network.DNS(r.Namespace)
+		r.Network, r.NetNS = network.Sockets(r.Status.Addrs, w.link), w.link.Path()
+	}
+	if w.link != nil || network.ResolvesOnLoopback(&r.Pod) {
+		r.DNS = network.DNSOf(&r.Pod)
 	}
 	return nil
 }

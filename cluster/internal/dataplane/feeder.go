@@ -37,7 +37,9 @@ func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 func (f *feeder) feedPod(p *workload.Pod) error {
 	key := p.Key()
 	old := f.pods[key]
-	if f.pods[key] = p; len(p.HostPorts) > 0 || old != nil && len(old.HostPorts) > 0 {
+	if f.pods[key] = p; p.HostNetwork { // it listens on the machine's ports itself
+		f.Routes.SetPod(key, nil)
+	} else if len(p.HostPorts) > 0 || old != nil && len(old.HostPorts) > 0 {
 		f.Routes.SetPod(key, p)
 	}
 	if f.synced {

@@ -15,6 +15,7 @@ import (
 func podForNetwork(p *workload.Pod, mode state.NetworkMode) clusterparts.Pod {
 	out := p.ForNetwork()
 	if mode != state.SharedAddress {
+		out.HostNetwork = p.HostNetwork && mode == state.Namespaces
 		return out
 	}
 	out.HostNetwork, out.Ports = true, nil

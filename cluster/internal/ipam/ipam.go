@@ -100,7 +100,8 @@ func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s
 		if err != nil {
 			return nil, nil, err
 		}
-		if *s = a.Service; len(wanted.LoadBalancerIPs) > 0 { // nobody else would set them
+		endsBalancing := old != nil && a.Service.EffectiveType() != clusterparts.TypeLoadBalancer && slices.Equal(old.LoadBalancerIPs, wanted.LoadBalancerIPs)
+		if *s = a.Service; len(wanted.LoadBalancerIPs) > 0 && !endsBalancing { // without the addon loadbalancer nobody else would set them
 			s.LoadBalancerIPs = wanted.LoadBalancerIPs
 		}
 		return a.Taken, a.Rollback, s.Validate()

@@ -13,7 +13,7 @@ import (
 )
 
 // ErrLocked is state.ErrSecretLocked.
-var ErrLocked = errors.New("cluster: this program does not have the key that the Secret is encrypted with")
+var ErrLocked = errors.New("cluster: this program does not have the key that the Secret is encrypted with; after a restore, a node needs its secrets.key")
 
 // SeedSize is the number of random bytes that a node's key is made from.
 const SeedSize = 32

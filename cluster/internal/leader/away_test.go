@@ -87,7 +87,7 @@ func TestProbesOfManyAbsentNodesAreBounded(t *testing.T) {
 					})
 					check(err)
 				}
-				v, err := view.Open(t.Context(), &tables)
+				v, err := view.Open(t.Context(), store, &tables)
 				check(err)
 				defer v.Close()
 

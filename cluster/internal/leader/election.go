@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 	"github.com/clusterparts/clusterparts/scheduler/loop"
 )
@@ -36,6 +37,8 @@ type Config struct {
 	Scheduler   *loop.Config // nil: the application places the pods
 	Quotas      clusterparts.Watch[scheduler.Quota]
 	Gangs       clusterparts.Watch[scheduler.Gang]
+	Services    *table.Table[clusterparts.Service]
+	Usage       func(context.Context, []*workload.Pod) []workload.Usage
 	// Network reaches the nodes, and PodNetwork the pods.
 	Network, PodNetwork clusterparts.Network
 	// Repeat runs a loop again and again until ctx ends, and reports its failures.
@@ -123,8 +126,9 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 	}
 	lead := func(ctx context.Context, held *raftstore.Held) error {
 		return workload.Run(ctx, workload.Config{
-			Store: e.cfg.Store, Held: held, PodCache: v.Pods, Controllers: controllers, Logger: e.cfg.Logger,
-			Nodes: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return i.ForScheduler(), i.Status.RunsPods }),
+			Store: e.cfg.Store, Held: held, PodCache: v.Pods, Controllers: controllers, Logger: e.cfg.Logger, Services: e.cfg.Services, Usage: e.cfg.Usage,
+			Draining: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return scheduler.Node{Name: i.Name}, i.IsDraining() }),
+			Nodes:    clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return i.ForScheduler(), i.Status.RunsPods }),
 		})
 	}
 	e.cfg.Repeat(ctx, "leader", func(ctx context.Context) error {

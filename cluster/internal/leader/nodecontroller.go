@@ -113,8 +113,8 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.
 			if !LeavesOnDrain(pod.Value) || pod.Value.Status.Stop != "" {
 				continue
 			}
-			switch err := r.env.Evict(ctx, pod.Key, "node "+name+" is drained"); {
-			case errors.Is(err, workload.ErrBudget):
+			switch err := r.env.Drain(ctx, pod.Key, "node "+name+" is drained"); {
+			case errors.Is(err, workload.ErrBudget), errors.Is(err, workload.ErrReplacing):
 				after, message = drainRetry, "the drain waits: "+err.Error()
 			case err != nil:
 				return 0, err

@@ -45,8 +45,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	nodes := fillInput(&cfg.Nodes, v.Nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	})
-	claims, volumes := fillInput(&cfg.Claims, v.Claims, claimForScheduler), fillInput(&cfg.Volumes, v.Claims, volumeForScheduler)
-	pods := watchPodsLast(v.Pods.Watch, nodes, claims, volumes)
+	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(&cfg, v, env))
 	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return avoidUnfitNodes(p), !p.Finished() }))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
@@ -76,7 +75,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	}
 	pending := cfg.Pending
 	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
-		if c.explainPending(ctx, env, pod, c.describeDiagnosis(pod, why)); pending != nil {
+		if c.explainPending(ctx, env, pod, c.describeDiagnosis(ctx, env, pod, why)); pending != nil {
 			pending(pod, why)
 		}
 	}
@@ -151,9 +150,9 @@ func avoidUnfitNodes(p *workload.Pod) scheduler.Pod {
 	return out
 }
 
-func (c schedulerController) describeDiagnosis(pod scheduler.PodRef, why scheduler.Diagnosis) string {
+func (c schedulerController) describeDiagnosis(ctx context.Context, env *workload.Env, pod scheduler.PodRef, why scheduler.Diagnosis) string {
 	if why.Nodes > 0 || c.election.cfg.Scheduler.Nodes != nil {
-		return cmp.Or(c.describeClaimFault(pod), why.String())
+		return cmp.Or(c.describeClaimFault(ctx, env, pod), why.String())
 	}
 	text := "no node runs pods: none has Config.Run"
 	for _, row := range c.view.Nodes.All() {
@@ -168,7 +167,7 @@ func (c schedulerController) describeDiagnosis(pod scheduler.PodRef, why schedul
 }
 
 // describeClaimFault returns "" if the pod has all its claims, each in one place.
-func (c schedulerController) describeClaimFault(pod scheduler.PodRef) string {
+func (c schedulerController) describeClaimFault(ctx context.Context, env *workload.Env, pod scheduler.PodRef) string {
 	row, ok := c.view.Pods.Get(pod.String())
 	if !ok {
 		return ""
@@ -180,6 +179,12 @@ func (c schedulerController) describeClaimFault(pod scheduler.PodRef) string {
 			return schema.MissingClaimError(key).Error()
 		case claim.Value.Status.AlsoOn != "":
 			return schema.RivalDirectoriesError(key, claim.Value.Status.Node, claim.Value.Status.AlsoOn).Error()
+		case claim.Value.Status.Message != "":
+			return schema.UnboundClaimError(key, claim.Value.Status.Message).Error()
+		default:
+			if why := c.describeMissingDriver(ctx, env, claim.Value); why != "" {
+				return schema.UnboundClaimError(key, why).Error()
+			}
 		}
 	}
 	return ""
@@ -194,7 +199,7 @@ func (c schedulerController) checkNewClaims(pod scheduler.PodRef, clusterID stri
 	}
 	for _, name := range row.Value.Claims {
 		key := row.Value.Namespace + "/" + name
-		if claim, _ := c.view.Claims.Get(key); claim.Value.Shared || claim.Value.Status.Node != "" && !claim.Value.Status.Adopted {
+		if claim, _ := c.view.Claims.Get(key); claim.Value.Shared || claim.Value.Status.Volume != "" || claim.Value.Status.Node != "" && !claim.Value.Status.Adopted {
 			continue
 		}
 		for _, node := range c.view.Nodes.All() {
@@ -213,34 +218,22 @@ func (c schedulerController) explainPending(ctx context.Context, env *workload.E
 	}
 }
 
-// Each claim is bound to a volume of its own, which is on the claim's node once it has one. Pods.Bind has the last word.
-
-func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
-	return scheduler.Claim{Namespace: c.Namespace, Name: c.Name, Volume: c.Namespace + "." + c.Name}, !c.Status.Deleting
-}
-
-func volumeForScheduler(c workload.Claim) (scheduler.Volume, bool) {
-	v := scheduler.Volume{Name: c.Namespace + "." + c.Name, Claim: c.Key()}
-	if c.Status.Node != "" {
-		v.Nodes = []scheduler.NodeTerm{{Labels: []clusterparts.Requirement{
-			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{c.Status.Node}},
-		}}}
-	}
-	return v, true
-}
-
 // awaitInput returns when the scheduler has been given one of its inputs up to a revision.
 type awaitInput func(context.Context, raftstore.Revision) error
 
 // fillInput feeds an input from a cache, unless the application has set it. There is nothing to wait for then.
 func fillInput[T, U any](field *clusterparts.Watch[U], cache *table.Cache[T], convert func(T) (U, bool)) awaitInput {
+	return fillInputFrom(field, clusterparts.Map(cache.Watch, convert), cache.WaitRevision)
+}
+
+func fillInputFrom[U any](field *clusterparts.Watch[U], source clusterparts.Watch[U], awaitSource awaitInput) awaitInput {
 	if *field != nil {
 		return func(context.Context, raftstore.Revision) error { return nil }
 	}
 	var delivered watch.Revision
 	*field = func(ctx context.Context) iter.Seq2[clusterparts.Event[U], error] {
 		return func(yield func(clusterparts.Event[U], error) bool) {
-			for ev, err := range clusterparts.Map(cache.Watch, convert)(ctx) {
+			for ev, err := range source(ctx) {
 				if !yield(ev, err) {
 					return
 				}
@@ -251,19 +244,19 @@ func fillInput[T, U any](field *clusterparts.Watch[U], cache *table.Cache[T], co
 		}
 	}
 	return func(ctx context.Context, rev raftstore.Revision) error {
-		return errors.Join(cache.WaitRevision(ctx, rev), delivered.Wait(ctx, rev))
+		return errors.Join(awaitSource(ctx, rev), delivered.Wait(ctx, rev))
 	}
 }
 
 // watchPodsLast holds a pod without a node back until the scheduler has the other inputs of that pod's revision. Otherwise a pod that
 // is made after Cordon has returned could still be placed on that node, and one that is made with its claim be said to lack it.
-func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, claims, volumes awaitInput) clusterparts.Watch[*workload.Pod] {
+func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, storage awaitInput) clusterparts.Watch[*workload.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[*workload.Pod], error] {
 		return func(yield func(clusterparts.Event[*workload.Pod], error) bool) {
 			for ev, err := range pods(ctx) {
 				if err == nil && ev.Op == clusterparts.Put && ev.Value.Status.Node == "" {
 					if err = nodes(ctx, ev.Revision); len(ev.Value.Claims) > 0 {
-						err = errors.Join(err, claims(ctx, ev.Revision), volumes(ctx, ev.Revision))
+						err = errors.Join(err, storage(ctx, ev.Revision))
 					}
 				}
 				if !yield(ev, err) || err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/promtext"
@@ -52,6 +53,9 @@ type Sources struct {
 	// pods its packets do not get.
 	UnservedServices func() map[string]string
 	UnreachableNodes func() []string
+
+	// Usage returns what is known of these pods, by key, and does not wait for more.
+	Usage func([]*workload.Pod) map[string]workload.Usage
 
 	Leader  func() string
 	Health  func() Health

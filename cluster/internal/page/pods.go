@@ -22,7 +22,13 @@ type pagePod struct {
 	Created  time.Time    `json:"created,omitzero"`
 	Message  string       `json:"message,omitempty"`
 
-	Unenforced []string `json:"unenforced,omitempty"`
+	Unenforced []string   `json:"unenforced,omitempty"`
+	Usage      *pageUsage `json:"usage,omitempty"`
+}
+
+type pageUsage struct {
+	CPU    *int64 `json:"cpu,omitempty"` // millicores
+	Memory int64  `json:"memory"`
 }
 
 type pageSet struct {
@@ -73,9 +79,10 @@ func listPods(v *view.View) []listedPod {
 	return slices.Concat(byState[:]...)
 }
 
-func describePods(all []listedPod, filter string) pageList[pagePod] {
+func (n *sources) describePods(all []listedPod, filter string) pageList[pagePod] {
 	list := pageList[pagePod]{Total: len(all), States: map[string]int{}, Filter: filter, Items: []pagePod{}}
 	words := strings.Fields(strings.ToLower(filter))
+	var shown []*workload.Pod
 	for _, p := range all {
 		list.States[p.state]++
 		switch {
@@ -83,11 +90,23 @@ func describePods(all []listedPod, filter string) pageList[pagePod] {
 		case len(list.Items) == maxShownPods:
 			list.Omitted++
 		default:
+			shown = append(shown, p.Pod)
 			list.Items = append(list.Items, pagePod{
 				Key: p.key, Set: clipText(setNameOfPod(p.Pod)), State: p.state, Node: p.Status.Node, Addrs: p.Status.Addrs,
 				Restarts: p.Status.Restarts, Created: p.Status.Created, Message: p.explainState(),
 				Unenforced: clipDetails(p.Status.Unenforced, clipText),
 			})
+		}
+	}
+	if len(shown) == 0 {
+		return list
+	}
+	usage := n.Usage(shown)
+	for i := range list.Items {
+		if u, known := usage[list.Items[i].Key]; known {
+			if list.Items[i].Usage = (&pageUsage{Memory: u.Memory}); u.Window > 0 {
+				list.Items[i].Usage.CPU = &u.CPU
+			}
 		}
 	}
 	return list

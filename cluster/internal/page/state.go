@@ -134,7 +134,7 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string)
 	}
 	filtered := c.state
 	if filtered.Pods.Unavailable == "" {
-		filtered.Pods = describePods(c.pods, filter)
+		filtered.Pods = n.describePods(c.pods, filter)
 	}
 	body, err := json.Marshal(filtered)
 	if err != nil {

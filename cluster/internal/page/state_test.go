@@ -16,7 +16,7 @@ func TestStateWaitsForTheEndpointsButNotForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := raftstoretest.New(t, 1).Leader()
 		tables := state.NewTables(state.Config{Store: store})
-		v, err := view.Open(t.Context(), &tables)
+		v, err := view.Open(t.Context(), store, &tables)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -69,8 +70,8 @@ func (r Root) HasStopped(key string) bool {
 	return err == nil
 }
 
-// Remove removes a pod's directory with all that is in it.
-func (r Root) Remove(key string) error { return os.RemoveAll(r.Of(key)) }
+// Remove removes a pod's directory with all that is in it, except mounts.
+func (r Root) Remove(key string) error { return rmtree.Remove(r.Of(key)) }
 
 // Holds reports whether a pod's directory is that of a placement, and not of an earlier or a later one.
 func (r Root) Holds(key string, placement uint64) bool {
@@ -108,7 +109,7 @@ func (r Root) Load(log *slog.Logger) (map[string]*workload.Pod, error) {
 			pods[found.Pod.Key()] = &found.Pod
 		case entry.IsDir():
 			log.Info("removing the directory of a pod without a record", "dir", dir)
-			_ = os.RemoveAll(dir) // what stays is in nobody's way
+			_ = rmtree.Remove(dir) // what stays is in nobody's way
 		}
 	}
 	return pods, nil

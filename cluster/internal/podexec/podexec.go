@@ -45,14 +45,17 @@ const (
 	kindStdout
 	kindStderr
 	kindResult
+	kindTaken // the command has read a frame of a terminal's input
 )
 
 const (
 	maxCommand = 512 << 10
 	maxFrame   = 8 * maxCommand // however JSON escapes it
 	chunk      = 32 << 10
-	keepAlive  = 2 * time.Second
-	patience   = 5 * keepAlive
+	// window is how many frames of a terminal's input may be unread. The other side has room for them, so a resize never waits behind one.
+	window    = 32
+	keepAlive = 2 * time.Second
+	patience  = 5 * keepAlive
 )
 
 type start struct {
@@ -163,8 +166,12 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 		beside.Go(func() { l.keepAlive(calling) })
 		beside.Go(func() { l.sendSizes(calling, o.Resize) })
 	}
+	var unread chan struct{} // other input is only held back by the connection, so that it does not depend on the output being read
+	if o.TTY {
+		unread = make(chan struct{}, window)
+	}
 	if o.Stdin != nil {
-		go l.sendInput(o.Stdin, cancel) // nothing can end its Read
+		go l.sendInput(calling, o.Stdin, unread, cancel) // nothing can end its Read
 	}
 	for {
 		kind, data, err := l.receive()
@@ -173,6 +180,8 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 			return cmp.Or(context.Cause(calling), fmt.Errorf("cluster: the connection to the command broke off (%s): %w", err.Error(), io.ErrUnexpectedEOF))
 		case kind == kindResult:
 			return decodeResult(data)
+		case kind == kindTaken && len(unread) > 0:
+			<-unread
 		case to != nil:
 			if _, err := to.Write(data); err != nil {
 				return fmt.Errorf("cluster: writing the command's output: %w", err)
@@ -182,9 +191,16 @@ func Call(ctx context.Context, c net.Conn, o state.ExecOptions) error {
 }
 
 // sendInput fails the call if the input does, since the command would take the part that it got for all.
-func (l *link) sendInput(input io.Reader, fail func(error)) {
+func (l *link) sendInput(ctx context.Context, input io.Reader, unread chan<- struct{}, fail func(error)) {
 	for buffer := make([]byte, chunk); ; {
 		n, err := input.Read(buffer)
+		if n > 0 && unread != nil {
+			select {
+			case unread <- struct{}{}:
+			case <-ctx.Done():
+				return
+			}
+		}
 		switch {
 		case n > 0 && l.send(kindStdin, buffer[:n]) != nil: // the command has ended
 			return
@@ -267,11 +283,14 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	}
 	gone := make(chan struct{})
 	beside.Go(func() { l.keepAlive(ctx); cancel() }) // it notices the end while the input is not read
+	queue := make(chan []byte, window+1)             // and the end
+	beside.Go(func() { l.passInput(queue, toInput, s.TTY) })
 	beside.Go(func() {
-		l.receiveInput(toInput, sizes)
+		l.receiveInput(queue, sizes)
 		cancel()
 		c.Close() // a write may wait
 		toInput.CloseWithError(io.ErrUnexpectedEOF)
+		close(queue)
 		close(gone)
 	})
 	err = run(ctx, o)
@@ -284,16 +303,25 @@ func Serve(ctx context.Context, c net.Conn, run func(context.Context, state.Exec
 	return err
 }
 
-func (l *link) receiveInput(input *io.PipeWriter, sizes chan workload.TerminalSize) {
+// passInput gives the command its input.
+func (l *link) passInput(queue <-chan []byte, input *io.PipeWriter, confirms bool) {
+	for data := range queue {
+		if len(data) == 0 {
+			input.Close()
+		} else if _, _ = input.Write(data); confirms { // the command may have ended
+			_ = l.send(kindTaken, nil) // receiveInput notices a broken connection
+		}
+	}
+}
+
+func (l *link) receiveInput(input chan<- []byte, sizes chan workload.TerminalSize) {
 	for {
 		var size workload.TerminalSize
 		switch kind, data, err := l.receive(); {
-		case err != nil:
+		case err != nil || kind == kindStdin && len(data) > chunk:
 			return
-		case kind == kindStdin && len(data) == 0:
-			input.Close()
 		case kind == kindStdin:
-			_, _ = input.Write(data) // the command may have ended
+			input <- data
 		case kind == kindResize && json.Unmarshal(data, &size) == nil:
 			select { // only the latest counts
 			case <-sizes:

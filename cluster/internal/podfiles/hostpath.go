@@ -14,8 +14,8 @@ var hostPathTypes = map[string]fs.FileMode{
 	"CharDevice": fs.ModeDevice | fs.ModeCharDevice, "BlockDevice": fs.ModeDevice,
 }
 
-// prepareHostPath checks what is at a volume's HostPath, or makes it.
-func prepareHostPath(v workload.Volume) error {
+// PrepareHostPath checks what is at a volume's HostPath, or makes it.
+func PrepareHostPath(v workload.Volume) error {
 	info, err := os.Stat(v.HostPath)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case missing && (v.HostPathType == "" || v.HostPathType == "DirectoryOrCreate"):

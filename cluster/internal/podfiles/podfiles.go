@@ -85,6 +85,9 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 		}
 	}
 	r.PullConfigs = f.readPullConfigs(ctx, p)
+	if len(p.Init) > 0 && f.cfg.Isolates(p) { // each container gets its own, and an init container may make the source
+		return nil
+	}
 	return f.SetVariables(ctx, r)
 }
 
@@ -123,7 +126,7 @@ func (f *Files) makeVolume(p *workload.Pod, v workload.Volume) (string, error) {
 	case v.Claim != "" || v.Other != "":
 		return "", nil
 	case v.HostPath != "":
-		return v.HostPath, prepareHostPath(v)
+		return v.HostPath, PrepareHostPath(v)
 	}
 	dir, err := f.privateDir(p, slices.ContainsFunc(v.Files, func(s workload.FileSource) bool { return s.Secret != "" }))
 	if dir = filepath.Join(dir, v.Name); err == nil && len(v.Files) == 0 {

@@ -11,6 +11,7 @@ import (
 	"runtime"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // memoryDir is a tmpfs on nearly every Linux. The node mounts nothing, so it needs no privileges and leaves no mount behind.
@@ -58,5 +59,5 @@ func (f *Files) removeSecretDir(p *workload.Pod) error {
 	if info, err := os.Lstat(dir); err != nil || !isOwn(info) {
 		return nil //nolint:nilerr // there is none
 	}
-	return os.RemoveAll(dir)
+	return rmtree.Remove(dir)
 }

@@ -18,6 +18,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -50,11 +51,26 @@ type podLog struct {
 	dir            string
 	users, writers int // guarded by the registry's mutex
 
-	mu       sync.Mutex // held across I/O, since a rotation moves the bytes between the files
-	file     *os.File   // nil until it is needed; readers keep it when the pod's directory is removed
-	segments []segment  // the oldest first
-	base     int64      // the offset in the stream at which file begins
-	hole     int64      // the length of the file's beginning that has gone to segments
+	mu   sync.Mutex // held across I/O, since a rotation moves the bytes between the files
+	file *os.File   // nil until it is needed; readers keep it when the pod's directory is removed
+	layout
+	markedAt  time.Time // when Write last added a mark
+	markedEnd int64     // the offset of this process's last mark
+}
+
+// layout says where the parts of the stream are.
+type layout struct {
+	segments []segment // the oldest first
+	base     int64     // the offset in the stream at which the file begins
+	hole     int64     // the length of the file's beginning that has gone to segments
+}
+
+// start returns the first offset that is kept.
+func (l *layout) start() int64 {
+	if len(l.segments) > 0 {
+		return l.segments[0].start
+	}
+	return l.base + l.hole
 }
 
 type segment struct{ start, end int64 }
@@ -145,8 +161,12 @@ func (h *Handle) Write(b []byte) (int, error) {
 	if err := h.loadFiles(os.O_CREATE); err != nil {
 		return 0, err
 	}
+	if time.Since(h.markedAt) >= MarkInterval {
+		h.markedAt = time.Now()
+		_ = h.rotateLocked(true) // the next call reports it
+	}
 	written, err := h.file.Write(b)
-	return written, cmp.Or(err, h.rotateLocked())
+	return written, cmp.Or(err, h.rotateLocked(false))
 }
 
 // OpenFile returns a descriptor for a process's output.
@@ -163,15 +183,29 @@ func (l *podLog) segmentPath(s segment) string {
 	return filepath.Join(l.dir, logFile+"."+strconv.FormatInt(s.start, 10))
 }
 
+// loadFiles opens the log. Its layout is read with the lock, since another process may be rotating it.
 func (l *podLog) loadFiles(flag int) error {
 	if l.file != nil {
 		return nil
 	}
-	entries, err := os.ReadDir(l.dir)
+	file, err := os.OpenFile(filepath.Join(l.dir, logFile), os.O_RDWR|os.O_APPEND|flag, 0o600)
 	if err != nil {
 		return err
 	}
-	l.segments = nil
+	_ = lockFile(file, true) // without locks, no other process rotates
+	l.layout, err = readLayout(l.dir)
+	if unlockFile(file); err != nil {
+		return errors.Join(err, file.Close())
+	}
+	l.file = file
+	return nil
+}
+
+func readLayout(dir string) (l layout, err error) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return l, err
+	}
 	for _, entry := range entries {
 		suffix, isSegment := strings.CutPrefix(entry.Name(), logFile+".")
 		if start, err := strconv.ParseUint(suffix, 10, 62); isSegment && err == nil {
@@ -182,12 +216,11 @@ func (l *podLog) loadFiles(flag int) error {
 		}
 	}
 	sorting.Func(l.segments, func(a, b segment) int { return cmp.Compare(a.start, b.start) })
-	text, _ := os.ReadFile(filepath.Join(l.dir, originFile)) // without it there is no hole
+	text, _ := os.ReadFile(filepath.Join(dir, originFile)) // without it there is no hole
 	if origin, err := strconv.ParseUint(string(text), 10, 62); err == nil && int64(origin) < l.base {
 		l.base, l.hole = int64(origin), l.base-int64(origin)
 	}
-	l.file, err = os.OpenFile(filepath.Join(l.dir, logFile), os.O_RDWR|os.O_APPEND|flag, 0o600)
-	return err
+	return l, nil
 }
 
 // statFile also notices that a process has truncated the file, and its hole with it.
@@ -235,16 +268,29 @@ func (l *podLog) Rotate() error {
 	if err := l.loadFiles(os.O_CREATE); err != nil {
 		return err
 	}
-	return l.rotateLocked()
+	return l.rotateLocked(true)
 }
 
-// rotateLocked moves whole segments out of a file that has outgrown its size. If the node process dies between the copy and the
-// cut, the log has those bytes twice.
-func (l *podLog) rotateLocked() error {
+// rotateLocked, if it marks, also notes the time of what has none.
+func (l *podLog) rotateLocked(marks bool) error {
+	if info, err := l.statFile(); err != nil || info.Size()-l.hole <= l.logs.FileSize && (!marks || l.base+info.Size() == l.markedEnd) {
+		return err
+	}
+	defer l.lockFiles()()
+	return l.moveSurplus()
+}
+
+// moveSurplus adds a mark, and moves whole segments out of a file that has outgrown its size. If this process dies between the copy
+// and the cut, the log has those bytes twice.
+func (l *podLog) moveSurplus() error {
 	limit, keep := l.logs.FileSize, l.logs.Files-1
 	info, err := l.statFile()
-	if err != nil || info.Size()-l.hole <= limit {
+	if err != nil {
 		return err
+	}
+	l.markedEnd, _ = l.base+info.Size(), l.addMark(info)
+	if info.Size()-l.hole <= limit {
+		return nil
 	}
 	size, block, start := limit, blockSize(info), l.base+l.hole
 	if block <= limit { // the kernel frees only whole blocks, and never the last byte
@@ -322,14 +368,12 @@ func (l *podLog) bounds() (start, end int64, err error) {
 	} else if err != nil {
 		return 0, 0, err
 	}
+	defer l.lockFiles()()
 	info, err := l.statFile()
 	if err != nil {
 		return 0, 0, err
 	}
-	if start = l.base + l.hole; len(l.segments) > 0 {
-		start = l.segments[0].start
-	}
-	return start, l.base + info.Size(), nil
+	return l.start(), l.base + info.Size(), nil
 }
 
 // readFrom reads the first bytes that are kept at or after an offset, and returns them with their own offset. There are none at the
@@ -340,6 +384,7 @@ func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, e
 	if l.file == nil {
 		return nil, offset, nil
 	}
+	defer l.lockFiles()()
 	for _, s := range l.segments {
 		if at = max(offset, s.start); at >= s.end {
 			continue

@@ -62,6 +62,7 @@ type sender struct {
 	offset     int64
 	skipping   bool // the beginning of the line at offset is not kept
 	unfinished bool // the last line that was sent has no newline yet
+	mark       mark // of the last line that got a time
 }
 
 func (s *sender) sendLog(ctx context.Context) error {
@@ -98,7 +99,7 @@ func (s *sender) sendLog(ctx context.Context) error {
 func (s *sender) sendUpTo(end int64) error {
 	if end < s.offset { // the process has truncated the file, as a shell's ">/dev/stderr" does
 		s.log.mu.Lock()
-		s.offset, s.skipping = s.log.base, false
+		s.offset, s.skipping, s.mark = s.log.base, false, mark{}
 		s.log.mu.Unlock()
 	}
 	for s.offset < end {
@@ -115,6 +116,9 @@ func (s *sender) sendUpTo(end int64) error {
 			if data, s.skipping = data[i:], false; !s.unfinished {
 				data = data[1:]
 			}
+		}
+		if s.request.Timestamps {
+			data = s.stampLines(data)
 		}
 		if err := s.sendFrame(data); err != nil {
 			return err

@@ -31,6 +31,8 @@ type Query struct {
 	Follow    bool   `json:"follow,omitempty"`
 	Container string `json:"container,omitempty"` // "" for the main one
 	Previous  bool   `json:"previous,omitempty"`
+
+	Timestamps bool `json:"timestamps,omitempty"`
 }
 
 // Validate checks the fields that a user gives. It also makes sure that the key can be a part of a path.

@@ -101,8 +101,12 @@ func (a *Addresses) Free(key string, s workload.PodStatus, rev uint64) {
 	}
 }
 
-// Assign returns the Addrs and Ports for a new pod.
+// Assign returns the Addrs and Ports for a new pod. One with HostNetwork gets the machine's, except in the loopback network, all of
+// which is the machine's.
 func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.PodStatus, err error) {
+	if a.cfg.Mode == state.Namespaces && p.HostNetwork {
+		return workload.PodStatus{Addrs: a.cfg.MachineAddrs()}, nil
+	}
 	if a.cfg.Mode != state.SharedAddress {
 		slot, err := a.takeSlot(ctx, p.Key())
 		for _, prefix := range a.prefixes {
@@ -113,7 +117,7 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 	s.Addrs = a.cfg.MachineAddrs()
 	for _, port := range p.Ports {
 		number := port.Port
-		if !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port.Port }) {
+		if !p.HostNetwork && !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port.Port }) {
 			if number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol); err != nil {
 				a.Free(p.Key(), s, 0)
 				return s, err

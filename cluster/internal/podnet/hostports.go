@@ -3,16 +3,16 @@ package podnet
 import (
 	"cmp"
 	"net/netip"
-	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/nft"
 )
 
-// hostPort leads from a port of the machine to the same port of a pod.
+// hostPort leads from a port of the machine to a port of a pod.
 type hostPort struct {
 	pod   netip.Addr
+	to    uint16     // the pod's port
 	at    netip.Addr // zero: any address of the machine
 	proto uint8
 	port  uint16
@@ -32,7 +32,7 @@ func (n *Network) SetPod(key string, p *workload.Pod) {
 	n.namespaces.setHostPorts(key, ports)
 }
 
-// listHostPorts returns those that are also among the pod's Ports; the others only keep pods apart. The node keeps its own port.
+// listHostPorts returns those that are also among the pod's Ports or PortMappings; the others only keep pods apart. The node keeps its own port.
 func listHostPorts(p *workload.Pod, nodePort uint16) (ports []hostPort) {
 	for _, addr := range p.Status.Addrs {
 		for _, h := range p.HostPorts {
@@ -40,13 +40,25 @@ func listHostPorts(p *workload.Pod, nodePort uint16) (ports []hostPort) {
 			if at.IsUnspecified() {
 				at = netip.Addr{}
 			}
-			declared := slices.ContainsFunc(p.Ports, func(own clusterparts.PodPort) bool {
-				return own.Port == h.Port && cmp.Or(own.Protocol, clusterparts.TCP) == protocol
-			})
-			if declared && h.Port != nodePort && (!at.IsValid() || at.Is4() == addr.Is4()) {
-				ports = append(ports, hostPort{addr, at, protocolNumbers[protocol], h.Port})
+			if to := findTarget(p, h.Port, protocol); to != 0 && h.Port != nodePort && (!at.IsValid() || at.Is4() == addr.Is4()) {
+				ports = append(ports, hostPort{addr, to, at, protocolNumbers[protocol], h.Port})
 			}
 		}
 	}
 	return ports
+}
+
+// findTarget returns 0 if the host port leads nowhere.
+func findTarget(p *workload.Pod, host uint16, protocol clusterparts.Protocol) uint16 {
+	for _, m := range p.PortMappings {
+		if m.Host == host && cmp.Or(m.Protocol, clusterparts.TCP) == protocol {
+			return m.Pod
+		}
+	}
+	for _, own := range p.Ports {
+		if own.Port == host && cmp.Or(own.Protocol, clusterparts.TCP) == protocol {
+			return host
+		}
+	}
+	return 0
 }

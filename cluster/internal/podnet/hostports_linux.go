@@ -30,7 +30,8 @@ func planHostPorts(ports []hostPort) []nft.Chain {
 		if h.at.IsValid() {
 			match = append(match, comparePrefix(f.DstAddr, nft.Eq, hostPrefix(h.at))...)
 		}
-		forward = append(forward, nft.Rule{ID: fmt.Sprint("port-", i), Exprs: append(match, nft.LoadData(nft.R0, pod), f.DNATAddr(nft.R0))})
+		match = append(match, nft.LoadData(nft.R0, pod), nft.LoadData(f.Words, string(binary.BigEndian.AppendUint16(nil, h.to))))
+		forward = append(forward, nft.Rule{ID: fmt.Sprint("port-", i), Exprs: append(match, f.DNAT(nft.R0, f.Words))})
 		if i == 0 || ports[i-1].pod != h.pod { // a pod that reaches itself would keep the reply to itself
 			hairpin = append(hairpin, nft.Rule{ID: fmt.Sprint("pod-", i), Exprs: nft.Concat(f.Match(), []nft.Expr{
 				f.SrcAddr(nft.R0), nft.Compare(nft.Eq, nft.R0, pod), f.DstAddr(nft.R0), nft.Compare(nft.Eq, nft.R0, pod), nft.Masquerade,

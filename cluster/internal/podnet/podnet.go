@@ -70,6 +70,9 @@ type knownNode struct {
 func Open(cfg Config) (_ *Network, err error) {
 	n := &Network{cfg: cfg, nodes: map[string]knownNode{}}
 	if cfg.Mode != state.Namespaces {
+		if cfg.DNS {
+			n.resolvers = findLocalResolvers(cfg.DNSListen)
+		}
 		return n, nil
 	}
 	n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
@@ -114,10 +117,10 @@ func (n *Network) NewAddresses(prefixes []netip.Prefix) *Addresses {
 	return newAddresses(&n.cfg, prefixes)
 }
 
-// Connect returns the namespace of the pod with these addresses, or nil if pods have none. With mayRun, a pod from before a restart
+// Connect returns the namespace of the pod with these addresses, or nil if it has none. With mayRun, a pod from before a restart
 // may still live in one. Closing it lets go of the namespace; a pod that runs on keeps it.
 func (n *Network) Connect(addrs []netip.Addr, mayRun bool) (*netns.NS, error) {
-	if n.namespaces == nil {
+	if !n.hasNamespace(addrs) {
 		return nil, nil
 	}
 	return n.namespaces.attachPod(addrs, mayRun)
@@ -125,10 +128,15 @@ func (n *Network) Connect(addrs []netip.Addr, mayRun bool) (*netns.NS, error) {
 
 // Disconnect removes the link and the flows of a pod that has stopped.
 func (n *Network) Disconnect(addrs []netip.Addr) error {
-	if n.namespaces == nil || len(addrs) == 0 {
+	if !n.hasNamespace(addrs) {
 		return nil
 	}
 	return n.namespaces.detachPod(addrs)
+}
+
+// hasNamespace is false for a pod that has the machine's addresses.
+func (n *Network) hasNamespace(addrs []netip.Addr) bool {
+	return n.namespaces != nil && len(addrs) > 0 && slices.ContainsFunc(n.cfg.Pods, func(pods netip.Prefix) bool { return pods.Contains(addrs[0]) })
 }
 
 // SetNode notes the status of a node, which may be this one. A zero status removes it.

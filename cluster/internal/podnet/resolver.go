@@ -4,13 +4,17 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // ResolverAddr returns where pods find their node's DNS server, in the family of an address. It is the same on all nodes, so it is
@@ -22,8 +26,15 @@ func ResolverAddr(family netip.Addr) netip.Addr {
 	return netip.MustParseAddr("fd8c:7a31:5e0b::53") // a link-local one would need a zone
 }
 
+// LoopbackResolverAddr is ResolverAddr for pods that share the machine's network. It follows from the node's directory, so that nodes
+// can share a machine, and running pods find their node again after its restart.
+func LoopbackResolverAddr(dir string) netip.Addr {
+	sum := crc32.ChecksumIEEE([]byte(dir))
+	return netip.AddrFrom4([4]byte{127, 53, byte(sum >> 8), byte(sum)})
+}
+
 // DNS returns how the pods of a namespace resolve names; that of "" has only the cluster's domains to search. It is zero unless
-// pods have network namespaces, and reach the node's DNS server on port 53.
+// pods have network namespaces or PodNetwork.DNS is set, and they reach the node's DNS server on port 53.
 func (n *Network) DNS(namespace string) runner.DNS {
 	if len(n.resolvers) == 0 {
 		return runner.DNS{}
@@ -34,6 +45,32 @@ func (n *Network) DNS(namespace string) runner.DNS {
 		search = search[1:]
 	}
 	return runner.DNS{Servers: n.resolvers, Search: search, Options: []string{"ndots:5"}}
+}
+
+// ResolvesOnLoopback reports whether a pod asks the node's DNS server although it shares the machine's network.
+func (n *Network) ResolvesOnLoopback(p *workload.Pod) bool {
+	return n.cfg.DNS && n.cfg.Mode != state.Namespaces && !p.HostNetwork
+}
+
+// DNSOf is [Network.DNS] with the pod's own Resolver.
+func (n *Network) DNSOf(p *workload.Pod) runner.DNS {
+	return addResolver(n.DNS(p.Namespace), p.Resolver)
+}
+
+func addResolver(d runner.DNS, own workload.Resolver) runner.DNS {
+	if own.Only {
+		d = runner.DNS{}
+	}
+	d.Servers, d.Search = slices.Clip(d.Servers), slices.Concat(d.Search, own.Search)
+	for _, server := range own.Servers {
+		addr, _ := netip.ParseAddr(server) // the pod has been validated
+		d.Servers = append(d.Servers, addr)
+	}
+	nameOf := func(option string) string { name, _, _ := strings.Cut(option, ":"); return name }
+	for _, option := range own.Options {
+		d.Options = append(slices.DeleteFunc(d.Options, func(other string) bool { return nameOf(other) == nameOf(option) }), option)
+	}
+	return d
 }
 
 // SetResolving says whether the pods' queries go to this node's DNS server, or to that of another node. The machine has the
@@ -61,6 +98,19 @@ func findResolvers(listens []string, podRanges []netip.Prefix) (servers []netip.
 			case at.Port() == 53 && sameFamily && !addr.IsLoopback():
 				servers = append(servers, addr)
 			}
+		}
+	}
+	return servers
+}
+
+// findLocalResolvers is findResolvers for pods that share the machine's network.
+func findLocalResolvers(listens []string) (servers []netip.Addr) {
+	for _, listen := range listens {
+		switch at, _ := netip.ParseAddrPort(listen); {
+		case listen == ":53" || at.Port() == 53 && at.Addr().IsUnspecified():
+			servers = append(servers, netip.AddrFrom4([4]byte{127, 0, 0, 1}))
+		case at.Port() == 53:
+			servers = append(servers, at.Addr())
 		}
 	}
 	return servers

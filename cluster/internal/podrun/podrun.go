@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -51,7 +52,8 @@ type Run struct {
 	kill    <-chan struct{}
 	beside  sync.WaitGroup
 
-	accepted connections
+	accepted    connections
+	repeatsInit atomic.Bool
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports
@@ -90,6 +92,13 @@ func (r *Run) RunContainers(ctx context.Context, pod runner.Running, run func(co
 	}
 	return r.Containers(ctx, pod, run)
 }
+
+// RepeatInit makes later calls of RunContainers begin as after a reboot. It is for a runner that has lost what the init containers
+// had prepared, and has stopped the pod's containers.
+func (r *Run) RepeatInit() { r.repeatsInit.Store(true) }
+
+// RepeatsInit reports whether RepeatInit was called.
+func (r *Run) RepeatsInit() bool { return r.repeatsInit.Load() }
 
 // Running returns what the runner was given, without the run's own fields. Do not modify it.
 func (r *Run) Running() *runner.Running { return r.running }
@@ -197,6 +206,9 @@ func (r *Run) OpenLog() (*os.File, error) {
 	}
 	return f, err
 }
+
+// LogRotation is for the keeper of containers, which rotates what it writes.
+func (r *Run) LogRotation() podlog.Rotation { return r.log.Rotation() }
 
 func (r *Run) startRotating() {
 	r.mu.Lock()

@@ -3,6 +3,7 @@
 package relay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,6 +36,8 @@ type LogQuery struct {
 	Follow    bool   `json:"follow,omitempty"`
 	Container string `json:"container,omitempty"`
 	Previous  bool   `json:"previous,omitempty"`
+
+	Timestamps bool `json:"timestamps,omitempty"`
 }
 
 // frame is a line of the answer. An empty one shows that the node is still there.
@@ -56,6 +59,10 @@ var kinds = []struct {
 	{"cluster", raftstore.ErrCluster},
 	{"missing", raftstore.ErrNotFound},
 	{"leaderless", raftstore.ErrNoLeader},
+	{"stopped", state.ErrNotRunning},
+	{"in use", state.ErrNodeInUse},
+	{"conflict", raftstore.ErrConflict},
+	{"version", raftstore.ErrVersion},
 }
 
 const kindEnd = "end"
@@ -162,11 +169,17 @@ func (s *stream) receiveFrame() {
 	default:
 		s.err = errors.New(f.Error)
 	}
+	s.err = cmp.Or(f.knownError(), s.err)
+}
+
+// knownError returns nil unless the frame has an error of one of the kinds.
+func (f frame) knownError() error {
 	for _, kind := range kinds {
 		if kind.name == f.Kind {
-			s.err = fmt.Errorf("%s%.0w", f.Error, kind.err) // only for errors.Is
+			return fmt.Errorf("%s%.0w", f.Error, kind.err) // only for errors.Is
 		}
 	}
+	return nil
 }
 
 func (s *stream) Read(b []byte) (int, error) {

@@ -73,6 +73,14 @@ type Agreed struct {
 	NodeBits int    `json:"nodeBits,omitempty"`
 	// Services are the ranges of the node that last joined, for clients. They may change, so Check ignores them.
 	Services []netip.Prefix `json:"services,omitempty"`
+	// Runtime is that node's too.
+	Runtime Runtime `json:"runtime,omitzero"`
+}
+
+// Runtime is workload.Runtime.
+type Runtime struct {
+	Containers bool `json:"containers,omitempty"`
+	Namespaces bool `json:"namespaces,omitempty"`
 }
 
 // DecodeAgreed reads the stored settings. The error wraps raftstore.ErrVersion.

@@ -55,8 +55,13 @@ func (v *Volumes) SetAside(key string, rev uint64) bool {
 	return true
 }
 
-// WarnOfStrays names the directories whose claim is on another node, or is shared. It is called once the claims are known.
-func (v *Volumes) WarnOfStrays() {
+// Start is called whenever the node has joined the cluster with that ID, and knows its claims and volumes. It lets the work on volumes
+// begin, and names the directories that have no row on this node.
+func (v *Volumes) Start(cluster string) {
+	v.persistent.start(cluster)
+	for _, dir := range v.persistent.forgetStrays() {
+		v.cfg.Logger.Warn("a directory belongs to no volume on this node, and is kept", "dir", dir)
+	}
 	for _, key := range v.ListDirectories() {
 		if _, here := v.claims.Get(key); !here {
 			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept", "claim", key, "dir", v.dirOfKey(key))

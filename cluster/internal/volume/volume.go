@@ -1,10 +1,10 @@
-// Package volume keeps the directories of the claims that are on a node.
+// Package volume keeps the directories of the claims that are on a node, and its persistent volumes that need no CSI driver.
 package volume
 
 import (
 	"context"
+	"errors"
 	"log/slog"
-	"os"
 	"sync"
 	"time"
 
@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // Config is what the volumes need of their node.
@@ -25,14 +26,16 @@ type Config struct {
 	Release func(ctx context.Context, key string) error
 	// MarkProvisioned sets Status.Provisioned, unless the row has changed since that revision.
 	MarkProvisioned func(ctx context.Context, key string, rev uint64) error
+	Persistent      PersistentConfig
 	Logger          *slog.Logger
 }
 
 // Volumes is safe for concurrent use.
 type Volumes struct {
-	cfg      Config
-	claims   *mirror.Mirror[workload.Claim]
-	unmarked chan struct{} // a claim may have a directory that its row does not know of
+	cfg        Config
+	claims     *mirror.Mirror[workload.Claim]
+	persistent *persistent
+	unmarked   chan struct{} // a claim may have a directory that its row does not know of
 
 	mu       sync.Mutex
 	removing map[string]bool
@@ -40,22 +43,33 @@ type Volumes struct {
 
 // New returns volumes that know no claim until Run is called.
 func New(cfg Config) *Volumes {
-	return &Volumes{cfg: cfg, claims: mirror.New(cfg.Claims), unmarked: make(chan struct{}, 1), removing: map[string]bool{}}
+	return &Volumes{
+		cfg: cfg, claims: mirror.New(cfg.Claims), persistent: newPersistent(cfg.Persistent), unmarked: make(chan struct{}, 1), removing: map[string]bool{},
+	}
 }
 
 // WaitRevision waits until the claims are known up to a revision.
 func (v *Volumes) WaitRevision(ctx context.Context, rev uint64) error {
-	return v.claims.WaitRevision(ctx, rev)
+	return errors.Join(v.claims.WaitRevision(ctx, rev), v.persistent.own.WaitRevision(ctx, rev))
 }
+
+// RunPersistent makes, grows and deletes the volumes of the built-in drivers, until ctx or their watch ends.
+func (v *Volumes) RunPersistent(ctx context.Context) error { return v.persistent.run(ctx) }
 
 // Dirs returns the directory of each of a pod's claims that is on this node, by the claim's name.
 func (v *Volumes) Dirs(p *workload.Pod) (dirs map[string]string) {
 	for _, name := range p.Claims {
-		if row, here := v.claims.Get(p.Namespace + "/" + name); here {
+		key, dir := p.Namespace+"/"+name, ""
+		if _, here := v.claims.Get(key); here {
+			dir = v.dirOfKey(key)
+		} else if pv, bound := v.persistent.OfClaim(key); bound {
+			dir = v.persistent.dirOf(pv)
+		}
+		if dir != "" {
 			if dirs == nil {
 				dirs = map[string]string{}
 			}
-			dirs[name] = v.dirOf(row.Value)
+			dirs[name] = dir
 		}
 	}
 	return dirs
@@ -114,7 +128,7 @@ func (v *Volumes) remove(ctx context.Context, c workload.Claim) {
 		if row, _ := v.claims.Get(c.Key()); !row.Value.Status.Deleting {
 			return
 		}
-		err := os.RemoveAll(v.dirOf(c))
+		err := rmtree.Remove(v.dirOf(c))
 		if err == nil {
 			err = v.cfg.Release(ctx, c.Key())
 		}

@@ -11,30 +11,31 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
-	"golang.org/x/sys/unix"
+	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 )
 
 // cgroup is the directory of a cgroup, or empty. The shim stays outside one that can have limits, so that they cannot kill it or
 // hold up its watchdog.
 type cgroup string
 
+func (c cgroup) dir() cgroupfs.Dir { return cgroupfs.Dir(c) }
+
 const cgroupLink = "cgroup" // in the pod's directory; it is made before the cgroup, so that no crash can lose one
 
 // createCgroup makes the cgroup for a run where the machine allows it, and returns the limits that it enforces.
 func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
-	own := ownCgroup()
-	parent := cmp.Or(s.Cgroup, own.podsUnit())
+	own := cgroupfs.Own()
+	parent := cmp.Or(s.Cgroup, string(own.PodsUnit()))
 	if parent == "" && len(s.pod.Limits) > 0 {
 		parent = defaultCgroup
 	}
 	if parent == "" {
 		return s.makePlainCgroup(own), nil, nil
 	}
-	if limits, err = prepareParentCgroup(parent, own); err == nil {
+	if limits, err = prepareParentCgroup(cgroupfs.Dir(parent), own); err == nil {
 		group, err = s.makeCgroup(parent, "")
 	}
 	if err != nil && s.Cgroup != "" {
@@ -46,14 +47,14 @@ func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
 	}
 	s.warnUnenforced(limits, "the cgroup "+parent+" has no controller for it")
 	if err := group.applyLimits(s.pod.Limits, s.pod.Requests, limits); err != nil {
-		return "", nil, errors.Join(fmt.Errorf("cluster: setting the pod's limits: %w", err), group.remove())
+		return "", nil, errors.Join(fmt.Errorf("cluster: setting the pod's limits: %w", err), group.destroy())
 	}
 	return group, limits, nil
 }
 
 // makePlainCgroup makes one that only holds the pod's processes together. Being within the node's, it changes nothing for whoever
 // has started the node.
-func (s *processRun) makePlainCgroup(own cgroup) cgroup {
+func (s *processRun) makePlainCgroup(own cgroupfs.Dir) cgroup {
 	if own == "" {
 		return ""
 	}
@@ -80,7 +81,7 @@ func (s *processRun) makeCgroup(parent, prefix string) (cgroup, error) {
 // enforcedLimits is for the cgroup of a pod that was found again.
 func (c cgroup) enforcedLimits() (limits []string) {
 	for _, name := range []string{"cpu", "memory", "pids"} {
-		if words := c.readWords(name + ".max"); len(words) > 0 && words[0] != "max" {
+		if words := c.dir().Words(name + ".max"); len(words) > 0 && words[0] != "max" {
 			limits = append(limits, name)
 		}
 	}
@@ -113,17 +114,11 @@ func lastCgroup(dir string) cgroup {
 	return cgroup(target)
 }
 
-func isCgroup2(dir string) bool {
-	var info unix.Statfs_t
-	return unix.Statfs(dir, &info) == nil && info.Type == unix.CGROUP2_SUPER_MAGIC
-}
-
 // applyLimits takes a limit of 0 for none, as Kubernetes does.
 func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []string) error {
-	const period, maxMillicores, maxPIDs = 100_000, 1 << 30, 1 << 22 // µs; the others are beyond any machine
-	settings := map[string]string{"memory.oom.group": "1"}           // a pod that has lost one of its processes is not whole
-	if millicores := min(limits["cpu"], maxMillicores); millicores > 0 {
-		settings["cpu.max"] = fmt.Sprint(max(millicores*period/1000, 1000), period) // the kernel's least quota is 1 ms
+	settings := map[string]string{"memory.oom.group": "1"} // a pod that has lost one of its processes is not whole
+	if millicores := limits["cpu"]; millicores > 0 {
+		settings["cpu.max"] = fmt.Sprint(cgroupfs.CPUQuota(millicores), cgroupfs.CPUPeriod)
 	}
 	if millicores := cmp.Or(requests["cpu"], limits["cpu"]); millicores > 0 { // one core has the default weight
 		settings["cpu.weight"] = fmt.Sprint(min(max(millicores/10, 1), 10_000))
@@ -132,11 +127,11 @@ func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []str
 		settings["memory.max"], settings["memory.swap.max"] = fmt.Sprint(bytes), "0"
 	}
 	if count := limits["pids"]; count > 0 {
-		settings["pids.max"] = fmt.Sprint(min(count, maxPIDs))
+		settings["pids.max"] = fmt.Sprint(min(count, cgroupfs.MaxPIDs))
 	}
 	for _, file := range slices.Sorted(maps.Keys(settings)) {
 		if controller, _, _ := strings.Cut(file, "."); slices.Contains(controllers, controller) {
-			err := c.writeFile(file, settings[file])
+			err := c.dir().Write(file, settings[file])
 			if optional := file == "memory.swap.max" || file == "memory.oom.group"; err != nil && !(optional && errors.Is(err, fs.ErrNotExist)) {
 				return err
 			}
@@ -145,28 +140,11 @@ func (c cgroup) applyLimits(limits, requests map[string]int64, controllers []str
 	return nil
 }
 
-func (c cgroup) readWords(file string) []string {
-	if c == "" {
-		return nil
-	}
-	text, _ := os.ReadFile(filepath.Join(string(c), file)) // a missing file lists nothing
-	return strings.Fields(string(text))
-}
-
-func (c cgroup) writeFile(file, text string) error {
-	f, err := os.OpenFile(filepath.Join(string(c), file), os.O_WRONLY, 0)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(text)
-	return errors.Join(err, f.Close())
-}
-
 func (c cgroup) addProcess(pid int) error {
 	if c == "" {
 		return nil
 	}
-	if err := c.writeFile("cgroup.procs", strconv.Itoa(pid)); err != nil {
+	if err := c.dir().Add(pid); err != nil {
 		return fmt.Errorf("cluster: moving the process into its cgroup: %w", err)
 	}
 	return nil
@@ -182,37 +160,12 @@ func (c cgroup) openKillFile() (*os.File, error) {
 	return os.OpenFile(os.DevNull, os.O_WRONLY, 0)
 }
 
-// killMembers sends SIGKILL to the cgroup's processes, and reports whether the cgroup exists.
-func (c cgroup) killMembers() (exists bool) {
-	if c == "" || !isCgroup2(string(c)) {
-		return false
-	}
-	if c.writeFile("cgroup.kill", "1") != nil {
-		for _, word := range c.readWords("cgroup.procs") {
-			if pid, _ := strconv.Atoi(word); pid > 1 {
-				_ = unix.Kill(pid, unix.SIGKILL) // it may have ended
-			}
-		}
-	}
-	return true
-}
+func (c cgroup) wasOOMKilled() bool { return c.dir().WasOOMKilled() }
 
-func (c cgroup) wasOOMKilled() bool {
-	events := c.readWords("memory.events")
-	i := slices.Index(events, "oom_kill")
-	return i >= 0 && i+1 < len(events) && events[i+1] != "0"
-}
-
-// remove fails while it has processes. The pod may have made cgroups in it.
-func (c cgroup) remove() error {
-	if c == "" {
+// destroy fails while the processes that it has killed are there. The path comes from a link, so it may be no cgroup.
+func (c cgroup) destroy() error {
+	if !c.dir().IsV2() {
 		return nil
 	}
-	entries, _ := os.ReadDir(string(c))
-	for _, entry := range entries {
-		if child := cgroup(filepath.Join(string(c), entry.Name())); entry.IsDir() && child.killMembers() {
-			_ = child.remove() // if it stays, so does its parent
-		}
-	}
-	return ignoreNotExist(os.Remove(string(c)))
+	return c.dir().Destroy()
 }

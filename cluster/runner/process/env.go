@@ -13,6 +13,7 @@ const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bi
 
 func (p *Runner) buildEnvironment(r runner.Running) (runner.Environment, error) {
 	base := map[string]string{"PATH": defaultPath, "HOME": r.Dir}
+	maps.Copy(base, p.services)
 	for _, entry := range p.Env {
 		name, value, _ := strings.Cut(entry, "=")
 		base[name] = value

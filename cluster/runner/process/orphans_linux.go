@@ -20,11 +20,11 @@ func killOrphans(node, dir string) (killed []string) {
 		if namespace, _ := os.Readlink(procPath(pid, "ns/pid")); namespace != ownNamespace {
 			continue
 		}
-		pod, group := identifyShim(pid, node, dir)
+		pod, container, group := identifyShim(pid, node, dir)
 		if pod == "" {
 			continue
 		}
-		if record, err := readProcessRecord(filepath.Join(dir, pod)); err != nil || record != nil && record.Shim.PID == pid {
+		if record, err := readProcessRecord(filepath.Join(dir, pod, container)); err != nil || record != nil && record.Shim.PID == pid {
 			continue
 		}
 		leaders := []int{pid}
@@ -35,20 +35,23 @@ func killOrphans(node, dir string) (killed []string) {
 			}
 		}
 		repeatUntilGone(func() bool { return killSessions(leaders) })
-		repeatUntilGone(func() bool { return group.killMembers() && group.remove() != nil })
+		repeatUntilGone(func() bool { return group.destroy() != nil })
 		_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // after a Close and an Open it is this program's child
-		killed = append(killed, pod)
+		if !slices.Contains(killed, pod) {
+			killed = append(killed, pod)
+		}
 	}
 	return killed
 }
 
-// identifyShim returns the name of the pod's directory if the process is the shim of one of the node's pods. A shim holds its status
-// file open. That shows where the directory is or was when it was deleted, and HOME where it was before it was moved.
-func identifyShim(pid int, node, dir string) (pod string, group cgroup) {
+// identifyShim returns the name of the pod's directory, and the path of the container's within it, if the process is a shim of one of
+// the node's pods. A shim holds its status file open. That shows where the directory is or was when it was deleted, and HOME where it
+// was before it was moved.
+func identifyShim(pid int, node, dir string) (pod, container string, group cgroup) {
 	environ, _ := os.ReadFile(procPath(pid, "environ")) // another user's is none of the node's
 	env := strings.Split(string(environ), "\x00")
 	if !slices.Contains(env, "NODE_NAME="+node) {
-		return "", ""
+		return "", "", ""
 	}
 	parent, _ := filepath.EvalSymlinks(filepath.Dir(dir))
 	for _, target := range listOpenFiles(pid) {
@@ -56,13 +59,17 @@ func identifyShim(pid int, node, dir string) (pod string, group cgroup) {
 		case "cgroup.kill":
 			group = cgroup(filepath.Clean(in))
 		case processStatusFile:
+			in, within := filepath.Clean(in), ""
+			if above := filepath.Dir(in); filepath.Base(above) == containersDir {
+				in, within = filepath.Dir(above), filepath.Join(containersDir, filepath.Base(in))
+			}
 			name = filepath.Base(in)
 			home := "HOME=" + filepath.Join(dir, name) + "/"
-			if filepath.Clean(in) == filepath.Join(parent, filepath.Base(dir), name) ||
+			if in == filepath.Join(parent, filepath.Base(dir), name) ||
 				slices.ContainsFunc(env, func(entry string) bool { return strings.Contains(entry, home) }) { // it travels under another name
-				pod = name
+				pod, container = name, within
 			}
 		}
 	}
-	return pod, group
+	return pod, container, group
 }

@@ -4,53 +4,12 @@ import (
 	"errors"
 	"os"
 	"runtime"
-	"slices"
-	"strings"
 	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/capability"
 	"golang.org/x/sys/unix"
 )
-
-// capabilityNames are in the order of their numbers.
-const capabilityNames = `CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE
-	NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE
-	SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM
-	BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`
-
-// containerCapabilities are those that container runtimes grant by default.
-const containerCapabilities uint64 = 1<<unix.CAP_CHOWN | 1<<unix.CAP_DAC_OVERRIDE | 1<<unix.CAP_FOWNER | 1<<unix.CAP_FSETID |
-	1<<unix.CAP_KILL | 1<<unix.CAP_SETGID | 1<<unix.CAP_SETUID | 1<<unix.CAP_SETPCAP | 1<<unix.CAP_NET_BIND_SERVICE |
-	1<<unix.CAP_NET_RAW | 1<<unix.CAP_SYS_CHROOT | 1<<unix.CAP_MKNOD | 1<<unix.CAP_AUDIT_WRITE | 1<<unix.CAP_SETFCAP
-
-// parseCapabilities returns those that are named one by one, and whether "ALL" and any unknown name are among the names.
-func parseCapabilities(names []string) (set uint64, all, unknown bool) {
-	for _, name := range names {
-		name = strings.TrimPrefix(strings.ToUpper(name), "CAP_")
-		switch number := slices.Index(strings.Fields(capabilityNames), name); {
-		case name == "ALL":
-			all = true
-		case number < 0:
-			unknown = true
-		default:
-			set |= 1 << number
-		}
-	}
-	return set, all, unknown
-}
-
-// keptCapabilities follows the order of containerd: add all, drop all, add, drop.
-func keptCapabilities(s workload.Security) uint64 {
-	add, addAll, _ := parseCapabilities(s.AddCapabilities)
-	drop, dropAll, _ := parseCapabilities(s.DropCapabilities)
-	kept := containerCapabilities
-	if dropAll {
-		kept = 0
-	} else if addAll {
-		kept = ^uint64(0)
-	}
-	return (kept | add) &^ drop
-}
 
 // limitsCapabilities is also true with a mount that is read-only, which root could otherwise mount again for writing.
 func limitsCapabilities(s workload.Security) bool {
@@ -96,7 +55,7 @@ func judgeConfinement(s workload.Security, judge func(guard string, holds bool, 
 		return
 	}
 	mayDrop := hasCapability(unix.CAP_SETPCAP) || isUnprivileged()
-	if _, _, unknown := parseCapabilities(s.DropCapabilities); unknown {
+	if _, _, unknown := capability.Parse(s.DropCapabilities); len(unknown) > 0 {
 		judge(workload.GuardCapabilities, false, "a capability that it drops has an unknown name")
 	} else {
 		judge(workload.GuardCapabilities, mayDrop, "the node has capabilities, but not CAP_SETPCAP")
@@ -111,8 +70,8 @@ func judgeConfinement(s workload.Security, judge func(guard string, holds bool, 
 func dropPrivileges(s workload.Security, changesUser bool) error {
 	limited := limitsCapabilities(s)
 	if limited && hasCapability(unix.CAP_SETPCAP) {
-		for number, kept := 0, keptCapabilities(s); number < 64; number++ {
-			if kept&(1<<number) != 0 {
+		for number, kept := 0, capability.Kept(s.AddCapabilities, s.DropCapabilities); number < 64; number++ {
+			if kept.Has(number) {
 				continue
 			}
 			if err := unix.Prctl(unix.PR_CAPBSET_DROP, uintptr(number), 0, 0, 0); err != nil && !errors.Is(err, unix.EINVAL) { // beyond the last

@@ -30,6 +30,8 @@ import (
 //	HOSTNAME                 if the pod has a host name of its own
 //	POD_IP, POD_IPS          the address to listen on; all addresses, separated by commas
 //	PORT, PORT_<NAME>        the port to listen on for the first TCP port, and for each named one
+//	<NAME>_SERVICE_HOST      the virtual IP of each service of the namespace: see Running.ServiceVariables
+//	<NAME>_SERVICE_PORT      its first port, and with _<PORT> each named one
 //	VOLUME_<CLAIM>           the directory of a claim; in a StatefulSet, by the name of the claim's template
 //	VOLUME_<NAME>            the directory of one of Pod.Volumes; Mounts mean nothing to a process
 //
@@ -65,6 +67,7 @@ type Runner struct {
 	// An error is that of the run or the probe. Calls are concurrent. Default: none.
 	Configure func(cmd *exec.Cmd, r runner.Running) error
 
+	services  map[string]string // only in the copy for one run: its Running.ServiceVariables
 	afterStep func(step string) // for tests, which kill the node process there
 }
 

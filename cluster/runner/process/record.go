@@ -10,10 +10,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -71,6 +74,9 @@ const (
 	recordVersion     = 1
 	processRecordFile = "process.json"
 	processStatusFile = "process.status"
+
+	// containersDir has, within a pod's directory, the Running.StateDir of each container but the main one.
+	containersDir = "pod.containers"
 )
 
 func writeProcessRecord(dir string, record *processRecord) error {
@@ -93,6 +99,24 @@ func readProcessRecord(dir string) (*processRecord, error) {
 		return nil, nil
 	}
 	return &record, nil
+}
+
+// remains, once false, stays so for a pod that gets no new process: what is dead stays dead, and restarts only grow.
+func remains(r runner.Running) bool {
+	for _, c := range r.AllContainers() {
+		dir, restarts := r.StateDir, r.Status.Restarts
+		if c.Name != r.MainName() {
+			dir = filepath.Join(dir, containersDir, c.Name)
+		}
+		if i := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name }); i >= 0 {
+			restarts = r.Status.Containers[i].Restarts
+		}
+		record, err := readProcessRecord(dir)
+		if err != nil || record != nil && (record.Shim.isAlive() || record.Main.isAlive() || record.Restarts >= restarts && readProcessStatus(dir).exited) {
+			return true
+		}
+	}
+	return false
 }
 
 func removeProcessRecord(dir string) error {

@@ -41,7 +41,9 @@ type process struct {
 }
 
 func (p *Runner) runProcess(ctx context.Context, r runner.Running) error {
-	s := &processRun{Runner: p, pod: r}
+	own := *p
+	own.services = r.ServiceVariables(ctx)
+	s := &processRun{Runner: &own, pod: r}
 	if s.isTethered() {
 		r.Agent.EndsWithNode()
 	}
@@ -257,8 +259,8 @@ func (s *processRun) clearCgroup(p *process) {
 	if p.cgroup.wasOOMKilled() {
 		markOutOfMemory(s.pod.StateDir)
 	}
-	if !repeatUntilGone(func() bool { return p.cgroup.killMembers() && p.cgroup.remove() != nil }) {
-		s.pod.Logger.Warn("the cgroup of a pod is not removed", "pod", s.pod.Key(), "error", p.cgroup.remove())
+	if !repeatUntilGone(func() bool { return p.cgroup.destroy() != nil }) {
+		s.pod.Logger.Warn("the cgroup of a pod is not removed", "pod", s.pod.Key(), "error", p.cgroup.destroy())
 	}
 }
 

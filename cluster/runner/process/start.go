@@ -43,7 +43,7 @@ func (s *processRun) startProcess() (_ *process, err error) {
 		err = giveDirectories(s.pod, machineUser(cmd))
 	}
 	if err != nil {
-		_ = p.cgroup.remove() // it is empty
+		_ = p.cgroup.destroy() // it is empty
 		return nil, err
 	}
 	s.reachStep("prepared")
@@ -110,7 +110,7 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 	defer func() {
 		if err != nil {
 			given = append(given, gate, output, p.fromShim, p.lifeline)
-			_ = p.cgroup.remove() // it is empty
+			_ = p.cgroup.destroy() // it is empty
 		}
 		for _, f := range given {
 			f.Close()

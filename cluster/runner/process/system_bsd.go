@@ -74,6 +74,5 @@ func (cgroup) isPlain() bool                   { return false }
 func (cgroup) enforcedLimits() []string        { return nil }
 func (cgroup) addProcess(int) error            { return nil }
 func (cgroup) openKillFile() (*os.File, error) { return os.OpenFile(os.DevNull, os.O_WRONLY, 0) }
-func (cgroup) killMembers() (exists bool)      { return false }
 func (cgroup) wasOOMKilled() bool              { return false }
-func (cgroup) remove() error                   { return nil }
+func (cgroup) destroy() error                  { return nil }

@@ -7,28 +7,28 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/bootid"
 	"golang.org/x/sys/unix"
 )
 
-var bootID = sync.OnceValue(func() string {
-	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without /proc no process is found at all
-	return string(bytes.TrimSpace(id))
-})
+// readStatFields returns those of proc_pid_stat(5) from the third on, and none if there is no such process.
+func readStatFields(pid int) []string {
+	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
+	return strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // the name before may contain anything
+}
 
 func inspectProcess(pid int) processState {
-	stat, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // the name before may contain anything
-	const state, threads, startTime = 0, 17, 19                               // proc_pid_stat(5), counted from the third
+	fields := readStatFields(pid)
+	const state, threads, startTime = 0, 17, 19 // proc_pid_stat(5), counted from the third
 	if len(fields) <= startTime {
 		return processState{}
 	}
 	// The first thread is a zombie while the others still hold the process's files.
 	ended := fields[state] == "X" || fields[state] == "Z" && fields[threads] == "1"
-	return processState{start: bootID() + "/" + fields[startTime], ended: ended}
+	return processState{start: bootid.Read() + "/" + fields[startTime], ended: ended}
 }
 
 // killSessions sends SIGKILL to the processes of the sessions with these leaders, and reports whether there were any.

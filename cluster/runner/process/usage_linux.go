@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"golang.org/x/sys/unix"
@@ -13,8 +14,7 @@ import (
 // measure adds up the processes of the pod's cgroup and of its sessions.
 func (s *processRun) measure(p *process) (u runner.Usage) {
 	members := map[int]bool{}
-	for _, word := range p.cgroup.readWords("cgroup.procs") {
-		pid, _ := strconv.Atoi(word)
+	for _, pid := range p.cgroup.dir().PIDs() {
 		members[pid] = true
 	}
 	var dir unix.Stat_t
@@ -24,7 +24,7 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 		if session, _ := unix.Getsid(pid); !members[pid] && session != p.Shim.PID && session != p.Main.PID {
 			continue
 		}
-		u.Memory += measureMemory(pid)
+		u.Memory, u.CPU = u.Memory+measureMemory(pid), u.CPU+measureCPU(pid)
 		for descriptor, target := range listOpenFiles(pid) {
 			var f unix.Stat_t
 			if strings.HasSuffix(target, deletedSuffix) && unix.Stat(descriptor, &f) == nil && f.Dev == dir.Dev && f.Nlink == 0 && !counted[f.Ino] {
@@ -33,6 +33,19 @@ func (s *processRun) measure(p *process) (u runner.Usage) {
 		}
 	}
 	return u
+}
+
+// measureCPU includes the children that the process has waited for, so the sum does not fall when one of them ends.
+func measureCPU(pid int) (used time.Duration) {
+	const first, last = 11, 14         // utime to cstime in proc_pid_stat(5), counted from the third
+	const tick = 10 * time.Millisecond // USER_HZ is 100 on all architectures that Go has
+	if fields := readStatFields(pid); len(fields) > last {
+		for _, field := range fields[first : last+1] {
+			ticks, _ := strconv.ParseInt(field, 10, 64)
+			used += time.Duration(ticks) * tick
+		}
+	}
+	return used
 }
 
 // measureMemory divides a shared page among its processes. Otherwise a server that forks for each client would seem many times its

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 func TestMemoryThatForksShareCountsOnce(t *testing.T) {
@@ -35,5 +36,26 @@ func TestMemoryThatForksShareCountsOnce(t *testing.T) {
 	}
 	if forked := measure(); alone < 4e6 || forked < alone*9/10 || forked > 2*alone {
 		t.Errorf("%d bytes alone, %d with forks", alone, forked)
+	}
+}
+
+func TestProcessorTimeIncludesChildrenThatHaveEnded(t *testing.T) {
+	cmd := exec.Command("/bin/sh", "-c", `(i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done); echo; read -r y; true`)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	in, _ := cmd.StdinPipe() // they fail only after Start
+	out, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	bufio.NewScanner(out).Scan()
+	id := processID{PID: cmd.Process.Pid}
+	measured := (&processRun{}).measure(&process{processRecord: processRecord{Shim: id, Main: id}}).CPU
+	in.Close()
+	if err := cmd.Wait(); err != nil {
+		t.Fatal(err)
+	}
+	// Each of the four numbers is rounded down to a tick, and the shell's end takes a little.
+	if used := cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime(); measured == 0 || (used-measured).Abs() > 50*time.Millisecond+used/10 {
+		t.Errorf("measured %v, and wait4 says %v", measured, used)
 	}
 }

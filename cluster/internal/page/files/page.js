@@ -237,15 +237,19 @@ function drawSets(state) {
 
 function drawPods(state) {
   const { pods } = state;
+  const measured = pods.items.some((pod) => pod.usage);
   draw("pod-count", pods.filter ? `${formatCount(pods.items.length + pods.omitted)} of ${formatCount(pods.total)}` : formatCount(pods.total));
   draw("pod-list", listBody(pods, "pod", (items) =>
-    table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
+    table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ...measured ? [["Cores", "number.wide"], ["Memory", "number.wide"]] : [],
+      ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
       element("tr",
         element("td.name", keyWithNamespace(pod.key), pod.message && element("p.message", pod.message),
           pod.unenforced && element("p.detail", `Not enforced: ${pod.unenforced.join(", ")}`)),
         element("td", badge(pod.state), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
         element("td", pod.node ?? muted("–")),
         element("td.address.wide", pod.addrs?.map((addr) => element("p", addr))),
+        measured && element("td.cpu.number.wide", pod.usage?.cpu === undefined ? muted("–") : formatDecimal(pod.usage.cpu / 1000)),
+        measured && element("td.memory.number.wide", pod.usage ? formatBytes(pod.usage.memory) : muted("–")),
         element("td.number.wide", pod.restarts ? element("b", formatCount(pod.restarts)) : muted(0)),
         element("td.number.wide.muted", formatAge(state, pod.created))))), "Those in trouble come first; the filter searches all."));
 }

@@ -1,6 +1,7 @@
 package podlog
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 	"syscall"
@@ -19,3 +20,17 @@ func collapseHead(f *os.File, size int64) error {
 func punchHead(f *os.File, size int64) error {
 	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, size)
 }
+
+// lockFile fails if another descriptor has the lock, unless it is to wait, and on a file system without locks.
+func lockFile(f *os.File, wait bool) (err error) {
+	how := unix.LOCK_EX | unix.LOCK_NB
+	if wait {
+		how = unix.LOCK_EX
+	}
+	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
+		err = unix.Flock(int(f.Fd()), how)
+	}
+	return err
+}
+
+func unlockFile(f *os.File) { _ = unix.Flock(int(f.Fd()), unix.LOCK_UN) }

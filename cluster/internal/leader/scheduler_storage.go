@@ -1,0 +1,114 @@
+package leader
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"iter"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
+)
+
+// fillStorage gives the scheduler what it needs to find a node. Pods.Bind has the last word, and chooses the volumes again in its
+// transaction, so there is nothing to provide.
+func fillStorage(cfg *loop.Config, v *view.View, env *workload.Env) awaitInput {
+	if cfg.Claims == nil && cfg.StorageClasses == nil {
+		cfg.StorageClasses = clusterparts.Map(env.StorageClasses.Watch, func(c workload.StorageClass) (scheduler.StorageClass, bool) {
+			return c.ForScheduler(), true
+		})
+		if cfg.Provide == nil {
+			cfg.Provide = func(context.Context, []scheduler.VolumeChoice) error { return nil }
+		}
+	}
+	claims := fillInput(&cfg.Claims, v.Claims, claimForScheduler)
+	volumes := fillInputFrom(&cfg.Volumes, clusterparts.Merge(
+		rekey(clusterparts.Map(v.Claims.Watch, directoryForScheduler), directoryName),
+		rekey(clusterparts.Map(v.Volumes.Watch, volumeForScheduler), volumeName),
+	), func(ctx context.Context, rev raftstore.Revision) error {
+		return errors.Join(v.Claims.WaitRevision(ctx, rev), v.Volumes.WaitRevision(ctx, rev))
+	})
+	return func(ctx context.Context, rev raftstore.Revision) error {
+		return errors.Join(claims(ctx, rev), volumes(ctx, rev))
+	}
+}
+
+// directoryName is that of the volume that stands for a claim's directory, or for the storage of a shared claim.
+func directoryName(claimKey string) string { return strings.Replace(claimKey, "/", ".", 1) }
+
+// volumeName has no dot, so that it is no directoryName.
+func volumeName(name string) string {
+	if strings.Contains(name, ".") {
+		return fmt.Sprintf("%.100s-%.8x", strings.ReplaceAll(name, ".", "-"), sha256.Sum256([]byte(name)))
+	}
+	return name
+}
+
+func rekey(w clusterparts.Watch[scheduler.Volume], name func(key string) string) clusterparts.Watch[scheduler.Volume] {
+	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Volume], error] {
+		return func(yield func(clusterparts.Event[scheduler.Volume], error) bool) {
+			for ev, err := range w(ctx) {
+				if ev.Key = name(ev.Key); !yield(ev, err) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
+	out := scheduler.Claim{Namespace: c.Namespace, Name: c.Name, Modes: c.Modes.Names()}
+	switch s := c.Status; {
+	case s.Volume != "":
+		out.Volume = volumeName(s.Volume)
+	case c.Shared || s.Node != "" || s.Class+s.Message+c.Volume+c.Selector+c.Other == "":
+		out.Volume = directoryName(c.Key())
+	case s.Message == "" && c.Volume == "":
+		if out.Class, out.Request = s.Class, c.Size; c.Selector != "" {
+			out.Selector, _ = clusterparts.ParseSelector(c.Selector) // the claim is valid
+		}
+	}
+	return out, !c.Status.Deleting
+}
+
+func directoryForScheduler(c workload.Claim) (scheduler.Volume, bool) {
+	v := scheduler.Volume{Name: directoryName(c.Key()), Claim: c.Key()}
+	if c.Status.Node != "" {
+		v.Nodes = []scheduler.NodeTerm{{Labels: []clusterparts.Requirement{
+			{Key: clusterparts.LabelHostname, Operator: clusterparts.OpIn, Values: []string{c.Status.Node}},
+		}}}
+	}
+	return v, c.Status.Volume == ""
+}
+
+func volumeForScheduler(v workload.PersistentVolume) (scheduler.Volume, bool) {
+	out := v.ForScheduler()
+	out.Name = volumeName(v.Name)
+	return out, v.Status.Phase == workload.VolumeAvailable || v.Status.Phase == workload.VolumeBound
+}
+
+// describeMissingDriver returns "" unless a claim needs a CSI driver that no node has.
+func (c schedulerController) describeMissingDriver(ctx context.Context, env *workload.Env, claim workload.Claim) string {
+	var driver string
+	if row, bound := c.view.Volumes.Get(claim.Status.Volume); bound {
+		driver = row.Value.Driver
+	} else if claim.Status.Node == "" && claim.Status.Class != "" {
+		class, _ := env.StorageClasses.Get(ctx, claim.Status.Class, raftstore.Local())
+		driver = class.Value.ForScheduler().Driver
+	}
+	if !(workload.PersistentVolume{Driver: driver}).IsCSI() {
+		return ""
+	}
+	for _, row := range c.view.Nodes.All() {
+		if _, has := row.Value.AllLabels()[workload.LabelCSIDriver+driver]; has {
+			return ""
+		}
+	}
+	return "no node has the CSI driver " + driver
+}

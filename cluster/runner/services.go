@@ -1,0 +1,69 @@
+package runner
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"iter"
+	"strconv"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// maxServiceVariables keeps a crowded namespace from filling a process's environment.
+const maxServiceVariables = 1000
+
+// ServiceVariables returns a new map with the variables by which a process finds the services of its namespace without DNS, as in
+// Kubernetes: <NAME>_SERVICE_HOST is the first virtual IP, <NAME>_SERVICE_PORT the first port, and <NAME>_SERVICE_PORT_<PORT> each
+// named one. It has the services that exist now, in the order of their names, until there are about 1,000 variables. A service without
+// a virtual IP, or whose name begins with a digit, is left out. The map is empty without a Store, or if ctx or the store has ended.
+func (r Running) ServiceVariables(ctx context.Context) map[string]string {
+	env := map[string]string{}
+	for s := range r.services(ctx) {
+		if len(env) >= maxServiceVariables {
+			break
+		}
+		if s.Name < "a" {
+			continue
+		}
+		prefix := variableName("", s.Name) + "_SERVICE_"
+		env[prefix+"HOST"] = s.VIPs[0].String()
+		for i, port := range s.Ports {
+			if i == 0 {
+				env[prefix+"PORT"] = strconv.Itoa(int(port.Port))
+			}
+			if port.Name != "" {
+				env[variableName(prefix+"PORT_", port.Name)] = strconv.Itoa(int(port.Port))
+			}
+		}
+	}
+	return env
+}
+
+// ServiceHosts returns lines of /etc/hosts for a pod without [Running.DNS]: the virtual IPs of the services that its namespace has now,
+// under the names that DNS has for them in cluster.local. It is empty without a Store, or if ctx or the store has ended.
+func (r Running) ServiceHosts(ctx context.Context) (lines []byte) {
+	for s := range r.services(ctx) {
+		for _, vip := range s.VIPs {
+			lines = fmt.Appendf(lines, "%v %[2]s.%[3]s.svc.cluster.local %[2]s.%[3]s.svc %[2]s.%[3]s %[2]s\n", vip, s.Name, r.Namespace)
+		}
+	}
+	return lines
+}
+
+// services yields those of the pod's namespace that have a virtual IP.
+func (r Running) services(ctx context.Context) iter.Seq[clusterparts.Service] {
+	return func(yield func(clusterparts.Service) bool) {
+		if r.Store == nil {
+			return
+		}
+		for kv, err := range r.Store.Range(ctx, raftstore.Range{Prefix: workload.Prefix + "services/" + r.Namespace + "/"}, raftstore.Local()) {
+			var s clusterparts.Service
+			if err != nil || json.Unmarshal(kv.Value, &s) == nil && len(s.VIPs) > 0 && !yield(s) {
+				return
+			}
+		}
+	}
+}

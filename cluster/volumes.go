@@ -1,0 +1,47 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// wirePersistentVolumes connects the node's side of persistent volumes to its caches and tables.
+func (w *wiring) wirePersistentVolumes(pods poddir.Root) volume.PersistentConfig {
+	return volume.PersistentConfig{
+		Node: w.name, Dir: filepath.Join(w.cfg.Dir, "volumes"), Pods: pods, PreparePath: podfiles.PrepareHostPath, OfClaim: w.volumeOfClaim,
+		Own: ownShare(w, func(v *view.View) *table.Cache[workload.PersistentVolume] { return v.Volumes },
+			func(v workload.PersistentVolume) string { return v.Node }),
+		Report: func(ctx context.Context, name string, change func(*workload.VolumeStatus)) error {
+			_, err := w.PersistentVolumes.Report(ctx, name, func(v *workload.PersistentVolume) error { change(&v.Status); return nil })
+			if errors.Is(err, raftstore.ErrNotFound) {
+				return nil
+			}
+			return err
+		},
+		Release: func(ctx context.Context, name string) error {
+			_, err := w.PersistentVolumes.Release(ctx, name)
+			return err
+		},
+	}
+}
+
+// volumeOfClaim returns a volume without a source if the claim's cannot be read, so that its pod does not start.
+func (w *wiring) volumeOfClaim(key string) (_ workload.PersistentVolume, bound bool) {
+	v := w.caches.Load()
+	if v == nil {
+		return workload.PersistentVolume{}, false
+	}
+	claim, _ := v.Claims.Get(key)
+	row, _ := v.Volumes.Get(claim.Value.Status.Volume)
+	row.Value.Name = claim.Value.Status.Volume
+	return row.Value, row.Value.Name != ""
+}

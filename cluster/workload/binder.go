@@ -1,0 +1,214 @@
+package workload
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
+	"golang.org/x/sync/errgroup"
+)
+
+// binder binds the claims that do not wait for a pod, releases the volumes of deleted claims, and ends attachments that no pod needs.
+// Its caches only tell it where to look: each decision is made again in its transaction.
+type binder struct {
+	*Env
+	claims  *table.Cache[Claim]
+	volumes *table.Cache[PersistentVolume]
+	classes *table.Cache[StorageClass]
+
+	rejoining schema.Rejoining
+}
+
+const (
+	everyRow = "*" // a key that no row has
+	byClaim  = "claim"
+)
+
+func bindClaims(ctx context.Context, env *Env) (err error) {
+	var closers []func() error
+	defer func() {
+		for _, closeCache := range closers {
+			_ = closeCache() // it never fails
+		}
+	}()
+	ofClaim := table.Index[PersistentVolume]{Name: byClaim, Keys: func(v PersistentVolume) []string { return listUnlessEmpty(v.Status.Claim) }}
+	b := &binder{Env: env, claims: cachesOf(env).claims}
+	b.volumes = openCacheUnlessFailed(ctx, table.New(env.Store, volumePrefix, ofClaim), &closers, &err)
+	if b.classes = openCacheUnlessFailed(ctx, env.StorageClasses, &closers, &err); err != nil {
+		return err
+	}
+	config := func(also ...func(context.Context, func(string)) error) table.ReconcileConfig {
+		return table.ReconcileConfig{Held: env.Held, Workers: 4, MaxBackoff: 5 * time.Second, Logger: env.Logger, Also: also}
+	}
+	// The volumes of a claim are looked at with it, so that one watch of the pods serves both.
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error {
+		return table.Reconcile(ctx, b.claims, b.reconcileClaim, config(
+			table.Mapped(env.PodCache.Watch, func(_ string, p *Pod) []string { return claimKeysOf(p) }),
+			table.Mapped(b.classes.Watch, func(string, StorageClass) []string { return []string{everyRow} }),
+			table.Mapped(b.volumes.Watch, func(_ string, v PersistentVolume) []string {
+				if v.Status.Phase == VolumeBound && v.Claim != "" { // as those that are provisioned
+					return nil
+				}
+				return []string{everyRow}
+			})))
+	})
+	g.Go(func() error {
+		return table.Reconcile(ctx, b.volumes, b.reconcileVolume, config(
+			table.Mapped(env.Nodes, func(string, scheduler.Node) []string { return []string{everyRow} })))
+	})
+	return g.Wait()
+}
+
+func claimKeysOf(p *Pod) (keys []string) {
+	for _, name := range p.Claims {
+		keys = append(keys, p.Namespace+"/"+name)
+	}
+	return keys
+}
+
+func valuesOf[T any](c *table.Cache[T]) (all []T) {
+	for _, row := range c.All() {
+		all = append(all, row.Value)
+	}
+	return all
+}
+
+func (b *binder) reconcileClaim(ctx context.Context, key string) (_ time.Duration, err error) {
+	if key == everyRow {
+		return b.bind(ctx, b.claims.All()...)
+	}
+	for _, row := range b.volumes.By(byClaim, key) {
+		err = errors.Join(err, b.tendVolume(ctx, row))
+	}
+	row, exists := b.claims.Get(key)
+	switch s := row.Value.Status; {
+	case !exists:
+		return 0, err
+	case s.Deleting && s.Volume != "":
+		return 0, errors.Join(err, b.finishDeletion(ctx, row))
+	}
+	after, failed := b.bind(ctx, row)
+	return after, errors.Join(err, failed)
+}
+
+func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time.Duration, err error) {
+	if rows = slices.DeleteFunc(rows, func(row table.Row[Claim]) bool { return !row.Value.isUnbound() }); len(rows) == 0 {
+		return 0, nil
+	}
+	if node, err := b.rejoining.AwaitedNode(ctx, b.Store); err != nil || node != "" { // it may bring the claim's volume
+		return time.Second, err
+	}
+	classes, volumes := valuesOf(b.classes), valuesOf(b.volumes)
+	for _, row := range rows {
+		if plan := planBinding(row.Value, classes, volumes, nil); plan.volume == "" && !plan.provision && plan.waitingStatus() == row.Value.Status {
+			continue
+		}
+		_, failed := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			return ignoreNotFound(b.Claims.raw.UpdateTx(tx, row.Key, func(c *Claim) error {
+				if !c.isUnbound() {
+					return nil
+				}
+				return b.PersistentVolumes.bindTx(tx, c, "")
+			}))
+		}, b.Fenced())
+		err = errors.Join(err, failed)
+	}
+	return 0, err
+}
+
+func isUsedBy(claim string, pods []table.Row[*Pod]) bool {
+	return slices.ContainsFunc(pods, func(row table.Row[*Pod]) bool {
+		return row.Value.Status.Node != "" && !row.Value.Finished() && slices.Contains(claimKeysOf(row.Value), claim)
+	})
+}
+
+// finishDeletion relies on Pods.Bind, which gives no further pod a claim that is being deleted.
+func (b *binder) finishDeletion(ctx context.Context, claim table.Row[Claim]) error {
+	if err := b.PodCache.WaitRevision(ctx, claim.Revision); err != nil || isUsedBy(claim.Key, b.PodCache.All()) {
+		return err
+	}
+	_, err := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if kv, err := tx.Get(claimPrefix + claim.Key); err != nil || kv.Mod != claim.Revision { // it comes up again
+			return ignoreNotFound(err)
+		}
+		err := volumeRows(b.PersistentVolumes).UpdateTx(tx, claim.Value.Status.Volume, func(v *PersistentVolume) error {
+			if v.Status.Phase == VolumeBound && v.Status.Claim == claim.Key {
+				v.release()
+			}
+			return nil
+		})
+		return errors.Join(ignoreNotFound(err), b.Claims.removeRowTx(tx, claim.Key))
+	}, b.Fenced())
+	return err
+}
+
+func (b *binder) reconcileVolume(ctx context.Context, name string) (_ time.Duration, err error) {
+	if name == everyRow {
+		for _, row := range b.volumes.All() {
+			err = errors.Join(err, b.tendVolume(ctx, row))
+		}
+	} else if row, exists := b.volumes.Get(name); exists {
+		err = b.tendVolume(ctx, row)
+	}
+	return 0, err
+}
+
+func (b *binder) tendVolume(ctx context.Context, row table.Row[PersistentVolume]) error {
+	if err := errors.Join(b.PodCache.WaitRevision(ctx, row.Revision), b.claims.WaitRevision(ctx, row.Revision)); err != nil {
+		return err
+	}
+	s := row.Value.Status
+	var idle []string // nodes
+	for _, a := range s.Attachments {
+		// Once the claim is gone, the pods that name it mean a later one.
+		if !a.Detaching && (s.Phase != VolumeBound || !isUsedBy(s.Claim, b.PodCache.By(ByNode, a.Node))) {
+			idle = append(idle, a.Node)
+		}
+	}
+	claim, _ := b.claims.Get(s.Claim)
+	if len(idle) == 0 && (s.Phase == VolumeAvailable || s.Phase == VolumeReleased && !s.Removed || s.Phase == VolumeBound && claim.Value.Status.Volume == row.Key) {
+		return nil
+	}
+	_, err := b.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		now, err := volumeRows(b.PersistentVolumes).GetTx(tx, row.Key)
+		if err != nil || now.Revision != row.Revision { // it comes up again
+			return ignoreNotFound(err)
+		}
+		return b.tendVolumeTx(tx, now.Value, idle)
+	}, b.Fenced())
+	return err
+}
+
+func (b *binder) tendVolumeTx(tx *raftstore.Tx, v PersistentVolume, idle []string) error {
+	s, changed := &v.Status, false
+	claim, unread := b.Claims.raw.GetTx(tx, s.Claim)
+	if s.Phase == VolumeBound && ignoreNotFound(unread) == nil && claim.Value.Status.Volume != v.Name {
+		s.Phase, changed = VolumeReleased, true // nobody has asked for its data to go
+	}
+	for _, name := range idle {
+		a := s.Attachment(name)
+		// A node that is lost may still write. Only the driver can stop that, or the operator say that it is over.
+		if node, exists := readNodeTx(tx, name); !a.InUse || !exists || node.Status.State == "Lost" && a.Revocable {
+			a.Detaching, changed = true, true
+		}
+	}
+	s.Attachments = slices.DeleteFunc(s.Attachments, func(a VolumeAttachment) bool { return a.Detaching && a.NodeID == "" })
+	isAbandoned := false
+	if s.Phase == VolumeDeleting && v.Node != "" && (v.Handle != "" || !v.IsCSI()) {
+		_, exists := readNodeTx(tx, v.Node)
+		isAbandoned = !exists
+	}
+	switch {
+	case isAbandoned || s.Phase == VolumeReleased && s.Removed && len(s.Attachments) == 0:
+		return b.PersistentVolumes.removeRowTx(tx, v.Name)
+	case changed:
+		return volumeRows(b.PersistentVolumes).PutTx(tx, v.Name, v)
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// binding is what an unbound claim gets now. With none of volume, provision and obstacle it waits for its first pod.
+type binding struct {
+	class     StorageClass // the claim's, or what stands in for one without a row
+	hasRow    bool
+	volume    string // one that exists
+	provision bool   // a new one of the class
+	obstacle  string // why it can get none
+}
+
+// reachesNode reports whether one of the terms, if there are any, selects the node that a pod is being placed on.
+type reachesNode func([]scheduler.NodeTerm) bool
+
+// planBinding decides for an unbound claim. classes are sorted by name. reaches is nil while no pod is being placed.
+func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, reaches reachesNode) (b binding) {
+	b.class, b.hasRow = findClass(c.Class, classes)
+	if c.Other != "" {
+		b.obstacle = "it asks for " + c.Other + ", which is not supported"
+		return b
+	}
+	i := slices.IndexFunc(volumes, func(v PersistentVolume) bool {
+		return v.Name == c.Volume || c.Volume == "" && v.Claim == c.Key() && v.Status.Phase == VolumeAvailable
+	})
+	switch {
+	case i >= 0:
+		if why := describeMisfit(c, volumes[i]); why != "" {
+			b.obstacle = "the volume " + volumes[i].Name + " " + why
+		} else {
+			b.volume = volumes[i].Name
+		}
+		return b
+	case c.Volume != "":
+		b.obstacle = "the volume " + c.Volume + " does not exist"
+		return b
+	case reaches == nil && !b.class.Immediate:
+		return b
+	}
+	within := reaches
+	if b.class.Immediate { // a pod that is placed before the binder has acted must go where the volume is
+		within = nil
+	}
+	if b.volume = findSmallestVolume(c, b.class.Name, volumes, within); b.volume != "" {
+		return b
+	}
+	if b.obstacle = b.describeLack(c, volumes); b.obstacle != "" {
+		return b
+	}
+	if reaches != nil && !reaches(b.class.ForScheduler().Nodes) {
+		b.obstacle = "the class " + b.class.Name + " makes no volumes on this node"
+		return b
+	}
+	b.provision = reaches != nil || b.class.isCSI()
+	return b
+}
+
+// findClass makes up a class for a name that has no row.
+func findClass(name string, classes []StorageClass) (_ StorageClass, hasRow bool) {
+	if i := slices.IndexFunc(classes, func(c StorageClass) bool { return c.Name == name || name == "" && c.Default }); i >= 0 {
+		return classes[i], true
+	}
+	switch name {
+	case SizedClass:
+		return StorageClass{Name: name, Provisioner: LoopDriver, Immediate: true, Expandable: true}, false
+	case NoClass:
+		name = ""
+	}
+	return StorageClass{Name: name, Immediate: true}, false
+}
+
+// describeMisfit returns "" if a claim can have a volume that is meant for it. The class counts only if the claim names one.
+func describeMisfit(c Claim, v PersistentVolume) string {
+	s := v.Status
+	isAskedBack := s.Phase == VolumeReleased && s.Claim == c.Key() && c.Volume == v.Name && len(s.Attachments) == 0 && !s.Removed
+	switch {
+	case s.Phase != VolumeAvailable && !isAskedBack:
+		return fmt.Sprintf("is %s, for the claim %s", s.Phase, s.Claim)
+	case v.Claim != "" && v.Claim != c.Key():
+		return "is reserved for the claim " + v.Claim
+	case v.Size < c.Size:
+		return fmt.Sprintf("has only %d bytes", v.Size)
+	case c.Modes.orDefault()&^v.Modes.offered() != 0:
+		return "has only the access modes " + v.Modes.String()
+	case v.Claim == "" && c.Class != "" && c.Class != cmp.Or(v.Class, NoClass):
+		return fmt.Sprintf("has the class %q", v.Class)
+	}
+	return ""
+}
+
+func findSmallestVolume(c Claim, class string, volumes []PersistentVolume, reaches reachesNode) string {
+	selector, _ := clusterparts.ParseSelector(c.Selector) // the claim is valid
+	var best PersistentVolume
+	for _, v := range volumes {
+		isBetter := best.Name == "" || cmp.Or(cmp.Compare(v.Size, best.Size), cmp.Compare(v.Name, best.Name)) < 0
+		if isBetter && v.Status.Phase == VolumeAvailable && v.Class == class && describeMisfit(c, v) == "" && selector.Matches(v.Labels) &&
+			(reaches == nil || reaches(v.ForScheduler().Nodes)) {
+			best = v
+		}
+	}
+	return best.Name
+}
+
+// describeLack returns why no volume is made for a claim that none fits, or "". A class without a row is one of another cluster, whose
+// claims get directories, unless the operator has put volumes of that name.
+func (b binding) describeLack(c Claim, volumes []PersistentVolume) string {
+	isOfClass := func(v PersistentVolume) bool { return v.Class == b.class.Name }
+	switch driver := b.class.driver(); {
+	case c.Selector != "":
+		return "no available volume fits it and matches its selector"
+	case b.class.Provisioner == NoProvisioner || !b.hasRow && driver == DirectoryDriver && c.Class != "" && slices.ContainsFunc(volumes, isOfClass):
+		return fmt.Sprintf("no available volume of the class %q fits it", b.class.Name)
+	case driver == "":
+		return fmt.Sprintf("the class %s has the provisioner %s, which is no CSI driver", b.class.Name, b.class.Provisioner)
+	case c.Size > maxVolumeSize:
+		return fmt.Sprintf("a volume has at most %d bytes", int64(maxVolumeSize))
+	case c.Size == 0 && driver != DirectoryDriver:
+		return "the class " + b.class.Name + " needs a size"
+	}
+	return ""
+}
+
+// isPlainDirectory reports whether what is provisioned needs no row of its own.
+func (b binding) isPlainDirectory() bool {
+	return b.class.driver() == DirectoryDriver && !b.class.Retain
+}
+
+// newVolume returns what is provisioned. node is "" if no pod is being placed.
+func (b binding) newVolume(name string, c Claim, node string) PersistentVolume {
+	v := PersistentVolume{
+		Name: name, Class: b.class.Name, Size: max(c.Size, 1), Modes: c.Modes, Claim: c.Key(), DeleteWithClaim: !b.class.Retain,
+		Node: node, Driver: b.class.driver(), Handle: name,
+	}
+	if b.class.isCSI() {
+		v.Handle, v.Nodes, v.Attributes, v.MountOptions = "", b.class.Nodes, b.class.Parameters, b.class.MountOptions
+	}
+	return v
+}
+
+// waitingStatus is that of a claim that gets nothing now.
+func (b binding) waitingStatus() ClaimStatus {
+	if b.hasRow {
+		return ClaimStatus{Class: b.class.Name, Message: b.obstacle}
+	}
+	return ClaimStatus{Message: b.obstacle}
+}

@@ -1,0 +1,179 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// containerReader fills in one container of its pod.
+type containerReader struct {
+	podReader // with the prefix of the container's fields
+	object    jsonObject
+	into      *Container
+
+	resources    map[string]map[string]any // quantities by container and by a name such as "limits.cpu"
+	unnamedPorts map[string]string         // by their names, the numbers of the ports whose name another container has taken
+}
+
+// readContainers makes the first of spec.containers the main one. It precedes the reading of volumes.
+func (r podReader) readContainers(spec jsonObject, claims []Claim) {
+	p, resources := r.pod, collectResources(spec)
+	paths, values := spec.takeList("containers")
+	if len(values) == 0 {
+		return
+	}
+	open := func(o jsonObject, prefix string) containerReader {
+		c := containerReader{podReader{r.manifestReader, p, prefix}, o, new(Container), resources, map[string]string{}}
+		c.readSecurity(spec, claims)
+		return c
+	}
+	first := open(r.openObject(paths[0], values[0]), r.prefix)
+	first.object.convertsTo("name", r.prefix+"container")
+	lifecycle := first.object.takeObject("lifecycle")
+	preStop := lifecycle.takeObject("preStop")
+	p.StopDelay = preStop.takeObject("sleep").takeSeconds("seconds", 0)
+	floor := p.Requests // a runner of one container gives it the room of all
+	if r.whole && len(resources) > 1 {
+		floor = nil
+	}
+	first.readContainer(lifecycle, preStop, floor, true)
+	first.into.Requests = p.Requests
+	if *p = p.Only(*first.into); !r.whole {
+		r.unread = append(r.unread, paths[1:]...)
+		return
+	}
+	readOther := func(o jsonObject, list string, into *[]Container) {
+		at := fmt.Sprintf("%s%s[%d]", r.prefix, list, len(*into))
+		r.pathsOfConvertedField[at] = o.path
+		o.convertsTo("name", at+".name")
+		c := open(o, at+".")
+		if list == "init" {
+			c.into.Sidecar = o.fields["restartPolicy"] == "Always"
+			o.dropIfEqual("restartPolicy", "Always")
+		}
+		lifecycle := o.takeObject("lifecycle")
+		c.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, list != "init" || c.into.Sidecar)
+		c.readRequests()
+		*into = append(*into, *c.into)
+	}
+	for i := 1; i < len(values); i++ {
+		readOther(r.openObject(paths[i], values[i]), "containers", &p.Containers)
+	}
+	for _, o := range spec.takeObjects("initContainers") {
+		readOther(o, "init", &p.Init)
+	}
+	spec.dropFields("securityContext")
+	spec.dropIfEqual("hostUsers", true)
+}
+
+func collectResources(spec jsonObject) map[string]map[string]any {
+	all := map[string]map[string]any{}
+	for _, list := range []string{"initContainers", "containers"} {
+		containers, _ := spec.fields[list].([]any)
+		for _, c := range containers {
+			fields := pickFields(c, "name", "resources")
+			name, _ := fields["name"].(string)
+			all[name] = map[string]any{}
+			for kind, value := range pickFields(fields["resources"], "requests", "limits") {
+				quantities, _ := value.(map[string]any)
+				for resource, quantity := range quantities {
+					all[name][kind+"."+resource] = quantityText(quantity)
+				}
+			}
+		}
+	}
+	return all
+}
+
+// readContainer raises limits to floor. The ports of a container that does not serve, as an init container, are not the pod's.
+func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[string]int64, serves bool) {
+	o, c := r.object, r.into
+	o.requireFields("name")
+	c.Name, c.Image, c.WorkDir = o.takeString("name"), o.takeString("image"), o.takeString("workingDir")
+	r.Check(o.pathOf("name"), manifest.DNSLabel(c.Name))
+	switch command, args := o.takeStrings("command"), o.takeStrings("args"); {
+	case len(command) > 0:
+		c.Command = append(command, args...)
+	case r.whole:
+		c.Args = args
+	case len(args) > 0: // they follow the image's entry point, which only a container runtime knows
+		o.markUnread("args")
+	}
+	r.readEnv()
+	if serves {
+		r.readPorts()
+	}
+	o.dropFields("ports")
+	c.Readiness, c.Liveness, c.Startup = r.readProbe("readiness"), r.readProbe("liveness"), r.readProbe("startup")
+	if r.readLimits(o.takeObject("resources"), &c.Limits, floor); !r.whole {
+		return
+	}
+	o.convertsTo("imagePullPolicy", r.prefix+"pullPolicy")
+	c.PullPolicy, c.Stdin, c.TTY = PullPolicy(o.takeString("imagePullPolicy")), o.takeBool("stdin"), o.takeBool("tty")
+	c.PostStart, c.PreStop = r.readHook(lifecycle.takeObject("postStart"), "postStart"), r.readHook(preStop, "preStop")
+	r.readMounts()
+	o.dropFields("securityContext")
+}
+
+// readRequests follows readPlacement, which has added them up and reported what is invalid. As in Kubernetes, a limit stands in for one.
+func (r containerReader) readRequests() {
+	quantities := r.resources[r.into.Name]
+	for name := range r.pod.Requests {
+		text, _ := cmp.Or(quantities["requests."+name], quantities["limits."+name]).(string)
+		if amount, err := scheduler.ParseQuantity(name, text); err == nil && amount > 0 {
+			if r.into.Requests == nil {
+				r.into.Requests = map[string]int64{}
+			}
+			r.into.Requests[name] = amount
+		}
+	}
+}
+
+func (r containerReader) readPorts() {
+	p, ofOthers := r.pod, r.pod.Ports
+	for _, o := range r.object.takeObjects("ports") {
+		o.requireFields("containerPort")
+		o.convertsTo("name", fmt.Sprintf("%sports[%d].name", r.prefix, len(p.Ports)))
+		port := clusterparts.PodPort{
+			Name: o.takeString("name"), Port: uint16(o.takeInt("containerPort", 0, 1, math.MaxUint16)),
+			Protocol: takeOneOf(o, "protocol", clusterparts.TCP, clusterparts.UDP, clusterparts.SCTP),
+		}
+		if port.Name != "" && slices.ContainsFunc(ofOthers, func(other clusterparts.PodPort) bool { return other.Name == port.Name }) {
+			r.unnamedPorts[port.Name], port.Name = strconv.Itoa(int(port.Port)), "" // in Kubernetes too, a service finds the first
+		}
+		if p.Ports, r.into.Ports = append(p.Ports, port), append(r.into.Ports, port.Port); !r.whole {
+			continue
+		}
+		o.dropFields("hostIP") // readPlacement has it
+		if host := uint16(o.takeInt("hostPort", 0, 0, math.MaxUint16)); host != 0 && !p.HostNetwork {
+			if o.markNeedsNamespaces("hostPort"); host != port.Port {
+				p.PortMappings = append(p.PortMappings, PortMapping{Host: host, Pod: port.Port, Protocol: port.Protocol})
+			}
+		}
+	}
+}
+
+// readLimits adds to limits, and raises each to its floor.
+func (r podReader) readLimits(resources jsonObject, limits *map[string]int64, floor map[string]int64) {
+	requests := expectJSON[map[string]any](r.manifestReader, resources.pathOf("requests"), resources.takeValue("requests"), "an object")
+	for name, value := range expectJSON[map[string]any](r.manifestReader, resources.pathOf("limits"), resources.takeValue("limits"), "an object") {
+		limit, err := scheduler.ParseQuantity(name, quantityText(value))
+		if err != nil || limit <= 0 || name == r.pod.Share.Resource { // readPlacement has reported what is invalid
+			continue
+		}
+		if request, _ := scheduler.ParseQuantity(name, quantityText(requests[name])); request > limit {
+			r.Addf(resources.pathOf("requests["+name+"]"), "is %v; must be at most the limit, %v", requests[name], value)
+		}
+		if *limits == nil {
+			*limits = map[string]int64{}
+		}
+		(*limits)[name] = max(limit, floor[name])
+	}
+}

@@ -1,0 +1,88 @@
+package workload
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// readProbe reads the container's readinessProbe, livenessProbe or startupProbe.
+func (r containerReader) readProbe(purpose string) *Probe {
+	o := r.object.takeObject(purpose + "Probe")
+	if !o.isPresent() {
+		return nil
+	}
+	o.convertsTo("successThreshold", r.prefix+purpose+".successes")
+	p := &Probe{
+		Delay: o.takeSeconds("initialDelaySeconds", 0), Period: o.takeSeconds("periodSeconds", 0),
+		Timeout: o.takeSeconds("timeoutSeconds", 0), Failures: o.takeInt("failureThreshold", 0, 0, math.MaxInt32),
+		Successes: o.takeInt("successThreshold", 0, 0, math.MaxInt32),
+	}
+	checks := slices.DeleteFunc([]string{"exec", "httpGet", "tcpSocket", "grpc"}, func(name string) bool { return !o.hasField(name) })
+	if len(checks) != 1 {
+		r.Add(o.path, "must have exactly one of exec, httpGet, tcpSocket and grpc")
+		return nil
+	}
+	if r.readCheck(checks[0], o.takeObject(checks[0]), p, r.prefix+purpose); checks[0] == "grpc" && !r.whole {
+		o.markUnread("grpc")
+	}
+	return p
+}
+
+// readCheck reads what a probe or a hook does. converted is the path of the result.
+func (r containerReader) readCheck(kind string, check jsonObject, p *Probe, converted string) {
+	switch {
+	case kind == "exec":
+		check.requireFields("command")
+		p.Command = check.takeStrings("command")
+		return
+	case kind == "httpGet":
+		p.HTTP = "/" + strings.TrimPrefix(check.takeString("path"), "/")
+		p.HTTPS = takeOneOf(check, "scheme", "HTTP", "HTTPS") == "HTTPS"
+		for _, header := range check.takeObjects("httpHeaders") {
+			header.requireFields("name")
+			name, value := header.takeString("name"), header.takeString("value")
+			if earlier, ok := p.Headers[name]; ok {
+				value = earlier + ", " + value
+			}
+			if p.Headers == nil {
+				p.Headers = map[string]string{}
+			}
+			p.Headers[name] = value
+		}
+	case kind == "grpc" && r.whole:
+		p.TCP, p.GRPC = true, new(check.takeString("service"))
+	case kind == "grpc":
+		check.dropFields("service")
+		p.TCP = true
+	default:
+		p.TCP = true
+	}
+	check.requireFields("port")
+	check.convertsTo("port", converted+".port")
+	name, isName := check.fields["port"].(string)
+	if isName {
+		check.dropFields("port")
+	}
+	p.Port = cmp.Or(r.unnamedPorts[name], name, strconv.Itoa(check.takeInt("port", 0, 1, math.MaxUint16)))
+}
+
+// readHook reads postStart or preStop. One of another kind, as tcpSocket, stays unread.
+func (r containerReader) readHook(o jsonObject, name string) *Hook {
+	r.pathsOfConvertedField[r.prefix+name] = o.path
+	var p Probe
+	switch {
+	case o.hasField("exec"):
+		r.readCheck("exec", o.takeObject("exec"), &p, r.prefix+name)
+	case o.hasField("httpGet"):
+		r.readCheck("httpGet", o.takeObject("httpGet"), &p, r.prefix+name)
+	default:
+		if sleep := o.takeObject("sleep").takeSeconds("seconds", 0); sleep > 0 {
+			return &Hook{Sleep: sleep}
+		}
+		return nil
+	}
+	return &Hook{Command: p.Command, HTTP: p.HTTP, Port: p.Port, HTTPS: p.HTTPS, Headers: p.Headers}
+}

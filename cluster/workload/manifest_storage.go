@@ -1,0 +1,141 @@
+package workload
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// StorageClassFromManifest converts the JSON manifest of a storage.k8s.io/v1 StorageClass. Its results are as those of
+// [ClaimFromManifest].
+func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []string, err error) {
+	r, err := openManifest(data, map[string][]string{"StorageClass": {"storage.k8s.io/v1"}})
+	if err != nil {
+		return StorageClass{}, nil, err
+	}
+	o := r.root
+	r.Object = r.kind + " " + r.name
+	o.requireFields("provisioner")
+	o.convertsTo("provisioner", "provisioner")
+	o.convertsTo("allowedTopologies", "nodes")
+	c = StorageClass{
+		Name: r.name, Provisioner: o.takeString("provisioner"), Parameters: o.takeStringMap("parameters"), Expandable: o.takeBool("allowVolumeExpansion"),
+		Default:   r.annotations["storageclass.kubernetes.io/is-default-class"] == "true" || r.annotations["storageclass.beta.kubernetes.io/is-default-class"] == "true",
+		Immediate: takeOneOf(o, "volumeBindingMode", "Immediate", "WaitForFirstConsumer") == "Immediate",
+		Retain:    takeOneOf(o, "reclaimPolicy", "Delete", "Retain") == "Retain",
+	}
+	if c.isCSI() {
+		c.MountOptions = o.takeStrings("mountOptions")
+	}
+	for _, topology := range o.takeObjects("allowedTopologies") {
+		var term scheduler.NodeTerm
+		for _, e := range topology.takeObjects("matchLabelExpressions") {
+			term.Labels = append(term.Labels, clusterparts.Requirement{Key: e.takeString("key"), Operator: clusterparts.OpIn, Values: e.takeStrings("values")})
+		}
+		c.Nodes = append(c.Nodes, term)
+	}
+	if unread, err = r.finishReading(c.Validate); err != nil {
+		return StorageClass{}, nil, err
+	}
+	return c, unread, nil
+}
+
+// PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. Its results are as those of [ClaimFromManifest].
+// A source other than hostPath, local and csi becomes Other, as does the volumeMode Block.
+func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unread []string, err error) {
+	r, err := openManifest(data, map[string][]string{"PersistentVolume": {"v1"}})
+	if err != nil {
+		return PersistentVolume{}, nil, err
+	}
+	spec := r.root.takeObject("spec")
+	r.Object = r.kind + " " + r.name
+	capacity := spec.takeObject("capacity")
+	capacity.requireFields("storage")
+	capacity.convertsTo("storage", "size")
+	for converted, name := range map[string]string{"modes": "accessModes", "class": "storageClassName", "claim": "claimRef", "nodes": "nodeAffinity"} {
+		spec.convertsTo(name, converted)
+	}
+	v = PersistentVolume{Name: r.name, Labels: r.labels, Size: capacity.takeQuantity("storage", "storage"), Modes: takeAccessModes(spec)}
+	if v.Class = classOf(r.annotations, spec.takeString("storageClassName")); v.Class == NoClass {
+		v.Class = ""
+	}
+	if ref := spec.takeObject("claimRef"); len(ref.fields) > 0 {
+		ref.dropFields("apiVersion", "kind", "uid", "resourceVersion")
+		v.Claim = cmp.Or(ref.takeString("namespace"), "default") + "/" + ref.takeString("name")
+	}
+	for _, term := range spec.takeObject("nodeAffinity").takeObject("required").takeObjects("nodeSelectorTerms") {
+		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: takeRequirements(term, "matchExpressions"), Names: takeRequirements(term, "matchFields")})
+	}
+	policy := takeOneOf(spec, "persistentVolumeReclaimPolicy", "Retain", "Delete", "Recycle")
+	readPersistentSource(spec, &v)
+	if v.DeleteWithClaim = policy == "Delete" && v.Driver != ""; !v.DeleteWithClaim && policy != "Retain" {
+		spec.markUnread("persistentVolumeReclaimPolicy")
+	}
+	if unread, err = r.finishReading(v.Validate); err != nil {
+		return PersistentVolume{}, nil, err
+	}
+	return v, unread, nil
+}
+
+func takeRequirements(term jsonObject, name string) (all []clusterparts.Requirement) {
+	for _, e := range term.takeObjects(name) {
+		all = append(all, clusterparts.Requirement{Key: e.takeString("key"), Operator: clusterparts.Operator(e.takeString("operator")), Values: e.takeStrings("values")})
+	}
+	return all
+}
+
+// readPersistentSource comes last, when each object that is left in spec is a source.
+func readPersistentSource(spec jsonObject, v *PersistentVolume) {
+	var sources []string
+	for _, name := range slices.Sorted(maps.Keys(spec.fields)) {
+		if _, isObject := spec.fields[name].(map[string]any); isObject {
+			sources = append(sources, name)
+		}
+	}
+	known := slices.DeleteFunc([]string{"hostPath", "local", "csi"}, func(name string) bool { return !spec.hasField(name) })
+	switch spec.dropIfEqual("volumeMode", "Filesystem"); {
+	case len(known) > 1 || len(known)+len(sources) == 0:
+		spec.r.Add("spec", "must have one source, such as hostPath, local or csi")
+	case spec.hasField("volumeMode"):
+		v.Other = "block device"
+	case len(known) == 0:
+		v.Other = sources[0]
+	case known[0] == "csi":
+		readCSISource(spec.takeObject("csi"), v)
+		if v.IsCSI() {
+			v.MountOptions = spec.takeStrings("mountOptions")
+		}
+	default:
+		source := spec.takeObject(known[0])
+		source.requireFields("path")
+		source.convertsTo("path", "path")
+		source.convertsTo("type", "pathType")
+		if v.Path, v.PathType = source.takeString("path"), "Directory"; known[0] == "hostPath" {
+			v.PathType = source.takeString("type")
+		} else if len(v.Nodes) == 0 {
+			spec.r.Add(spec.pathOf("nodeAffinity"), "is required with local")
+		}
+	}
+}
+
+func readCSISource(csi jsonObject, v *PersistentVolume) {
+	csi.requireFields("driver", "volumeHandle")
+	csi.convertsTo("driver", "driver")
+	v.Driver, v.Handle, v.FSType = csi.takeString("driver"), csi.takeString("volumeHandle"), csi.takeString("fsType")
+	v.ReadOnly, v.Attributes = csi.takeBool("readOnly"), csi.takeStringMap("volumeAttributes")
+	for use, name := range map[string]string{
+		"controller-publish": "controllerPublishSecretRef", "controller-expand": "controllerExpandSecretRef",
+		"node-stage": "nodeStageSecretRef", "node-publish": "nodePublishSecretRef", "node-expand": "nodeExpandSecretRef",
+	} {
+		if ref := csi.takeObject(name); ref.isPresent() {
+			if csi.convertsTo(name, "secrets."+use); v.Secrets == nil {
+				v.Secrets = map[string]string{}
+			}
+			v.Secrets[use] = ref.takeString("namespace") + "/" + ref.takeString("name")
+		}
+	}
+}

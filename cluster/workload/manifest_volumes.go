@@ -1,0 +1,155 @@
+package workload
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// readVolumes follows the reading of the containers. A StatefulSet's claims replace the volumes of their names.
+func (r podReader) readVolumes(spec jsonObject, replacing []Claim) {
+	paths, volumes := spec.takeList("volumes")
+	for i, value := range volumes {
+		fields := expectJSON[map[string]any](r.manifestReader, paths[i], value, "an object")
+		switch {
+		case slices.ContainsFunc(replacing, func(c Claim) bool { return fields["name"] == c.Name }):
+		case r.whole:
+			r.readVolume(r.openObject(paths[i], fields))
+		case fields["persistentVolumeClaim"] == nil:
+			r.noteNearMisses(paths[i], fields, "persistentVolumeClaim")
+			r.unread = append(r.unread, paths[i])
+		default:
+			volume := r.openObject(paths[i], fields)
+			volume.dropFields("name")
+			r.readClaimName(volume.takeObject("persistentVolumeClaim"))
+		}
+	}
+}
+
+func (r podReader) readClaimName(source jsonObject) string {
+	source.convertsTo("claimName", fmt.Sprintf("%sclaims[%d]", r.prefix, len(r.pod.Claims)))
+	name := source.takeString("claimName")
+	if !slices.Contains(r.pod.Claims, name) {
+		r.pod.Claims = append(r.pod.Claims, name)
+	}
+	return name
+}
+
+// volumeReader fills in one volume of its pod.
+type volumeReader struct {
+	podReader // with the prefix of the volume's fields
+	into      *Volume
+}
+
+func (r podReader) readVolume(o jsonObject) {
+	at := fmt.Sprintf("%svolumes[%d]", r.prefix, len(r.pod.Volumes))
+	r.pathsOfConvertedField[at] = o.path
+	o.convertsTo("name", at+".name")
+	v := &Volume{Name: o.takeString("name")}
+	files := volumeReader{podReader{r.manifestReader, r.pod, at + "."}, v}
+	switch kind, source := o.takeUnion("persistentVolumeClaim", "emptyDir", "hostPath", "configMap", "secret", "downwardAPI", "projected"); kind {
+	case "persistentVolumeClaim":
+		if v.Claim = r.readClaimName(source); !r.restrictMounts(v.Name, source.takeBool("readOnly")) {
+			return // Pod.Claims says it all
+		}
+	case "emptyDir":
+		readEmptyDir(source, v)
+	case "hostPath":
+		source.requireFields("path")
+		source.convertsTo("path", at+".hostPath")
+		source.convertsTo("type", at+".hostPathType")
+		v.HostPath, v.HostPathType = source.takeString("path"), source.takeString("type")
+	case "projected":
+		mode := takeMode(source, "defaultMode", nil)
+		for _, projection := range source.takeObjects("sources") { // a token stays unread
+			if kind, source := projection.takeUnion("configMap", "secret", "downwardAPI"); kind != "" {
+				files.readFiles(kind, source, "name", mode)
+			}
+		}
+	case "secret":
+		files.readFiles(kind, source, "secretName", takeMode(source, "defaultMode", nil))
+	case "configMap", "downwardAPI":
+		files.readFiles(kind, source, "name", takeMode(source, "defaultMode", nil))
+	default: // with no kind at all it is an emptyDir
+		v.Other = strings.Join(slices.Sorted(maps.Keys(o.fields)), ", ")
+	}
+	r.pod.Volumes = append(r.pod.Volumes, *v)
+}
+
+// restrictMounts reports whether the volume has any.
+func (r podReader) restrictMounts(volume string, readOnly bool) (mounted bool) {
+	for _, c := range r.pod.AllContainers() {
+		for i, m := range c.Mounts { // the slice is the pod's
+			if m.Volume == volume {
+				c.Mounts[i].ReadOnly, mounted = m.ReadOnly || readOnly, true
+			}
+		}
+	}
+	return mounted
+}
+
+func readEmptyDir(source jsonObject, v *Volume) {
+	switch medium := source.takeString("medium"); medium {
+	case "": // a sizeLimit stays unread
+	case "Memory":
+		v.Memory, v.SizeLimit = true, source.takeQuantity("sizeLimit", "memory")
+	default:
+		v.Other = "emptyDir on " + medium
+		source.markUnread("medium")
+	}
+}
+
+func takeMode(o jsonObject, name string, byDefault *int) *int {
+	if !o.hasField(name) {
+		return byDefault
+	}
+	return new(o.takeInt(name, 0, 0, 0o777))
+}
+
+// readFiles reads a configMap, a secret or a downwardAPI. nameField is the one that names a ConfigMap or a Secret.
+func (r volumeReader) readFiles(kind string, source jsonObject, nameField string, mode *int) {
+	add := func(o jsonObject, s FileSource) {
+		r.pathsOfConvertedField[fmt.Sprintf("%sfiles[%d]", r.prefix, len(r.into.Files))] = o.path
+		r.into.Files = append(r.into.Files, s)
+	}
+	all, items := FileSource{Mode: mode}, source.takeObjects("items")
+	if kind != "downwardAPI" {
+		if all.ConfigMap, all.Secret, all.Optional = readReference(source, nameField, kind == "secret"); len(items) == 0 {
+			add(source, all)
+		}
+	}
+	for _, item := range items {
+		s := all
+		item.requireFields("path")
+		if s.Path, s.Mode = item.takeString("path"), takeMode(item, "mode", mode); kind != "downwardAPI" {
+			item.requireFields("key")
+			s.Key = item.takeString("key")
+		} else if kind, ref := item.takeUnion("fieldRef", "resourceFieldRef"); kind == "fieldRef" {
+			s.Field = readFieldRef(ref)
+		} else if kind != "" {
+			s.Field, s.Divisor, s.Container = readResourceFieldRef(ref)
+			if strings.HasPrefix(s.Field, "requests.") && len(r.pod.AllContainers()) > 1 { // the file has the sum of all
+				ref.markUnread("containerName")
+			}
+		}
+		add(item, s)
+	}
+}
+
+func (r containerReader) readMounts() {
+	for i, o := range r.object.takeObjects("volumeMounts") {
+		o.requireFields("name", "mountPath")
+		for field, converted := range map[string]string{"name": "volume", "mountPath": "path", "subPath": "subPath", "mountPropagation": "propagation"} {
+			o.convertsTo(field, fmt.Sprintf("%smounts[%d].%s", r.prefix, i, converted))
+		}
+		o.dropIfEqual("mountPropagation", "None")
+		if o.dropIfEqual("recursiveReadOnly", "Disabled"); o.hasField("recursiveReadOnly") && o.fields["recursiveReadOnly"] != "IfPossible" {
+			r.into.Security.Other = append(r.into.Security.Other, "recursiveReadOnly")
+		}
+		r.into.Mounts = append(r.into.Mounts, Mount{
+			Volume: o.takeString("name"), Path: o.takeString("mountPath"), SubPath: o.takeString("subPath"),
+			SubPathExpr: o.takeString("subPathExpr"), ReadOnly: o.takeBool("readOnly"), Propagation: o.takeString("mountPropagation"),
+		})
+	}
+}

@@ -1,0 +1,69 @@
+package workload
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Runtime says what runs a cluster's pods, as far as that decides which fields of a manifest are listed as unread. The zero value
+// stands for a function of which nothing is known, so all that is up to the runner is listed.
+type Runtime struct {
+	Containers bool // pods with an Image go to a runner that honours all of a Pod, as that of package cluster/container does
+	Namespaces bool // each of these has a network namespace, which host ports and Pod.Resolver need
+}
+
+// storedRuntime returns that of the node which last joined, if any.
+func storedRuntime(ctx context.Context, store *raftstore.Store) Runtime {
+	kv, _ := store.Get(ctx, schema.Settings, raftstore.Local())
+	settings, _ := schema.DecodeAgreed(kv.Value)
+	return Runtime(settings.Runtime)
+}
+
+// leftOut has the paths of the fields that a reading leaves out.
+type leftOut struct{ always, withoutNamespaces []string }
+
+func (rt Runtime) list(left leftOut) []string {
+	if rt.Namespaces {
+		return left.always
+	}
+	return slices.Sorted(slices.Values(slices.Concat(left.always, left.withoutNamespaces)))
+}
+
+// UnreadFields is the function of that name for this runtime. It also takes the manifest of a Pod.
+func (rt Runtime) UnreadFields(data json.RawMessage) (unread []string, err error) {
+	switch t, _ := manifest.Kind(data); t.Kind {
+	case "Pod":
+		_, unread, err = rt.readPod(data)
+		return unread, err
+	case autoscalerKind:
+		return UnreadFields(data)
+	}
+	s, err := FromManifest(data)
+	return rt.narrowUnread(s).Unread, err
+}
+
+// narrowUnread keeps what the caller of FromManifest has added.
+func (rt Runtime) narrowUnread(s Set) Set {
+	if rt.Containers && s.converted != nil && s.Pod.Image != "" {
+		added := slices.DeleteFunc(slices.Clone(s.Unread), func(path string) bool { return slices.Contains(s.converted.upToRunner, path) })
+		s.Unread = slices.Concat(rt.list(s.converted.left), added)
+	}
+	return s
+}
+
+func (rt Runtime) readPod(data json.RawMessage) (Pod, []string, error) {
+	p, first, err := readPodManifest(data, false)
+	if err != nil || len(first.always) == 0 {
+		return p, nil, err
+	}
+	p, left, err := readPodManifest(data, true)
+	if err != nil || rt.Containers && p.Image != "" {
+		return p, rt.list(left), err
+	}
+	return p, first.always, nil
+}

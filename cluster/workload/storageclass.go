@@ -1,0 +1,109 @@
+package workload
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// The provisioners that need no CSI driver.
+const (
+	// DirectoryDriver makes a directory on the node of the claim's first pod. Its size is not limited.
+	DirectoryDriver = "directory.clusterparts.github.io"
+	// LoopDriver makes a file system of the claim's size there, in a file. It needs Linux 5.8, root and e2fsprogs.
+	LoopDriver = "loop.clusterparts.github.io"
+	// NoProvisioner makes nothing: claims wait for a [PersistentVolume] of their class.
+	NoProvisioner = "kubernetes.io/no-provisioner"
+)
+
+const (
+	// SizedClass needs no row. It has the LoopDriver, and is Expandable.
+	SizedClass = "local-sized"
+	// NoClass, as a Claim's Class, asks for a volume without a class, even if there is a default class. In a manifest it is "".
+	NoClass = "-"
+)
+
+// directoryProvisioners are those of small Kubernetes distributions, which make a directory too.
+var directoryProvisioners = []string{
+	"", "k8s.io/minikube-hostpath", "rancher.io/local-path", "docker.io/hostpath", "microk8s.io/hostpath", "kubernetes.io/host-path",
+}
+
+func isBuiltIn(driver string) bool { return driver == DirectoryDriver || driver == LoopDriver }
+
+// StorageClass says how claims get their volumes. A change applies to claims that have none yet; Expandable applies to all.
+type StorageClass struct {
+	Name string `json:"name,omitempty"` // default: the row's key
+	// Default makes it the class of claims that name none. Of several, the first by name counts.
+	Default bool `json:"default,omitempty"`
+	// Provisioner makes a volume when none is Available: [DirectoryDriver], [LoopDriver], [NoProvisioner] or the name of a CSI driver.
+	// Default: DirectoryDriver, which also stands in for the host-path provisioners of minikube, k3s, Docker Desktop and MicroK8s.
+	Provisioner string `json:"provisioner,omitempty"`
+	// Parameters and MountOptions are for a CSI driver.
+	Parameters   map[string]string `json:"parameters,omitempty"`
+	MountOptions []string          `json:"mountOptions,omitempty"`
+	// Immediate binds a claim at once. Default: when its first pod is placed (WaitForFirstConsumer). The built-in drivers always wait.
+	Immediate bool `json:"immediate,omitempty"`
+	// Retain keeps a volume with its data when its claim is deleted. Default: both are deleted.
+	Retain bool `json:"retain,omitempty"`
+	// Expandable lets the Size of a bound claim grow.
+	Expandable bool `json:"expandable,omitempty"`
+	// Nodes says where volumes are made: one term must match (allowedTopologies). Default: anywhere.
+	Nodes []scheduler.NodeTerm `json:"nodes,omitempty"`
+}
+
+// Key is the class's name.
+func (c StorageClass) Key() string { return c.Name }
+
+// driver returns "" if nothing here can make the class's volumes, as with Kubernetes' former built-in provisioners.
+func (c StorageClass) driver() string {
+	switch {
+	case slices.Contains(directoryProvisioners, c.Provisioner):
+		return DirectoryDriver
+	case strings.Contains(c.Provisioner, "/"):
+		return ""
+	}
+	return c.Provisioner
+}
+
+func (c StorageClass) isCSI() bool { return c.driver() != "" && !isBuiltIn(c.driver()) }
+
+// ForScheduler returns the class as package scheduler sees it.
+func (c StorageClass) ForScheduler() scheduler.StorageClass {
+	out := scheduler.StorageClass{Name: c.Name, Late: !c.Immediate || isBuiltIn(c.driver()), Driver: c.driver(), Nodes: c.Nodes}
+	if c.isCSI() {
+		out.Nodes = narrowTerms(c.Nodes, hasDriver(c.Provisioner))
+	}
+	return out
+}
+
+// Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
+func (c StorageClass) Validate() error {
+	v := newValidator("StorageClass", c.Name)
+	if v.checkSize("", c, maxStorageRowBytes/2); len(v.Faults) > 0 { // its volumes get a copy
+		return v.Err()
+	}
+	v.Check("name", manifest.DNSSubdomain(c.Name))
+	v.Check("provisioner", manifest.LabelKey(cmp.Or(c.Provisioner, DirectoryDriver)))
+	if len(c.MountOptions) > 0 && !c.isCSI() {
+		v.Add("mountOptions", "must be empty without a CSI driver")
+	}
+	v.checkNodeTerms("nodes", c.Nodes)
+	return v.Err()
+}
+
+func admitStorageClass(tx *raftstore.Tx, key string, _, c *StorageClass) error {
+	if c == nil {
+		tx.Delete(schema.ObjectKey(classPrefix + key))
+		return nil
+	}
+	if err := validation.NameFromKey("StorageClass", key, nil, &c.Name); err != nil {
+		return err
+	}
+	return c.Validate()
+}
