@@ -11,6 +11,7 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
 )
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -67,10 +69,11 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	if err := c.addProgram(b, img); err != nil {
 		return nil, err
 	}
-	c.addEtc(b)
+	c.addEtc(ctx, b)
 	c.addLimits(b)
+	b.orderMounts(img.Volumes)
 	return b, c.use.inTurn(ctx, func() error {
-		if err := c.openVolumes(ctx); err != nil {
+		if err := errors.Join(c.openVolumes(ctx), c.makeMountPoints()); err != nil {
 			return err
 		}
 		return c.joinPIDs(ctx, b)
@@ -87,7 +90,9 @@ func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
 		o.Credentials = append(o.Credentials, credentials...)
 	}
 	report := c.progress()
-	o.Progress = func(p image.Progress) { report("pulling %s: %s", c.pod.Image, p) }
+	slow := time.AfterFunc(time.Second, func() { c.pod.Agent.Waits("pulling " + c.pod.Image + ": the registry has not answered yet") })
+	defer slow.Stop()
+	o.Progress = func(p image.Progress) { slow.Stop(); report("pulling %s: %s", c.pod.Image, p) }
 	return c.cfg.Images.Pull(ctx, c.pod.Image, o)
 }
 
@@ -104,7 +109,7 @@ func (c *containerRun) progress() func(format string, args ...any) {
 
 // addProgram says what runs, as whom and with which variables.
 func (c *containerRun) addProgram(b *bundle, img image.Image) error {
-	b.plan.Layers, b.plan.UserXattrs, b.plan.StopSignal = img.Layers, img.UserXattr, img.StopSignal
+	b.plan.Layers, b.plan.UserXattrs, b.plan.StopSignal = img.Layers, img.UserXattr, signalNumber(img.StopSignal)
 	user, home, err := c.findUser(img)
 	if err != nil {
 		return err
@@ -134,7 +139,9 @@ func (c *containerRun) addProgram(b *bundle, img image.Image) error {
 		if len(args) == 0 {
 			args = img.Cmd
 		}
-		args = slices.Concat(img.Entrypoint, args)
+		if !slices.Equal(img.Entrypoint, []string{""}) { // which is how a Dockerfile takes back that of its base
+			args = slices.Concat(img.Entrypoint, args)
+		}
 	}
 	if len(args) == 0 {
 		return c.fieldError("command", "is required, since the image has none")
@@ -145,6 +152,24 @@ func (c *containerRun) addProgram(b *bundle, img image.Image) error {
 		return c.fieldError("env", "or the command has a zero byte")
 	}
 	return nil
+}
+
+// signalNumber reads a STOPSIGNAL as Docker does, since each runtime knows other names. It returns "" for an unknown one.
+func signalNumber(name string) string {
+	const firstRealTime, last = 34, 64 // as glibc has them
+	name = strings.TrimPrefix(strings.ToUpper(name), "SIG")
+	number, _ := strconv.Atoi(name)
+	for prefix, base := range map[string]int{"RTMIN": firstRealTime, "RTMAX": last} {
+		if rest, isRealTime := strings.CutPrefix(name, prefix); isRealTime {
+			if offset, err := strconv.Atoi(cmp.Or(rest, "0")); err == nil {
+				number = base + offset
+			}
+		}
+	}
+	if number = cmp.Or(number, int(unix.SignalNum("SIG"+name))); number < 1 || number > last {
+		return ""
+	}
+	return strconv.Itoa(number)
 }
 
 // writeBundle makes the directory of a run. The plan comes last, since it says that the run can be started.
@@ -167,9 +192,6 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 	for i, namespace := range linux.Namespaces {
 		linux.Namespaces[i].Path = locate(namespace.Path)
 	}
-	// A mount would hide those within it that came before.
-	depth := func(m specs.Mount) int { return strings.Count(m.Destination, "/") }
-	slices.SortStableFunc(spec.Mounts, func(a, b specs.Mount) int { return depth(a) - depth(b) })
 	data, err := json.Marshal(spec)
 	if err != nil {
 		return err

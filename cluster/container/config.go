@@ -14,7 +14,7 @@ import (
 // Config configures a [Runtime]. Only Dir is required.
 type Config struct {
 	// Dir belongs to the Runtime, and only its owner may enter it afterwards. It has the containers' writable layers, so it must not lie
-	// on an overlayfs or on NFS. It may be a subdirectory of cluster.Config.Dir.
+	// on an overlayfs or on NFS. It may be a subdirectory of cluster.Config.Dir, but not that itself. Moving or deleting it kills its containers.
 	Dir string
 
 	// Images is the store to pull into, for registries, mirrors and credentials. The caller closes it after the Runtime.
@@ -23,9 +23,9 @@ type Config struct {
 
 	// Program is the OCI runtime: a path, or a name in PATH. Default: crun or runc, the first that starts a container.
 	Program string
-	// Classes has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". It must take runc's command line.
+	// RuntimeClasses has the program for each workload.Pod.RuntimeClass, such as "gvisor": "runsc". It must take runc's command line.
 	// A pod that names another class does not start. Default: none.
-	Classes map[string]string
+	RuntimeClasses map[string]string
 
 	// Cgroup gets a child for each container and one for the keeper. It is a path from the root of the cgroups, like "/app/pods", and
 	// is made if it is missing. For an ordinary user it must be of version 2, and within a cgroup that is delegated to that user and has
@@ -45,9 +45,9 @@ func (c Config) validate() error {
 	if c.Dir == "" {
 		errs.Add("Dir", "is required")
 	}
-	for _, class := range slices.Sorted(maps.Keys(c.Classes)) {
-		if class == "" || c.Classes[class] == "" {
-			errs.Add("Classes["+class+"]", "needs a name and a program")
+	for _, class := range slices.Sorted(maps.Keys(c.RuntimeClasses)) {
+		if class == "" || c.RuntimeClasses[class] == "" {
+			errs.Add("RuntimeClasses["+class+"]", "needs a name and a program")
 		}
 	}
 	if c.Cgroup != "" && (!path.IsAbs(c.Cgroup) || path.Clean(c.Cgroup) != c.Cgroup || c.Cgroup == "/" || strings.HasPrefix(c.Cgroup, "/sys/fs/cgroup")) {

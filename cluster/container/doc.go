@@ -6,7 +6,7 @@
 //		defer rt.Close()
 //		node, err := cluster.Open(cluster.Config{…, Addons: []cluster.Addon{rt.Addon()}})
 //		defer node.Close()
-//		node.Sets.Put(ctx, "default/db", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "postgres:17"}})
+//		node.Sets.Put(ctx, "default/web", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "nginx:1.28"}})
 //	}
 //
 // The node then pulls the image of each pod that has one, and runs it with its volumes, limits and security context. Other pods go to

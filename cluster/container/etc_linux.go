@@ -2,6 +2,7 @@ package container
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"os"
 	"slices"
@@ -31,7 +32,7 @@ func (c *containerRun) hostname() string {
 }
 
 // addEtc gives the container the files by which it finds names, unless it mounts its own.
-func (c *containerRun) addEtc(b *bundle) {
+func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 	hosts, resolver := []byte(loopbackHosts), c.pod.DNS.ResolvConf()
 	if !hasOwnNetwork(c.pod) {
 		machines, _ := os.ReadFile("/etc/hosts") // it may have none
@@ -47,6 +48,9 @@ func (c *containerRun) addEtc(b *bundle) {
 	}
 	for _, alias := range c.pod.HostAliases {
 		hosts = fmt.Appendln(hosts, alias.IP, strings.Join(alias.Names, " "))
+	}
+	if resolver == nil && !c.pod.HostNetwork {
+		hosts = append(hosts, c.pod.ServiceHosts(ctx)...)
 	}
 	if resolver == nil {
 		resolver, _ = os.ReadFile("/etc/resolv.conf")

@@ -45,7 +45,7 @@ func (t *target) measure() (u runner.Usage) {
 	t.diskMu.Lock()
 	defer t.diskMu.Unlock()
 	if time.Since(t.walked) > 10*time.Second {
-		t.disk, t.walked = diskUsage(filepath.Join(t.dir.Run(t.ref), keeper.UpperDir)), time.Now()
+		t.disk, t.walked = diskUsage(t.dir.Run(t.ref)), time.Now() // it can also write to its /etc/hosts
 	}
 	u.Disk = t.disk
 	return u

@@ -1,6 +1,7 @@
 package container
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -8,14 +9,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
-	"golang.org/x/sys/unix"
 )
 
 const defaultCgroup cgroup.Path = "/clusterparts"
@@ -51,14 +53,14 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 	if err != nil {
 		return nil, nil, err
 	}
-	cfg.Classes = maps.Clone(cfg.Classes)
+	cfg.RuntimeClasses = maps.Clone(cfg.RuntimeClasses)
 	m := &linuxMachine{cfg: cfg, life: life, dir: keeper.Dir(lock.Name()), lock: lock, cgroup: chooseCgroup(cfg), pods: map[string]*podUse{}}
 	err = os.MkdirAll(m.dir.Pods(), 0o700)
 	if m.ownsImages = cfg.Images == nil; m.ownsImages && err == nil {
 		m.cfg.Images, err = image.Open(image.Config{Dir: filepath.Join(lock.Name(), "images"), Logger: cfg.Logger})
 	}
 	if err != nil {
-		unlockDir(lock)
+		storedir.Unlock(lock)
 		return nil, nil, err
 	}
 	if err := m.cgroup.Vacate(); err != nil {
@@ -95,18 +97,13 @@ func lockDir(dir string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	var stat unix.Stat_t
-	var system unix.Statfs_t
-	switch err = errors.Join(unix.Fstat(int(f.Fd()), &stat), unix.Fstatfs(int(f.Fd()), &system)); {
-	case err != nil:
-	case int(stat.Uid) != os.Geteuid():
-		err = fmt.Errorf("%w: it belongs to user %d", os.ErrPermission, stat.Uid)
-	case system.Type == unix.OVERLAYFS_SUPER_MAGIC:
+	switch {
+	case !storedir.IsOurs(f):
+		err = fmt.Errorf("%w: it belongs to another user", os.ErrPermission)
+	case storedir.IsOverlay(dir):
 		err = errors.New("it lies on an overlayfs, which cannot hold the writable layer of another")
 	default:
-		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
-			err = image.ErrLocked
-		} else if err == nil {
+		if err = storedir.Lock(f); err == nil {
 			err = f.Chmod(0o700) // whoever reaches the keeper's socket is root
 		}
 	}
@@ -117,12 +114,6 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// unlockDir also closes it. Closing alone would leave the lock with a child that is between fork and exec.
-func unlockDir(f *os.File) {
-	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN)
-	f.Close()
-}
-
 func (m *linuxMachine) close() (err error) {
 	m.sweeping.Wait()
 	m.keeper.Close()
@@ -130,7 +121,7 @@ func (m *linuxMachine) close() (err error) {
 	if m.ownsImages {
 		err = m.cfg.Images.Close()
 	}
-	unlockDir(m.lock)
+	storedir.Unlock(m.lock)
 	return err
 }
 
@@ -144,8 +135,8 @@ func (m *linuxMachine) stats() Stats {
 // findPrograms returns the runtimes to try for a class, in their order. It looks each time, so that one can be installed meanwhile.
 func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
 	name, field := m.cfg.Program, "Program"
-	if program, known := m.cfg.Classes[class]; known {
-		name, field = program, "Classes["+class+"]"
+	if program, known := m.cfg.RuntimeClasses[class]; known {
+		name, field = program, "RuntimeClasses["+class+"]"
 	}
 	if name != "" {
 		path, err := findProgram(name)
@@ -154,7 +145,11 @@ func (m *linuxMachine) findPrograms(class string) (paths []string, err error) {
 		}
 		return []string{path}, nil
 	}
-	for _, name := range []string{"crun", "runc"} {
+	names := []string{"crun", "runc"}
+	if hybrid, _ := os.ReadFile("/sys/fs/cgroup/unified/cgroup.controllers"); len(bytes.TrimSpace(hybrid)) > 0 {
+		slices.Reverse(names) // crun would refuse, and say so in the container's log
+	}
+	for _, name := range names {
 		if path, err := findProgram(name); err == nil {
 			if proven := m.proven.Load(); proven != nil && *proven == path {
 				return []string{path}, nil

@@ -1,51 +1,110 @@
 package container_test
 
 import (
-	"archive/tar"
-	"bytes"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"runtime"
+	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/container"
-	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"golang.org/x/sys/unix"
 )
 
+// The test program starts itself again in several roles.
 const (
-	isolatedEnv = "CLUSTERPARTS_CONTAINER_TEST"
-	busybox     = "test.invalid/busybox:1"
+	roleEnv   = "CLUSTERPARTS_CONTAINER_ROLE"   // "init", "tests" or "node"
+	cgroupEnv = "CLUSTERPARTS_CONTAINER_CGROUP" // the tests' own, if they may have one
+	nodeEnv   = "CLUSTERPARTS_CONTAINER_NODE"   // a nodeSettings
+	trapsEnv  = "CLUSTERPARTS_CONTAINER_TRAPS"  // a directory: who reaches a step that has a file there, removes it and kills the pids in it
 )
 
 var isolationError error
 
 // TestMain runs the tests with mounts, processes and a network of their own, so that all they start ends with them.
 func TestMain(m *testing.M) {
-	container.Main()
-	if os.Getenv(isolatedEnv) == "" {
-		cmd := exec.Command("/proc/self/exe", os.Args[1:]...)
-		cmd.Args[0], cmd.Env, cmd.Stdout, cmd.Stderr = os.Args[0], append(os.Environ(), fmt.Sprint(isolatedEnv, "=", os.Getpid())), os.Stdout, os.Stderr
-		cmd.SysProcAttr = &syscall.SysProcAttr{
-			Cloneflags: unix.CLONE_NEWPID, Unshareflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWCGROUP, Pdeathsig: unix.SIGKILL,
+	if traps := os.Getenv(trapsEnv); traps != "" {
+		keeper.AfterStep = func(step string) {
+			if text, err := os.ReadFile(traps + "/" + step); err == nil && os.Remove(traps+"/"+step) == nil {
+				victims := strings.Fields(string(text))
+				if victims[0] == fmt.Sprint(os.Getpid()) { // it goes last
+					slices.Reverse(victims)
+				}
+				for _, pid := range victims {
+					unix.Kill(atoi(pid), unix.SIGKILL)
+				}
+			}
 		}
+	}
+	container.Main()
+	switch os.Getenv(roleEnv) {
+	case "":
+		cmd := isolated(os.Args[1:]...)
 		if isolationError = cmd.Start(); isolationError == nil {
 			cmd.Wait()
 			os.Exit(cmd.ProcessState.ExitCode())
 		}
-	} else {
-		isolationError = errors.Join(netns.Loopback(), unix.Mount("proc", "/proc", "proc", 0, ""), mountOwnCgroups())
+	case "init":
+		os.Exit(runInit())
+	case "node":
+		runNode()
+		os.Exit(0)
 	}
 	os.Exit(m.Run())
+}
+
+func inRole(role string, args ...string) *exec.Cmd {
+	return &exec.Cmd{
+		Path: "/proc/self/exe", Args: append([]string{os.Args[0]}, args...), Env: append(os.Environ(), roleEnv+"="+role),
+		Stdout: os.Stdout, Stderr: os.Stderr, SysProcAttr: &syscall.SysProcAttr{},
+	}
+}
+
+// isolated returns the command that runs the tests in new namespaces.
+func isolated(args ...string) *exec.Cmd {
+	cmd := inRole("init", args...)
+	cmd.SysProcAttr.Cloneflags, cmd.SysProcAttr.Unshareflags, cmd.SysProcAttr.Pdeathsig = unix.CLONE_NEWPID, unix.CLONE_NEWNS|unix.CLONE_NEWNET, unix.SIGKILL
+	if !cgroup.Unified() {
+		cmd.SysProcAttr.Unshareflags |= unix.CLONE_NEWCGROUP
+	}
+	if !userns.Current().Nested {
+		cmd.Env = append(cmd.Env, fmt.Sprint(cgroupEnv, "=/clusterparts-test-", os.Getpid()))
+	}
+	return cmd
+}
+
+// runInit is the first process of the tests' machine. Like a real one it reaps orphans: a PID namespace does not end while one of its
+// processes is a zombie.
+func runInit() (code int) {
+	check(errors.Join(netns.Loopback(), unix.Mount("proc", "/proc", "proc", 0, ""), mountOwnCgroups()))
+	check(unix.Mount("tmpfs", "/dev/shm", "tmpfs", 0, ""))
+	dir := must(os.MkdirTemp("", "container"))
+	defer os.RemoveAll(dir)
+	defer unix.Unmount(dir, unix.MNT_DETACH)
+	check(unix.Mount("tmpfs", dir, "tmpfs", 0, ""))     // the temporary directory may lie on an overlayfs
+	if unix.Setxattr(dir, "user.test", nil, 0) != nil { // an ordinary user's overlays need that, and tmpfs has it from Linux 6.6
+		check(errors.Join(unix.Unmount(dir, 0), os.Chmod(dir, 0o1777)))
+	}
+	cmd := inRole("tests", os.Args[1:]...)
+	cmd.Env = append(cmd.Env, "TMPDIR="+dir)
+	if kind := os.Getenv(userEnv); kind != "" && !userns.Current().Nested {
+		defer becomeUser(cmd, kind, dir)()
+	}
+	check(cmd.Start())
+	for {
+		var status unix.WaitStatus
+		if pid, _ := unix.Wait4(-1, &status, 0, nil); pid == cmd.Process.Pid {
+			return status.ExitStatus()
+		}
+	}
 }
 
 // mountOwnCgroups puts the tests' cgroups of version 1 within those that they were started in. It leaves out the version 2 of a
@@ -79,80 +138,4 @@ func check(err error) {
 	}
 }
 
-func onEachRuntime(t *testing.T, test func(t *testing.T, rt *container.Runtime)) {
-	for _, program := range []string{"crun", "runc"} {
-		t.Run(program, func(t *testing.T) { test(t, open(t, program)) })
-	}
-}
-
-// open returns a Runtime with the image busybox, and checks at the end that it leaves nothing.
-func open(t *testing.T, program string) *container.Runtime {
-	if isolationError != nil && os.Getenv("CI") != "" {
-		t.Fatal("CI must let tests make namespaces:", isolationError)
-	} else if isolationError != nil {
-		t.Skip("no namespace can be made here:", isolationError)
-	}
-	for _, tool := range []string{program, "busybox"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			t.Skip(err)
-		}
-	}
-	cfg := container.Config{Dir: t.TempDir(), Program: program}
-	if !userns.Current().Nested {
-		cfg.Cgroup = "/clusterparts-test-" + os.Getenv(isolatedEnv)
-	}
-	check(unix.Mount("tmpfs", cfg.Dir, "tmpfs", 0, "")) // the temporary directory may lie on an overlayfs
-	mounts := string(must(os.ReadFile("/proc/self/mountinfo")))
-	rt := must(container.Open(cfg))
-	t.Cleanup(func() {
-		check(rt.Close())
-		for _, pattern := range []string{cfg.Dir + "/pods/*", cfg.Dir + "/images/leases/*", "/sys/fs/cgroup/*/clusterparts-test-" + os.Getenv(isolatedEnv)} {
-			if left := must(filepath.Glob(pattern)); len(left) > 0 {
-				t.Errorf("left: %q", left)
-			}
-		}
-		for _, file := range must(filepath.Glob("/proc/[0-9]*/cmdline")) {
-			if text, _ := os.ReadFile(file); len(text) > 0 && file != "/proc/1/cmdline" {
-				t.Errorf("still runs: %q", text)
-			}
-		}
-		if now := string(must(os.ReadFile("/proc/self/mountinfo"))); now != mounts {
-			t.Errorf("the mounts have changed to:\n%s", now)
-		}
-		check(unix.Unmount(cfg.Dir, unix.MNT_DETACH))
-	})
-	must(rt.Images().Import(t.Context(), bytes.NewReader(busyboxArchive()), image.ImportOptions{}))
-	return rt
-}
-
-func busyboxArchive() []byte {
-	program := must(exec.LookPath("busybox"))
-	var links []string
-	for name := range strings.FieldsSeq(string(must(exec.Command(program, "--list").Output()))) {
-		if name != "busybox" {
-			links = append(links, "bin/"+name)
-		}
-	}
-	layer := tarOf(map[string][]byte{
-		"bin/busybox": must(os.ReadFile(program)), "etc/passwd": []byte("root:x:0:0::/root:/bin/sh\napp:x:1000:1001::/home/app:/bin/sh\n"),
-	}, links)
-	return tarOf(map[string][]byte{
-		"l.tar": layer, "manifest.json": fmt.Appendf(nil, `[{"Config":"c.json","RepoTags":[%q],"Layers":["l.tar"]}]`, busybox),
-		"c.json": fmt.Appendf(nil, `{"os":"linux","architecture":%q,"config":{"Env":["PATH=/bin"]},"rootfs":{"type":"layers","diff_ids":["sha256:%x"]}}`,
-			runtime.GOARCH, sha256.Sum256(layer)),
-	}, nil)
-}
-
-func tarOf(files map[string][]byte, linksToBusybox []string) []byte {
-	var out bytes.Buffer
-	w := tar.NewWriter(&out)
-	for name, data := range files {
-		check(w.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Size: int64(len(data))}))
-		must(w.Write(data))
-	}
-	for _, name := range linksToBusybox {
-		check(w.WriteHeader(&tar.Header{Name: name, Typeflag: tar.TypeSymlink, Linkname: "busybox"}))
-	}
-	check(w.Close())
-	return out.Bytes()
-}
+func atoi(s string) int { return must(strconv.Atoi(strings.TrimSpace(s))) }

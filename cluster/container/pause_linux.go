@@ -28,7 +28,7 @@ func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
 		return nil
 	}
 	ref := keeper.Ref{Pod: c.id, Run: pauseName}
-	event, err := firstEvent(ctx)(c.keeper.Watch(ctx, ref, 0, nil))
+	event, err := firstEvent(ctx)(c.keeper.Watch(ctx, ref, 0, keeper.Log{}))
 	for _, program := range b.programs {
 		if err == nil && (event.PID == 0 || event.Adopted) { // an adopted one is in namespaces that are lost
 			event, err = c.startPause(ctx, ref, program)
@@ -40,7 +40,8 @@ func (c *containerRun) joinPIDs(ctx context.Context, b *bundle) error {
 	if err != nil {
 		return fmt.Errorf("starting the first process of the pod: %w", err)
 	}
-	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace, Path: fmt.Sprintf("/proc/%d/ns/pid", event.PID)})
+	b.plan.PIDsOf = pauseName // not its pid: it may end before the start, as after the keeper's death
+	b.spec.Linux.Namespaces = append(b.spec.Linux.Namespaces, specs.LinuxNamespace{Type: specs.PIDNamespace, Path: keeper.MountsDir + "/pid"})
 	return nil
 }
 
@@ -94,7 +95,7 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	if err != nil {
 		return keeper.Event{}, err
 	}
-	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, nil, nil))
+	return firstEvent(ctx)(c.keeper.Start(ctx, ref, 0, keeper.Log{}, nil, nil))
 }
 
 // pauseProgram returns an executable that ignores SIGCHLD, so that the kernel reaps its children, and then sleeps for ever.

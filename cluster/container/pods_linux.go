@@ -8,12 +8,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
 )
 
 // A pod has a directory with the keeper, and a lease on its images, from its first start until the node lets go of it. The link
@@ -31,6 +33,10 @@ const (
 func podID(p workload.Pod) string {
 	sum := sha256.Sum256(fmt.Appendln(nil, p.Key(), p.Status.Node, p.Status.Placement, p.Status.Created.UnixNano()))
 	return fmt.Sprintf("%x", sum[:8])
+}
+
+func isPodID(name string) bool {
+	return len(name) == 16 && strings.Trim(name, "0123456789abcdef") == ""
 }
 
 func leaseOf(id string) string { return "pod-" + id }
@@ -107,15 +113,16 @@ func (m *linuxMachine) releasePod(ctx context.Context, p workload.Pod) error {
 
 func (m *linuxMachine) removePod(ctx context.Context, id string) error {
 	if _, err := os.Lstat(m.dir.Pod(id)); errors.Is(err, fs.ErrNotExist) {
-		return nil
+		return m.cfg.Images.Release(leaseOf(id)) // the store may have outlived the directory
 	}
 	if err := m.keeper.Release(ctx, id); err != nil {
 		return err
 	}
+	m.reach("released")
 	if err := m.cfg.Images.Release(leaseOf(id)); err != nil {
 		return err
 	}
-	return os.RemoveAll(m.dir.Pod(id))
+	return rmtree.Remove(m.dir.Pod(id))
 }
 
 // keepSweeping removes the pods whose directory a node has removed without a word: one without the addon, or one that was wiped.
@@ -132,6 +139,9 @@ func (m *linuxMachine) sweep() {
 	entries, _ := os.ReadDir(m.dir.Pods()) // the next sweep looks again
 	for _, entry := range entries {
 		id := entry.Name()
+		if !isPodID(id) { // Config.Dir may be another program's by mistake
+			continue
+		}
 		use, alone, done := m.usePod(id)
 		if alone {
 			err := use.inTurn(ctx, func() error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -21,9 +22,10 @@ var errAgain = errors.New("the container is to be started")
 // containerRun is one call of the runner, for one container.
 type containerRun struct {
 	*linuxMachine
-	pod runner.Running
-	id  string // of the pod
-	use *podUse
+	pod   runner.Running
+	id    string // of the pod
+	use   *podUse
+	admit func(keeperID string) error // see keeper.Client.Start
 
 	record   record
 	deadline keeper.Deadline // the last that the keeper was given
@@ -36,8 +38,8 @@ type outcome struct {
 	stopped      bool // it has not ended by itself
 }
 
-func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running) error {
-	c := &containerRun{linuxMachine: m, pod: r, id: podID(r.Pod)}
+func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running, admit func(keeperID string) error) error {
+	c := &containerRun{linuxMachine: m, pod: r, id: podID(r.Pod), admit: admit}
 	var done func()
 	c.use, _, done = m.usePod(c.id)
 	defer done()
@@ -61,7 +63,7 @@ func (m *linuxMachine) runContainer(ctx context.Context, r runner.Running) error
 	return err
 }
 
-func (c *containerRun) reach(step string) {
+func (m *linuxMachine) reach(step string) {
 	if keeper.AfterStep != nil {
 		keeper.AfterStep("node " + step)
 	}
@@ -88,6 +90,10 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 		if result := c.conclude(o); o.seen {
 			return result
 		}
+	} else if !c.record.Over { // Config.Dir may have been deleted under it, or be another by now
+		if err := c.cgroup.Child(c.record.Ref.ID()).Destroy(); err != nil {
+			return waiting(fmt.Errorf("killing a container that container.Config.Dir does not have: %w", err))
+		}
 	}
 	counted := c.record.Restarts < c.pod.Status.Restarts || c.record.Restarts > c.pod.Status.Restarts && !c.pod.Resumed
 	if c.record.Exit == nil || counted {
@@ -106,12 +112,13 @@ func (c *containerRun) start(ctx context.Context) error {
 	}
 	var refusals []string
 	for _, program := range b.programs {
-		c.record = record{Ref: keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
+		ref := keeper.Ref{Pod: c.id, Run: strings.ToLower(rand.Text()[:8])}
+		c.record = record{Ref: ref, Restarts: c.pod.Status.Restarts, Env: b.baseEnv}
 		if err := c.record.write(c.pod.StateDir); err != nil {
 			return waiting(err)
 		}
 		c.reach("recorded")
-		if err := c.writeBundle(b, c.record.Ref, program); err != nil {
+		if err := c.writeBundle(b, ref, program); err != nil {
 			return waiting(err) // the next call removes it
 		}
 		c.reach("planned")
@@ -178,11 +185,15 @@ func (c *containerRun) renew() {
 }
 
 func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
-	log, err := c.pod.Agent.OpenLog()
+	file, err := c.pod.Agent.OpenLog()
 	if err != nil && start {
 		return nil, fmt.Errorf("opening the container's log: %w", err)
 	}
-	defer log.Close()
+	defer file.Close()
+	log := keeper.Log{File: file}
+	if agent, fromNode := c.pod.Agent.(interface{ LogRotation() podlog.Rotation }); fromNode {
+		log.Rotation = agent.LogRotation()
+	}
 	if c.renew(); !start {
 		return c.keeper.Watch(c.life, c.record.Ref, c.deadline, log)
 	}
@@ -193,7 +204,7 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 		}
 		defer netNS.Close()
 	}
-	return c.keeper.Start(c.life, c.record.Ref, c.deadline, log, netNS)
+	return c.keeper.Start(c.life, c.record.Ref, c.deadline, log, netNS, c.admit)
 }
 
 // supervise follows the recorded run to its end, also through the deaths of keepers. After an error it may run on.
@@ -277,7 +288,7 @@ func (c *containerRun) announce(session context.Context, started bool) {
 	}
 	t := &target{linuxMachine: c.linuxMachine, session: session, pod: c.pod, ref: c.record.Ref, baseEnv: c.record.Env}
 	if plan, found := keeper.ReadPlan(c.dir.Run(t.ref)); found {
-		if _, named := c.cfg.Classes[c.pod.RuntimeClass]; started && !named {
+		if _, named := c.cfg.RuntimeClasses[c.pod.RuntimeClass]; started && !named {
 			c.proven.Store(&plan.Runtime)
 		}
 		t.group = plan.Cgroup

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -36,6 +38,7 @@ func Main() {
 type Runtime struct {
 	machine machine
 	images  *image.Store
+	dir     fs.FileInfo
 
 	life  context.Context // ends with Close
 	end   context.CancelCauseFunc
@@ -47,7 +50,7 @@ type Runtime struct {
 
 // machine is the part that needs Linux.
 type machine interface {
-	runContainer(ctx context.Context, r runner.Running) error
+	runContainer(ctx context.Context, r runner.Running, admit func(keeperID string) error) error
 	releasePod(ctx context.Context, p workload.Pod) error
 	stats() Stats
 	close() error
@@ -87,6 +90,7 @@ func Open(cfg Config) (*Runtime, error) {
 		rt.end(err)
 		return nil, fmt.Errorf("container: %w", err)
 	}
+	rt.dir, _ = os.Stat(cfg.Dir) // it has just been opened
 	rt.close = sync.OnceValue(func() error {
 		rt.mu.Lock()
 		rt.end(clusterparts.ErrClosed)
@@ -99,7 +103,10 @@ func Open(cfg Config) (*Runtime, error) {
 
 // Addon returns what makes a node run its pods with an Image here. Close the node first, and the Runtime then.
 func (rt *Runtime) Addon() cluster.Addon {
-	return cluster.Addon{Name: "containers", RunImage: rt.Run, Open: func(*cluster.Node) (cluster.Attachment, error) {
+	return cluster.Addon{Name: "containers", RunImage: rt.Run, Open: func(node *cluster.Node) (cluster.Attachment, error) {
+		if nodes, err := os.Stat(node.Config().Dir); err == nil && os.SameFile(nodes, rt.dir) { // each would remove the other's pods
+			return cluster.Attachment{}, &clusterparts.FieldError{Object: "container.Config", Path: "Dir", Reason: "is the node's; use a directory within that"}
+		}
 		release := func(ctx context.Context, p workload.Pod) error {
 			if p.Image == "" {
 				return nil
@@ -120,17 +127,26 @@ func (rt *Runtime) Run(ctx context.Context, r runner.Running) error {
 	if r.Agent == nil {
 		return &clusterparts.FieldError{Object: "container.Runtime", Path: "Running", Reason: "must come from a node"}
 	}
-	return runner.RunContainers(ctx, r, func(ctx context.Context, r runner.Running) error {
-		r.Agent.HoldProbes()
-		err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, r) })
-		switch {
-		case !errors.Is(err, clusterparts.ErrClosed):
+	for {
+		lost, err := rt.runUntilMemoryIsLost(ctx, r)
+		if !lost || ctx.Err() != nil {
 			return err
-		case detaches(ctx, r):
-			return runner.ErrDetached
 		}
-		return waiting(fmt.Errorf("container: the Runtime is closed: %w", err))
-	})
+		r.Logger.Warn("a pod's memory volumes were lost with the keeper, and its init containers run again", "pod", r.Key())
+		r.Agent.(initRepeater).RepeatInit() // with another Agent nothing counts as lost
+	}
+}
+
+func (rt *Runtime) runContainer(ctx context.Context, r runner.Running, admit func(keeperID string) error) error {
+	r.Agent.HoldProbes()
+	err := rt.whileOpen(func() error { return rt.machine.runContainer(ctx, r, admit) })
+	switch {
+	case !errors.Is(err, clusterparts.ErrClosed):
+		return err
+	case detaches(ctx, r):
+		return runner.ErrDetached
+	}
+	return waiting(fmt.Errorf("container: the Runtime is closed: %w", err))
 }
 
 func (rt *Runtime) whileOpen(call func() error) error {

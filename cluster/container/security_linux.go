@@ -12,21 +12,15 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/capability"
 	"github.com/moby/profiles/seccomp"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 )
 
-// capabilityNames are in the order of their numbers.
-const capabilityNames = `CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE
-	NET_BROADCAST NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE
-	SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM
-	BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`
-
 // The defaults of Docker and containerd, which images are made for.
 const (
-	usualCapabilities = `CHOWN DAC_OVERRIDE FOWNER FSETID KILL SETGID SETUID SETPCAP NET_BIND_SERVICE NET_RAW SYS_CHROOT MKNOD AUDIT_WRITE SETFCAP`
-	maskedPaths       = `/proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys /proc/latency_stats /proc/sched_debug /proc/scsi
+	maskedPaths = `/proc/acpi /proc/asound /proc/interrupts /proc/kcore /proc/keys /proc/latency_stats /proc/sched_debug /proc/scsi
 		/proc/timer_list /proc/timer_stats /sys/devices/virtual/powercap /sys/firmware`
 	readOnlyPaths = `/proc/bus /proc/fs /proc/irq /proc/sys /proc/sysrq-trigger`
 )
@@ -42,26 +36,46 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 			guards = append(guards, guard)
 		}
 	}
-	_, hasClass := c.cfg.Classes[c.pod.RuntimeClass]
-	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.Classes has no %q", c.pod.RuntimeClass))
-	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it a user")
+	_, hasClass := c.cfg.RuntimeClasses[c.pod.RuntimeClass]
+	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.RuntimeClasses has no %q", c.pod.RuntimeClass))
+	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
 	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
 	if c.pod.Security.Privileged {
 		judge(workload.GuardSeccomp, false, "a privileged container has no seccomp filter")
-	} else if slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
+	} else if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
 		judge(workload.GuardSeccomp, false, "its profile is of an unknown kind")
 	} else {
 		judge(workload.GuardSeccomp, c.cfg.SeccompDir != "" || !strings.HasPrefix(c.pod.Security.Seccomp, "Localhost/"), "container.Config.SeccompDir is not set")
 	}
 	err := c.pod.Agent.Enforces(guards, c.cgroup.Controllers())
 	if refusal, ok := errors.AsType[*runner.GuardError](err); ok {
-		for _, guard := range refusal.Guards {
-			if obstacle := obstacles[guard]; obstacle != "" {
-				err = fmt.Errorf("%w; %s", err, obstacle)
-			}
-		}
+		return &guardRefusal{refusal, obstacles}
 	}
 	return err
+}
+
+// guardRefusal says what stands in the way of each guard. A GuardError's own text blames the node, also where the pod is at fault.
+type guardRefusal struct {
+	cause     *runner.GuardError
+	obstacles map[string]string // by guard; none for those that this runner never enforces
+}
+
+func (e *guardRefusal) Unwrap() error { return e.cause }
+
+func (e *guardRefusal) Error() string {
+	var reasons []string
+	var others runner.GuardError
+	for _, guard := range e.cause.Guards {
+		if obstacle := e.obstacles[guard]; obstacle != "" {
+			reasons = append(reasons, "it asks for "+guard+", but "+obstacle)
+		} else {
+			others.Guards = append(others.Guards, guard)
+		}
+	}
+	if len(others.Guards) > 0 {
+		reasons = append(reasons, others.Error())
+	}
+	return strings.Join(reasons, "; ")
 }
 
 // confine applies the pod's Security, but for the user.
@@ -87,36 +101,36 @@ func (c *containerRun) confine(b *bundle) (err error) {
 	return err
 }
 
-// keptCapabilities follows the order of containerd: add all, drop all, add, drop. It leaves out those that this process lacks.
-func (c *containerRun) keptCapabilities() (kept []string, err error) {
-	all := strings.Fields(capabilityNames)
-	parse := func(path string, names []string) (parsed []string) {
-		for _, name := range names {
-			if name = strings.TrimPrefix(strings.ToUpper(name), "CAP_"); name != "ALL" && !slices.Contains(all, name) {
-				err = errors.Join(err, c.fieldError("security."+path, "has %q, which is no capability", name))
-			}
-			parsed = append(parsed, name)
-		}
-		return parsed
-	}
+// keptCapabilities leaves out those that this process lacks.
+func (c *containerRun) keptCapabilities() (names []string, err error) {
 	s := c.pod.Security
-	add, drop, base := parse("addCapabilities", s.AddCapabilities), parse("dropCapabilities", s.DropCapabilities), strings.Fields(usualCapabilities)
-	if slices.Contains(drop, "ALL") {
-		base = nil
-	} else if slices.Contains(add, "ALL") {
-		base = all
+	added, _, unknownAdded := capability.Parse(s.AddCapabilities)
+	_, _, unknownDropped := capability.Parse(s.DropCapabilities)
+	kept := capability.Kept(s.AddCapabilities, s.DropCapabilities)
+	switch {
+	case len(unknownAdded) > 0:
+		return nil, c.fieldError("security.addCapabilities", "has %q, which is no capability", unknownAdded[0])
+	case len(unknownDropped) > 0:
+		return nil, c.fieldError("security.dropCapabilities", "has %q, which is no capability", unknownDropped[0])
+	case s.Privileged:
+		kept = capability.All
+	case c.pod.NetNS != "" || c.pod.HostNetwork:
+	case (added & kept).Has(unix.CAP_NET_ADMIN): // it takes the network for its own, as the init container of a service mesh does
+		return nil, c.fieldError("security.addCapabilities", "has NET_ADMIN, which would change the machine's network; that needs hostNetwork, or a node in Namespaces mode")
+	default: // nor is it to read the machine's traffic
+		kept &^= (1<<unix.CAP_NET_ADMIN | 1<<unix.CAP_NET_RAW) &^ added
 	}
-	for number, name := range all {
-		if !s.Privileged && (slices.Contains(drop, name) || !slices.Contains(base, name) && !slices.Contains(add, name)) {
+	for number, name := range capability.Names() {
+		if !kept.Has(number) {
 			continue
 		}
 		if held, _ := unix.PrctlRetInt(unix.PR_CAPBSET_READ, uintptr(number), 0, 0, 0); held == 1 {
-			kept = append(kept, "CAP_"+name)
-		} else if slices.Contains(add, name) {
+			names = append(names, "CAP_"+name)
+		} else if added.Has(number) {
 			c.pod.Agent.WarnOnce("capability "+name, "containers do not get a capability that the node lacks", "capability", name, "pod", c.pod.Key())
 		}
 	}
-	return kept, err
+	return names, nil
 }
 
 // loadSeccomp needs the spec's capabilities, since a profile allows the calls that go with them.

@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 )
@@ -48,11 +49,15 @@ func (c *containerRun) newBundle() *bundle {
 			linux.Sysctl["net.ipv4.ping_group_range"] = "0 2147483647"
 		}
 	}
-	if cgroup.Unified() && c.cgroup != "" && !c.pod.Security.Privileged {
+	if c.hasOwnCgroupNamespace() {
 		linux.Namespaces = append(linux.Namespaces, specs.LinuxNamespace{Type: specs.CgroupNamespace})
 	}
 	c.addSystemMounts(b)
 	return b
+}
+
+func (c *containerRun) hasOwnCgroupNamespace() bool {
+	return cgroup.Unified() && c.cgroup != "" && !c.pod.Security.Privileged
 }
 
 func (c *containerRun) addSystemMounts(b *bundle) {
@@ -77,9 +82,12 @@ func (c *containerRun) addSystemMounts(b *bundle) {
 	add("mqueue", "/dev/mqueue", "noexec", "nodev")
 	if ids.Nested {
 		b.bind("/sys", "/sys", "nosuid", "noexec", "nodev", access)
-		b.spec.Linux.MaskedPaths = []string{"/sys/fs/cgroup"} // its user may write there
 	} else {
 		add("sysfs", "/sys", "noexec", "nodev", access)
+	}
+	if ids.Nested && !c.hasOwnCgroupNamespace() {
+		b.spec.Linux.MaskedPaths = []string{"/sys/fs/cgroup"} // its user may write there
+	} else { // programs such as the JVM size themselves by what they find there
 		add("cgroup", "/sys/fs/cgroup", "noexec", "nodev", "relatime", access)
 	}
 	b.bindSource(keeper.Source{Name: ".shm", Tmpfs: "mode=1777,size=65536k"}, "/dev/shm", "nosuid", "noexec", "nodev")
@@ -97,18 +105,31 @@ func (b *bundle) bindSource(source keeper.Source, destination string, options ..
 	b.plan.Sources = append(b.plan.Sources, source)
 }
 
+// orderMounts puts a mount after those that would hide it. An image's VOLUME is that directory of the run's own root, mounted so that it
+// is writable also in a root that is not. Those come first: one within a claim must not hide the claim, and lose the data.
+func (b *bundle) orderMounts(imageVolumes []string) {
+	depth := func(m specs.Mount) int { return strings.Count(m.Destination, "/") }
+	others := slices.SortedStableFunc(slices.Values(b.spec.Mounts), func(a, b specs.Mount) int { return depth(a) - depth(b) })
+	b.spec.Mounts = nil
+	for _, name := range imageVolumes {
+		dir := path.Join("/", name)
+		if dir != "/" && !slices.ContainsFunc(others, func(m specs.Mount) bool { return strings.HasPrefix(dir+"/", m.Destination+"/") }) {
+			b.bindSource(keeper.Source{Name: dir + " of the image", SubPath: dir[1:], Create: true}, dir, "rprivate", "rw")
+		}
+	}
+	b.spec.Mounts = append(b.spec.Mounts, others...)
+}
+
 // addLimits takes a limit of 0 for none, as Kubernetes does.
 func (c *containerRun) addLimits(b *bundle) {
-	const period, maxMillicores, maxPIDs = 100_000, 1 << 30, 1 << 22 // µs; the others are beyond any machine
 	b.spec.Process.OOMScoreAdj = new(oomScore(c.pod))
 	limits, resources, controllers := c.pod.Limits, b.spec.Linux.Resources, c.cgroup.Controllers()
 	if slices.Contains(controllers, "cpu") {
-		resources.CPU = &specs.LinuxCPU{}
-		if millicores := min(cmp.Or(c.pod.Requests["cpu"], limits["cpu"]), maxMillicores); millicores > 0 {
-			resources.CPU.Shares = new(uint64(min(max(millicores*1024/1000, 2), 1<<18)))
-		}
-		if millicores := min(limits["cpu"], maxMillicores); millicores > 0 { // the kernel's least quota is 1 ms
-			resources.CPU.Quota, resources.CPU.Period = new(max(millicores*period/1000, 1000)), new(uint64(period))
+		// Without a request it has the least weight, as in Kubernetes. The default is that of a whole core.
+		requested := min(cmp.Or(c.pod.Requests["cpu"], limits["cpu"]), 256_000) // the kernel's greatest weight
+		resources.CPU = &specs.LinuxCPU{Shares: new(uint64(max(requested*1024/1000, 2)))}
+		if millicores := limits["cpu"]; millicores > 0 {
+			resources.CPU.Quota, resources.CPU.Period = new(cgroupfs.CPUQuota(millicores)), new(uint64(cgroupfs.CPUPeriod))
 		}
 	}
 	if bytes := limits["memory"]; bytes > 0 && slices.Contains(controllers, "memory") {
@@ -121,7 +142,7 @@ func (c *containerRun) addLimits(b *bundle) {
 		}
 	}
 	if count := limits["pids"]; count > 0 && slices.Contains(controllers, "pids") {
-		resources.Pids = &specs.LinuxPids{Limit: new(min(count, maxPIDs))}
+		resources.Pids = &specs.LinuxPids{Limit: new(min(count, cgroupfs.MaxPIDs))}
 	}
 	if c.cgroup == "" {
 		b.spec.Linux.Resources = nil

@@ -50,10 +50,11 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 	if err != nil {
 		return u, "", fmt.Errorf("the user of %s: %w", c.pod.Image, err)
 	}
-	more := slices.Concat([]int{found.Gid}, found.Sgids, s.Groups)
+	asked := slices.Clone(s.Groups)
 	if s.FSGroup != nil {
-		more = append(more, *s.FSGroup)
+		asked = append(asked, *s.FSGroup)
 	}
+	more := slices.Concat([]int{found.Gid}, found.Sgids, asked)
 	ids := userns.Current()
 	for _, id := range append(more, found.Uid) {
 		if id < 0 || id > 1<<31-1 { // it could wrap around to root
@@ -62,6 +63,11 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 	}
 	if !ids.HasUser(found.Uid) || !ids.HasGroup(found.Gid) {
 		return u, "", fmt.Errorf("there is no user %d:%d here: %s", found.Uid, found.Gid, moreIDsAdvice)
+	}
+	for _, id := range asked { // those of the image are left out instead: root is in a dozen that it never needs
+		if id != found.Gid && (!ids.MaySetGroups || !ids.HasGroup(id)) {
+			return u, "", fmt.Errorf("there is no group %d here: %s", id, moreIDsAdvice)
+		}
 	}
 	u = specs.User{UID: uint32(found.Uid), GID: uint32(found.Gid)}
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(more))) {

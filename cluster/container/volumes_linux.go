@@ -27,14 +27,6 @@ func (c *containerRun) isReadOnly(v workload.Volume) bool {
 	return len(v.Files) > 0 || v.Claim != "" && (slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
 }
 
-// fsGroup returns nil also for a group that does not exist here. No process is in that one, so no file needs it.
-func (c *containerRun) fsGroup() *int {
-	if group := c.pod.Security.FSGroup; group != nil && userns.Current().HasGroup(*group) {
-		return group
-	}
-	return nil
-}
-
 func (c *containerRun) addVolumes(b *bundle) (err error) {
 	for i, m := range c.pod.Mounts {
 		field := fmt.Sprintf("mounts[%d].", i)
@@ -74,7 +66,7 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 
 func (c *containerRun) tmpfsOptions(v workload.Volume) string {
 	options := "mode=1777"
-	if group := c.fsGroup(); group != nil {
+	if group := c.pod.Security.FSGroup; group != nil {
 		options = fmt.Sprint("mode=3777,gid=", *group)
 	}
 	if v.SizeLimit > 0 {
@@ -136,7 +128,11 @@ func (c *containerRun) openVolumes(ctx context.Context) error {
 		if _, err := os.Lstat(mark); err == nil {
 			continue
 		}
-		if err := c.openVolume(ctx, m.Volume); err != nil {
+		err := c.openVolume(ctx, m.Volume)
+		if errors.Is(err, fs.ErrPermission) || errors.Is(err, unix.EROFS) || errors.Is(err, errors.ErrUnsupported) {
+			// Read-only volumes, and many of a file server, have the permissions that they have.
+			c.pod.Logger.Warn("the permissions of a volume cannot be set", "pod", c.pod.Key(), "volume", m.Volume, "error", err)
+		} else if err != nil {
 			return fmt.Errorf("setting the permissions of volume %s: %w", m.Volume, err)
 		}
 		if err := os.WriteFile(mark, nil, 0o600); err != nil {
@@ -157,12 +153,12 @@ func (c *containerRun) openVolume(ctx context.Context, name string) error {
 		return err
 	}
 	// As in Kubernetes, a volume that nobody has used yet is open to every user.
-	if names, _ := top.Readdirnames(2); stat.Uid == 0 && (len(names) == 0 || slices.Equal(names, []string{"lost+found"})) {
+	if names, err := top.Readdirnames(2); stat.Uid == 0 && (errors.Is(err, io.EOF) || slices.Equal(names, []string{"lost+found"})) {
 		if err := unix.Fchmod(int(top.Fd()), stat.Mode&0o7000|0o777); err != nil {
 			return err
 		}
 	}
-	group := c.fsGroup()
+	group := c.pod.Security.FSGroup
 	if group == nil || c.pod.Security.FSGroupAtRoot && int(stat.Gid) == *group && sharedMode(stat.Mode) == stat.Mode {
 		return nil
 	}

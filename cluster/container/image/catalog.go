@@ -125,11 +125,6 @@ func (c *catalog) layer(dir string) (state layerState, isWhole bool) {
 func (c *catalog) isWhole(image *contents) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.hasMarks(image)
-}
-
-// hasMarks is called with mu held.
-func (c *catalog) hasMarks(image *contents) bool {
 	return !slices.ContainsFunc(image.layers, func(l layer) bool { return !c.layers[l.dir].isMarked })
 }
 
@@ -303,18 +298,6 @@ func (c *catalog) leaseNames() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Sorted(maps.Keys(c.leases))
-}
-
-func (c *catalog) leased(lease string) (images []Image) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, image := range c.leases[lease] {
-		if !image.isUnreadable() && c.hasMarks(image) {
-			images = append(images, c.image(&record{contents: image}))
-		}
-	}
-	slices.SortFunc(images, func(a, b Image) int { return cmp.Compare(a.ID, b.ID) })
-	return images
 }
 
 func (c *catalog) list() (images []Image) {

@@ -63,7 +63,7 @@ func (s *Store) freeMore(ctx context.Context, bytes int64) bool {
 // collect deletes old leftovers. If room is short, it deletes newer ones and then images. It fails with ErrDiskFull, and spares the
 // images, if it cannot have needed bytes free.
 func (s *Store) collect(ctx context.Context, needed int64) error {
-	return s.locks.with(ctx, collectorLock, func() error {
+	return s.locks.With(ctx, collectorLock, func() error {
 		usage, err := readDiskUsage(string(s.dir))
 		if err != nil {
 			return err
@@ -130,7 +130,7 @@ func (s *Store) deleteLeftovers(ctx context.Context, age time.Duration) error {
 func (s *Store) deleteUnused(ctx context.Context, paths []string) error {
 	var errs []error
 	for _, path := range paths {
-		if ctx.Err() != nil || s.locks.tryLock(path) != nil {
+		if ctx.Err() != nil || s.locks.TryLock(path) != nil {
 			continue // it is in use, or being deleted
 		}
 		switch {
@@ -140,7 +140,7 @@ func (s *Store) deleteUnused(ctx context.Context, paths []string) error {
 		default:
 			errs = append(errs, os.RemoveAll(s.dir.abs(path)))
 		}
-		s.locks.unlock(path)
+		s.locks.Unlock(path)
 	}
 	return errors.Join(append(errs, ctx.Err())...)
 }

@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/sha256"
 	"errors"
@@ -8,18 +9,17 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/opencontainers/go-digest"
 )
 
 // The store's directory, in format version 1. Paths in this package are relative to it. What must work on a full disk, taking a lease
 // and giving anything up, writes no data.
 const (
-	formatFile = "format"  // formatText; it is also the lock
 	namesDir   = "names"   // a record in JSON for each name; its time of change is the last use
 	leasesDir  = "leases"  // empty files, LEASE@MANIFEST
 	blobsDir   = "blobs"   // by digest: verified, synced and then renamed
@@ -28,7 +28,7 @@ const (
 	tempDir    = "temp"    // emptied by Open
 	emptyDir   = "empty"   // the layer of an image that has none
 
-	formatText = "clusterparts images 1\n"
+	format = "clusterparts images 1"
 )
 
 func digestFile(d digest.Digest) string { return strings.Replace(d.String(), ":", "-", 1) }
@@ -50,59 +50,24 @@ func (d directory) abs(path string) string { return filepath.Join(string(d), pat
 
 func (d directory) newTempPath() string { return d.abs(tempDir + "/" + rand.Text()) }
 
-// claim makes or checks the directory, and returns the file whose closing unlocks it.
-func (d directory) claim() (_ *os.File, err error) {
-	if err := os.MkdirAll(string(d), 0o700); err != nil {
-		return nil, err
-	}
-	if isOverlay(string(d)) {
+// claim makes or checks the directory, and returns its lock.
+func (d directory) claim() (*os.File, error) {
+	if os.MkdirAll(string(d), 0o700) == nil && storedir.IsOverlay(string(d)) {
 		return nil, fieldError("image.Config", "Dir", "lies on an overlayfs, which cannot hold layers; in a container, use a volume")
 	}
-	entries, err := d.list("")
+	lock, err := storedir.Claim(string(d), format, "image.Config")
 	if err != nil {
 		return nil, err
 	}
-	entries = slices.DeleteFunc(entries, func(name string) bool { return name == "lost+found" })
-	if len(entries) > 0 && !slices.Contains(entries, formatFile) { // the store would delete what it takes for its own
-		return nil, fieldError("image.Config", "Dir", "is neither empty nor a store of images")
-	}
-	lock, err := os.OpenFile(d.abs(formatFile), os.O_RDWR|os.O_CREATE, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	defer func() {
-		if err != nil {
-			lock.Close()
-		}
-	}()
-	if !isOurs(lock) { // root would leave files that the owner cannot read
-		return nil, fieldError("image.Config", "Dir", "belongs to another user; to take it over, use chown -R")
-	}
-	if err := lockFile(lock); err != nil {
-		return nil, err
-	}
-	text := make([]byte, 64)
-	switch n, _ := lock.Read(text); {
-	case n == 0 && len(entries) <= 1:
-		if _, err := lock.WriteString(formatText); err != nil {
-			return nil, err
-		}
-		if err := errors.Join(lock.Sync(), d.sync("")); err != nil {
-			return nil, err
-		}
-	case string(text[:n]) != formatText:
-		return nil, fmt.Errorf("%w: %q, and this version reads %q", ErrVersion, strings.TrimSpace(string(text[:n])), strings.TrimSpace(formatText))
-	}
-	// Layers have setuid programs, and the files of private images.
-	if err := errors.Join(os.Chmod(string(d), 0o700), os.RemoveAll(d.abs(tempDir))); err != nil {
-		return nil, err
-	}
+	err = os.RemoveAll(d.abs(tempDir))
 	for _, sub := range []string{namesDir, leasesDir, blobsDir, layersDir, partialDir, tempDir, emptyDir} {
-		if err := os.MkdirAll(d.abs(sub), 0o700); err != nil {
-			return nil, err
-		}
+		err = cmp.Or(err, os.MkdirAll(d.abs(sub), 0o700))
 	}
-	return lock, errors.Join(os.Chmod(d.abs(emptyDir), 0o755), d.sync(""))
+	if err = cmp.Or(err, os.Chmod(d.abs(emptyDir), 0o755), d.sync("")); err != nil {
+		storedir.Unlock(lock)
+		return nil, err
+	}
+	return lock, nil
 }
 
 // checkXattrs tries the extended attributes that layers need. If a copy of the store has lost the one that it sets, the layers have
@@ -134,14 +99,7 @@ func (d directory) list(sub string) (paths []string, err error) {
 	return paths, err
 }
 
-func (d directory) sync(sub string) error {
-	f, err := os.Open(d.abs(sub))
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return f.Sync()
-}
+func (d directory) sync(sub string) error { return storedir.Sync(d.abs(sub)) }
 
 // fileSize returns -1 for a file that is missing.
 func (d directory) fileSize(path string) int64 {

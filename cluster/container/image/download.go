@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 )
@@ -81,7 +82,7 @@ func (r *repository) arrivedBytes(blob digest.Digest) int64 {
 
 func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
 	dir, partial := r.store.dir, partialPath(r.host, blob.Digest)
-	return r.store.locks.with(ctx, partial, func() error {
+	return r.store.locks.With(ctx, partial, func() error {
 		if dir.fileSize(blobPath(blob.Digest)) >= 0 { // another call was first
 			return nil
 		}
@@ -93,7 +94,7 @@ func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
 		d := &download{from: r, blob: blob, file: file, digester: blob.Digest.Algorithm().Digester()}
 		if r.peers != nil {
 			var done func(bool)
-			d.peers, done = r.peers.Find(ctx, Blob{r.host, blob.Digest.String()})
+			d.peers, done = r.peers.Find(ctx, blobshare.Blob{Host: r.host, Digest: blob.Digest.String()})
 			defer func() { done(dir.fileSize(blobPath(blob.Digest)) >= 0) }()
 		}
 		if err = d.run(ctx); err == nil {

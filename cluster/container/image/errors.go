@@ -4,22 +4,22 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"syscall"
 	"unicode"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
 // The errors that a caller can act on. An invalid argument is a *clusterparts.FieldError, and a closed store gives clusterparts.ErrClosed.
 var (
-	ErrNotFound = errors.New("not found")                   // neither the store nor, where it was asked, the registry has the image
-	ErrDenied   = errors.New("access denied")               // many registries also say this of an image that does not exist
-	ErrPlatform = errors.New("no image for this platform")  // see Config.Platform
-	ErrInvalid  = errors.New("invalid image")               // a wrong digest, a path that leaves the root, an unknown format
-	ErrTooLarge = errors.New("too large")                   // see Config.MaxImageBytes and MaxExpansion; also more than 128 layers
-	ErrDiskFull = errors.New("the disk is full")            // and removing unused images is not enough
-	ErrLocked   = errors.New("another store has it open")   // of Open
-	ErrVersion  = errors.New("unknown format of directory") // of Open
+	ErrNotFound = errors.New("not found")                  // neither the store nor, where it was asked, the registry has the image
+	ErrDenied   = errors.New("access denied")              // many registries also say this of an image that does not exist
+	ErrPlatform = errors.New("no image for this platform") // see Config.Platform
+	ErrInvalid  = errors.New("invalid image")              // a wrong digest, a path that leaves the root, an unknown format
+	ErrTooLarge = errors.New("too large")                  // see Config.MaxImageBytes and MaxExpansion; also more than 128 layers
+	ErrDiskFull = storedir.ErrDiskFull                     // and removing unused images is not enough
+	ErrLocked   = storedir.ErrLocked                       // of Open
+	ErrVersion  = storedir.ErrVersion                      // of Open
 )
 
 func invalidf(format string, args ...any) error {
@@ -34,10 +34,6 @@ func fieldError(object, path, reason string) error {
 	return &clusterparts.FieldError{Object: object, Path: path, Reason: reason}
 }
 
-func isDiskFull(err error) bool {
-	return errors.Is(err, ErrDiskFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
-}
-
 // isFinal reports whether another attempt would end in the same way.
 func isFinal(err error) bool {
 	for _, final := range []error{ErrNotFound, ErrDenied, ErrPlatform, ErrInvalid, ErrTooLarge} {
@@ -45,7 +41,7 @@ func isFinal(err error) bool {
 			return true
 		}
 	}
-	return isDiskFull(err)
+	return storedir.IsDiskFull(err)
 }
 
 // printable makes a registry's or an image's text fit for one line of a log or a status.

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 )
@@ -27,7 +28,7 @@ func (s *Store) holding(ctx context.Context, paths []string, f func() error) err
 		defer s.catalog.hold(paths...)()
 		return f()
 	}()
-	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrTooLarge) || isDiskFull(err) {
+	if errors.Is(err, ErrInvalid) || errors.Is(err, ErrTooLarge) || storedir.IsDiskFull(err) {
 		if err := s.deleteUnused(ctx, paths); err != nil && ctx.Err() == nil {
 			s.cfg.Logger.Warn("deleting a refused image failed", "error", err)
 		}
@@ -101,14 +102,14 @@ func (in *installation) run(ctx context.Context) error {
 		return err
 	}
 	err := in.fetchAndUnpack(ctx)
-	if isDiskFull(err) && in.freeMore(ctx, 4*in.image.packedBytes()) { // only unpacking tells how much room it takes
+	if storedir.IsDiskFull(err) && in.freeMore(ctx, 4*in.image.packedBytes()) { // only unpacking tells how much room it takes
 		err = in.fetchAndUnpack(ctx)
 	}
 	if err != nil {
 		return err
 	}
 	for id, data := range in.image.documents {
-		err := in.locks.with(ctx, blobPath(id), func() error {
+		err := in.locks.With(ctx, blobPath(id), func() error {
 			if stored, _ := os.ReadFile(in.dir.abs(blobPath(id))); bytes.Equal(stored, data) {
 				return nil
 			}
@@ -171,7 +172,7 @@ func (in *installation) fetchAndUnpack(ctx context.Context) error {
 
 func (in *installation) fetch(ctx context.Context, blob oci.Descriptor) error {
 	path, size := blobPath(blob.Digest), int64(-1)
-	if err := in.locks.with(ctx, path, func() error { size = in.dir.fileSize(path); return nil }); err != nil {
+	if err := in.locks.With(ctx, path, func() error { size = in.dir.fileSize(path); return nil }); err != nil {
 		return err
 	}
 	switch {
@@ -188,7 +189,7 @@ func (in *installation) fetch(ctx context.Context, blob oci.Descriptor) error {
 // unpackOnce makes the last of the layers whole, unless it is, and returns its size.
 func (in *installation) unpackOnce(ctx context.Context, layers []layer, left allowance) (size int64, err error) {
 	l := layers[len(layers)-1]
-	err = in.locks.with(ctx, l.dir, func() error {
+	err = in.locks.With(ctx, l.dir, func() error {
 		if state, isWhole := in.catalog.layer(l.dir); isWhole {
 			size = state.bytes
 			return nil
@@ -211,7 +212,7 @@ func (in *installation) syncAndMark(ctx context.Context) error {
 		return err
 	}
 	for _, l := range in.image.layers {
-		err := in.locks.with(ctx, l.dir, func() error {
+		err := in.locks.With(ctx, l.dir, func() error {
 			state, _ := in.catalog.layer(l.dir)
 			if state.isMarked {
 				return nil

@@ -10,43 +10,26 @@ import (
 	"os"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/opencontainers/go-digest"
 )
 
 const followInterval = 20 * time.Millisecond // between two looks at a download that a peer follows
 
-// A Blob is a packed layer, as one host serves it.
-type Blob struct {
-	Host   string // of the registry or mirror
-	Digest string
-}
+type registryAccess = blobshare.Access
 
-// Peers connects a store with those of other machines. Package registry makes one. All fields are required, and calls are concurrent.
-type Peers struct {
-	// Registry is a host in images' names that is asked through Transport alone: without TLS, mirrors or peers.
-	Registry  string
-	Transport http.RoundTripper
+// sharedStore is a blobshare.Store.
+type sharedStore struct{ *Store }
 
-	// Find is called before a layer is downloaded. It returns the peers to ask, in order. done is called when the download has ended.
-	Find func(ctx context.Context, b Blob) (peers []string, done func(isStored bool))
-	// Open returns what [Store.CopyBlob] writes on a peer, until ctx ends.
-	Open func(ctx context.Context, peer string, b Blob, offset int64) (io.ReadCloser, error)
-}
+func (s sharedStore) SetPeers(p *blobshare.Peers) { s.peers.Store(p) }
 
-// SetPeers makes later pulls ask peers for a layer before its registry; nil ends that. Tags, manifests and configurations still come from
-// the registry, and a peer is asked only once the registry has offered that layer to the caller. If the peers fail, or send other
-// bytes, the layer comes from the registry. p must not change afterwards.
-func (s *Store) SetPeers(p *Peers) { s.peers.Store(p) }
-
-// HasBlob reports whether the store has a layer's blob, or is downloading it from that host.
-func (s *Store) HasBlob(b Blob) bool {
+func (s sharedStore) HasBlob(b blobshare.Blob) bool {
 	id := digest.Digest(b.Digest)
-	return id.Validate() == nil && (s.locks.busy(partialPath(b.Host, id)) != nil || s.dir.fileSize(blobPath(id)) >= 0)
+	return id.Validate() == nil && (s.locks.Busy(partialPath(b.Host, id)) != nil || s.dir.fileSize(blobPath(id)) >= 0)
 }
 
-// CopyBlob writes a layer's blob from an offset on. It follows a download that is under way, so the reader must check the digest. It does
-// not ask who may have the blob. Errors: ErrNotFound, also if the download gives up; w's and ctx's.
-func (s *Store) CopyBlob(ctx context.Context, w io.Writer, b Blob, offset int64) error {
+func (s sharedStore) CopyBlob(ctx context.Context, w io.Writer, b blobshare.Blob, offset int64) error {
 	id := digest.Digest(b.Digest)
 	return s.call(ctx, "copying "+printable(b.Digest), func(ctx context.Context) error {
 		if id.Validate() != nil || offset < 0 {
@@ -63,7 +46,7 @@ func (s *Store) CopyBlob(ctx context.Context, w io.Writer, b Blob, offset int64)
 			return err
 		}
 		for partial := partialPath(b.Host, id); ; {
-			downloading := s.locks.busy(partial) // first, since the blob is in place before the lock is free
+			downloading := s.locks.Busy(partial) // first, since the blob is in place before the lock is free
 			if err := copyRest(blobPath(id)); !errors.Is(err, fs.ErrNotExist) {
 				return err
 			}
@@ -90,7 +73,7 @@ func (d *download) askPeers(ctx context.Context) error {
 	}
 	for _, peer := range d.peers {
 		err := repeat(ctx, 1, func(ctx context.Context, watch *stallWatch) (bool, error) {
-			body, err := d.from.peers.Open(ctx, peer, Blob{d.from.host, d.blob.Digest.String()}, d.size)
+			body, err := d.from.peers.Open(ctx, peer, blobshare.Blob{Host: d.from.host, Digest: d.blob.Digest.String()}, d.size)
 			if err != nil {
 				return false, err
 			}
@@ -101,7 +84,7 @@ func (d *download) askPeers(ctx context.Context) error {
 		if d.size == d.blob.Size {
 			return nil
 		}
-		if ctx.Err() != nil || isDiskFull(err) {
+		if ctx.Err() != nil || storedir.IsDiskFull(err) {
 			return err
 		}
 		d.from.store.cfg.Logger.Warn("a peer has not sent a whole layer", "peer", peer, "layer", d.blob.Digest, "error", err)
@@ -121,9 +104,7 @@ func (r *repository) offersBlob(ctx context.Context, id digest.Digest) bool {
 	return err == nil
 }
 
-// Export passes the blobs of an image to put, each once: the layers and the configuration. Then it returns the manifest, which is that for the
-// store's platform. It does not ask whether the image is private. Errors: ErrNotFound, *clusterparts.FieldError, put's and ctx's.
-func (s *Store) Export(ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error) (manifest []byte, err error) {
+func (s sharedStore) Export(ctx context.Context, name string, put func(ctx context.Context, digest string, blob io.Reader) error) (manifest []byte, err error) {
 	parsed, err := parseName(name)
 	if err != nil {
 		return nil, err

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
 // Policy says when a registry is asked. The values are those of Kubernetes' imagePullPolicy.
@@ -123,7 +125,7 @@ func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error)
 		endpoints = []endpoint{{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport}}
 	}
 	for _, at := range endpoints {
-		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || isDiskFull(err) {
+		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || storedir.IsDiskFull(err) {
 			break
 		}
 		if at.mirrorOf != "" {

@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync/atomic"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/opencontainers/go-digest"
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 	"oras.land/oras-go/v2/registry/remote/auth"
@@ -63,9 +64,9 @@ func (e endpoint) isLoopback() bool {
 type repository struct {
 	endpoint
 	store       *Store
-	peers       *Peers       // nil if none are asked
-	client      *auth.Client // its tokens are not shared, so that no caller gets in with another's
-	turnedPlain atomic.Bool  // it is on loopback, and has answered without TLS
+	peers       *blobshare.Peers // nil if none are asked
+	client      *auth.Client     // its tokens are not shared, so that no caller gets in with another's
+	turnedPlain atomic.Bool      // it is on loopback, and has answered without TLS
 }
 
 func (s *Store) openRepository(at endpoint, login auth.CredentialFunc) *repository {

@@ -11,17 +11,21 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 // Store has the images of one machine. All methods are safe for concurrent use.
 type Store struct {
+	registryAccess
 	cfg          settings
 	dir          directory
 	lock         *os.File
 	ownTransport *http.Transport // nil if it is the caller's
 	catalog      *catalog
-	locks        keyedLocks // by path
-	peers        atomic.Pointer[Peers]
+	locks        chans.Locks // by path; calls share a download or a layer so, and if one gives up the next goes on
+	peers        atomic.Pointer[blobshare.Peers]
 	unusedSince  map[string]time.Time // by path, as the collector has seen it; under its lock
 
 	life      context.Context
@@ -60,7 +64,7 @@ func Open(config Config) (*Store, error) {
 	}
 	if err == nil {
 		if s.catalog, err = loadCatalog(s.dir, &s.cfg); err != nil {
-			s.lock.Close()
+			storedir.Unlock(s.lock)
 		}
 	}
 	if err != nil {
@@ -72,6 +76,7 @@ func Open(config Config) (*Store, error) {
 			HTTP2: &http.HTTP2Config{SendPingTimeout: stallTime / 2, PingTimeout: stallTime / 3}} // or a new request would reuse a dead connection
 		s.cfg.Transport = s.ownTransport
 	}
+	s.registryAccess = blobshare.To(sharedStore{s})
 	s.life, s.stop = context.WithCancelCause(context.Background())
 	s.calls.Go(s.collectRegularly)
 	return s, nil
@@ -87,7 +92,7 @@ func (s *Store) Close() error {
 		if s.ownTransport != nil {
 			s.ownTransport.CloseIdleConnections()
 		}
-		unlockFile(s.lock)
+		storedir.Unlock(s.lock)
 		close(s.done)
 	})
 	return nil
@@ -134,7 +139,7 @@ func (s *Store) call(ctx context.Context, doing string, body func(context.Contex
 }
 
 func callError(doing string, err error) error {
-	if isDiskFull(err) && !errors.Is(err, ErrDiskFull) {
+	if storedir.IsDiskFull(err) && !errors.Is(err, ErrDiskFull) {
 		err = fmt.Errorf("%w: the store's file system is out of blocks or inodes", ErrDiskFull) // which file it was is of no use
 	}
 	return fmt.Errorf("image: %s: %w", doing, err)
@@ -163,10 +168,6 @@ func (s *Store) Release(lease string) error {
 	}
 	return s.call(context.Background(), "releasing "+lease, func(context.Context) error { return s.catalog.release(lease) })
 }
-
-// Leased returns the images of a lease, by ID, whatever has become of their names: a container that is started again finds its own
-// here. Their Name and Digest are empty. An image that is damaged is left out.
-func (s *Store) Leased(lease string) []Image { return s.catalog.leased(lease) }
 
 // Leases returns the leases in order, so that a program that has been started again can release those of containers that are gone.
 func (s *Store) Leases() []string { return s.catalog.leaseNames() }

@@ -89,10 +89,6 @@ func TestLeaseOutlivesNameAndRestart(t *testing.T) {
 
 		s = w.open(image.Config{})
 		time.Sleep(3 * time.Hour)
-		leased := s.Leased("pod")
-		if len(leased) != 1 || leased[0].ID != old.ID || !slices.Equal(leased[0].Layers, old.Layers) {
-			w.Fatalf("the lease has %+v", leased)
-		}
 		wantSaying(w, old, "old")
 		if got := s.Leases(); !slices.Equal(got, []string{"pod"}) || s.Stats().Bytes != old.Bytes {
 			w.Errorf("leases %q, %+v", got, s.Stats())

@@ -27,32 +27,6 @@ func readIDMaps() (idMaps, error) {
 	return parseIDMaps(texts[0], texts[1]), nil
 }
 
-func lockFile(f *os.File) error {
-	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
-		return ErrLocked
-	}
-	return os.NewSyscallError("flock", err)
-}
-
-// unlockFile also closes it. Closing alone would leave the lock with a child that is between fork and exec.
-func unlockFile(f *os.File) {
-	_ = unix.Flock(int(f.Fd()), unix.LOCK_UN)
-	f.Close()
-}
-
-// isOverlay reports whether dir lies on an overlayfs, like the root of a container. No whiteout can be made there.
-func isOverlay(dir string) bool {
-	var stat unix.Statfs_t
-	return unix.Statfs(dir, &stat) == nil && stat.Type == unix.OVERLAYFS_SUPER_MAGIC
-}
-
-// isOurs reports whether this process's user owns a file.
-func isOurs(f *os.File) bool {
-	var stat unix.Stat_t
-	return unix.Fstat(int(f.Fd()), &stat) == nil && int(stat.Uid) == os.Geteuid()
-}
-
 func hasXattr(path, name string) bool {
 	_, err := unix.Getxattr(path, name, nil)
 	return err == nil

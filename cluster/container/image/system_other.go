@@ -5,16 +5,11 @@ package image
 import (
 	"context"
 	"errors"
-	"os"
 )
 
 // Open fails with the first of these.
 
 func readIDMaps() (idMaps, error)             { return idMaps{}, errors.ErrUnsupported }
-func lockFile(*os.File) error                 { return errors.ErrUnsupported }
-func unlockFile(*os.File)                     {}
-func isOverlay(string) bool                   { return false }
-func isOurs(*os.File) bool                    { return false }
 func hasXattr(_, _ string) bool               { return false }
 func setXattr(_, _ string) error              { return errors.ErrUnsupported }
 func readDiskUsage(string) (diskUsage, error) { return diskUsage{}, errors.ErrUnsupported }

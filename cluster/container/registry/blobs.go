@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"math/rand/v2"
 	"net/http"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -32,16 +32,6 @@ func without(list []string, name string) []string {
 	return slices.DeleteFunc(slices.Clone(list), func(other string) bool { return other == name })
 }
 
-func (r *Registry) lockBlob(ctx context.Context, id digest.Digest) (unlock func(), err error) {
-	lock := r.blobLocks[byte(crc32.ChecksumIEEE([]byte(id)))]
-	select {
-	case lock <- struct{}{}:
-		return func() { <-lock }, nil
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
 // storeBlob makes this node a holder of a blob, and adds it to a repository unless that is "".
 func (r *Registry) storeBlob(ctx context.Context, repository string, id digest.Digest, body io.Reader, maxBytes int64) error {
 	path, size, err := r.dir.receive(id, body, maxBytes)
@@ -53,21 +43,22 @@ func (r *Registry) storeBlob(ctx context.Context, repository string, id digest.D
 
 // commitBlob is storeBlob for a verified file, which it moves or removes.
 func (r *Registry) commitBlob(ctx context.Context, repository string, id digest.Digest, path string, size int64) error {
-	if err := syncPath(path); err != nil {
-		return errors.Join(err, os.Remove(path))
-	}
-	unlock, err := r.lockBlob(ctx, id)
-	if err != nil {
-		return errors.Join(err, os.Remove(path))
-	}
-	defer unlock()
-	if err := os.Rename(path, r.dir.blobPath(id)); err != nil {
-		return errors.Join(err, os.Remove(path))
-	}
-	if err := syncPath(r.dir.join(blobsDir)); err != nil {
+	defer os.Remove(path) //nolint:errcheck // it has been moved, or else Open removes it
+	if err := storedir.Sync(path); err != nil {
 		return err
 	}
-	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
+	return r.blobLocks.With(ctx, id.String(), func() error { return r.addCopy(ctx, repository, id, path, size) })
+}
+
+// addCopy is called with the blob's lock.
+func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Digest, path string, size int64) error {
+	if err := os.Rename(path, r.dir.blobPath(id)); err != nil {
+		return err
+	}
+	if err := storedir.Sync(r.dir.join(blobsDir)); err != nil {
+		return err
+	}
+	_, err := r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := r.blobs.GetTx(tx, id.String())
 		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencontainers/go-digest"
 
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -31,7 +32,7 @@ func (r *Registry) replicateAll(ctx context.Context, ids []digest.Digest) error 
 		running.Go(func() {
 			for i := worker; i < len(ids) && ctx.Err() == nil; i += parallelBlobs {
 				err := r.replicate(ctx, ids[i])
-				for since := time.Now(); errors.Is(err, ErrUnavailable) && !isDiskFull(err) && time.Since(since) < copyPatience && retry.Sleep(ctx, time.Second/4); {
+				for since := time.Now(); errors.Is(err, ErrUnavailable) && !storedir.IsDiskFull(err) && time.Since(since) < copyPatience && retry.Sleep(ctx, time.Second/4); {
 					err = r.replicate(ctx, ids[i])
 				}
 				if err != nil {
@@ -112,7 +113,7 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 		if failure == nil {
 			r.copied.Add(1)
 			return nil
-		} else if isDiskFull(failure) {
+		} else if storedir.IsDiskFull(failure) {
 			return failure
 		}
 		err = fmt.Errorf("%w; from %s: %s", err, holder, failure.Error()) // a refusal of the holder's bytes is not the client's fault

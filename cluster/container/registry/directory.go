@@ -2,27 +2,23 @@ package registry
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/opencontainers/go-digest"
 
-	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
 // The registry's directory, in format version 1.
 const (
-	formatFile = "format"  // formatText; it is also the lock
 	blobsDir   = "blobs"   // by digest: verified, synced and then renamed
 	uploadsDir = "uploads" // emptied by Open
 
-	formatText = "clusterparts registry 1\n"
+	format = "clusterparts registry 1"
 )
 
 type directory string
@@ -52,49 +48,17 @@ func (d directory) listBlobs() (ids []digest.Digest, err error) {
 }
 
 // claim makes or checks the directory, and returns its lock.
-func (d directory) claim() (_ *os.File, err error) {
-	if err := os.MkdirAll(string(d), 0o700); err != nil {
-		return nil, err
-	}
-	entries, err := os.ReadDir(string(d))
+func (d directory) claim() (*os.File, error) {
+	lock, err := storedir.Claim(string(d), format, "registry.Config")
 	if err != nil {
 		return nil, err
 	}
-	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == "lost+found" })
-	if len(entries) > 0 && !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() == formatFile }) {
-		return nil, &clusterparts.FieldError{Object: "registry.Config", Path: "Dir", Reason: "is neither empty nor a registry's"}
-	}
-	lock, err := os.OpenFile(d.join(formatFile), os.O_RDWR|os.O_CREATE, 0o600)
+	err = errors.Join(os.RemoveAll(d.join(uploadsDir)), os.Mkdir(d.join(uploadsDir), 0o700), os.MkdirAll(d.join(blobsDir), 0o700), storedir.Sync(string(d)))
 	if err != nil {
+		storedir.Unlock(lock)
 		return nil, err
 	}
-	defer func() {
-		if err != nil {
-			lock.Close()
-		}
-	}()
-	if err := lockFile(lock); err != nil {
-		return nil, err
-	}
-	switch text, _ := io.ReadAll(io.LimitReader(lock, 64)); {
-	case len(text) == 0 && len(entries) <= 1:
-		if _, err := lock.WriteString(formatText); err != nil {
-			return nil, err
-		}
-	case string(text) != formatText:
-		return nil, fmt.Errorf("%w: %q, and this version reads %q", image.ErrVersion, strings.TrimSpace(string(text)), strings.TrimSpace(formatText))
-	}
-	return lock, errors.Join(lock.Sync(), os.Chmod(string(d), 0o700), os.RemoveAll(d.join(uploadsDir)),
-		os.Mkdir(d.join(uploadsDir), 0o700), os.MkdirAll(d.join(blobsDir), 0o700), syncPath(string(d)))
-}
-
-func syncPath(path string) error {
-	f, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	return f.Sync()
+	return lock, nil
 }
 
 // receive writes a blob to a temporary file, which the caller removes, and checks its digest.

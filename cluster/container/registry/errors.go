@@ -5,9 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
 
 // The errors that a caller can act on, besides those of package image.
@@ -42,16 +42,12 @@ func refuse(status int, code, format string, args ...any) error {
 	return &refusal{status, code, fmt.Sprintf(format, args...)}
 }
 
-func isDiskFull(err error) bool {
-	return errors.Is(err, image.ErrDiskFull) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
-}
-
 // writeError keeps the node's paths and addresses to the log.
 func (r *Registry) writeError(w http.ResponseWriter, req *http.Request, err error) {
 	answer, isRefusal := errors.AsType[*refusal](err)
 	if !isRefusal {
 		answer = &refusal{http.StatusServiceUnavailable, "UNAVAILABLE", "the cluster cannot do this now; the node's log says why"}
-		if isDiskFull(err) {
+		if storedir.IsDiskFull(err) {
 			answer = &refusal{http.StatusInsufficientStorage, "UNAVAILABLE", "the disk of a node is full"}
 		}
 		if req.Context().Err() == nil {

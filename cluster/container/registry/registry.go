@@ -15,6 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
+	"github.com/clusterparts/clusterparts/internal/chans"
 )
 
 // Host is the registry's name in the images of pods.
@@ -35,8 +38,8 @@ type Registry struct {
 	peers      *peers
 	isAttached atomic.Bool
 
-	// blobLocks, by a hash of the digest, are held across a file's change and that of its row.
-	blobLocks [256]chan struct{}
+	// blobLocks, by digest, are held across a file's change and that of its row.
+	blobLocks chans.Locks
 
 	life      context.Context
 	stop      context.CancelCauseFunc
@@ -72,9 +75,6 @@ func Open(config Config) (*Registry, error) {
 	if r.lock, err = r.dir.claim(); err != nil {
 		return nil, fmt.Errorf("registry: opening %s: %w", cfg.Dir, err)
 	}
-	for i := range r.blobLocks {
-		r.blobLocks[i] = make(chan struct{}, 1)
-	}
 	r.life, r.stop = context.WithCancelCause(context.Background())
 	return r, nil
 }
@@ -97,7 +97,7 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	r.calls.Go(r.peers.serve)
 	r.isAttached.Store(true)
 	if r.cfg.Images != nil {
-		r.cfg.Images.SetPeers(&image.Peers{Registry: Host, Transport: r.peers.to(node.Name()), Find: r.findSources, Open: r.openLayer})
+		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{Registry: Host, Transport: r.peers.to(node.Name()), Find: r.findSources, Open: r.openLayer})
 	}
 	return cluster.Attachment{Run: r.sweepRegularly, Serve: r.peers.accept, Stats: func() any { return r.Stats() }, Close: r.Close}, nil
 }
@@ -110,12 +110,12 @@ func (r *Registry) Close() error {
 		r.startMu.Unlock()
 		if r.isAttached.Load() {
 			if r.cfg.Images != nil {
-				r.cfg.Images.SetPeers(nil)
+				blobshare.Of(r.cfg.Images).SetPeers(nil)
 			}
 			r.peers.close()
 		}
 		r.calls.Wait()
-		unlockFile(r.lock)
+		storedir.Unlock(r.lock)
 		close(r.done)
 	})
 	return nil
@@ -176,7 +176,7 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 		return "", &clusterparts.FieldError{Object: "registry.Config", Path: "Images", Reason: "is required for Push"}
 	}
 	err = r.call(ctx, func(ctx context.Context) error {
-		data, err := r.cfg.Images.Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
+		data, err := blobshare.Of(r.cfg.Images).Export(ctx, name, func(ctx context.Context, id string, blob io.Reader) error {
 			if r.mountBlob(ctx, repository, digest.Digest(id), "") == nil {
 				return nil
 			}
@@ -190,7 +190,7 @@ func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, er
 		_, err = r.storeManifest(ctx, repository, id, []string{tag}, "", data)
 		return err
 	})
-	if isDiskFull(err) && !errors.Is(err, image.ErrDiskFull) {
+	if storedir.IsDiskFull(err) && !errors.Is(err, image.ErrDiskFull) {
 		err = fmt.Errorf("%w: %w", image.ErrDiskFull, err)
 	}
 	if err != nil {

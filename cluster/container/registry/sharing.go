@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/container/image"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/blobshare"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -22,11 +22,11 @@ const (
 )
 
 // sourcesKey has the host, so that a stranger's registry cannot vouch for a layer of another.
-func sourcesKey(b image.Blob) string { return b.Digest + "@" + b.Host }
+func sourcesKey(b blobshare.Blob) string { return b.Digest + "@" + b.Host }
 
 // findSources adds this node to the sources of a layer, and returns those before it, the latest first. So nodes that pull together form a
 // chain: each sends the layer once, and if the first gives up, only the second turns to the origin.
-func (r *Registry) findSources(ctx context.Context, b image.Blob) (sources []string, done func(isStored bool)) {
+func (r *Registry) findSources(ctx context.Context, b blobshare.Blob) (sources []string, done func(isStored bool)) {
 	self := r.node.Name()
 	err := r.changeSources(ctx, b, func(live []string) []string {
 		sources = without(live, self)
@@ -44,7 +44,7 @@ func (r *Registry) findSources(ctx context.Context, b image.Blob) (sources []str
 }
 
 // changeSources passes change the sources that are up, and keeps those that are expected back.
-func (r *Registry) changeSources(ctx context.Context, b image.Blob, change func(live []string) []string) error {
+func (r *Registry) changeSources(ctx context.Context, b blobshare.Blob, change func(live []string) []string) error {
 	ctx, cancel := context.WithTimeout(ctx, sourcesTimeout)
 	defer cancel()
 	return r.call(ctx, func(ctx context.Context) error {
@@ -73,10 +73,10 @@ func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects boo
 		if err != nil {
 			return err
 		}
-		var b image.Blob
+		var b blobshare.Blob
 		b.Digest, b.Host, _ = strings.Cut(row.Key, "@")
 		isGone := func(name string) bool {
-			return name == r.node.Name() && (r.cfg.Images == nil || !r.cfg.Images.HasBlob(b))
+			return name == r.node.Name() && (r.cfg.Images == nil || !blobshare.Of(r.cfg.Images).HasBlob(b))
 		}
 		if slices.ContainsFunc(row.Value.Nodes, isGone) || collects && len(nodes.keeping(row.Value.Nodes)) == 0 {
 			if err := r.changeSources(ctx, b, func(live []string) []string { return slices.DeleteFunc(live, isGone) }); err != nil {
@@ -87,15 +87,15 @@ func (r *Registry) sweepSources(ctx context.Context, nodes nodeSet, collects boo
 	return nil
 }
 
-func (r *Registry) openLayer(ctx context.Context, node string, b image.Blob, offset int64) (io.ReadCloser, error) {
+func (r *Registry) openLayer(ctx context.Context, node string, b blobshare.Blob, offset int64) (io.ReadCloser, error) {
 	return r.peers.ask(ctx, node, http.MethodGet, "/layers/"+b.Digest+"/"+url.PathEscape(b.Host), offset)
 }
 
 func (r *Registry) getLayer(w http.ResponseWriter, req *http.Request) error {
-	b := image.Blob{Host: req.PathValue("host"), Digest: req.PathValue("digest")}
-	if r.cfg.Images == nil || !r.cfg.Images.HasBlob(b) {
+	b := blobshare.Blob{Host: req.PathValue("host"), Digest: req.PathValue("digest")}
+	if r.cfg.Images == nil || !blobshare.Of(r.cfg.Images).HasBlob(b) {
 		return refuse(http.StatusNotFound, "BLOB_UNKNOWN", "this node lacks the layer")
 	}
-	_ = r.cfg.Images.CopyBlob(req.Context(), w, b, askedOffset(req)) // the reader knows the size
+	_ = blobshare.Of(r.cfg.Images).CopyBlob(req.Context(), w, b, askedOffset(req)) // the reader knows the size
 	return nil
 }

@@ -112,6 +112,20 @@ func TestFirstDownloadGivesUp(t *testing.T) {
 	}
 }
 
+func TestTagIsResolvedAtTheOrigin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		o := &origin{picture: newPicture(1 << 10)}
+		s := newSite(t, 2, o)
+		s.members["n1"].expectPull(outsideApp, o.picture)
+		synctest.Wait()
+		o.picture = newPicture(1 << 10)
+		img := must(s.members["n2"].images.Pull(t.Context(), outsideApp, image.PullOptions{Policy: image.IfNotPresent}))
+		if !bytes.Equal(must(os.ReadFile(img.Layers[0]+"/data")), o.data) {
+			t.Error("the tag has moved at the origin, and a node gets the image that its peer has")
+		}
+	})
+}
+
 func TestDamagedPeerFallsBackToTheOrigin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := &origin{picture: newPicture(1 << 20)}

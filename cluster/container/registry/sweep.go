@@ -143,13 +143,12 @@ func (s *sweeper) needsCopy(nodes nodeSet, id digest.Digest, b blobRow) bool {
 
 // dropCopy takes this node out of a blob's row and then deletes the file, unless the row has changed so that the copy is needed.
 func (s *sweeper) dropCopy(ctx context.Context, nodes nodeSet, id digest.Digest) error {
-	unlock, err := s.lockBlob(ctx, id)
-	if err != nil {
-		return err
-	}
-	defer unlock()
+	return s.blobLocks.With(ctx, id.String(), func() error { return s.dropLockedCopy(ctx, nodes, id) })
+}
+
+func (s *sweeper) dropLockedCopy(ctx context.Context, nodes nodeSet, id digest.Digest) error {
 	var isNeeded bool
-	_, err = s.blobs.Update(ctx, id.String(), func(b *blobRow) error {
+	_, err := s.blobs.Update(ctx, id.String(), func(b *blobRow) error {
 		if isNeeded = s.needsCopy(nodes, id, *b); !isNeeded {
 			b.Holders = without(b.Holders, s.node.Name())
 		}

@@ -2,74 +2,61 @@ package cgroup
 
 import (
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/cgroupfs"
 	"golang.org/x/sys/unix"
 )
 
-const root = "/sys/fs/cgroup"
+const root cgroupfs.Dir = cgroupfs.Root
 
 // Path names a cgroup as an OCI runtime does: from the root, and the same in each hierarchy. The empty one is no cgroup.
 type Path string
 
 // Unified reports whether the machine has only version 2.
-var Unified = sync.OnceValue(func() bool {
-	var stat unix.Statfs_t
-	return unix.Statfs(root, &stat) == nil && stat.Type == unix.CGROUP2_SUPER_MAGIC
-})
+var Unified = sync.OnceValue(root.IsV2)
 
-var hierarchies = sync.OnceValue(func() (dirs []string) {
+var hierarchies = sync.OnceValue(func() (names []string) {
 	if Unified() {
-		return []string{root}
+		return []string{""}
 	}
-	entries, _ := os.ReadDir(root) // then there are none
+	entries, _ := os.ReadDir(string(root)) // then there are none
 	for _, entry := range entries {
 		if entry.IsDir() {
-			dirs = append(dirs, filepath.Join(root, entry.Name()))
+			names = append(names, entry.Name())
 		}
 	}
-	return dirs
+	return names
 })
 
 // PodsUnit returns the cgroup of systemd's NAME-pods.service if this process is in NAME.service, and there is such a unit.
 func PodsUnit() Path {
-	for _, word := range readWords("/proc/self/cgroup") {
-		own, isV2 := strings.CutPrefix(word, "0::")
-		if name, isService := strings.CutSuffix(own, ".service"); isV2 && isService && Unified() {
-			if unit := Path(name + "-pods.service"); unit.Has("", "cgroup.procs") {
-				return unit
-			}
-		}
+	if !Unified() {
+		return ""
 	}
-	return ""
+	return Path(strings.TrimPrefix(string(cgroupfs.Own().PodsUnit()), string(root)))
 }
 
 // Child returns a cgroup within p.
-func (p Path) Child(name string) Path {
+func (p Path) Child(name string) Path { return Path(cgroupfs.Dir(p).Child(name)) }
+
+// in returns its directory. The controller says in which hierarchy of version 1.
+func (p Path) in(controller string) cgroupfs.Dir {
 	if p == "" {
 		return ""
-	}
-	return Path(filepath.Join(string(p), name))
-}
-
-func (p Path) file(controller, name string) string {
-	if Unified() {
+	} else if Unified() {
 		controller = ""
 	}
-	return filepath.Join(root, controller, string(p), name)
+	return root.Child(filepath.Join(controller, string(p)))
 }
 
 // Has reports whether the cgroup has a file. The controller says in which hierarchy of version 1.
-func (p Path) Has(controller, name string) bool {
-	return p != "" && unix.Access(p.file(controller, name), unix.F_OK) == nil
-}
+func (p Path) Has(controller, name string) bool { return p.in(controller).Has(name) }
 
 // Controllers returns those of "cpu", "memory" and "pids" that the children of p can have.
 func (p Path) Controllers() []string {
@@ -81,128 +68,57 @@ func (p Path) Controllers() []string {
 			return !Path("/").Has(name, "tasks")
 		}
 		// The runtime enables controllers on the way down, where it may.
-		top := p
-		for top != "/" && (!top.Has("", "cgroup.procs") || unix.Access(top.parent().file("", "cgroup.subtree_control"), unix.W_OK) == nil) {
-			top = top.parent()
+		top := p.in("")
+		for top != root && (!top.Has("cgroup.procs") || unix.Access(string(top.Child("../cgroup.subtree_control")), unix.W_OK) == nil) {
+			top = top.Child("..")
 		}
-		return !slices.Contains(readWords(top.file("", "cgroup.controllers")), name)
+		return !slices.Contains(top.Words("cgroup.controllers"), name)
 	})
 }
-
-func (p Path) parent() Path { return Path(filepath.Dir(string(p))) }
 
 // Adopt moves a process into the cgroup, and makes that if it is missing.
 func (p Path) Adopt(pid int) (err error) {
 	for _, hierarchy := range hierarchies() {
-		if dir := filepath.Join(hierarchy, string(p)); p != "" && filepath.Base(hierarchy) != "cpuset" { // a new cpuset takes no process
-			err = errors.Join(err, os.MkdirAll(dir, 0o755), writeFile(filepath.Join(dir, "cgroup.procs"), strconv.Itoa(pid)))
+		if dir := p.in(hierarchy); dir != "" && hierarchy != "cpuset" { // a new cpuset takes no process
+			err = errors.Join(err, os.MkdirAll(string(dir), 0o755), dir.Add(pid))
 		}
 	}
 	return err
 }
 
-// Vacate moves the cgroup's own processes into its child "node", since in version 2 only one without any gives controllers to children.
-func (p Path) Vacate() (err error) {
-	if p != "" && p != "/" && Unified() {
-		for _, pid := range readPIDs(p.file("", "cgroup.procs")) {
-			err = errors.Join(err, p.Child("node").Adopt(pid))
-		}
+// Vacate moves the cgroup's own processes into a child, since in version 2 only one without any gives controllers to children.
+func (p Path) Vacate() error {
+	if !Unified() {
+		return nil
 	}
-	return err
+	return p.in("").Vacate()
 }
 
 // WasOOMKilled reports whether the kernel has killed one of the cgroup's processes for lack of memory.
-func (p Path) WasOOMKilled() bool {
-	if Unified() {
-		return p.sum("", "memory.events", "oom_kill") > 0
-	}
-	return p.sum("memory", "memory.oom_control", "oom_kill") > 0
-}
+func (p Path) WasOOMKilled() bool { return p.in("memory").WasOOMKilled() }
 
 // Usage returns the bytes of memory without cached files, and the processor time.
 func (p Path) Usage() (memory int64, cpu time.Duration) {
+	dir := p.in("memory")
 	if Unified() {
-		return max(p.sum("", "memory.current")-p.sum("", "memory.stat", "active_file", "inactive_file"), 0),
-			time.Duration(p.sum("", "cpu.stat", "usage_usec")) * time.Microsecond
+		return max(dir.Sum("memory.current")-dir.Sum("memory.stat", "active_file", "inactive_file"), 0),
+			time.Duration(dir.Sum("cpu.stat", "usage_usec")) * time.Microsecond
 	}
-	return max(p.sum("memory", "memory.usage_in_bytes")-p.sum("memory", "memory.stat", "total_active_file", "total_inactive_file"), 0),
-		time.Duration(p.sum("cpuacct", "cpuacct.usage"))
-}
-
-// sum adds the numbers that follow the keys in a file. Without keys the file is one number.
-func (p Path) sum(controller, name string, keys ...string) (total int64) {
-	if p == "" {
-		return 0
-	}
-	words := readWords(p.file(controller, name))
-	for i, word := range words {
-		if len(keys) == 0 || i > 0 && slices.Contains(keys, words[i-1]) {
-			n, _ := strconv.ParseInt(word, 10, 64) // what is no number counts nothing
-			total += n
-		}
-	}
-	return total
+	return max(dir.Sum("memory.usage_in_bytes")-dir.Sum("memory.stat", "total_active_file", "total_inactive_file"), 0),
+		time.Duration(p.in("cpuacct").Sum("cpuacct.usage"))
 }
 
 // Destroy kills the processes of the cgroup and of those within it, and removes them all. It fails until the processes have ended.
 func (p Path) Destroy() (err error) {
 	for _, hierarchy := range hierarchies() {
-		if p != "" {
-			err = errors.Join(err, destroyTree(filepath.Join(hierarchy, string(p))))
-		}
+		err = errors.Join(err, p.in(hierarchy).Destroy())
 	}
 	return err
-}
-
-func destroyTree(dir string) error {
-	if err := unix.Rmdir(dir); err == nil || errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if writeFile(filepath.Join(dir, "cgroup.kill"), "1") != nil { // version 1, or before Linux 5.14
-		for _, pid := range readPIDs(filepath.Join(dir, "cgroup.procs")) {
-			_ = unix.Kill(pid, unix.SIGKILL) // it may have ended
-		}
-	}
-	for _, entry := range entries {
-		if entry.IsDir() {
-			_ = destroyTree(filepath.Join(dir, entry.Name())) // if it stays, so does its parent
-		}
-	}
-	return os.Remove(dir)
 }
 
 // RemoveIfEmpty removes the cgroup wherever it has neither processes nor children.
 func (p Path) RemoveIfEmpty() {
 	for _, hierarchy := range hierarchies() {
-		if p != "" {
-			_ = unix.Rmdir(filepath.Join(hierarchy, string(p)))
-		}
+		_ = unix.Rmdir(string(p.in(hierarchy)))
 	}
-}
-
-func readWords(path string) []string {
-	text, _ := os.ReadFile(path) // a missing file lists nothing
-	return strings.Fields(string(text))
-}
-
-func readPIDs(path string) (pids []int) {
-	for _, word := range readWords(path) {
-		if pid, _ := strconv.Atoi(word); pid > 0 { // 0 is one of another PID namespace
-			pids = append(pids, pid)
-		}
-	}
-	return pids
-}
-
-func writeFile(path, text string) error {
-	f, err := os.OpenFile(path, os.O_WRONLY, 0)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(text)
-	return errors.Join(err, f.Close())
 }

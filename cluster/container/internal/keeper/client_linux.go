@@ -10,12 +10,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
+	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"golang.org/x/sys/unix"
 )
@@ -34,10 +34,11 @@ type Client struct {
 	cgroup cgroup.Path
 	log    *slog.Logger
 
-	mu      sync.Mutex // held while a keeper is started, so that there is one
-	session *net.UnixConn
-	ended   chan struct{} // the session has
-	started uint64
+	mu       sync.Mutex // held while a keeper is started, so that there is one
+	session  *net.UnixConn
+	keeperID string        // of the session's keeper
+	ended    chan struct{} // the session has
+	started  uint64
 }
 
 // NewClient returns a client that puts keepers into that cgroup. handle is dir, and stays open until Close.
@@ -52,13 +53,12 @@ func (c *Client) Started() uint64 {
 	return c.started
 }
 
-// socket has the version in its name, so that a keeper of an earlier one can serve its containers beside the present.
 func (c *Client) socket() *net.UnixAddr {
-	return &net.UnixAddr{Net: "unixpacket", Name: shortPath(c.handle, "keeper-"+strconv.Itoa(Version)+".sock")}
+	return &net.UnixAddr{Net: "unixpacket", Name: shortPath(c.handle, filepath.Base(c.dir.socket()))}
 }
 
 // dial returns a connection to a keeper that has a session.
-func (c *Client) dial() (conn *net.UnixConn, err error) {
+func (c *Client) dial() (conn *net.UnixConn, keeperID string, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for range 3 { // a keeper may end just as it is called
@@ -68,14 +68,14 @@ func (c *Client) dial() (conn *net.UnixConn, err error) {
 			}
 		}
 		if conn, err = net.DialUnix("unixpacket", nil, c.socket()); !isNobodyThere(err) {
-			return conn, err
+			return conn, c.keeperID, err
 		}
 		select {
 		case <-c.ended:
 		case <-time.After(time.Second):
 		}
 	}
-	return nil, fmt.Errorf("calling the keeper (see %s): %w", c.logPath(), err)
+	return nil, "", fmt.Errorf("calling the keeper (see %s): %w", c.logPath(), err)
 }
 
 func isNobodyThere(err error) bool {
@@ -111,11 +111,13 @@ func (c *Client) openSession() error {
 	}
 	ended := make(chan struct{})
 	c.session, c.ended = conn, ended
+	c.keeperID = fmt.Sprintf("%s/%d/%s", bootid.Read(), hello.Event.PID, readStat(hello.Event.PID).start)
 	go func() {
 		defer close(ended)
 		defer conn.Close()
 		if _, err := receive(conn); err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 			awaitChild(hello.Event.PID)
+			awaitExit(hello.Event.PID)
 		}
 	}()
 	return nil
@@ -127,6 +129,18 @@ func awaitChild(pid int) {
 		if _, err := unix.Wait4(pid, nil, 0, nil); !errors.Is(err, unix.EINTR) {
 			return
 		}
+	}
+}
+
+// awaitExit is for a keeper that an earlier program has started. It closes its sockets before it leaves its cgroup.
+func awaitExit(pid int) {
+	fd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return
+	}
+	defer unix.Close(fd)
+	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
+		_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 5000) // by now the ID may be another's
 	}
 }
 
@@ -185,12 +199,16 @@ type Call struct {
 	conn *net.UnixConn
 }
 
-// call waits for the first answer if that brings descriptors.
 func (c *Client) call(ctx context.Context, m message) (*Call, error) {
-	conn, err := c.dial()
+	conn, _, err := c.dial()
 	if err != nil {
 		return nil, err
 	}
+	return beginCall(ctx, conn, m)
+}
+
+// beginCall takes over conn. It waits for the first answer if that brings descriptors.
+func beginCall(ctx context.Context, conn *net.UnixConn, m message) (_ *Call, err error) {
 	events := make(chan Event, 3) // no call has more
 	call := &Call{Events: events, conn: conn}
 	if err = send(conn, m); errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
@@ -237,18 +255,30 @@ func (c *Call) awaitInput(ctx context.Context) error {
 }
 
 // Start starts the run whose directory has a SpecFile and a Plan. The files may be nil, and stay the caller's.
-func (c *Client) Start(ctx context.Context, ref Ref, deadline Deadline, log, netNS *os.File) (*Call, error) {
+// admit, unless nil, learns which keeper is about to start it, and may refuse.
+func (c *Client) Start(ctx context.Context, ref Ref, deadline Deadline, log Log, netNS *os.File, admit func(keeperID string) error) (*Call, error) {
 	mountNS, err := os.Open("/proc/thread-self/ns/mnt")
 	if err != nil {
 		return nil, err
 	}
 	defer mountNS.Close()
-	return c.call(ctx, message{Op: opStart, Ref: ref, Deadline: deadline, files: files{fileLog: log, fileNetNS: netNS, fileMountNS: mountNS}})
+	conn, keeperID, err := c.dial()
+	if err != nil {
+		return nil, err
+	}
+	if admit != nil {
+		if err := admit(keeperID); err != nil {
+			conn.Close()
+			return nil, err
+		}
+	}
+	handed := files{fileLog: log.File, fileNetNS: netNS, fileMountNS: mountNS}
+	return beginCall(ctx, conn, message{Op: opStart, Ref: ref, Deadline: deadline, Rotation: log.Rotation, files: handed})
 }
 
-// Watch follows a run that may have been started. Its output goes to log from now on, unless that is nil.
-func (c *Client) Watch(ctx context.Context, ref Ref, deadline Deadline, log *os.File) (*Call, error) {
-	return c.call(ctx, message{Op: opWatch, Ref: ref, Deadline: deadline, files: files{fileLog: log}})
+// Watch follows a run that may have been started. Its output goes to log from now on, unless that is zero.
+func (c *Client) Watch(ctx context.Context, ref Ref, deadline Deadline, log Log) (*Call, error) {
+	return c.call(ctx, message{Op: opWatch, Ref: ref, Deadline: deadline, Rotation: log.Rotation, files: files{fileLog: log.File}})
 }
 
 // Exec starts the process that a file in the run's directory describes. The files may be nil. With tty, Input has its output too.

@@ -6,10 +6,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/clusterparts/clusterparts/cluster/container/internal/cgroup"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
+	"github.com/clusterparts/clusterparts/internal/bootid"
 )
 
 // Version is that of the protocol and of the files. Within one, fields are only added, and only such as a keeper may ignore.
@@ -19,9 +19,9 @@ const Version = 1
 const (
 	SpecFile  = "config.json"
 	RootDir   = "rootfs"
-	UpperDir  = "upper"
 	MountsDir = "mounts" // only the runtime sees what is in it: the namespaces "net", "ipc" and "uts", and each Source by its index
 
+	upperDir    = "upper"
 	workDir     = "work"
 	planFile    = "plan.json"
 	processFile = "process.json" // written between the runtime's create and its start
@@ -39,6 +39,11 @@ func (d Dir) Pod(id string) string { return filepath.Join(d.Pods(), id) }
 
 // Run returns the directory of a run, which is the runtime's bundle.
 func (d Dir) Run(ref Ref) string { return filepath.Join(d.Pod(ref.Pod), ref.Run) }
+
+// socket has the version in its name, so that a keeper of an earlier one can serve its containers beside the present.
+func (d Dir) socket() string {
+	return filepath.Join(string(d), "keeper-"+strconv.Itoa(Version)+".sock")
+}
 
 // Ref names one run of a container.
 type Ref struct {
@@ -60,13 +65,14 @@ type Plan struct {
 	Hostname   string      `json:"hostname,omitempty"` // of the pod; default: the machine's
 	Cgroup     cgroup.Path `json:"cgroup,omitempty"`
 	SharesPIDs bool        `json:"sharesPIDs,omitempty"` // so its other processes do not end with the first
+	PIDsOf     string      `json:"pidsOf,omitempty"`     // another run of the pod, whose PID namespace is "pid" in MountsDir
 	Stdin      bool        `json:"stdin,omitempty"`
 	TTY        bool        `json:"tty,omitempty"`
 	StopSignal string      `json:"stopSignal,omitempty"`
 	Tethered   bool        `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends
 }
 
-// Source is what a container mounts: a path of the machine, or a tmpfs that lasts as long as the pod.
+// Source is what a container mounts: a path of the machine, a tmpfs that lasts as long as the pod, or with neither a SubPath of its own root.
 type Source struct {
 	Name    string `json:"name"` // for errors; a tmpfs is made once for each name
 	Path    string `json:"path,omitempty"`
@@ -78,7 +84,7 @@ type Source struct {
 
 // Write puts the plan into the directory of a run.
 func (p Plan) Write(dir string) error {
-	p.Boot = bootID()
+	p.Boot = bootid.Read()
 	return writeJSON(filepath.Join(dir, planFile), p)
 }
 
@@ -95,11 +101,6 @@ type processID struct {
 	PID   int    `json:"pid"`
 	Start string `json:"start"`
 }
-
-var bootID = sync.OnceValue(func() string {
-	text, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it the start times must do
-	return strings.TrimSpace(string(text))
-})
 
 // processStat is from /proc/PID/stat. It is zero if there is no such process.
 type processStat struct {

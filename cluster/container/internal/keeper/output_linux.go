@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"golang.org/x/sys/unix"
 )
 
@@ -46,16 +47,24 @@ func Copy(dst io.Writer, src *os.File) {
 // OutputPatience is how long output is read after its process has ended. Another process may hold the pipe for ever.
 const OutputPatience = time.Second
 
+// Log is where the output of a container goes. The zero value drops it.
+type Log struct {
+	File     *os.File
+	Rotation podlog.Rotation // if it is zero, the keeper does not rotate File
+}
+
 // streams are the input and output of a container.
 type streams struct {
 	copying sync.WaitGroup
 
-	mu       sync.Mutex // held across writes, none of which waits for a reader
-	input    files      // fileStdin or fileTerminal
-	sources  []*os.File
-	log      *os.File
-	attached []*files
-	closed   bool
+	mu        sync.Mutex // held across writes, none of which waits for a reader
+	input     files      // fileStdin or fileTerminal
+	sources   []*os.File
+	log       Log
+	checked   time.Time // when the log was last rotated, or found small enough
+	unchecked int64     // bytes since then
+	attached  []*files
+	closed    bool
 }
 
 // copyFrom takes a source, which those who attach get under that name.
@@ -75,7 +84,7 @@ type streamWriter struct {
 func (w streamWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	_, _ = w.log.Write(p)
+	w.appendToLog(p)
 	for _, pipes := range w.attached {
 		if pipe := (*pipes)[w.name]; pipe != nil {
 			_, _ = unix.Write(descriptor(pipe), p)
@@ -84,14 +93,26 @@ func (w streamWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// setLog takes a file, which may be nil.
-func (s *streams) setLog(log *os.File) {
+// appendToLog lets the file outgrow its size by about an eighth.
+func (s *streams) appendToLog(p []byte) {
+	if r := s.log.Rotation; r.FileSize > 0 && (s.unchecked > r.FileSize/8 || time.Since(s.checked) >= podlog.MarkInterval) {
+		// The node's lock is soon free again. Any other failure, as on a full disk, may have cost the copy of a file.
+		if !errors.Is(r.Try(), unix.EWOULDBLOCK) {
+			s.checked, s.unchecked = time.Now(), 0
+		}
+	}
+	n, _ := s.log.File.Write(p)
+	s.unchecked += int64(n)
+}
+
+// setLog takes the file, if there is one.
+func (s *streams) setLog(log Log) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if log != nil && !s.closed {
+	if log.File != nil && !s.closed {
 		s.log, log = log, s.log
 	}
-	log.Close()
+	log.File.Close()
 }
 
 func (s *streams) setInput(name string, f *os.File) {
@@ -125,6 +146,6 @@ func (s *streams) close() {
 		source.Close()
 	}
 	s.input.close()
-	s.log.Close()
-	s.input, s.log, s.closed = nil, nil, true
+	s.log.File.Close()
+	s.input, s.log, s.closed = nil, Log{}, true
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"golang.org/x/sys/unix"
 )
 
@@ -45,14 +46,15 @@ type Event struct {
 }
 
 type message struct {
-	Version  int      `json:"version"`
-	Op       string   `json:"op,omitempty"`
-	Ref      Ref      `json:"ref,omitzero"`
-	Deadline Deadline `json:"deadline,omitempty"`
-	Process  string   `json:"process,omitempty"` // of exec: the name of its description in the run's directory
-	TTY      bool     `json:"tty,omitempty"`
-	Event    Event    `json:"event,omitzero"`
-	Names    []string `json:"files,omitempty"`
+	Version  int             `json:"version"`
+	Op       string          `json:"op,omitempty"`
+	Ref      Ref             `json:"ref,omitzero"`
+	Deadline Deadline        `json:"deadline,omitempty"`
+	Process  string          `json:"process,omitempty"` // of exec: the name of its description in the run's directory
+	TTY      bool            `json:"tty,omitempty"`
+	Rotation podlog.Rotation `json:"rotation,omitzero"` // of fileLog
+	Event    Event           `json:"event,omitzero"`
+	Names    []string        `json:"files,omitempty"`
 
 	files files
 }
@@ -143,6 +145,9 @@ func receive(c *net.UnixConn) (m message, err error) {
 func receivePacket(c *net.UnixConn) (data []byte, fds []int, err error) {
 	data, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(8*4))
 	n, controlLen, _, _, err := c.ReadMsgUnix(data, control)
+	if errors.Is(err, unix.ECONNRESET) { // a peer that leaves a message unread gives this first, and what it has sent after it
+		n, controlLen, _, _, err = c.ReadMsgUnix(data, control)
+	}
 	if err != nil {
 		return nil, nil, err
 	}

@@ -138,11 +138,15 @@ func adoptProcess(id processID) (*process, error) {
 // killTree kills what a command has started, and then the command. In the other order they could not be found.
 func (p *process) killTree() {
 	p.signal(unix.SIGSTOP)
-	family := map[int]bool{p.pid: true}
+	// With crun 1.8 the command has a session of its own without being its leader.
+	family, session := map[int]bool{p.pid: true}, readStat(p.pid).session
+	if session == 0 || session == readStat(os.Getpid()).session {
+		session = p.pid
+	}
 	for grown := true; grown; {
 		grown = false
 		for _, pid := range listProcesses() {
-			if stat := readStat(pid); !family[pid] && (family[stat.parent] || stat.session == p.pid) {
+			if stat := readStat(pid); !family[pid] && (family[stat.parent] || stat.session == session) {
 				_ = unix.Kill(pid, unix.SIGSTOP) // it may have ended
 				family[pid], grown = true, true
 			}

@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/bootid"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"golang.org/x/sys/unix"
@@ -29,6 +32,7 @@ type run struct {
 	server  *server
 	ref     Ref
 	dir     string
+	place   fs.FileInfo // of dir
 	plan    Plan
 	streams streams
 	doomed  context.Context // ends when it is to be killed
@@ -84,6 +88,12 @@ func (r *run) start(p *pod, fromNode files) error {
 	if err := r.server.prepareSandbox(p, r); err != nil {
 		return err
 	}
+	if r.plan.PIDsOf != "" {
+		var err error
+		if fromNode["pid"], err = r.server.openPIDNS(Ref{r.ref.Pod, r.plan.PIDsOf}); err != nil {
+			return err
+		}
+	}
 	if err := r.withMounts(p, fromNode, r.create); err != nil {
 		return err
 	}
@@ -99,6 +109,18 @@ func (r *run) start(p *pod, fromNode files) error {
 	}
 	r.server.reach("started")
 	return nil
+}
+
+// openPIDNS refuses a run of an earlier keeper, which prepareSandbox has killed.
+func (s *server) openPIDNS(ref Ref) (*os.File, error) {
+	if r, err := s.running(ref); err == nil && !r.adopted {
+		if ns, err := os.Open(procPath(r.process.pid, "ns/pid")); err == nil && !chans.IsClosed(r.process.ended) {
+			return ns, nil
+		} else if err == nil {
+			ns.Close()
+		}
+	}
+	return nil, errors.New("the first process of the pod has ended")
 }
 
 func (r *run) create() (err error) {
@@ -178,7 +200,7 @@ func (r *run) adopt() (err error) {
 	if readJSON(r.path(exitFile), new(Exit)) {
 		return nil
 	}
-	if r.plan.Boot != bootID() || !readJSON(r.path(processFile), &id) || id.PID <= 1 {
+	if r.plan.Boot != bootid.Read() || !readJSON(r.path(processFile), &id) || id.PID <= 1 {
 		return errAbsent
 	}
 	if r.process, err = adoptProcess(id); err != nil || chans.IsClosed(r.process.ended) {
@@ -191,10 +213,38 @@ func (r *run) adopt() (err error) {
 	return nil
 }
 
+// isLoose reports whether neither a cgroup nor a PID namespace holds the run's processes together.
+func (r *run) isLoose() bool { return r.plan.Cgroup == "" && r.plan.SharesPIDs }
+
 func (r *run) holdMountNS() {
-	if r.plan.Cgroup == "" && r.plan.SharesPIDs {
+	if r.isLoose() {
 		r.mountNS, _ = os.Open(procPath(r.process.pid, "ns/mnt")) // it may have ended
 	}
+}
+
+// findMountNS is for a run whose first process had ended before this keeper came. The others still have its writable layer as their root.
+func (r *run) findMountNS() {
+	layer := "/" + filepath.Join(r.ref.Pod, r.ref.Run, upperDir) + ","
+	for _, pid := range listProcesses() {
+		ns, err := os.Open(procPath(pid, "ns/mnt"))
+		if err != nil { // it has ended, or is another user's
+			continue
+		}
+		mounts, _ := os.ReadFile(procPath(pid, "mountinfo"))
+		for line := range strings.Lines(string(mounts)) {
+			if fields := strings.Fields(line); len(fields) > 4 && fields[4] == "/" && strings.Contains(line, layer) && isMountNSOf(ns, pid) {
+				r.mountNS = ns
+				return
+			}
+		}
+		ns.Close()
+	}
+}
+
+func isMountNSOf(ns *os.File, pid int) bool {
+	own, err := ns.Stat()
+	other, otherErr := os.Stat(procPath(pid, "ns/mnt"))
+	return err == nil && otherErr == nil && os.SameFile(own, other)
 }
 
 // stop asks the container to end. One whose program has not begun is killed.
@@ -240,10 +290,13 @@ func (r *run) destroy() {
 	if r.plan.Runtime == "" {
 		return
 	}
-	if r.plan.Boot == bootID() { // or the runtime could take another process for the container
+	if r.plan.Boot == bootid.Read() { // or the runtime could take another process for the container
 		_ = r.callRuntime(context.Background(), nil, "delete", "--force", r.ref.ID()) // it may know none
 	}
 	_ = os.RemoveAll(filepath.Join(r.stateDir(), r.ref.ID()))
+	if r.isLoose() && r.mountNS == nil {
+		r.findMountNS()
+	}
 	_ = r.killRemains() // remove tries again, and reports it
 	r.mountNS.Close()
 }
@@ -259,12 +312,11 @@ func (r *run) killRemains() (err error) {
 }
 
 func (r *run) killByMountNS() (err error) {
-	own, statErr := r.mountNS.Stat()
-	if statErr != nil {
+	if _, err := r.mountNS.Stat(); err != nil { // it has none, or none any more
 		return nil
 	}
 	for _, pid := range listProcesses() {
-		if other, statErr := os.Stat(procPath(pid, "ns/mnt")); statErr == nil && os.SameFile(own, other) {
+		if isMountNSOf(r.mountNS, pid) {
 			_, err = unix.Kill(pid, unix.SIGKILL), stuckError(pid)
 		}
 	}

@@ -65,12 +65,12 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 	trees := files{}
 	defer trees.close()
 	p.mu.Lock()
-	namespaces := files{"ipc": p.sandbox["ipc"], "uts": p.sandbox["uts"], "net": fromNode[fileNetNS]}
+	namespaces := files{"ipc": p.sandbox["ipc"], "uts": p.sandbox["uts"], "net": fromNode[fileNetNS], "pid": fromNode["pid"]}
 	err := overlay.OnThread(func() error {
 		if err := unix.Setns(descriptor(p.sandbox["mnt"]), unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("setns", err)
 		}
-		return r.cloneSources(trees, true)
+		return r.cloneSources(trees, func(s Source) bool { return s.Tmpfs != "" })
 	})
 	p.mu.Unlock()
 	if err != nil {
@@ -84,13 +84,16 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 			return os.NewSyscallError("unshare", err)
 		}
-		if err := r.cloneSources(trees, false); err != nil { // while they are still peers of the machine's mounts
+		if err := r.cloneSources(trees, func(s Source) bool { return s.Path != "" }); err != nil { // while they are still peers of the machine's mounts
 			return err
 		}
 		if err := mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 			return err
 		}
 		if err := r.mountRoot(); err != nil {
+			return err
+		}
+		if err := r.cloneSources(trees, Source.isInRoot); err != nil {
 			return err
 		}
 		if err := r.fillMountsDir(trees, namespaces); err != nil {
@@ -101,12 +104,12 @@ func (r *run) withMounts(p *pod, fromNode files, f func() error) error {
 }
 
 func (r *run) mountRoot() error {
-	for _, name := range []string{UpperDir, workDir, RootDir, MountsDir} {
+	for _, name := range []string{upperDir, workDir, RootDir, MountsDir} {
 		if err := os.MkdirAll(r.path(name), 0o755); err != nil {
 			return err
 		}
 	}
-	stack := overlay.Stack{Layers: r.plan.Layers, Upper: r.path(UpperDir), Work: r.path(workDir), Volatile: true, UserXattrs: r.plan.UserXattrs}
+	stack := overlay.Stack{Layers: r.plan.Layers, Upper: r.path(upperDir), Work: r.path(workDir), Volatile: true, UserXattrs: r.plan.UserXattrs}
 	return stack.Mount(r.path(RootDir))
 }
 
@@ -148,10 +151,10 @@ func attachTree(tree *os.File, target string, shared bool) error {
 }
 
 // cloneSources adds a detached mount for each Source of one kind, under its index.
-func (r *run) cloneSources(trees files, tmpfs bool) (err error) {
+func (r *run) cloneSources(trees files, isOfKind func(Source) bool) (err error) {
 	for i, source := range r.plan.Sources {
-		if (source.Tmpfs != "") == tmpfs {
-			if trees[strconv.Itoa(i)], err = source.clone(); err != nil {
+		if isOfKind(source) {
+			if trees[strconv.Itoa(i)], err = source.clone(r.path(RootDir)); err != nil {
 				return fmt.Errorf("volume %s: %w", source.Name, err)
 			}
 		}
@@ -159,8 +162,13 @@ func (r *run) cloneSources(trees files, tmpfs bool) (err error) {
 	return nil
 }
 
-func (s Source) clone() (*os.File, error) {
-	if s.Tmpfs != "" {
+func (s Source) isInRoot() bool { return s.Path == "" && s.Tmpfs == "" }
+
+func (s Source) clone(root string) (*os.File, error) {
+	resolve := uint64(unix.RESOLVE_BENEATH)
+	if s.isInRoot() {
+		s.Path, resolve = root, unix.RESOLVE_IN_ROOT
+	} else if s.Tmpfs != "" {
 		if s.Path = "/" + s.Name; os.Mkdir(s.Path, 0o700) == nil {
 			if err := mount("tmpfs", s.Path, "tmpfs", unix.MS_NODEV, s.Tmpfs); err != nil {
 				return nil, errors.Join(err, os.Remove(s.Path))
@@ -173,7 +181,7 @@ func (s Source) clone() (*os.File, error) {
 	}
 	defer top.Close()
 	if s.SubPath != "" {
-		part, err := openBeneath(top, filepath.Clean(s.SubPath), s.Create)
+		part, err := openBeneath(top, filepath.Clean(s.SubPath), resolve, s.Create)
 		if errors.Is(err, unix.EXDEV) {
 			err = errors.New("it leads out of the volume")
 		}
@@ -191,12 +199,12 @@ func (s Source) clone() (*os.File, error) {
 }
 
 // openBeneath never leaves top, whatever links a container puts there meanwhile. Directories that it makes get the mode of top.
-func openBeneath(top *os.File, path string, create bool) (*os.File, error) {
-	f, err := OpenAt(top, path, unix.O_PATH, unix.RESOLVE_BENEATH)
+func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.File, error) {
+	f, err := OpenAt(top, path, unix.O_PATH, resolve)
 	if !create || !errors.Is(err, unix.ENOENT) || path == "." || strings.HasPrefix(path, "/") {
 		return f, err
 	}
-	parent, err := openBeneath(top, filepath.Dir(path), true)
+	parent, err := openBeneath(top, filepath.Dir(path), resolve, true)
 	if err != nil {
 		return nil, err
 	}
@@ -206,7 +214,7 @@ func openBeneath(top *os.File, path string, create bool) (*os.File, error) {
 		return nil, err
 	}
 	if err := unix.Mkdirat(descriptor(parent), filepath.Base(path), 0o700); errors.Is(err, unix.EEXIST) {
-		return OpenAt(top, path, unix.O_PATH, unix.RESOLVE_BENEATH)
+		return OpenAt(top, path, unix.O_PATH, resolve)
 	} else if err != nil {
 		return nil, err
 	}

@@ -24,15 +24,21 @@ var AfterStep func(step string)
 // Main is the keeper if this process was started as one, and does not return then.
 func Main() {
 	if len(os.Args) == 2 && os.Args[0] == processName {
-		fmt.Fprintln(os.Stderr, time.Now().Format(time.RFC3339), "keeper:", serve(Dir(os.Args[1])))
-		os.Exit(1)
+		exit(serve(Dir(os.Args[1])))
 	}
+}
+
+func exit(why error) {
+	fmt.Fprintln(os.Stderr, time.Now().Format(time.RFC3339), "keeper:", why)
+	os.Exit(1)
 }
 
 type server struct {
 	dir    Dir
 	reaper *reaper
 	null   *os.File
+	socket fs.FileInfo
+	ending sync.Once
 
 	mu       sync.Mutex
 	sessions int
@@ -54,6 +60,10 @@ func serve(dir Dir) (err error) {
 	if s.null, err = os.OpenFile(os.DevNull, os.O_RDWR, 0); err != nil {
 		return err
 	}
+	if s.socket, err = os.Lstat(dir.socket()); err != nil {
+		return err
+	}
+	go s.keepCheckingSocket()
 	socket := os.NewFile(3, "socket")
 	l, err := net.FileListener(socket)
 	if socket.Close(); err != nil {
@@ -114,6 +124,7 @@ func answer(c *net.UnixConn, e Event) { _ = send(c, message{Event: e}) }
 
 // serveSession ends the keeper if its last client leaves or dies while it holds nothing.
 func (s *server) serveSession(c *net.UnixConn) {
+	s.checkSocket() // the client may have found it in a directory that was moved
 	s.mu.Lock()
 	s.sessions++
 	s.mu.Unlock()
@@ -131,14 +142,15 @@ func (s *server) find(m message) *run {
 	s.mu.Lock() // held across the reading of the plan, so that nobody sees a run without it
 	defer s.mu.Unlock()
 	if r := s.runs[m.Ref]; r != nil {
-		r.streams.setLog(m.files.take(fileLog))
+		r.streams.setLog(Log{m.files.take(fileLog), m.Rotation})
 		return r
 	}
 	r := &run{server: s, ref: m.Ref, dir: s.dir.Run(m.Ref), begun: make(chan struct{}), over: make(chan struct{})}
 	r.doomed, r.kill = context.WithCancelCause(context.Background())
 	s.runs[m.Ref] = r
 	r.plan, _ = ReadPlan(r.dir) // without one it was never started
-	r.streams.setLog(m.files.take(fileLog))
+	r.place, _ = os.Lstat(r.dir)
+	r.streams.setLog(Log{m.files.take(fileLog), m.Rotation})
 	r.renew(m.Deadline)
 	if m.Op != opStart {
 		go r.live(r.adopt)
@@ -288,8 +300,10 @@ func (s *server) serveAttach(c *net.UnixConn, m message) error {
 	defer r.streams.attach(m.files, func(input files) { _ = send(c, message{Event: Event{PID: r.process.pid}, files: input}) })()
 	select {
 	case <-r.over:
-		answer(c, Event{Exit: &r.exit})
 	case <-whileConnected(c).Done():
+	}
+	if chans.IsClosed(r.over) { // the client may have given up because of that
+		answer(c, Event{Exit: &r.exit})
 	}
 	return nil
 }
@@ -328,6 +342,7 @@ func (s *server) release(id string) error {
 	if err != nil {
 		return err
 	}
+	s.reach("released")
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.pods[id]; p != nil {

@@ -1,0 +1,166 @@
+package container_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"golang.org/x/sys/unix"
+)
+
+// session is a call of Exec that runs beside the test.
+type session struct {
+	m      *machine
+	input  *io.PipeWriter
+	cancel func()
+	done   chan error
+
+	mu     sync.Mutex
+	output []byte
+}
+
+func (m *machine) begin(name string, o cluster.ExecOptions) *session {
+	ctx, cancel := context.WithCancel(m.ctx())
+	s := &session{m: m, cancel: cancel, done: make(chan error, 1)}
+	o.Stdin, s.input = io.Pipe()
+	o.Stdout, o.Stderr = s, s
+	m.Cleanup(func() { cancel(); s.input.Close() })
+	go func() { s.done <- m.Exec(ctx, "default/"+name, o) }()
+	return s
+}
+
+func (s *session) Write(p []byte) (int, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.output = append(s.output, p...)
+	return len(p), nil
+}
+
+func (s *session) say(line string) { must(io.WriteString(s.input, line+"\n")) }
+
+func (s *session) expect(text string) {
+	s.m.Helper()
+	s.m.awaitNil(func() error {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if !bytes.Contains(s.output, []byte(text)) {
+			return errors.New("the output lacks " + text + ": " + string(s.output))
+		}
+		return nil
+	})
+}
+
+func exitCode(err error) int {
+	if exit, ok := errors.AsType[*state.ExitError](err); ok {
+		return exit.Code
+	}
+	return -1
+}
+
+func TestExec(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		m.put("a", idle, workload.Pod{Env: map[string]string{"WORD": "value"}, WorkDir: "/etc", Security: workload.Security{NoNewPrivileges: true}})
+		m.awaitPod("a", isReady)
+		const confinement = "grep -E '^(Cap|Seccomp:|NoNew|Uid|Gid)' /proc/"
+		m.equal("the confinement", m.exec("a", confinement+"self/status"), m.exec("a", confinement+"1/status"))
+
+		var stdout, stderr bytes.Buffer
+		input := strings.Repeat("0123456789\x00\n", 200_000)
+		err := m.Exec(m.ctx(), "default/a", cluster.ExecOptions{
+			Command: []string{"sh", "-c", "cat; echo $WORD $(pwd) >/dev/stderr; exit 3"}, Stdin: strings.NewReader(input), Stdout: &stdout, Stderr: &stderr,
+		})
+		m.equal("the exit code", exitCode(err), 3)
+		m.equal("whether the output is the input", stdout.String() == input, true)
+		m.equal("the standard error", stderr.String(), "value /etc\n")
+
+		err = m.Exec(m.ctx(), "default/a", cluster.ExecOptions{Command: []string{"nothing"}})
+		if code := exitCode(err); code != 126 && code != 127 || !strings.Contains(err.Error(), "nothing") {
+			m.Errorf("a missing program: %v (%d)", err, code)
+		}
+
+		sizes := make(chan workload.TerminalSize, 1)
+		sizes <- workload.TerminalSize{Width: 101, Height: 33}
+		s := m.begin("a", cluster.ExecOptions{Command: []string{"sh"}, TTY: true, Resize: sizes})
+		s.say(`until [ "$(stty size)" = "33 101" ]; do sleep 0.02; done; echo $TERM on $(tty)`)
+		s.expect("xterm on /dev/pts/0\r\n")
+		s.say("sleep 3601")
+		m.awaitProcess("sleep 3601")
+		s.say("\x03")
+		m.await("the effect of Ctrl-C", func() bool { return findProcess("sleep 3601") == 0 })
+		s.say("exit 4")
+		m.equal("the exit code in a terminal", exitCode(<-s.done), 4)
+	})
+}
+
+func TestExecEndsWithItsProcess(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		m.put("a", idle, workload.Pod{})
+		m.awaitPod("a", isReady)
+		m.equal("the output", m.exec("a", "sleep 3601 & echo done"), "done\n") // its child keeps the pipes open
+
+		s := m.begin("a", cluster.ExecOptions{Command: []string{"sh", "-c", "(sleep 3602 &); setsid sleep 3603 & sleep 3604"}})
+		children := []string{"sleep 3602", "sleep 3603", "sleep 3604"}
+		for _, child := range children {
+			m.awaitProcess(child)
+		}
+		s.cancel()
+		for _, child := range children {
+			m.await("the end of "+child, func() bool { return findProcess(child) == 0 })
+		}
+		m.awaitProcess("sleep 3601")
+
+		s = m.begin("a", cluster.ExecOptions{Command: []string{"sleep", "3605"}})
+		m.awaitProcess("sleep 3605")
+		if m.remove("a"); <-s.done == nil {
+			m.Error("a command has succeeded although its container has ended")
+		}
+	})
+}
+
+func TestAttach(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		const script = `while read word && [ $word != end ]; do echo "<$word>"; echo "[$word]" >&2; done; stty size; exit 5`
+		pods := map[string]bool{"pipes": false, "terminal": true}
+		for name, tty := range pods { // a node that is started again may place none until its last lease has ended
+			m.put(name, script, workload.Pod{Stdin: true, TTY: tty})
+			m.awaitPod(name, isReady)
+		}
+		for name, tty := range pods {
+			m.awaitExec(name)
+			first := m.begin(name, cluster.ExecOptions{TTY: tty})
+			first.say("one")
+			first.expect("<one>")
+			first.expect("[one]")
+			first.input.Close() // that is not the end of the container's input
+			first.cancel()
+			<-first.done
+
+			m.stop(unix.SIGTERM)
+			m.start()
+			m.awaitExec(name)
+			sizes := make(chan workload.TerminalSize, 1)
+			sizes <- workload.TerminalSize{Width: 101, Height: 33}
+			second := m.begin(name, cluster.ExecOptions{TTY: tty, Resize: sizes})
+			second.say("two")
+			if second.expect("[two]"); tty {
+				m.exec(name, `until [ "$(stty -F /dev/pts/0 size)" = "33 101" ]; do sleep 0.02; done`)
+			}
+			second.say("end")
+			m.equal("the result", <-second.done, nil)
+			m.equal("the exit code", m.awaitPod(name, hasFailed).Exit.Code, 5)
+			if log := m.log(name); !strings.Contains(log, "<one>") || !strings.Contains(log, "<two>") {
+				m.Errorf("the log is %q", log)
+			}
+		}
+	})
+}

@@ -1,0 +1,61 @@
+package container
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// makeMountPoints makes those that lie in a volume of ConfigMaps or Secrets. The runtime cannot: it has mounted that read-only by then.
+func (c *containerRun) makeMountPoints() error {
+	for i, inner := range c.pod.Mounts {
+		outer, below := enclosingMount(c.pod.Mounts, inner.Path)
+		if v, _ := c.pod.Volume(outer.Volume); below == "" || len(v.Files) == 0 {
+			continue
+		}
+		source, err := os.Stat(filepath.Join(c.pod.VolumeDir(inner.Volume), inner.SubPath))
+		isFile := err == nil && c.pod.VolumeDir(inner.Volume) != "" && !source.IsDir()
+		if err := makeMountPoint(c.pod.VolumeDir(outer.Volume), path.Join(outer.SubPath, below), isFile); err != nil {
+			return fmt.Errorf("making mounts[%d].path in the volume %s: %w", i, outer.Volume, err)
+		}
+	}
+	return nil
+}
+
+// enclosingMount returns the deepest mount above a path, and the rest of the path. That is "" if there is none.
+func enclosingMount(mounts []workload.Mount, inner string) (outer workload.Mount, below string) {
+	for _, m := range mounts {
+		if rest, isBelow := strings.CutPrefix(path.Join("/", inner), path.Join("/", m.Path)+"/"); isBelow && (below == "" || len(rest) < len(below)) {
+			outer, below = m, rest
+		}
+	}
+	return outer, below
+}
+
+func makeMountPoint(volume, name string, isFile bool) error {
+	root, err := os.OpenRoot(volume)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	part := ""
+	for element := range strings.SplitSeq(name, "/") {
+		part = path.Join(part, element)
+		if _, err := root.Stat(part); !errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if isFile && part == name {
+			return root.WriteFile(part, nil, 0o644)
+		}
+		if err := errors.Join(root.MkdirAll(part, 0o755), root.Chmod(part, 0o755)); err != nil { // whatever the umask
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,40 @@
+package container_test
+
+import (
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"golang.org/x/sys/unix"
+)
+
+func TestInitContainersRunAgainAfterAReboot(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.start()
+	mounts := []workload.Mount{{Volume: "memory", Path: "/m"}}
+	m.put("a", "cat /m/made; exec sleep 3601", workload.Pod{
+		Restart: workload.Always, Grace: time.Millisecond, Volumes: []workload.Volume{{Name: "memory", Memory: true}}, Mounts: mounts,
+		Init: []workload.Container{{Name: "init", Image: busybox, Command: shell("echo made | tee -a /m/made"), Mounts: mounts}},
+	})
+	m.awaitLog("a", "made\n")
+	m.awaitProcess("sleep 3601")
+
+	m.stop(unix.SIGKILL) // no reboot yet
+	m.start()
+	m.awaitExec("a")
+	m.equal("the init container's log", m.logWith("a", cluster.LogOptions{Container: "init"}), "made\n")
+
+	m.stop(unix.SIGKILL)
+	m.kill(m.keeper())
+	m.kill(findProcess("sleep 3601"))
+	changeJSON(must(filepath.Glob(m.Dir + "/node/pods/*/pod.containers.json"))[0], "boot", "an earlier one")
+	for _, plan := range m.glob("pods/*/*/plan.json") {
+		changeJSON(plan, "boot", "an earlier one")
+	}
+	m.start()
+	m.awaitExec("a")
+	m.equal("what the init container has made", m.exec("a", "cat /m/made"), "made\n")
+	m.equal("its log", m.logWith("a", cluster.LogOptions{Container: "init"}), "made\nmade\n")
+}

@@ -1,0 +1,93 @@
+package container_test
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"golang.org/x/sys/unix"
+)
+
+func TestSubPathIsResolvedAtEachStart(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		for name, target := range map[string]string{"absolute": m.Dir + "/node", "relative": "../../.."} {
+			m.put(name, "echo ran; rmdir /v/part; ln -s "+target+" /v/part; exit 1", workload.Pod{
+				Restart: workload.OnFailure, Volumes: []workload.Volume{{Name: "v"}},
+				Mounts: []workload.Mount{{Volume: "v", Path: "/v"}, {Volume: "v", Path: "/part", SubPath: "part"}},
+			})
+			m.awaitPod(name, says("leads out of the volume"))
+			m.awaitLog(name, "ran\n")
+		}
+	})
+}
+
+func TestConfigMapChangesInARunningContainer(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		set := func(text string) {
+			m.ok(m.ConfigMaps.Put(m.ctx(), "default/c", cluster.ConfigMap{Data: map[string]string{"key": text}}))
+		}
+		set("old\n")
+		m.put("a", "cat /c/key /etc/one; touch /shared/read; until grep new /c/key; do sleep 0.02; done; cat /etc/one; readlink /c/key", workload.Pod{
+			Volumes: []workload.Volume{{Name: "c", Files: []workload.FileSource{{ConfigMap: "c"}}}},
+			Mounts:  []workload.Mount{{Volume: "c", Path: "/c"}, {Volume: "c", Path: "/etc/one", SubPath: "key"}},
+		})
+		m.awaitFile("read")
+		set("new\n")
+		m.awaitLog("a", "old\nold\nnew\nold\n..data/key\n")
+	})
+}
+
+func TestFSGroupChangesOnlyWhatDiffers(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasUsers(), "further IDs of users")
+		m.start()
+		m.ok(m.Claims.Put(m.ctx(), "default/data", workload.Claim{}))
+		run := func(s workload.Security, script, want string) {
+			m.Helper()
+			m.run("a", "cd /data; "+script, workload.Pod{Security: s, Claims: []string{"data"}, Mounts: []workload.Mount{{Volume: "data", Path: "/data"}}}, want)
+			m.remove("a")
+		}
+		m.touch("outside")
+		run(workload.Security{}, "mkdir -m 700 d; touch d/f right; chmod 4700 d/f; chmod 660 right; chgrp 2000 right; stat -c %z right >/shared/changed; ln -s "+m.shared("outside")+" link", "")
+		run(workload.Security{User: new(1000), FSGroup: new(2000)},
+			"stat -c '%n %g %a' d d/f; stat -c %z right | cmp - /shared/changed; touch new; chgrp 1001 new", "d 2000 2770\nd/f 2000 760\n")
+		run(workload.Security{FSGroup: new(2000), FSGroupAtRoot: true}, "stat -c %g new", "1001\n")
+		run(workload.Security{FSGroup: new(2000)}, "stat -c %g new", "2000\n")
+		m.equal("the group of the link's target", must(os.Stat(m.shared("outside"))).Sys().(*syscall.Stat_t).Gid, uint32(0))
+	})
+}
+
+func TestMountsPropagateOnlyAsAsked(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(!userns.Current().Nested, "root, whose containers alone share mounts with the machine")
+		dir := m.Dir + "/mounts"
+		check(os.Mkdir(dir, 0o755))
+		check(unix.Mount("tmpfs", dir, "tmpfs", 0, ""))
+		defer unix.Unmount(dir, unix.MNT_DETACH)
+		check(unix.Mount("", dir, "", unix.MS_SHARED, ""))
+		m.start()
+		with := func(propagation string) workload.Pod {
+			return workload.Pod{
+				Volumes: []workload.Volume{{Name: "v", HostPath: dir}}, Mounts: []workload.Mount{{Volume: "v", Path: "/v", Propagation: propagation}},
+				Security: workload.Security{Privileged: true},
+			}
+		}
+		for name, propagation := range map[string]string{"none": "", "follows": "HostToContainer"} {
+			m.put(name, "mkdir /v/"+name+"; mount -t tmpfs tmpfs /v/"+name+"; touch /v/"+name+"/file /shared/"+name+idle, with(propagation))
+			m.awaitFile(name)
+			m.awaitPod(name, isReady)
+		}
+		m.run("driver", "mkdir /v/driver; mount -t tmpfs tmpfs /v/driver; touch /v/driver/file", with("Bidirectional"), "")
+		m.equal("the files without propagation", m.exec("none", "echo /v/*/file"), "/v/none/file\n")
+		m.equal("the files with it", m.exec("follows", "echo /v/*/file"), "/v/driver/file /v/follows/file\n")
+		m.deleteAll()
+		m.equal("the machine's files", fmt.Sprint(must(filepath.Glob(dir+"/*/file"))), "["+dir+"/driver/file]")
+	})
+}

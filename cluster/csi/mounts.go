@@ -1,0 +1,247 @@
+package csi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/poddir"
+	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/bootid"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/rmtree"
+	"github.com/clusterparts/clusterparts/raftstore"
+	spec "github.com/container-storage-interface/spec/lib/go/csi"
+)
+
+// volumeDir is what a node has of a volume. Each part is made before the driver is called and removed after, so whatever is there
+// may be mounted. Its volume.Record has all that unmounting needs, since the row may be gone by then. Without one nothing is mounted:
+// it precedes all mounts, and what loses it ends them too.
+type volumeDir string
+
+func (d volumeDir) stage() string { return filepath.Join(string(d), "stage") }
+func (d volumeDir) user(pod string) string {
+	return filepath.Join(string(d), "pods", poddir.Name(pod))
+}
+func (d volumeDir) target(pod string) string { return filepath.Join(d.user(pod), "mount") }
+
+// bootFile has the machine's boot id once the pod's volume is published.
+func (d volumeDir) bootFile(pod string) string { return filepath.Join(d.user(pod), "boot") }
+
+func (d volumeDir) listUsers() []string { return listNames(filepath.Join(string(d), "pods")) }
+
+func listNames(dir string) (names []string) {
+	entries, _ := os.ReadDir(dir) // there may be none
+	for _, entry := range entries {
+		names = append(names, entry.Name())
+	}
+	return names
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+// withVolume calls f while nothing else on this node works on the volume.
+func (a *addon) withVolume(ctx context.Context, name string, f func(volumeDir) error) error {
+	return a.locks.With(ctx, name, func() error { return f(volumeDir(filepath.Join(a.dir, name))) })
+}
+
+func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
+	for _, name := range r.Claims {
+		claim, err := a.node.Claims.Get(ctx, r.Namespace+"/"+name, raftstore.Local())
+		if claim.Value.Status.Volume == "" {
+			if ignoreNoRow(err) != nil {
+				return err
+			}
+			continue
+		}
+		row, err := a.node.PersistentVolumes.Get(ctx, claim.Value.Status.Volume, raftstore.Local())
+		if err == nil && row.Value.IsCSI() {
+			err = a.withVolume(ctx, row.Key, func(d volumeDir) error {
+				dirs := map[string]string{name: d.target(r.Key())}
+				maps.Copy(dirs, r.Volumes)
+				r.Volumes = dirs
+				return a.mount(ctx, d, row.Value, r.Key())
+			})
+		}
+		if err != nil {
+			return fmt.Errorf("volume %s: %w", claim.Value.Status.Volume, err)
+		}
+	}
+	return nil
+}
+
+func isUsable(a *workload.VolumeAttachment) bool {
+	return a != nil && a.InUse && a.Attached && !a.Detaching
+}
+
+func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVolume, pod string) error {
+	before, err := volume.ReadRecord(string(d))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	wasMounted := err == nil
+	boot, _ := os.ReadFile(d.bootFile(pod))
+	// A pod that restarts, or has outlived the node's program, needs neither the driver nor a majority.
+	if at := v.Status.Attachment(a.node.Name()); isUsable(at) && at.Since == before.Attachment().Since && len(boot) > 0 && string(boot) == bootid.Read() {
+		return nil
+	}
+	p, err := a.awaitPlugin(ctx, v.Driver)
+	if err != nil {
+		return err
+	}
+	if v, err = a.awaitAttachment(ctx, p, v.Name); err != nil {
+		return err
+	}
+	at := v.Status.Attachment(a.node.Name())
+	if wasMounted && before.Attachment().Since != at.Since { // it was taken from this node meanwhile
+		if err := a.unmount(ctx, d, pod); err != nil {
+			return err
+		}
+		if exists(string(d)) {
+			return errors.New("pods that are yet to stop have it mounted from an earlier attachment")
+		}
+	}
+	record := volume.Record{Cluster: a.node.Store.Stats().Cluster, Boot: bootid.Read(), Volume: v}
+	record.Volume.Status.Attachments = []workload.VolumeAttachment{*at}
+	if err := errors.Join(os.MkdirAll(d.user(pod), 0o755), volume.WriteRecord(string(d), record)); err != nil {
+		return err
+	}
+	if err := a.stageAndPublish(ctx, p, d, v, pod); err != nil {
+		return err
+	}
+	return os.WriteFile(d.bootFile(pod), []byte(bootid.Read()), 0o600)
+}
+
+// awaitPlugin gives a driver that starts with its node a moment.
+func (a *addon) awaitPlugin(ctx context.Context, name string) (*plugin, error) {
+	for deadline := time.Now().Add(a.lease); ; {
+		if p, err := a.findPlugin(name); err == nil || time.Now().After(deadline) || !retry.Sleep(ctx, 50*time.Millisecond) {
+			return p, err
+		}
+	}
+}
+
+// awaitAttachment returns the volume once this node may mount it. It gives up when the controller reports a failure, so that the pod's
+// status has that.
+func (a *addon) awaitAttachment(ctx context.Context, p *plugin, name string) (workload.PersistentVolume, error) {
+	patience := time.Now().Add(time.Second) // a message may be left from earlier
+	for wait := (retry.Backoff{First: 5 * time.Millisecond, Max: 250 * time.Millisecond}); ; {
+		row, err := a.node.PersistentVolumes.Get(ctx, name) // the node's copy may lack that it has given the volume up
+		v := row.Value
+		switch at := v.Status.Attachment(a.node.Name()); {
+		case err != nil || isUsable(at):
+			return v, err
+		case at == nil || !at.InUse && !at.Detaching:
+			if _, err := a.node.PersistentVolumes.Attach(ctx, name, a.node.Name(), p.nodeID); err != nil {
+				return v, err
+			}
+		case v.Status.Message != "" && time.Now().After(patience):
+			return v, errors.New(v.Status.Message)
+		}
+		if !retry.Sleep(ctx, wait.Next()) {
+			return v, ctx.Err()
+		}
+	}
+}
+
+func (p *plugin) stagingPath(d volumeDir) string {
+	if p.can[spec.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME] {
+		return d.stage()
+	}
+	return ""
+}
+
+func (a *addon) stageAndPublish(ctx context.Context, p *plugin, d volumeDir, v workload.PersistentVolume, pod string) error {
+	published, stage := v.Status.Attachment(a.node.Name()).Context, p.stagingPath(d)
+	if stage != "" {
+		secrets, err := a.readSecret(ctx, v, "node-stage")
+		if err := errors.Join(err, os.MkdirAll(stage, 0o750)); err != nil {
+			return err
+		}
+		_, err = p.node.NodeStageVolume(ctx, &spec.NodeStageVolumeRequest{
+			VolumeId: v.Handle, PublishContext: published, StagingTargetPath: stage, VolumeCapability: p.capability(v),
+			VolumeContext: v.Attributes, Secrets: secrets,
+		})
+		if err != nil {
+			return err
+		}
+	}
+	secrets, err := a.readSecret(ctx, v, "node-publish")
+	if err != nil {
+		return err
+	}
+	_, err = p.node.NodePublishVolume(ctx, &spec.NodePublishVolumeRequest{
+		VolumeId: v.Handle, PublishContext: published, StagingTargetPath: stage, TargetPath: d.target(pod), VolumeCapability: p.capability(v),
+		Readonly: isReadOnly(v), VolumeContext: v.Attributes, Secrets: secrets,
+	})
+	return err
+}
+
+// undo goes by the disk and writes nothing to the store, so a pod stops without a majority.
+func (a *addon) undo(ctx context.Context, p workload.Pod) (err error) {
+	if len(p.Claims) == 0 {
+		return nil
+	}
+	for _, name := range listNames(a.dir) {
+		if exists(volumeDir(filepath.Join(a.dir, name)).user(p.Key())) {
+			err = errors.Join(err, a.withVolume(ctx, name, func(d volumeDir) error { return a.unmount(ctx, d, p.Key()) }))
+			a.noteUnmount()
+		}
+	}
+	return err
+}
+
+// unmount takes the volume from one pod, and from the node if that was the last. The pod's directory goes last, so that its next Undo
+// repeats what has failed.
+func (a *addon) unmount(ctx context.Context, d volumeDir, pod string) error {
+	users := d.listUsers()
+	isLast := len(users) == 0 || len(users) == 1 && users[0] == poddir.Name(pod)
+	if r, err := volume.ReadRecord(string(d)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	} else if err == nil {
+		p, err := a.findPlugin(r.Volume.Driver)
+		if err != nil {
+			return err
+		}
+		if err := rmtree.Remove(d.bootFile(pod)); err != nil {
+			return err
+		}
+		if exists(d.user(pod)) {
+			_, err = p.node.NodeUnpublishVolume(ctx, &spec.NodeUnpublishVolumeRequest{VolumeId: r.Volume.Handle, TargetPath: d.target(pod)})
+		}
+		if ignoreMissing(err) == nil && isLast && exists(d.stage()) {
+			_, err = p.node.NodeUnstageVolume(ctx, &spec.NodeUnstageVolumeRequest{VolumeId: r.Volume.Handle, StagingTargetPath: d.stage()})
+		}
+		if ignoreMissing(err) != nil {
+			return err
+		}
+	}
+	// A driver that has left its mount, or files, makes these fail.
+	if err := removeEmpty(d.target(pod)); err != nil {
+		return err
+	}
+	if !isLast {
+		return rmtree.Remove(d.user(pod))
+	}
+	if err := removeEmpty(d.stage()); err != nil {
+		return err
+	}
+	return rmtree.Remove(string(d))
+}
+
+func removeEmpty(path string) error {
+	if err := os.Remove(path); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}

@@ -1,0 +1,158 @@
+package csi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/scheduler"
+	spec "github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// reservedPrefix begins the parameters of a class that are not for the driver.
+const reservedPrefix = "csi.storage.k8s.io/"
+
+// applyParameters moves the reserved parameters of a volume that is yet to be made into its fields.
+func applyParameters(v workload.PersistentVolume) (workload.PersistentVolume, error) {
+	given := v.Attributes
+	v.Attributes, v.Secrets = maps.Clone(given), map[string]string{}
+	maps.DeleteFunc(v.Attributes, func(key, _ string) bool { return strings.HasPrefix(key, reservedPrefix) })
+	namespace, claim, _ := strings.Cut(v.Status.Claim, "/")
+	expand := strings.NewReplacer("${pv.name}", v.Name, "${pvc.namespace}", namespace, "${pvc.name}", claim).Replace
+	for _, key := range slices.Sorted(maps.Keys(given)) {
+		name, reserved := strings.CutPrefix(key, reservedPrefix)
+		switch use, isSecret := strings.CutSuffix(strings.TrimSuffix(name, "space"), "-secret-name"); {
+		case !reserved:
+		case name == "fstype":
+			v.FSType = given[key]
+		case isSecret:
+			v.Secrets[use] = expand(given[reservedPrefix+use+"-secret-namespace"] + "/" + given[reservedPrefix+use+"-secret-name"])
+		default:
+			return v, fmt.Errorf("its class has the unknown parameter %s", key)
+		}
+	}
+	return v, v.Validate()
+}
+
+// create also makes a volume that is to be deleted, since an earlier call may have made it, and only the answer has its handle.
+func (c *controller) create(ctx context.Context, v workload.PersistentVolume) error {
+	v, refusal := applyParameters(v)
+	if !c.can[spec.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME] {
+		refusal = errors.New("its driver makes no volumes")
+	}
+	var made *spec.Volume
+	if refusal == nil {
+		var err error
+		if made, err = c.callCreate(ctx, v); isRefusal(err) {
+			refusal = err
+		} else if err != nil {
+			return err
+		}
+	}
+	if refusal != nil {
+		if v.Status.Phase == workload.VolumeDeleting && len(v.Status.Attachments) == 0 {
+			_, refusal = c.node.PersistentVolumes.Release(ctx, v.Name, c.fence...)
+		}
+		return refusal
+	}
+	return c.store(ctx, v, func(stored *workload.PersistentVolume) {
+		stored.Handle, stored.Attributes, stored.FSType, stored.Secrets = made.GetVolumeId(), made.GetVolumeContext(), v.FSType, v.Secrets
+		if stored.Status.Size = max(made.GetCapacityBytes(), v.Size); !c.plugin.PerNode {
+			stored.Node = ""
+		}
+		if terms := termsOf(made.GetAccessibleTopology()); len(terms) > 0 {
+			stored.Nodes = terms
+		}
+	})
+}
+
+// isRefusal reports whether the driver has said that it has made nothing.
+func isRefusal(err error) bool {
+	return slices.Contains([]codes.Code{codes.InvalidArgument, codes.OutOfRange, codes.ResourceExhausted, codes.Unimplemented}, status.Code(err))
+}
+
+func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume) (_ *spec.Volume, err error) {
+	request := &spec.CreateVolumeRequest{
+		Name: v.Name, CapacityRange: &spec.CapacityRange{RequiredBytes: v.Size}, Parameters: v.Attributes,
+		VolumeCapabilities: []*spec.VolumeCapability{c.capability(v)},
+	}
+	if request.Secrets, err = c.readSecret(ctx, v, "provisioner"); err != nil {
+		return nil, err
+	}
+	if c.hasTopology && len(c.plugin.topology) > 0 {
+		if request.AccessibilityRequirements, err = c.findTopologies(ctx, v); err != nil {
+			return nil, err
+		}
+	}
+	reply, err := c.client.CreateVolume(ctx, request)
+	if err == nil && reply.GetVolume().GetVolumeId() == "" {
+		err = errors.New("CreateVolume has returned no volume_id")
+	}
+	return reply.GetVolume(), err
+}
+
+// findTopologies returns those of the nodes that may have the volume: the one of its first pod, or else all that its class allows.
+func (c *controller) findTopologies(ctx context.Context, v workload.PersistentVolume) (*spec.TopologyRequirement, error) {
+	var all []*spec.Topology
+	for row, err := range c.node.Nodes.All(ctx) {
+		if err != nil {
+			return nil, err
+		}
+		labels, segments := row.Value.AllLabels(), map[string]string{}
+		for key := range c.plugin.topology {
+			if value, has := labels[key]; has {
+				segments[key] = value
+			}
+		}
+		isKnown := slices.ContainsFunc(all, func(t *spec.Topology) bool { return maps.Equal(t.GetSegments(), segments) })
+		if len(segments) > 0 && !isKnown && reaches(row.Value, v) {
+			all = append(all, &spec.Topology{Segments: segments})
+		}
+	}
+	switch {
+	case len(all) > 0:
+		return &spec.TopologyRequirement{Requisite: all, Preferred: all}, nil
+	case v.Status.Phase == workload.VolumeDeleting:
+		return nil, nil
+	}
+	return nil, errors.New("no node that may have it has the driver")
+}
+
+func reaches(node cluster.NodeInfo, v workload.PersistentVolume) bool {
+	labels := node.AllLabels()
+	return slices.ContainsFunc(v.ForScheduler().Nodes, func(t scheduler.NodeTerm) bool { return t.Matches(node.Name, labels) })
+}
+
+func termsOf(topologies []*spec.Topology) (terms []scheduler.NodeTerm) {
+	for _, t := range topologies {
+		var term scheduler.NodeTerm
+		for _, key := range slices.Sorted(maps.Keys(t.GetSegments())) {
+			term.Labels = append(term.Labels, clusterparts.Requirement{Key: key, Operator: clusterparts.OpIn, Values: []string{t.GetSegments()[key]}})
+		}
+		if len(term.Labels) > 0 {
+			terms = append(terms, term)
+		}
+	}
+	return terms
+}
+
+// adopt makes a volume of a PerNode driver this node's, if it may be and no other node is quicker.
+func (c *controller) adopt(ctx context.Context, v workload.PersistentVolume) (tried bool, err error) {
+	self, err := c.node.Nodes.Get(ctx, c.node.Name())
+	if err != nil || !reaches(self.Value, v) {
+		return false, err
+	}
+	return true, c.store(ctx, v, func(v *workload.PersistentVolume) {
+		if v.Node == "" {
+			v.Node = c.node.Name()
+		}
+	})
+}
