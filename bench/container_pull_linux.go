@@ -18,6 +18,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -61,6 +62,78 @@ var pullImage = sync.OnceValues(func() (map[string][]byte, error) {
 	return files, nil
 })
 
+// origin is a registry with pullImage, in a network namespace of its own.
+type origin struct {
+	ns     *netns.NS
+	server http.Server
+	size   int          // of the image
+	sent   atomic.Int64 // bytes of bodies
+}
+
+func openOrigin(ctx context.Context) (_ *origin, err error) {
+	files, err := pullImage()
+	if err != nil {
+		return nil, err
+	}
+	o := &origin{size: -len(files["1"])} // the manifest is there twice
+	for _, data := range files {
+		o.size += len(data)
+	}
+	if o.ns, err = netns.New(); err != nil {
+		return nil, fmt.Errorf("%w: %w", errUnjudged, err)
+	}
+	listener, err := o.ns.Listen(ctx, "tcp", pullRegistry)
+	if err != nil {
+		return nil, errors.Join(err, o.ns.Close())
+	}
+	o.server.Handler = http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
+		data := files[path.Base(request.URL.Path)]
+		if strings.Contains(request.URL.Path, "/manifests/") {
+			w.Header().Set("Content-Type", manifestType)
+			w.Header().Set("Docker-Content-Digest", fmt.Sprintf("sha256:%x", sha256.Sum256(data)))
+		}
+		http.ServeContent(countedResponse{w, &o.sent}, request, "", time.Time{}, bytes.NewReader(data))
+	})
+	go o.server.Serve(listener) //nolint:errcheck // a pull would fail
+	return o, nil
+}
+
+func (o *origin) close() {
+	o.server.Close()
+	o.ns.Close()
+}
+
+type countedResponse struct {
+	http.ResponseWriter
+	sent *atomic.Int64
+}
+
+func (w countedResponse) Write(p []byte) (int, error) {
+	w.sent.Add(int64(len(p)))
+	return w.ResponseWriter.Write(p)
+}
+
+// measureSharedPull returns what the origin has sent to five nodes, and the image's size, in MB.
+func measureSharedPull(ctx context.Context) (sent, size float64, err error) {
+	program, err1 := buildProgram(ctx, "../cluster/container/internal/benchshare")
+	dir, err2 := scratchDir()
+	if err := errors.Join(err1, err2); err != nil {
+		return 0, 0, err
+	}
+	origin, err := openOrigin(ctx)
+	if err != nil {
+		return 0, 0, err
+	}
+	defer origin.close()
+	_, tops, err := timePull(origin.ns, exec.CommandContext(ctx, program, dir, pullName))
+	for top := range strings.SplitSeq(tops, "\n") {
+		if err == nil {
+			_, err = os.Stat(top + "/gofmt")
+		}
+	}
+	return float64(origin.sent.Load()) / 1e6, float64(origin.size) / 1e6, errors.Join(err, os.RemoveAll(dir))
+}
+
 // measurePulls lets each pull into an empty directory on disk, from a registry on loopback whose CPU does not count.
 //
 // In the peer's favour: it does not sync the unpacked files, and its start does not count, while ours does. In ours: ctr fetches the
@@ -74,29 +147,12 @@ func measurePulls(ctx context.Context) (r pullRound, err error) {
 	if err != nil {
 		return r, err
 	}
-	files, err := pullImage()
+	origin, err := openOrigin(ctx)
 	if err != nil {
 		return r, err
 	}
-	ns, err := netns.New()
-	if err != nil {
-		return r, fmt.Errorf("%w: %w", errUnjudged, err)
-	}
-	defer ns.Close()
-	listener, err := ns.Listen(ctx, "tcp", pullRegistry)
-	if err != nil {
-		return r, err
-	}
-	registry := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, request *http.Request) {
-		data := files[path.Base(request.URL.Path)]
-		if strings.Contains(request.URL.Path, "/manifests/") {
-			w.Header().Set("Content-Type", manifestType)
-			w.Header().Set("Docker-Content-Digest", fmt.Sprintf("sha256:%x", sha256.Sum256(data)))
-		}
-		http.ServeContent(w, request, "", time.Time{}, bytes.NewReader(data))
-	})}
-	go registry.Serve(listener) //nolint:errcheck // a pull would fail
-	defer registry.Close()
+	defer origin.close()
+	ns := origin.ns
 	dir, err := scratchDir() // it stays until the end, so that no round removes files beside the next
 	if err != nil {
 		return r, err

@@ -42,6 +42,8 @@ var serviceConnectStraight, policyConnect = kernelBoth, kernelBoth
 
 func countLeakedPackets(bool) measureFunc                         { return kernelAlone }
 func measurePulls(context.Context) (pullRound, error)             { return pullRound{}, errLinux }
+func measurePods(context.Context) (podRound, error)               { return podRound{}, errLinux }
+func measureSharedPull(context.Context) (float64, float64, error) { return 0, 0, errLinux }
 func measureRevocation(context.Context) (float64, error)          { return 0, errLinux }
 func measurePolicyPath(context.Context) (policyPath, error)       { return policyPath{}, errLinux }
 func measurePolicyEvents(context.Context) (policyEvents, error)   { return policyEvents{}, errLinux }

@@ -7,7 +7,7 @@ var knownLimits = []struct {
 	selector
 	reason string
 }{
-	{selector{"embed", "stripped binary", ""}, "It is spread evenly. Without runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder it is still 20.1 MB."},
+	{selector{"embed", "stripped binary", ""}, "It is spread evenly. Doing without runtime/pprof, by which membership waits for its goroutines, and the strict JSON decoder would save 0.5 MB."},
 	{selector{"service-tracker", "one pod of 5,000 changes, p50", ""}, "Both copy one slice; the larger service also copies its list of 50."},
 	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},

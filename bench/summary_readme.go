@@ -49,6 +49,8 @@ var readmeClaims = []claim{
 		[]quote{timesBetter("dns", "^A of", "CoreDNS"), timesBetter("dns", "cached upstream", "CoreDNS")}},
 	{"`netpolicy`", "policies loaded per second, 1,000 at once", "%s our own baseline with a chain per policy; Calico was not measured",
 		[]quote{timesBetter("netpolicy", "load 1,000", "")}},
+	{"`cluster/container`", "speed of starting 50 pods on one node", "%s on crun and %s on runc, against Kubernetes with containerd and runc",
+		[]quote{timesBetter("container", "50 pods to ready, on crun: time", ""), timesBetter("container", "50 pods to ready, on runc: time", "")}},
 	{"`cluster`", "the job runner above", "a stripped binary of %s",
 		[]quote{ourFigure("embed", "stripped")}},
 }

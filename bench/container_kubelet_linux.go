@@ -1,0 +1,213 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/rsa"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// kubeFiles leave the defaults, but for what a machine without systemd, iptables and a way out needs. $DIR and $PEERS are replaced.
+var kubeFiles = map[string]string{
+	"net.d/pods.conflist": `{"cniVersion": "1.0.0", "name": "pods", "plugins": [{"type": "ptp", "ipam": {"type": "host-local", "subnet": "10.244.0.0/24"}}]}`,
+	"containerd.toml": `version = 2
+disabled_plugins = ["io.containerd.internal.v1.opt"]
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = "` + podImage + `"
+restrict_oom_score_adj = true
+disable_hugetlb_controller = true
+cni = { bin_dir = "$PEERS/containerd/usr/lib/cni", conf_dir = "$DIR/net.d" }`,
+	"kubelet.json": `{"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration", "address": "127.0.0.1", "cgroupDriver": "cgroupfs",
+	"failSwapOn": false, "makeIPTablesUtilChains": false, "resolvConf": "", "oomScoreAdj": 0, "volumePluginDir": "/var/lib/plugins",
+	"evictionHard": {"nodefs.available": "0%"}}`,
+	"kubeconfig": `{"apiVersion": "v1", "kind": "Config", "current-context": "box", "contexts": [{"name": "box", "context": {"cluster": "box", "user": "admin"}}],
+	"users": [{"name": "admin", "user": {"token": "bench"}}],
+	"clusters": [{"name": "box", "cluster": {"server": "https://127.0.0.1:6443", "insecure-skip-tls-verify": true}}]}`,
+	"tokens": "bench,admin,1,system:masters",
+}
+
+// kubePodManifest has what ours has by default: the usual seccomp profile, and no token.
+const kubePodManifest = `{"metadata": {"name": %q}, "spec": {"automountServiceAccountToken": false, "containers": [
+	{"name": "main", "image": %q, "command": [%q, "-f"], "securityContext": {"seccompProfile": {"type": "RuntimeDefault"}}}]}}`
+
+// kubernetes is etcd, the three programs of the control plane, kubelet and containerd. In its favour, it has neither kube-proxy nor
+// DNS, which our node includes. In ours, its API has TLS.
+type kubernetes struct {
+	*podMachine
+	peers string
+	api   *http.Transport
+}
+
+func startKubernetes(ctx context.Context, m *podMachine) (_ startPodsFunc, err error) {
+	k := &kubernetes{podMachine: m, api: &http.Transport{
+		DialContext: m.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // it makes its own certificate
+	}}
+	context.AfterFunc(ctx, k.api.CloseIdleConnections)
+	if k.peers, err = filepath.Abs(peerPath("")); err != nil {
+		return nil, err
+	}
+	for _, program := range []string{k.peers + "/kubernetes/bin/kubelet", k.peers + "/containerd/usr/lib/cni/ptp", "runc"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return nil, fmt.Errorf("%w: %w", errNoPeer, err)
+		}
+	}
+	if err := k.writeFiles(); err != nil {
+		return nil, err
+	}
+	if err := k.boot(ctx); err != nil {
+		return nil, err
+	}
+	events, err := k.call(ctx, "GET", "api/v1/namespaces/default/pods?watch=1&resourceVersion=0", "")
+	if err != nil {
+		return nil, err
+	}
+	ready := make(chan error)
+	go func() { tell(ctx, ready, followKubePods(ctx, events, ready)) }()
+	return startPodsBy(ready, func(ctx context.Context, name string) error {
+		_, err := k.fetch(ctx, "POST", "api/v1/namespaces/default/pods", fmt.Sprintf(kubePodManifest, name, podImage, podProgram))
+		return err
+	}), nil
+}
+
+func (k *kubernetes) writeFiles() error {
+	signer, err := rsa.GenerateKey(rand.Reader, 2048)
+	if err != nil {
+		return err
+	}
+	err = os.WriteFile(k.dir+"/accounts.key", pem.EncodeToMemory(&pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(signer)}), 0o600)
+	for _, dir := range []string{"net.d", "lib", "log"} {
+		err = errors.Join(err, os.Mkdir(filepath.Join(k.dir, dir), 0o700))
+	}
+	for name, text := range kubeFiles {
+		text = strings.NewReplacer("$DIR", k.dir, "$PEERS", k.peers).Replace(text)
+		err = errors.Join(err, os.WriteFile(filepath.Join(k.dir, name), []byte(text), 0o600))
+	}
+	return err
+}
+
+func (k *kubernetes) boot(ctx context.Context) error {
+	if _, err := k.Run("sh", "-c", `mount --bind "$0/lib" /var/lib && mount --bind "$0/log" /var/log`, k.dir); err != nil {
+		return err
+	}
+	err := k.startAll(
+		"containerd --config containerd.toml",
+		"etcd --data-dir /var/lib/etcd",
+		"kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address "+boxAddr+" --cert-dir certs --token-auth-file tokens"+
+			" --service-account-key-file accounts.key --service-account-signing-key-file accounts.key --service-account-issuer https://box"+
+			" --service-cluster-ip-range 10.96.0.0/16")
+	if err != nil {
+		return err
+	}
+	err = k.await(ctx, "kube-apiserver", func() error {
+		_, err := k.fetch(ctx, "GET", "readyz", "")
+		if err == nil {
+			_, err = k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images", "import", k.dir+"/image.tar")
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	const client = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
+	err = k.startAll("kube-scheduler"+client, "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"+client,
+		"kubelet --config kubelet.json --kubeconfig kubeconfig --node-ip "+boxAddr)
+	if err != nil {
+		return err
+	}
+	return k.await(ctx, "kubelet", func() error {
+		node, err := k.fetch(ctx, "GET", "api/v1/nodes/box", "")
+		if strings.Contains(node, `"taints"`) {
+			return errors.New("the node has taints")
+		}
+		_, missing := k.fetch(ctx, "GET", "api/v1/namespaces/default/serviceaccounts/default", "")
+		return errors.Join(err, missing)
+	})
+}
+
+func (k *kubernetes) startAll(commands ...string) error {
+	for _, command := range commands {
+		cmd := exec.Command("sh", "-c", "exec "+command+" >log/"+strings.Fields(command)[0]+" 2>&1")
+		cmd.Dir, cmd.Env = k.dir, []string{fmt.Sprintf("PATH=%s/kubernetes/bin:%[1]s/containerd/usr/bin:%s", k.peers, os.Getenv("PATH"))}
+		if _, err := k.Start(cmd); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (k *kubernetes) await(ctx context.Context, program string, check func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
+	for err := check(); err != nil; err = check() {
+		if !retry.Sleep(ctx, 500*time.Millisecond) {
+			log, _ := os.ReadFile(k.dir + "/log/" + program)
+			return fmt.Errorf("waiting for %s: %w; its log ends with: %s", program, err, outputTail(log))
+		}
+	}
+	return nil
+}
+
+func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.ReadCloser, error) {
+	request, err := http.NewRequestWithContext(ctx, method, "https://127.0.0.1:6443/"+path, strings.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.Header = http.Header{"Authorization": {"Bearer bench"}, "Content-Type": {"application/json"}}
+	response, err := k.api.RoundTrip(request)
+	if err != nil {
+		return nil, err
+	}
+	if response.StatusCode >= 300 {
+		defer response.Body.Close()
+		text, _ := io.ReadAll(response.Body)
+		return nil, fmt.Errorf("%s %s: %s: %s", method, path, response.Status, outputTail(text))
+	}
+	return response.Body, nil
+}
+
+func (k *kubernetes) fetch(ctx context.Context, method, path, body string) (string, error) {
+	answer, err := k.call(ctx, method, path, body)
+	if err != nil {
+		return "", err
+	}
+	defer answer.Close()
+	text, err := io.ReadAll(answer)
+	return string(text), err
+}
+
+// followKubePods tells of each pod that becomes ready, until the watch fails.
+func followKubePods(ctx context.Context, events io.ReadCloser, ready chan<- error) error {
+	defer events.Close()
+	type condition struct{ Type, Status string }
+	seen := map[string]bool{}
+	for decoder := json.NewDecoder(events); ; {
+		var event struct {
+			Object struct {
+				Metadata struct{ Name string }
+				Status   struct{ Conditions []condition }
+			}
+		}
+		if err := decoder.Decode(&event); err != nil {
+			return err
+		}
+		if pod := event.Object; !seen[pod.Metadata.Name] && slices.Contains(pod.Status.Conditions, condition{"Ready", "True"}) {
+			seen[pod.Metadata.Name] = true
+			tell(ctx, ready, nil)
+		}
+	}
+}

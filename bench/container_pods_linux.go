@@ -1,0 +1,244 @@
+package main
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"runtime"
+	"strings"
+	"testing/fstest"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/remote"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/box"
+	"github.com/clusterparts/clusterparts/internal/netns"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore/client"
+)
+
+const (
+	podImage    = "bench.invalid/busybox:1"
+	podProgram  = "httpd"
+	boxAddr     = "192.168.77.1"
+	manyPods    = 50
+	singlePods  = 7
+	settleDelay = 5 * time.Second
+	idlePeriod  = 20 * time.Second // two cycles of kubelet's housekeeping
+)
+
+// podMachine is a box with one contender. The client is outside, so its work does not count.
+type podMachine struct {
+	*box.Box
+	net *netns.NS
+	dir string // with image.tar
+}
+
+// startPodsFunc stores pods one by one, and returns when a watch has shown all of them ready.
+type startPodsFunc func(ctx context.Context, names []string) error
+
+// measurePods gives each contender a new machine, one after the other.
+func measurePods(ctx context.Context) (r podRound, err error) {
+	if r.kubelet, err = measurePodMachine(ctx, startKubernetes); err != nil {
+		return r, prefixError(kubelet, err)
+	}
+	if r.crun, err = measurePodMachine(ctx, startOurNode("crun")); err == nil {
+		r.runc, err = measurePodMachine(ctx, startOurNode("runc"))
+	}
+	return r, prefixError("ours", err)
+}
+
+func measurePodMachine(ctx context.Context, boot func(context.Context, *podMachine) (startPodsFunc, error)) (c podCosts, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	m := &podMachine{}
+	if m.dir, err = scratchDir(); err != nil {
+		return c, err
+	}
+	if err := writePodImage(m.dir + "/image.tar"); err != nil {
+		return c, err
+	}
+	if m.net, err = netns.New(); err != nil {
+		return c, fmt.Errorf("%w: %w", errUnjudged, err)
+	}
+	defer m.net.Close()
+	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"), m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
+		return c, err
+	}
+	if m.Box, err = box.Open("box", m.net); err != nil {
+		return c, fmt.Errorf("%w: %w", errUnjudged, err)
+	}
+	defer func() { err = errors.Join(err, m.Close()) }()
+	startPods, err := boot(ctx, m)
+	if err != nil {
+		return c, err
+	}
+	return m.measure(ctx, startPods)
+}
+
+func (m *podMachine) measure(ctx context.Context, startPods startPodsFunc) (c podCosts, err error) {
+	retry.Sleep(ctx, settleDelay) // if ctx has ended, the next start fails
+	c.idleRSS, _, _ = m.readMemory()
+
+	var times, cpus []float64
+	for i := range singlePods {
+		took, cpu, err := m.timeWork(func() error { return startPods(ctx, []string{fmt.Sprint("one-", i)}) })
+		if err != nil {
+			return c, err
+		}
+		times, cpus = append(times, took), append(cpus, cpu)
+		retry.Sleep(ctx, 1300*time.Millisecond) // out of step with kubelet's poll, which comes each second
+	}
+	c.oneTime, c.oneCPU = median(times), median(cpus)
+	_, before, _ := m.readMemory()
+
+	var names []string
+	for i := range manyPods {
+		names = append(names, fmt.Sprint("many-", i))
+	}
+	if c.manyTime, c.manyCPU, err = m.timeWork(func() error { return startPods(ctx, names) }); err != nil {
+		return c, err
+	}
+	retry.Sleep(ctx, settleDelay)
+	took, cpu, err := m.timeWork(func() error { retry.Sleep(ctx, idlePeriod); return ctx.Err() })
+	_, after, programs := m.readMemory()
+	if c.idleCPU, c.podPSS = cpu/took*1000, (after-before)/manyPods; err == nil && programs != singlePods+manyPods {
+		err = fmt.Errorf("%d pods run their program; want %d", programs, singlePods+manyPods)
+	}
+	return c, err
+}
+
+// timeWork returns the time of work, and the CPU of the whole machine meanwhile, in ms.
+func (m *podMachine) timeWork(work func() error) (took, cpu float64, err error) {
+	before, err1 := m.CPU()
+	from := time.Now()
+	err = work()
+	took = toMillis(time.Since(from))
+	after, err2 := m.CPU()
+	return took, toMillis(after - before), errors.Join(err, err1, err2)
+}
+
+// readMemory sums the machine's processes in MB, but for the pods' programs, which it counts, and the box's own.
+func (m *podMachine) readMemory() (rss, pss float64, programs int) {
+	for _, pid := range m.PIDs() {
+		comm, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)) // one that has ended counts nothing
+		switch strings.TrimSpace(string(comm)) {
+		case podProgram:
+			programs++
+		case "sh", "cat":
+		default:
+			rollup, _ := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
+			for line := range strings.Lines(string(rollup)) {
+				var name string
+				var kib float64
+				if _, _ = fmt.Sscan(line, &name, &kib); name == "Rss:" {
+					rss += kib * 1024 / 1e6
+				} else if name == "Pss:" {
+					pss += kib * 1024 / 1e6
+				}
+			}
+		}
+	}
+	return rss, pss, programs
+}
+
+// writePodImage writes a static busybox as "docker save" would. Its own command is that of kubelet's sandbox.
+func writePodImage(path string) error {
+	program, err := exec.LookPath("busybox")
+	if err != nil {
+		return fmt.Errorf("%w: %w", errUnjudged, err)
+	}
+	busybox, err := os.ReadFile(program)
+	pack := func(files fstest.MapFS) []byte {
+		var out bytes.Buffer
+		w := tar.NewWriter(&out)
+		err = errors.Join(err, w.AddFS(files), w.Close())
+		return out.Bytes()
+	}
+	layer := pack(fstest.MapFS{"bin/busybox": {Data: busybox, Mode: 0o755}, "bin/" + podProgram: {Data: []byte("busybox"), Mode: os.ModeSymlink | 0o777}})
+	archive := pack(fstest.MapFS{
+		"layer.tar": {Data: layer}, "manifest.json": {Data: fmt.Appendf(nil, `[{"Config": "config.json", "RepoTags": [%q], "Layers": ["layer.tar"]}]`, podImage)},
+		"config.json": {Data: fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "config": {"Env": ["PATH=/bin"], "Cmd": ["busybox", "sleep", "1000000"]},
+			"rootfs": {"type": "layers", "diff_ids": ["sha256:%x"]}}`, runtime.GOARCH, sha256.Sum256(layer))},
+	})
+	return errors.Join(err, os.WriteFile(path, archive, 0o600))
+}
+
+func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPodsFunc, error) {
+	return func(ctx context.Context, m *podMachine) (startPodsFunc, error) {
+		if _, err := exec.LookPath(ociRuntime); err != nil {
+			return nil, fmt.Errorf("%w: %w", errUnjudged, err)
+		}
+		program, err := buildProgram(ctx, "../cluster/container/internal/benchnode")
+		if err != nil {
+			return nil, err
+		}
+		said, console, err := os.Pipe()
+		if err != nil {
+			return nil, err
+		}
+		context.AfterFunc(ctx, func() { said.Close() })
+		cmd := exec.Command(program, m.dir, boxAddr+":7000", ociRuntime, m.dir+"/image.tar")
+		cmd.Stdout, cmd.Stderr = console, console
+		_, err = m.Start(cmd)
+		if console.Close(); err != nil {
+			return nil, err
+		}
+		if line, _ := bufio.NewReader(said).ReadString('\n'); line != "ready\n" {
+			return nil, fmt.Errorf("the node says %q", line)
+		}
+		c, err := remote.Open(client.Config{Servers: []string{boxAddr + ":7000"}, Network: m.net})
+		if err != nil {
+			return nil, err
+		}
+		context.AfterFunc(ctx, func() { c.Close() })
+		ready := make(chan error)
+		go func() {
+			seen := map[string]bool{}
+			for ev, err := range c.Pods.Watch(ctx) {
+				if err != nil || ev.Op == clusterparts.Put && ev.Value.Status.Ready && !seen[ev.Key] {
+					seen[ev.Key] = true
+					tell(ctx, ready, err)
+				}
+			}
+		}()
+		return startPodsBy(ready, func(ctx context.Context, name string) error {
+			_, err := c.Pods.Put(ctx, "default/"+name, workload.Pod{Image: podImage, Command: []string{podProgram, "-f"}})
+			return err
+		}), nil
+	}
+}
+
+func tell(ctx context.Context, ready chan<- error, err error) {
+	select {
+	case ready <- err:
+	case <-ctx.Done():
+	}
+}
+
+// startPodsBy takes from ready a nil for each pod that has become ready, or the error of the watch.
+func startPodsBy(ready <-chan error, store func(ctx context.Context, name string) error) startPodsFunc {
+	return func(ctx context.Context, names []string) (err error) {
+		for _, name := range names {
+			if err := store(ctx, name); err != nil {
+				return err
+			}
+		}
+		for i := 0; i < len(names) && err == nil; i++ {
+			select {
+			case err = <-ready:
+			case <-ctx.Done():
+				err = fmt.Errorf("%d of %d pods are ready: %w", i, len(names), ctx.Err())
+			}
+		}
+		return err
+	}
+}
