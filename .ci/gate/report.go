@@ -23,7 +23,7 @@ var (
 	// logPrefix begins each message of a test.
 	logPrefix = regexp.MustCompile(`(?m)^\s+[\w.-]+\.go:\d+: `)
 	// lacksTool matches exec.ErrNotFound, the same in a test's own words, and a machine on which no kernel test can run.
-	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w|no network namespace can be made`)
+	lacksTool = regexp.MustCompile(`(?i)executable file not found|\bexec: .*no such file|\b(not |un)installed|\binstall \w|no (network|mount) namespace can be made`)
 )
 
 // report prints each package's closing line and the output of the tests that failed or never ended.
