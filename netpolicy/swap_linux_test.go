@@ -2,6 +2,7 @@ package netpolicy
 
 import (
 	"context"
+	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/nstest"
 	"github.com/clusterparts/clusterparts/internal/scale"
 )
 
@@ -76,5 +78,61 @@ func TestSwapUnderFlood(t *testing.T) {
 	t.Logf("%d of %d passed, %d of %d denied", passed[0].Load(), tried[0].Load(), passed[1].Load(), tried[1].Load())
 	if lost := tried[0].Load() - passed[0].Load(); lost != 0 || passed[0].Load() == 0 || passed[1].Load() != 0 {
 		t.Errorf("%d of %d lost that all policies allow, %d of %d passed that all deny", lost, tried[0].Load(), passed[1].Load(), tried[1].Load())
+	}
+}
+
+// The kernel changes interval sets a moment before or after the other sets of a transaction. Hitting that moment takes more packets than
+// TestSwapUnderFlood sends, so these get no answer: their flow stays new, and each of them is evaluated.
+func TestSwapOfIntervalsUnderFlood(t *testing.T) {
+	pods := []Peer{{Pods: mustSelector(t, "app=ok")}}
+	port, ports := []Port{{Protocol: clusterparts.UDP, Port: 90}}, []Port{{Protocol: clusterparts.UDP, Port: 85, EndPort: 95}}
+	t.Run("ports", func(t *testing.T) {
+		s := newSite(t)
+		s.expectNoDenialInSwaps(s.hosts[addrs4[17]], Rule{Peers: pods, Ports: port}, Rule{Peers: pods, Ports: ports})
+	})
+}
+
+// expectNoDenialInSwaps floods UDP port 90 of pod 0, while the rules take turns at allowing that.
+func (s *site) expectNoDenialInSwaps(from *nstest.Host, rules ...Rule) {
+	t, ctx := s.t, s.t.Context()
+	var ps []*Policies
+	for _, rule := range rules {
+		p := onlyFrom(t, "web", "ok")
+		p.Ingress = []Rule{rule}
+		ps = append(ps, mustNew(t, siteWorld(sitePod(0, "web"), sitePod(1, "ok")), p))
+	}
+	e := openEnforcer(t, Config{NetNS: s.router.Path(), OnClose: Remove})
+	s.must(e.Apply(ctx, ps[0]))
+	var conns []net.Conn
+	for _, a := range []netip.Addr{addrs4[16], addrs6[16]} {
+		to := netip.AddrPortFrom(a, 90).String()
+		sink, err := s.hosts[a].ListenPacket(ctx, "udp", to)
+		s.must(err)
+		defer sink.Close()
+		c, err := from.DialContext(ctx, "udp", to)
+		s.must(err)
+		defer c.Close()
+		if !deliversByte(c, sink.(net.Conn), true) {
+			t.Fatalf("nothing reaches %s", to)
+		}
+		conns = append(conns, c)
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() {
+		for i := 0; ctx.Err() == nil; i++ {
+			_, _ = conns[i%len(conns)].Write([]byte("x"))
+		}
+	})
+	for i := range scale.N(10_000) {
+		s.must(e.Apply(ctx, ps[(i+1)%len(ps)]))
+	}
+	counters, err := e.Counters(ctx)
+	s.must(err)
+	t.Logf("%d allowed", counters.Ingress.Allowed.Packets)
+	if n := counters.Ingress.Denied.Packets; n != 0 {
+		t.Errorf("%d denied that all policies allow", n)
 	}
 }

@@ -10,7 +10,7 @@ import (
 // Apply applies d atomically as seen by packets: after an error nothing has changed for them. New regular chains and their
 // rules go first, in a transaction that no packet can notice; the rest is one transaction. If d is a Rebuild or does not fit
 // one send, Apply calls fullPlan for the table as it should be after d, loads that as a new generation, and switches to it
-// in one transaction.
+// in one transaction. AddFirst sets change before and after all this; if only that last step fails, d is in force despite the error.
 //
 // An error other than a lack of permission usually means that the table is not the one d was computed for: call Sync.
 func (c *Conn) Apply(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
@@ -56,10 +56,21 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 		if err == nil && c.gen != gen { // it was too large, so the full plan has been loaded
 			return nil
 		}
-		if err == nil { // on failure, old elements may overlap the new ones: try both in one transaction
-			d = rest
+		if err != nil { // old elements may overlap the new ones: try both in one transaction
+			return c.applyChainsFirst(ctx, d, fullPlan)
 		}
+		d = rest
 	}
+	gen := c.gen
+	d, last := d.splitDeleteLast()
+	if err := c.applyChainsFirst(ctx, d, fullPlan); err != nil || last == nil || c.gen != gen {
+		return err
+	}
+	return c.applyTransaction(context.WithoutCancel(ctx), last, fullPlan) // the change is in force, so it is too late to cancel
+}
+
+// applyChainsFirst applies d in one transaction, after one for its new regular chains.
+func (c *Conn) applyChainsFirst(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
 	first, rest := d.splitNewChains()
 	if first == nil {
 		return c.applyTransaction(ctx, d, fullPlan)

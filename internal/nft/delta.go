@@ -137,6 +137,23 @@ func (d *Delta) splitAddFirst() (first, rest *Delta) {
 	return &f, &r
 }
 
+// splitDeleteLast separates the old elements of AddFirst sets from the rest. last is nil if there are none.
+func (d *Delta) splitDeleteLast() (rest, last *Delta) {
+	r, l := *d, Delta{Table: d.Table}
+	r.Elements = nil
+	for _, e := range d.Elements {
+		if e.Set.AddFirst && len(e.Add) == 0 && !slices.Contains(d.DelSets, e.Set.Name) {
+			l.Elements = append(l.Elements, e)
+		} else {
+			r.Elements = append(r.Elements, e)
+		}
+	}
+	if l.Empty() {
+		return d, nil
+	}
+	return &r, &l
+}
+
 // Diff returns the change from old to new. Both must be valid; old may have been read from the kernel, and is nil if the
 // table does not exist. Diff is linear in the number of elements, so to change a few of many, build the Delta directly.
 func Diff(old, new *Plan) *Delta {

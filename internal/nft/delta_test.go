@@ -84,7 +84,7 @@ func TestSplitNewChains(t *testing.T) {
 	}
 }
 
-// New elements of AddFirst sets are sent first, and nothing else is.
+// New elements of AddFirst sets are sent first and old ones last, and nothing else is.
 func TestSplitAddFirst(t *testing.T) {
 	early := func(keys ...string) *Plan {
 		p := &Plan{Table: "t", Sets: []Set{{Name: "late", Key: []Type{TypePort}}, {Name: "soon", Key: []Type{TypePort}, AddFirst: true}}}
@@ -101,6 +101,10 @@ func TestSplitAddFirst(t *testing.T) {
 	}
 	if len(rest.Elements) != 2 || len(rest.Elements[0].Add) != 1 || len(rest.Elements[0].Del) != 1 || len(rest.Elements[1].Add) != 0 || len(rest.Elements[1].Del) != 1 {
 		t.Errorf("rest %v", rest)
+	}
+	rest, last := rest.splitDeleteLast()
+	if last == nil || len(last.Elements) != 1 || last.Elements[0].Set.Name != "soon" || len(rest.Elements) != 1 || rest.Elements[0].Set.Name != "late" {
+		t.Errorf("rest %v, last %v", rest, last)
 	}
 	for _, d := range []*Delta{Diff(nil, early("a")), Diff(early("a", "b"), early("a")), Diff(&Plan{Table: "t"}, early("a"))} {
 		if first, rest := d.splitAddFirst(); first != nil || rest != d {

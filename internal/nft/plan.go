@@ -114,9 +114,9 @@ type Set struct {
 	// They must have a Size.
 	Dynamic    bool
 	IsEpochMap bool // made by EpochMap
-	// AddFirst makes Apply add new elements in a transaction before the rest of a change. It is for sets whose elements have
-	// no effect until other sets refer to them. Interval sets of several fields need it, because the kernel makes their
-	// changes visible slightly later than all others.
+	// AddFirst makes Apply add new elements in a transaction before the rest of a change, and delete old ones in a
+	// transaction after it. It is for sets whose elements have no effect unless other sets refer to them. Interval sets need
+	// it, because the kernel makes their changes visible slightly earlier or later than all others.
 	AddFirst bool
 
 	Elements []Element // sorted by Key, no key twice; SortElements
