@@ -210,7 +210,7 @@ func (e *Enforcer) Done() <-chan struct{} { return e.owner.Done() }
 // Err returns nil until Done is closed, and then an error that matches clusterparts.ErrClosed.
 func (e *Enforcer) Err() error { return e.owner.Err() }
 
-// Apply enforces p and returns once it is in force. Only the difference is written: in one transaction if it fits, and
+// Apply enforces p and returns once it is in force. Only the difference is written: in place if it fits a transaction, and
 // otherwise by switching to a new generation of the table. Either way each packet sees the old rules or the new ones. Pods
 // from Add stay until p contains them.
 func (e *Enforcer) Apply(ctx context.Context, p *Policies) error {

@@ -111,7 +111,8 @@ func (e *Enforcer) writeToKernel(ctx context.Context, p *Policies) (*nft.Delta, 
 			d = nft.Diff(nil, plan)
 		}
 	} else {
-		d = &nft.Delta{Table: e.cfg.Table, Elements: elementsOf(e).advanceTo(*snapshotOf(p)), EpochMap: elementsOf(e).epochMap()}
+		d = &nft.Delta{Table: e.cfg.Table, EpochMap: elementsOf(e).epochMap()}
+		d.Elements, d.Steps = elementsOf(e).advanceInSteps(*snapshotOf(p))
 	}
 	result, err := e.owner.Update(ctx, d, want)
 	if err != nil {

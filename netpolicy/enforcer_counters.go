@@ -18,7 +18,7 @@ type Count struct{ Packets, Bytes uint64 }
 func (c *Count) add(d Count) { c.Packets += d.Packets; c.Bytes += d.Bytes }
 
 // Counters holds the kernel's counts since the table was created, or last rebuilt because a change was too large for one
-// transaction.
+// transaction, or because a restart or repair found other IP blocks or PodPrefixes.
 type Counters struct {
 	Egress, Ingress DirectionCount
 	Unknown         Count // dropped: from or to an address in PodPrefixes that no pod has, or inside a pod none of Config.Pods

@@ -85,10 +85,18 @@ func TestSwapUnderFlood(t *testing.T) {
 // TestSwapUnderFlood sends, so these get no answer: their flow stays new, and each of them is evaluated.
 func TestSwapOfIntervalsUnderFlood(t *testing.T) {
 	pods := []Peer{{Pods: mustSelector(t, "app=ok")}}
+	blocks := func(v4, v6 string) []Peer {
+		return []Peer{{Block: &Block{CIDR: netip.MustParsePrefix(v4)}}, {Block: &Block{CIDR: netip.MustParsePrefix(v6)}}}
+	}
 	port, ports := []Port{{Protocol: clusterparts.UDP, Port: 90}}, []Port{{Protocol: clusterparts.UDP, Port: 85, EndPort: 95}}
 	t.Run("ports", func(t *testing.T) {
 		s := newSite(t)
 		s.expectNoDenialInSwaps(s.hosts[addrs4[17]], Rule{Peers: pods, Ports: port}, Rule{Peers: pods, Ports: ports})
+	})
+	t.Run("blocks", func(t *testing.T) {
+		s := newSite(t)
+		s.expectNoDenialInSwaps(s.addOutside(), Rule{Ports: port},
+			Rule{Peers: blocks("11.0.0.0/8", "fe00::/16"), Ports: port}, Rule{Peers: blocks("11.0.0.0/24", "fe00::/64"), Ports: ports})
 	})
 }
 
@@ -132,6 +140,9 @@ func (s *site) expectNoDenialInSwaps(from *nstest.Host, rules ...Rule) {
 	counters, err := e.Counters(ctx)
 	s.must(err)
 	t.Logf("%d allowed", counters.Ingress.Allowed.Packets)
+	if n := e.Stats().Repairs; n != 0 {
+		t.Errorf("the kernel rejected %d changes", n)
+	}
 	if n := counters.Ingress.Denied.Packets; n != 0 {
 		t.Errorf("%d denied that all policies allow", n)
 	}

@@ -10,7 +10,7 @@ import (
 // Apply applies d atomically as seen by packets: after an error nothing has changed for them. New regular chains and their
 // rules go first, in a transaction that no packet can notice; the rest is one transaction. If d is a Rebuild or does not fit
 // one send, Apply calls fullPlan for the table as it should be after d, loads that as a new generation, and switches to it
-// in one transaction. AddFirst sets change before and after all this; if only that last step fails, d is in force despite the error.
+// in one transaction. AddFirst sets and Steps clean up after the change; if only that fails, d is in force despite the error.
 //
 // An error other than a lack of permission usually means that the table is not the one d was computed for: call Sync.
 func (c *Conn) Apply(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
@@ -50,6 +50,9 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 	if d.Rebuild {
 		return c.switchGeneration(ctx, fullPlan())
 	}
+	if d.Steps != nil {
+		return c.applySteps(context.WithoutCancel(ctx), d, fullPlan)
+	}
 	if early, rest := d.splitAddFirst(); early != nil {
 		gen := c.gen
 		err := c.applyTransaction(ctx, early, fullPlan)
@@ -67,6 +70,20 @@ func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Pla
 		return err
 	}
 	return c.applyTransaction(context.WithoutCancel(ctx), last, fullPlan) // the change is in force, so it is too late to cancel
+}
+
+// applySteps applies d.Steps. It stops early if one of them had to load the full plan.
+func (c *Conn) applySteps(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
+	gen := c.gen
+	for _, step := range d.Steps {
+		if len(step) == 0 {
+			continue
+		}
+		if err := c.applyInStages(ctx, &Delta{Table: d.Table, Elements: step, EpochMap: d.EpochMap}, fullPlan); err != nil || c.gen != gen {
+			return err
+		}
+	}
+	return nil
 }
 
 // applyChainsFirst applies d in one transaction, after one for its new regular chains.
@@ -173,7 +190,7 @@ func (c *Conn) syncToPlan(ctx context.Context, want *Plan, byGeneration bool) (*
 		return d, c.deleteLeftovers(ctx)
 	}
 	change := *d
-	change.Rebuild = d.Rebuild || byGeneration
+	change.Rebuild = d.Rebuild || byGeneration || d.escapesEpoch()
 	if err := c.applyInStages(ctx, &change, func() *Plan { return want }); err != nil {
 		c.layoutKnown = false
 		return nil, err

@@ -23,6 +23,10 @@ type Delta struct {
 	EpochMap  *Set // advanced with any other change; nil if the table has none
 	DelChains []string
 	DelSets   []string
+
+	// Steps, in a delta that changes only elements, are applied in order instead of Elements, and must have the same result. Only
+	// one of them may make a difference to packets.
+	Steps [][]ElementDelta
 }
 
 // RuleRef names a rule in a chain.
@@ -152,6 +156,11 @@ func (d *Delta) splitDeleteLast() (rest, last *Delta) {
 		return d, nil
 	}
 	return &r, &l
+}
+
+// escapesEpoch reports whether d changes an interval set in the transaction that advances the epoch, which does not cover it.
+func (d *Delta) escapesEpoch() bool {
+	return d.EpochMap != nil && slices.ContainsFunc(d.Elements, func(e ElementDelta) bool { return e.Set.Interval && !e.Set.AddFirst })
 }
 
 // Diff returns the change from old to new. Both must be valid; old may have been read from the kernel, and is nil if the
