@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
@@ -37,8 +38,12 @@ func Addon(cfg Config) cluster.Addon {
 		if err != nil {
 			return cluster.Attachment{}, err
 		}
-		return cluster.Attachment{Run: a.run, WaitRevision: a.waitRevision, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}, nil
+		return a.attachment(), nil
 	}}
+}
+
+func (a *addon) attachment() cluster.Attachment {
+	return cluster.Attachment{Run: a.run, WaitRevision: a.waitRevision, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}
 }
 
 // Stats is the addon's entry in cluster.Stats.
@@ -53,9 +58,10 @@ type Stats struct {
 
 type addon struct {
 	Config
-	node *cluster.Node
-	log  *slog.Logger
-	ttl  time.Duration // of leases
+	node      *cluster.Node
+	endpoints clusterparts.Watch[clusterparts.Service]
+	log       *slog.Logger
+	ttl       time.Duration // of leases
 
 	feeder  atomic.Pointer[feeder] // nil until the store has been reached
 	reached watch.Revision
@@ -73,7 +79,8 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if n.Store == nil || n.Endpoints == nil {
 		return nil, fmt.Errorf("ingress: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
-	return &addon{Config: cfg, node: n, log: own.Logger.With("addon", "ingress"), ttl: timing.For(own.Failover).Lease}, cfg.tryOut()
+	log := own.Logger.With("addon", "ingress")
+	return &addon{Config: cfg, node: n, endpoints: n.Endpoints.Watch, log: log, ttl: timing.For(own.Failover).Lease}, cfg.tryOut()
 }
 
 func (a *addon) run(ctx context.Context) error {

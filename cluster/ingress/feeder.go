@@ -85,7 +85,7 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	f.addTable(n.Namespaces.Prefix(), f.setNamespace, removeAs("Namespace"))
 	f.addTable(n.Secrets.Prefix(), func(e entry) { f.loadSecret(e.key) }, f.loadSecret)
 	f.addTable(challengePrefix, f.setChallenge, f.deleteChallenge)
-	f.inputs = append(f.inputs, clusterparts.In(n.Endpoints.Watch, f.setService, f.deleteService))
+	f.inputs = append(f.inputs, clusterparts.In(a.endpoints, f.setService, f.deleteService))
 	return f, nil
 }
 

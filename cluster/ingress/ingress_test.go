@@ -39,13 +39,14 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 	})
 }
 
-// The gateway hears of each change late. It would hide a stopped pod by trying another, so retries count as failures.
+// The gateways hear of each change of endpoints later than the rest of their nodes. They would hide a stopped pod by trying another, so
+// retries count as failures. The network takes no time: a request that is on its way is a matter of StopDelay, not of the barrier.
 func TestRollingUpdateFailsNoRequest(t *testing.T) {
 	simulate(t, ingress.Config{}, func(l *lab) {
 		l.rollOut("0")
 		l.check(l.n.Routes.Put(l.ctx, "default/web", workload.Route{Service: "web"}))
 		l.check(l.n.WaitServing(l.ctx, "Route", "default/web"))
-		l.SetLatency("n3", 100*time.Millisecond)
+		l.lateness.Store(int64(100 * time.Millisecond))
 		ctx, stop := context.WithCancel(l.ctx)
 		var wg sync.WaitGroup
 		var mu sync.Mutex

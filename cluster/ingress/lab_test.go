@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,7 +27,8 @@ type lab struct {
 	*cluster.LocalCluster
 	ctx      context.Context
 	n        *cluster.Node
-	gateways sync.Map // by node
+	gateways sync.Map     // by node
+	lateness atomic.Int64 // of the gateways' endpoints, in nanoseconds
 }
 
 func simulate(t *testing.T, cfg ingress.Config, test func(*lab)) {
@@ -41,7 +43,7 @@ func run(t *testing.T, local cluster.LocalConfig, cfg ingress.Config, test func(
 	defer cancel()
 	l := &lab{T: t, ctx: ctx}
 	cfg.Opened = func(n *cluster.Node, g *gateway.Gateway) { l.gateways.Store(n.Name(), g) }
-	local.Node.Run, local.Node.Addons = servePod, []cluster.Addon{ingress.Addon(cfg)}
+	local.Node.Run, local.Node.Addons = servePod, []cluster.Addon{ingress.LateAddon(cfg, &l.lateness)}
 	var err error
 	l.LocalCluster, err = cluster.Local(ctx, local)
 	l.check(nil, err)
