@@ -71,11 +71,11 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 	if t.session.Err() != nil {
 		return errNotRunning
 	}
-	env, err := t.pod.Environ(t.baseEnv)
+	own, env, err := t.readProcess()
 	if err != nil {
 		return err
 	}
-	process, err := t.writeProcess(e, env)
+	process, err := t.writeProcess(own, e, env)
 	if err != nil {
 		return err
 	}
@@ -99,27 +99,41 @@ func (t *target) exec(ctx context.Context, e runner.Exec) error {
 	return &exitError{exit.Code, "", strings.TrimSuffix(e.Command[0]+": "+describeCode(exit.Code)+": "+text[:min(len(text), 512)], ": ")}
 }
 
-// writeProcess describes a command to the runtime: all but its words is as for the container's own process.
-func (t *target) writeProcess(e runner.Exec, env runner.Environment) (path string, err error) {
-	if len(e.Command) == 0 {
-		return "", errors.New("container: the command is empty")
-	}
+// readProcess returns the container's own process, and the variables that it was started with. Those of the pod may be newer: the
+// node's next program reads its Secrets again.
+func (t *target) readProcess() (p specs.Process, env runner.Environment, err error) {
 	var spec struct{ Process specs.Process }
 	data, err := os.ReadFile(filepath.Join(t.dir.Run(t.ref), keeper.SpecFile))
 	if err != nil {
-		return "", errNotRunning
+		return p, env, errNotRunning
 	}
 	if err := json.Unmarshal(data, &spec); err != nil {
-		return "", err
+		return p, env, err
 	}
-	p := spec.Process
+	started := t.pod
+	started.Env, started.Sourced = nil, map[string]string{}
+	for _, entry := range spec.Process.Env {
+		name, value, _ := strings.Cut(entry, "=")
+		if base, inBase := t.baseEnv[name]; !inBase || base != value {
+			started.Sourced[name] = value
+		}
+	}
+	env, err = started.Environ(t.baseEnv)
+	return spec.Process, env, err
+}
+
+// writeProcess describes a command to the runtime: all but its words is as for the container's own process, p.
+func (t *target) writeProcess(p specs.Process, e runner.Exec, env runner.Environment) (path string, err error) {
+	if len(e.Command) == 0 {
+		return "", errors.New("container: the command is empty")
+	}
 	if p.Args, err = env.Expand(e.Command); err != nil {
 		return "", err
 	}
 	if p.Terminal = e.TTY; e.TTY && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
 		p.Env = append(p.Env, "TERM=xterm")
 	}
-	data, _ = json.Marshal(p) // it was JSON
+	data, _ := json.Marshal(p) // it was JSON
 	path = filepath.Join(t.dir.Run(t.ref), "exec-"+rand.Text()[:8]+".json")
 	return path, os.WriteFile(path, data, 0o600)
 }

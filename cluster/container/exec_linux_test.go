@@ -164,3 +164,23 @@ func TestAttach(t *testing.T) {
 		}
 	})
 }
+
+// The node's next program reads the Secret anew, while the container has what it was started with.
+func TestProbeOutputHidesASecretThatHasChangedSince(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.start()
+	set := func(value string) {
+		m.ok(m.Secrets.Put(m.ctx(), "default/db", cluster.Secret{Data: map[string][]byte{"PW": []byte(value)}}))
+	}
+	set("first-password")
+	m.put("a", idle, workload.Pod{EnvFrom: []workload.EnvSource{{Secret: "db"}}, Readiness: &workload.Probe{
+		Command: []string{"sh", "-c", "[ ! -e /shared/fail ] || { echo refused $PW $(PW); exit 1; }"}, Period: 10 * *interval, Timeout: *patience, Failures: 1,
+	}})
+	m.awaitPod("a", isReady)
+	set("second-password")
+	m.stop(unix.SIGTERM)
+	m.start()
+	m.awaitExec("a")
+	m.touch("fail")
+	m.equal("the message", m.awaitPod("a", says("refused")).Message, "it is not ready: sh: exit status 1: refused $(PW) $(PW)")
+}
