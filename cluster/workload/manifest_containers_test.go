@@ -164,3 +164,15 @@ func FuzzWholeReading(f *testing.F) {
 		}
 	})
 }
+
+// Kubernetes has no such field for a pod, so a chart with this slip runs unprivileged there.
+func TestOnlyItsOwnFieldMakesAContainerPrivileged(t *testing.T) {
+	text := manifestText("Deployment", "", `securityContext: {privileged: true, seccompProfile: {type: RuntimeDefault}},
+	  initContainers: [{name: own, image: a, securityContext: {privileged: true}}, {name: other, image: a}]`, "image: a")
+	for _, c := range convertText(t, text).Pod.AllContainers() {
+		if s, want := c.Security, c.Name == "own"; s.Privileged != want || (s.Seccomp == "") != want {
+			t.Errorf("container %s has %+v", c.Name, s)
+		}
+	}
+	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "securityContext.privileged")
+}

@@ -31,6 +31,10 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	s, container := &r.into.Security, r.object
 	fields := map[string]securityField{}
 	r.collectSecurityContext(spec, fields)
+	if f := fields["privileged"]; r.whole && f.value == true { // a pod has no such field, so in Kubernetes it grants nothing
+		r.unread = append(r.unread, f.path)
+		delete(fields, "privileged")
+	}
 	r.collectSecurityContext(container, fields) // it overrides the pod's
 	if r.whole && fields["privileged"].value == true && !strings.HasPrefix(fields["seccompProfile"].path, container.path) {
 		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
