@@ -45,6 +45,8 @@ type Files struct {
 	cfg  Config
 	wake chan struct{}
 
+	naming sync.Mutex // held across I/O, so that containers that start together make one private directory
+
 	mu       sync.Mutex
 	followed map[string]*followedPod // those with a volume of Files
 }

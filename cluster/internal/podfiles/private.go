@@ -37,6 +37,8 @@ func (f *Files) privateDir(p *workload.Pod, secret bool) (string, error) {
 	if f.cfg.Isolates(p) { // the name would show in its list of mounts
 		mode = 0o700
 	}
+	f.naming.Lock()
+	defer f.naming.Unlock()
 	if err := makeDir(outer, mode); err != nil {
 		return "", err
 	}
