@@ -106,7 +106,9 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 	}})
 	defer front.Close()
 	authority, rootURL := startPebble(t, front.Listener.Addr().(*net.TCPAddr).Port)
-	run(t, cluster.LocalConfig{}, ingress.Config{HTTP: "127.0.0.1:0", HTTPS: "127.0.0.1:0", ACME: authority}, func(l *lab) {
+	// On the real clock, a machine that stalls for a second must not cost a node its lease, and the leader its order.
+	local := cluster.LocalConfig{Node: cluster.Config{Failover: time.Minute}}
+	run(t, local, ingress.Config{HTTP: "127.0.0.1:0", HTTPS: "127.0.0.1:0", ACME: authority}, func(l *lab) {
 		current.Store(l)
 		roots := x509.NewCertPool()
 		l.eventually("the authority answers", func() bool {
