@@ -91,3 +91,23 @@ func TestMountsPropagateOnlyAsAsked(t *testing.T) {
 		m.equal("the machine's files", fmt.Sprint(must(filepath.Glob(dir+"/*/file"))), "["+dir+"/driver/file]")
 	})
 }
+
+func TestFieldsOfAPodAreVariablesFilesAndSubPaths(t *testing.T) {
+	m := newMachine(t, "crun")
+	m.start()
+	_, _, err := m.Apply(m.ctx(), fmt.Appendf(nil, `{apiVersion: v1, kind: Pod, metadata: {name: a, labels: {track: old}}, spec: {
+	  terminationGracePeriodSeconds: 0,
+	  containers: [{name: c, image: %q, command: [sleep, "3600"], resources: {requests: {cpu: 250m}, limits: {memory: 64Mi}},
+	    env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}, {name: ACCOUNT, valueFrom: {fieldRef: {fieldPath: spec.serviceAccountName}}}],
+	    volumeMounts: [{name: info, mountPath: /info}, {name: logs, mountPath: /logs, subPathExpr: "$(ACCOUNT)/$(POD)"}]}],
+	  volumes: [{name: logs, hostPath: {path: %q}}, {name: info, downwardAPI: {items: [
+	    {path: labels, fieldRef: {fieldPath: metadata.labels}},
+	    {path: cpu, resourceFieldRef: {containerName: c, resource: requests.cpu, divisor: 1m}},
+	    {path: memory, resourceFieldRef: {containerName: c, resource: limits.memory, divisor: 1Mi}}]}}]}}`, busybox, m.shared("")))
+	m.ok(nil, err)
+	m.awaitPod("a", isReady)
+	m.equal("the files", m.exec("a", "touch /logs/own; cd /info; echo $(cat labels) $(cat cpu) $(cat memory)"), "track=\"old\" 250 64\n")
+	m.awaitFile("default/a/own")
+	m.ok(m.Pods.Update(m.ctx(), "default/a", func(p *workload.Pod) error { p.Labels["track"] = "new"; return nil }))
+	m.await("the new label", func() bool { return m.exec("a", "cat /info/labels 2>&- || true") == `track="new"` })
+}
