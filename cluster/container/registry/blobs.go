@@ -72,17 +72,22 @@ func (r *Registry) addCopy(ctx context.Context, repository string, id digest.Dig
 
 // mountBlob adds a blob of another repository, or of any if from is "", to a repository.
 func (r *Registry) mountBlob(ctx context.Context, repository string, id digest.Digest, from string) error {
-	nodes, err := r.readNodes(ctx)
+	known, err := r.blobs.Get(ctx, id.String())
 	if err != nil {
 		return err
 	}
+	blob, err := r.openBlob(ctx, id, known.Value) // the client will not send it, so some node must have it
+	if err != nil {
+		return err
+	}
+	blob.Close()
 	_, err = r.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		row, err := r.blobs.GetTx(tx, id.String())
 		if err != nil {
 			return err
 		}
 		b := row.Value
-		if len(b.Repositories) == 0 || from != "" && !slices.Contains(b.Repositories, from) || len(nodes.keeping(b.Holders)) == 0 {
+		if len(b.Repositories) == 0 || from != "" && !slices.Contains(b.Repositories, from) {
 			return unknownBlob(id)
 		}
 		b.Repositories = including(b.Repositories, repository)
@@ -91,7 +96,7 @@ func (r *Registry) mountBlob(ctx context.Context, repository string, id digest.D
 	return err
 }
 
-// getBlob denies a blob whose holders are all lost, so that a push brings it again.
+// getBlob denies a blob whose holders are all lost or lack it, so that a push brings it again.
 func (r *Registry) getBlob(w http.ResponseWriter, q request) error {
 	id, err := parseDigest(q.reference)
 	if err != nil {
@@ -134,7 +139,7 @@ func (r *Registry) deleteBlob(w http.ResponseWriter, q request) error {
 	return err
 }
 
-// openBlob reads this node's copy, or else those of the others.
+// openBlob reads this node's copy, or else those of the others. It first asks for one, since a row may name nodes whose disks are new.
 func (r *Registry) openBlob(ctx context.Context, id digest.Digest, b blobRow) (io.ReadSeekCloser, error) {
 	if slices.Contains(b.Holders, r.node.Name()) && r.dir.hasBlob(id, b.Size) {
 		if file, err := os.Open(r.dir.blobPath(id)); err == nil {
@@ -145,16 +150,26 @@ func (r *Registry) openBlob(ctx context.Context, id digest.Digest, b blobRow) (i
 	if err != nil {
 		return nil, err
 	}
-	others := without(b.Holders, r.node.Name())
-	if len(nodes.keeping(others)) == 0 {
+	others := nodes.keeping(without(b.Holders, r.node.Name()))
+	up, lacking := nodes.up(others), 0
+	rand.Shuffle(len(up), func(i, j int) { up[i], up[j] = up[j], up[i] })
+	open := func(holder string, offset int64) (io.ReadCloser, error) { return r.openCopy(ctx, holder, id, offset) }
+	err = fmt.Errorf("%w: no holder that is up gives %s", ErrUnavailable, id)
+	for i, holder := range up {
+		switch body, failure := open(holder, b.Size); { // from its end, so that no bytes come
+		case failure == nil:
+			body.Close()
+			return &remoteBlob{open: open, holders: slices.Concat(up[i:], up[:i]), size: b.Size}, nil
+		case errors.Is(failure, errNoCopy):
+			lacking++
+		default:
+			err = fmt.Errorf("%w; %w", err, failure)
+		}
+	}
+	if lacking == len(others) {
 		return nil, unknownBlob(id)
 	}
-	if others = nodes.up(others); len(others) == 0 {
-		return nil, fmt.Errorf("%w: no holder of %s is up", ErrUnavailable, id)
-	}
-	rand.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
-	open := func(holder string, offset int64) (io.ReadCloser, error) { return r.openCopy(ctx, holder, id, offset) }
-	return &remoteBlob{open: open, holders: others, size: b.Size}, nil
+	return nil, err
 }
 
 // remoteBlob reads from one holder, and goes on with the next if that fails.

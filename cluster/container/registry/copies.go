@@ -74,6 +74,9 @@ func (r *Registry) replicate(ctx context.Context, id digest.Digest) error {
 				missing--
 			}
 		}
+		if errors.Is(errors.Join(failures...), errNoCopy) { // waiting would not bring it back
+			return fmt.Errorf("%w: %w", errNoCopy, missingReference(id))
+		}
 	}
 	return nil
 }
@@ -89,7 +92,7 @@ func (r *Registry) askToCopy(ctx context.Context, node string, id digest.Digest)
 	return body.Close()
 }
 
-// copyBlob makes this node a holder, unless it is one.
+// copyBlob makes this node a holder, unless it is one. It returns errNoCopy if every holder is lost or lacks the blob.
 func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 	row, err := r.blobs.Get(ctx, id.String())
 	if err != nil {
@@ -103,12 +106,15 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 	if err != nil {
 		return err
 	}
+	others, lacking := nodes.keeping(without(b.Holders, r.node.Name())), 0
 	err = ErrUnavailable
-	for _, holder := range nodes.up(without(b.Holders, r.node.Name())) {
+	for _, holder := range nodes.up(others) {
 		body, failure := r.openCopy(ctx, holder, id, 0)
 		if failure == nil {
 			failure = r.storeBlob(ctx, "", id, body, b.Size)
 			body.Close()
+		} else if errors.Is(failure, errNoCopy) {
+			lacking++
 		}
 		if failure == nil {
 			r.copied.Add(1)
@@ -117,6 +123,9 @@ func (r *Registry) copyBlob(ctx context.Context, id digest.Digest) error {
 			return failure
 		}
 		err = fmt.Errorf("%w; from %s: %s", err, holder, failure.Error()) // a refusal of the holder's bytes is not the client's fault
+	}
+	if lacking == len(others) {
+		return errNoCopy
 	}
 	return err
 }
@@ -130,7 +139,10 @@ func (r *Registry) putCopy(_ http.ResponseWriter, req *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return r.copyBlob(req.Context(), id)
+	if err = r.copyBlob(req.Context(), id); errors.Is(err, errNoCopy) {
+		return unknownBlob(id)
+	}
+	return err
 }
 
 func (r *Registry) getCopy(w http.ResponseWriter, req *http.Request) error {
@@ -139,7 +151,9 @@ func (r *Registry) getCopy(w http.ResponseWriter, req *http.Request) error {
 		return err
 	}
 	file, err := os.Open(r.dir.blobPath(id))
-	if err != nil {
+	if errors.Is(err, os.ErrNotExist) {
+		return unknownBlob(id)
+	} else if err != nil {
 		return err
 	}
 	defer file.Close()

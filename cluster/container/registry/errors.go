@@ -16,6 +16,9 @@ var (
 	ErrNoNode      = errors.New("the registry is in no node yet")
 )
 
+// errNoCopy means that a node has no file of a blob, or that no node has.
+var errNoCopy = errors.New("there is no copy")
+
 // refusal is an error in the terms of the distribution specification.
 type refusal struct {
 	status  int

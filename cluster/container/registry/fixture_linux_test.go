@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -13,6 +14,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -90,6 +92,12 @@ type member struct {
 	t      *testing.T
 	dir    string
 	images *image.Store
+	warned atomic.Int64 // lines of its log
+}
+
+func (m *member) Write(line []byte) (int, error) {
+	m.warned.Add(1)
+	return len(line), nil
 }
 
 func newSite(t *testing.T, nodes int, outside http.RoundTripper) *site {
@@ -102,7 +110,8 @@ func newSite(t *testing.T, nodes int, outside http.RoundTripper) *site {
 	}
 	s.LocalCluster = must(cluster.Local(t.Context(), cluster.LocalConfig{Nodes: nodes, InMemory: true, Configure: func(c *cluster.Config) {
 		m := s.members[c.Name]
-		m.Registry = must(registry.Open(registry.Config{Dir: m.dir, Images: m.images, MaxBlobBytes: 32 << 20, CollectAfter: 20 * time.Second, Users: []registry.User{
+		log := slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelWarn}))
+		m.Registry = must(registry.Open(registry.Config{Dir: m.dir, Logger: log, Images: m.images, MaxBlobBytes: 32 << 20, CollectAfter: 20 * time.Second, Users: []registry.User{
 			{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
 		}}))
 		c.Addons = []cluster.Addon{m.Addon()}

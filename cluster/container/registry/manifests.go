@@ -39,6 +39,10 @@ func invalidManifest(format string, args ...any) error {
 	return refuse(http.StatusBadRequest, "MANIFEST_INVALID", format, args...)
 }
 
+func missingReference(id digest.Digest) error {
+	return refuse(http.StatusBadRequest, "MANIFEST_BLOB_UNKNOWN", "the repository lacks %s", id)
+}
+
 // parseManifest fills in MediaType.
 func parseManifest(contentType string, data []byte) (m manifest, err error) {
 	contentType, _, _ = strings.Cut(contentType, ";")
@@ -165,7 +169,7 @@ func (r *Registry) useReferences(tx *raftstore.Tx, repository string, m manifest
 		switch isMissing := errors.Is(err, raftstore.ErrNotFound); {
 		case isMissing && len(d.URLs) > 0: // a layer that may not be distributed
 		case isMissing:
-			return nil, refuse(http.StatusBadRequest, "MANIFEST_BLOB_UNKNOWN", "the repository lacks %s", d.Digest)
+			return nil, missingReference(d.Digest)
 		case err != nil:
 			return nil, err
 		case row.Value.Size != d.Size:

@@ -163,6 +163,9 @@ func (p *peers) ask(ctx context.Context, node, method, path string, offset int64
 	if response.StatusCode == http.StatusInsufficientStorage {
 		return nil, fmt.Errorf("node %s: %w", node, image.ErrDiskFull)
 	}
+	if response.StatusCode == http.StatusNotFound {
+		return nil, fmt.Errorf("node %s: %w", node, errNoCopy)
+	}
 	return nil, fmt.Errorf("node %s answers %s", node, response.Status)
 }
 

@@ -234,3 +234,53 @@ func TestReadFromAnotherHolder(t *testing.T) {
 		}
 	})
 }
+
+// After a restore on new machines the rows name holders whose disks are empty, until each has swept.
+func TestBlobThatEveryHolderLacks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, p := newSite(t, 4, nil), newPicture(1000)
+		m, layer := s.members["n1"], digest.FromBytes(p.layer).String()
+		m.push("1", p)
+		m.expectPull(app, p)
+		emptyDisks := func() {
+			for _, blob := range [][]byte{p.layer, p.config, p.manifest} {
+				for _, name := range s.holders(blob) {
+					check(os.Remove(s.members[name].path(blob)))
+				}
+			}
+		}
+		emptyDisks()
+		for _, m := range s.members {
+			m.expect(404, "HEAD", "/v2/app/blobs/"+layer, nil)
+			m.expect(404, "GET", "/v2/app/manifests/1", nil)
+			m.expect(202, "POST", "/v2/other/blobs/uploads/?from=app&mount="+layer, nil)
+		}
+		for _, m := range s.members {
+			m.expect(400, "PUT", "/v2/app/manifests/1", p.manifest)
+		}
+		must(m.Push(t.Context(), app, "app:1"))
+		if holders := s.holders(p.layer); len(holders) != 3 {
+			t.Error("holders after the push:", holders)
+		}
+		for _, m := range s.members {
+			m.expect(200, "HEAD", "/v2/app/blobs/"+layer, nil)
+			m.expect(201, "POST", "/v2/other/blobs/uploads/?from=app&mount="+layer, nil)
+		}
+		emptyDisks()
+		time.Sleep(30 * time.Second) // for the sweeps
+		for name, m := range s.members {
+			if lines := m.warned.Load(); lines > 0 {
+				t.Errorf("%s has logged %d warnings", name, lines)
+			}
+		}
+	})
+}
+
+func TestBlobOfASilentHolderIsNotDenied(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, p := newSite(t, 3, nil), newPicture(1000)
+		s.members["n3"].pushBlob(201, p.layer)
+		check(s.members["n3"].Close()) // its node stays up
+		s.members["n1"].expect(503, "HEAD", "/v2/app/blobs/"+digest.FromBytes(p.layer).String(), nil)
+	})
+}

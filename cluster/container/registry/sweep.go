@@ -177,7 +177,7 @@ func (s *sweeper) repair(ctx context.Context, nodes nodeSet, rows map[digest.Dig
 	s.lacking.Store(int64(len(lacking)))
 	for _, id := range lacking {
 		if slices.Index(nodes.up(rows[id].Value.Holders), s.node.Name()) == 0 && ctx.Err() == nil {
-			if failure := s.replicate(ctx, id); err == nil {
+			if failure := s.replicate(ctx, id); err == nil && !errors.Is(failure, errNoCopy) { // only a push mends that
 				err = failure
 			}
 		}
