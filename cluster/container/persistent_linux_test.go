@@ -82,7 +82,7 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 			m.ok(m.Claims.Put(m.ctx(), "default/"+name, workload.Claim{}))
 		}
 		for name, flags := range map[string]uintptr{"disk": 0, "read-only": unix.MS_RDONLY} {
-			check(errors.Join(os.Mkdir(m.Dir+"/"+name, 0o755), unix.Mount("tmpfs", m.Dir+"/"+name, "tmpfs", flags, "mode=755")))
+			check(errors.Join(os.Mkdir(m.Dir+"/"+name, 0o755), unix.Mount("tmpfs", m.Dir+"/"+name, "tmpfs", flags, "mode=2775,gid=2000")))
 			defer unix.Unmount(m.Dir+"/"+name, unix.MNT_DETACH)
 			provide(name)
 		}
@@ -96,5 +96,26 @@ func TestVolumeThatADriverMountsLater(t *testing.T) {
 		provide("file")
 		reader := workload.Pod{Claims: []string{"read-only", "file"}, Mounts: []workload.Mount{{Volume: "read-only", Path: "/v"}, {Volume: "file", Path: "/f"}}}
 		m.run("reader", "touch /v/x 2>&- || echo read-only; cat /f; stat -c %a /f", reader, "read-only\ntext\n644\n")
+	})
+}
+
+func TestFSGroupLeavesAPathAlone(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.require(hasUsers(), "further IDs of users")
+		m.start()
+		for _, name := range []string{"used", "empty"} {
+			check(os.Mkdir(m.Dir+"/"+name, 0o700))
+			m.ok(m.PersistentVolumes.Put(m.ctx(), name, workload.PersistentVolume{Size: 1 << 20, Path: m.Dir + "/" + name, Claim: "default/" + name}))
+			m.ok(m.Claims.Put(m.ctx(), "default/"+name, workload.Claim{}))
+		}
+		check(os.WriteFile(m.Dir+"/used/key", nil, 0o600))
+		m.ok(m.Claims.Put(m.ctx(), "default/own", workload.Claim{}))
+		m.run("a", "stat -c '%g %a' /used /used/key /empty /own", workload.Pod{
+			Security: workload.Security{FSGroup: new(2000)}, Claims: []string{"used", "empty", "own"},
+			Volumes: []workload.Volume{{Name: "keys", Claim: "used"}},
+			Mounts: []workload.Mount{
+				{Volume: "keys", Path: "/used"}, {Volume: "empty", Path: "/empty", Propagation: "HostToContainer"}, {Volume: "own", Path: "/own"},
+			},
+		}, "0 700\n0 600\n0 700\n2000 2777\n")
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -81,12 +82,17 @@ func (v *Volumes) Step() runner.Step {
 	return runner.Step{Name: "volumes", Prepare: v.persistent.prepare, Undo: v.persistent.undo}
 }
 
-// LastStep refuses a pod that no step has given one of its volumes, since it would run without its data.
+// LastStep refuses a pod that no step has given one of its volumes, since it would run without its data. It also marks
+// the volumes whose files the runner must leave as they are.
 func (v *Volumes) LastStep() runner.Step {
 	return runner.Step{Name: "volumes", Prepare: func(_ context.Context, r *runner.Running) error {
 		for _, name := range r.Claims {
 			switch pv, bound := v.persistent.OfClaim(r.Namespace + "/" + name); {
-			case !bound || r.Volumes[name] != "":
+			case !bound:
+			case r.Volumes[name] != "":
+				if keepsPermissions(pv) {
+					markAsHostPath(r, name)
+				}
 			case pv.Other != "":
 				return fmt.Errorf("volume %s is of the kind %s, which is not supported", pv.Name, pv.Other)
 			default:
@@ -95,6 +101,26 @@ func (v *Volumes) LastStep() runner.Step {
 		}
 		return nil
 	}}
+}
+
+// keepsPermissions is true of the volumes to which Kubernetes applies no fsGroup, since others use their files too.
+func keepsPermissions(v workload.PersistentVolume) bool {
+	hasOneNode := v.Modes == 0 || v.Modes&(workload.ReadWriteOnce|workload.ReadWriteOncePod) != 0
+	return v.Path != "" || v.IsCSI() && !hasOneNode
+}
+
+// markAsHostPath gives the volumes of a claim a HostPath as well: see runner.Running.Volumes.
+func markAsHostPath(r *runner.Running, claim string) {
+	volumes := slices.Clone(r.Pod.Volumes)
+	if !slices.ContainsFunc(volumes, func(v workload.Volume) bool { return v.Claim == claim }) {
+		volumes = append(volumes, workload.Volume{Name: claim, Claim: claim})
+	}
+	for i, v := range volumes {
+		if v.Claim == claim {
+			volumes[i].HostPath = r.Volumes[claim]
+		}
+	}
+	r.Pod.Volumes = volumes
 }
 
 func (s *persistent) prepare(ctx context.Context, r *runner.Running) error {

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
 )
 
@@ -29,7 +30,8 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 	}
 	err := giveTree(r.Dir, user, isNodes(r.Dir), nil)
 	for claim, dir := range r.Volumes {
-		if !isReadOnlyClaim(r, claim) {
+		isHostPath := slices.ContainsFunc(r.Pod.Volumes, func(v workload.Volume) bool { return v.Claim == claim && v.HostPath != "" })
+		if !isHostPath && !isReadOnlyClaim(r, claim) {
 			err = errors.Join(err, giveTree(dir, user, isNodes(dir), r.Security.FSGroup))
 		}
 	}

@@ -68,6 +68,18 @@ func TestPodRunsAsItsUser(t *testing.T) {
 	}
 }
 
+func TestFSGroupLeavesAPathAlone(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	h, dir := startLocalProcesses(t, cluster.LocalConfig{}), t.TempDir()
+	check(t, os.WriteFile(dir+"/key", nil, 0o600))
+	volume := workload.PersistentVolume{Size: 1, Path: dir, Claim: "default/data-db-0"}
+	must(h.n.PersistentVolumes.Put(h.ctx, "keys", volume))(t)
+	if got := h.runWithClaim("db", workload.Security{FSGroup: new(7)}, `stat -c '%g %a' $VOLUME_DATA/key`); got != "0 600" {
+		t.Errorf("the file's group and mode are %s", got)
+	}
+}
+
 func TestGuardsAreEnforced(t *testing.T) {
 	t.Parallel()
 	if needRoot(t); unix.MountSetattr(-1, "", 0, &unix.MountAttr{}) == unix.ENOSYS { //nolint:errorlint // as the call returns it
