@@ -114,7 +114,7 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 		source.requireFields("path")
 		source.convertsTo("path", "path")
 		source.convertsTo("type", "pathType")
-		if v.Path, v.PathType = source.takeString("path"), "Directory"; known[0] == "hostPath" {
+		if v.Path, v.PathType, v.Local = source.takeString("path"), "Directory", known[0] == "local"; !v.Local {
 			v.PathType = source.takeString("type")
 		} else if len(v.Nodes) == 0 {
 			spec.r.Add(spec.pathOf("nodeAffinity"), "is required with local")

@@ -37,6 +37,9 @@ type PersistentVolume struct {
 	// Path is an absolute path on the pod's machine, and PathType is as Volume.HostPathType.
 	Path     string `json:"path,omitempty"`
 	PathType string `json:"pathType,omitempty"`
+	// Local gives the files at Path to the volume's pods, as Kubernetes' local volumes do: Security.FSGroup applies to them.
+	// Default: their owners and modes stay, as with hostPath.
+	Local bool `json:"local,omitempty"`
 	// Driver is [DirectoryDriver] or [LoopDriver], which need Node, or the name of a CSI driver. Handle is its name for the volume,
 	// which no other row may have. It is required, but empty while a CSI driver has yet to make the volume; Attributes are the
 	// class's Parameters until then.

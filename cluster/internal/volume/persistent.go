@@ -106,7 +106,7 @@ func (v *Volumes) LastStep() runner.Step {
 // keepsPermissions is true of the volumes to which Kubernetes applies no fsGroup, since others use their files too.
 func keepsPermissions(v workload.PersistentVolume) bool {
 	hasOneNode := v.Modes == 0 || v.Modes&(workload.ReadWriteOnce|workload.ReadWriteOncePod) != 0
-	return v.Path != "" || v.IsCSI() && !hasOneNode
+	return v.Path != "" && !v.Local || v.IsCSI() && !hasOneNode
 }
 
 // markAsHostPath gives the volumes of a claim a HostPath as well: see runner.Running.Volumes.

@@ -10,11 +10,22 @@ import (
 
 func TestVolumesThatOthersUseAreMarked(t *testing.T) {
 	const once, many = workload.ReadWriteOnce, workload.ReadWriteMany
+	read := func(source string) workload.PersistentVolume {
+		v, _, err := workload.PersistentVolumeFromManifest([]byte(`{"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "v"},
+			"spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], ` + source + `,
+			"nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [{"key": "a", "operator": "Exists"}]}]}}}}`))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return v
+	}
 	for name, c := range map[string]struct {
 		volume workload.PersistentVolume
 		marked bool
 	}{
 		"path":              {workload.PersistentVolume{Path: "/a"}, true},
+		"hostPath":          {read(`"hostPath": {"path": "/a", "type": "Directory"}`), true},
+		"local":             {read(`"local": {"path": "/a"}`), false},
 		"directory":         {workload.PersistentVolume{Driver: workload.DirectoryDriver, Modes: many}, false},
 		"loop":              {workload.PersistentVolume{Driver: workload.LoopDriver}, false},
 		"CSI":               {workload.PersistentVolume{Driver: "disks"}, false},
