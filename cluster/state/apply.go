@@ -42,8 +42,10 @@ type Applied struct {
 //	Pod, PersistentVolumeClaim, PodDisruptionBudget    Tables.Pods, Claims and Budgets
 //	PersistentVolume, StorageClass                     Tables.PersistentVolumes and StorageClasses
 //	Service, EndpointSlice, Namespace                  Tables.Services, Slices and Namespaces
+//	Endpoints                                          Tables.Slices, unless their service has a selector
 //	ConfigMap, Secret                                  Tables.ConfigMaps and Secrets
 //	ServiceAccount, roles and their bindings           only stored
+//	PriorityClass, LimitRange                          only stored; what they ask for is named in Unread
 //	Ingress, IngressClass, the Gateway API's kinds     Tables.RouteObjects
 //	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies
 //
@@ -244,9 +246,11 @@ func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (r
 	var refused error
 	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		var errs manifestErrors
-		for _, o := range objects {
-			if !o.Skipped && !errs.isFull() {
-				errs.add(o.source, o.write(tx))
+		for _, late := range []bool{false, true} {
+			for _, o := range objects {
+				if o.kind.rows.readsOthers == late && !o.Skipped && !errs.isFull() {
+					errs.add(o.source, o.write(tx))
+				}
 			}
 		}
 		refused = errs.join()

@@ -128,6 +128,13 @@ func decodeObject(kind string, data []byte, into any, meta *manifest.Meta) (errs
 	return errs, unread
 }
 
+// checkNames is for a kind with a namespace whose table does not check them.
+func checkNames(errs *validation.FieldErrors, meta *manifest.Meta) {
+	if errs.Check("metadata.name", manifest.DNSSubdomain(meta.Name)); meta.Namespace != "" {
+		errs.Check("metadata.namespace", manifest.DNSLabel(meta.Namespace))
+	}
+}
+
 // decodeTexts quotes no value in a fault.
 func decodeTexts(errs *validation.FieldErrors, path string, data []byte) (texts map[string]string) {
 	var values map[string]any

@@ -59,6 +59,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("v1", "Service", namespaced, f.deriveServices(&t.Services)),
 		f.newKind("discovery.k8s.io/v1", "EndpointSlice", namespaced, deriveInto(f, &t.Slices, "slices/", decodeKnown[clusterparts.EndpointSlice],
 			admitValid("EndpointSlice", func(s *clusterparts.EndpointSlice) (*string, *string) { return &s.Namespace, &s.Name }))),
+		f.newKind("v1", "Endpoints", namespaced, t.mirrorEndpoints(f)),
 		f.newKind("v1", "Namespace", global, deriveInto(f, &t.Namespaces, "namespaces/", decodeKnown[clusterparts.Namespace],
 			admitValid("Namespace", func(n *clusterparts.Namespace) (*string, *string) { return nil, &n.Name }))),
 
@@ -68,7 +69,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("policy.networking.k8s.io/v1alpha2", "ClusterNetworkPolicy", global, deriveInto(f, &t.ClusterPolicies, "clusterpolicies/",
 			decodeStrictly[netpolicy.ClusterPolicy],
 			admitPolicy(f, "ClusterPolicy", func(p *netpolicy.ClusterPolicy) (*string, *string) { return nil, &p.Name }))),
-	}, openAccessKinds(f), t.openRouteKinds(f))
+	}, openAccessKinds(f), openAdmissionKinds(f), t.openRouteKinds(f))
 }
 
 // Kinds returns all kinds, in a new slice. On a node without a store there are none.
@@ -99,6 +100,8 @@ type kindRows struct {
 	table rowTable
 	// asWritten means that the row is the object, under kind/namespace/name. Otherwise the object is kept beside its row.
 	asWritten bool
+	// readsOthers means that the write depends on rows of other kinds, so Apply makes it after theirs.
+	readsOthers bool
 	// redact returns what is kept of an object. nil: all of it.
 	redact func(json.RawMessage) json.RawMessage
 	// narrowUnread leaves out of the unread fields those that the cluster's runner honours. nil: none depend on it.
@@ -107,7 +110,7 @@ type kindRows struct {
 	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
 }
 
-// rowWrite returns the paths of the fields whose values it had to replace.
+// rowWrite returns the paths of the fields whose values it had to replace or ignore.
 type rowWrite = func(tx *raftstore.Tx, key string) (replaced []string, err error)
 
 type rowTable interface {
