@@ -175,7 +175,7 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 				t.Errorf("%v\nwant a FieldError with %s", err, want)
 			}
 		}
-		for _, size := range []struct{ objects, padding int }{{2100, 1}, {8, 200_000}} {
+		for _, size := range []struct{ objects, padding int }{{2100, 1}, {16, 200_000}} {
 			text := good
 			for i := range size.objects {
 				text += fmt.Sprintf(`{"apiVersion":"v1","kind":"Namespace","metadata":{"name":"n%d"}}`+"\n---\n", i)

@@ -57,7 +57,7 @@ type Applied struct {
 //
 // Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not YAML or has
 // no object or aliases that add more than 4 MiB, joined, each after the line of its document, and at most 50; raftstore.ErrTooLarge if
-// the text has more than 16 MiB, or the objects do not fit one transaction, which has at most 1 MiB and 4,096 reads and writes: a
+// the text has more than 16 MiB, or the objects do not fit one transaction, which has at most 3 MiB and 4,096 reads and writes: a
 // workload takes two, and another object at least three and its size twice; those of the tables' Put.
 func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
@@ -99,6 +99,14 @@ type manifestObject struct {
 }
 
 type objectID struct{ kind, namespace, name string }
+
+// describe returns "Kind namespace/name", or "Kind name" for a kind without a namespace.
+func (k Kind) describe(namespace, name string) string {
+	if k.Namespaced {
+		name = cmp.Or(namespace, "default") + "/" + name
+	}
+	return k.Name + " " + name
+}
 
 // preparePut converts the object, which needs no store.
 func (o *manifestObject) preparePut() error {
@@ -261,7 +269,7 @@ func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (r
 		err = fmt.Errorf("%w: %v", raftstore.ErrTooLarge, err) //nolint:errorlint // no field of the manifests is invalid
 	}
 	if errors.Is(err, raftstore.ErrTooLarge) {
-		err = fmt.Errorf("cluster: %d objects do not fit one transaction, so none was written; pass them in parts: %w", len(objects), err)
+		err = explainTooLarge(objects, err)
 	}
 	if err != nil {
 		return 0, nil, err
@@ -271,4 +279,13 @@ func (t *Tables) writeObjects(ctx context.Context, objects []*manifestObject) (r
 		applied[i] = o.Applied
 	}
 	return rev, applied, nil
+}
+
+func explainTooLarge(objects []*manifestObject, err error) error {
+	largest := slices.MaxFunc(objects, func(a, b *manifestObject) int { return len(a.data) - len(b.data) })
+	name := largest.kind.describe(largest.id.namespace, largest.id.name)
+	if len(objects) == 1 {
+		return fmt.Errorf("%s: does not fit one transaction, which holds it as JSON and as its row; make it smaller: %w", name, err)
+	}
+	return fmt.Errorf("cluster: %d objects do not fit one transaction, so none was written; pass them in parts (the largest is %s): %w", len(objects), name, err)
 }

@@ -41,6 +41,7 @@ func onStoreAndClient(t *testing.T, test func(*lab)) {
 				servers := raftstoretest.New(t, 1)
 				l := &lab{T: t, ctx: t.Context(), store: servers.Leader()}
 				if through == "client" {
+					state.NewTables(state.Config{Store: l.store}) // as the node does whose client it is
 					c, err := client.Open(client.Config{Servers: []string{servers.Addr(servers.Names()[0])}, Network: servers.Network("app")})
 					l.check(nil, err)
 					defer c.Close()

@@ -15,7 +15,7 @@ import (
 )
 
 // ConfigMap has settings that pods get as variables or as files: see workload.EnvSource and workload.FileSource. Its keys have 1 to 253
-// letters, digits, "-", "_" and ".". It must fit a transaction, which has 1 MiB; through Apply it must fit twice.
+// letters, digits, "-", "_" and ".". It must fit a transaction, which has 3 MiB, as JSON; through Apply it must fit twice.
 type ConfigMap struct {
 	Namespace   string              `json:"namespace,omitempty"` // default: from the row's key
 	Name        string              `json:"name,omitempty"`      // default: from the row's key

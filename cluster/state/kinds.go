@@ -53,7 +53,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("storage.k8s.io/v1", "StorageClass", global, derive(t.StorageClasses, workload.StorageClassFromManifest)),
 		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
 
-		f.newKind("v1", "ConfigMap", namespaced, deriveInto(f, &t.ConfigMaps, "config/maps/", configMapFromManifest, admitConfigMap)),
+		f.newKind("v1", "ConfigMap", namespaced, f.deriveConfigMaps(&t.ConfigMaps)),
 		f.newKind("v1", "Secret", namespaced, secrets),
 
 		f.newKind("v1", "Service", namespaced, f.deriveServices(&t.Services)),
@@ -199,6 +199,17 @@ func (f tableFactory) deriveServices(field **table.Table[clusterparts.Service]) 
 			return []string{"spec.clusterIP"}, t.PutTx(tx, key, moved)
 		}, unread, err
 	}}
+}
+
+// deriveConfigMaps opens the table of ConfigMaps. Manifests go through a second one, since with a Codec, Update would drop unknown members.
+func (f tableFactory) deriveConfigMaps(field **table.Table[ConfigMap]) kindRows {
+	open := func() *table.Table[ConfigMap] {
+		return dropObjects(newTable(f, workload.Prefix+"config/maps/", admitConfigMap))
+	}
+	compact := open()
+	compact.Codec.Encode = func(c ConfigMap) ([]byte, error) { return encodeCompactly(c) }
+	*field = open()
+	return derive(compact, configMapFromManifest)
 }
 
 // decodeStrictly refuses all unknown fields.

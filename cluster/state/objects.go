@@ -171,11 +171,20 @@ func keepObject(tx *raftstore.Tx, rowKey string, object json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	data, err := json.Marshal(keptObject{hashRow(row.Value), object})
+	data, err := encodeCompactly(keptObject{hashRow(row.Value), object})
 	if err == nil {
 		tx.Put(schema.ObjectKey(rowKey), data)
 	}
 	return err
+}
+
+// htmlEscapes undoes what makes XML and scripts up to six times as long in JSON. Its first pair steps over an escaped backslash.
+var htmlEscapes = strings.NewReplacer(`\\`, `\\`, `\u003c`, "<", `\u003e`, ">", `\u0026`, "&")
+
+// encodeCompactly is json.Marshal without escapes for HTML. Unlike an Encoder, it also removes those within a json.RawMessage.
+func encodeCompactly(v any) ([]byte, error) {
+	data, err := json.Marshal(v)
+	return []byte(htmlEscapes.Replace(string(data))), err
 }
 
 // unpackObject returns nil unless the kept object is that of the row as it is. Whoever writes the row need not know of objects.

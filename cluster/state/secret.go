@@ -16,7 +16,7 @@ import (
 )
 
 // Secret is a [ConfigMap] whose values are encrypted in the store, and so in its logs and backups. Its other fields are not. Packages fmt
-// and slog print only its key. The values have at most 700 KiB together.
+// and slog print only its key. The values have at most 1 MiB together.
 type Secret struct {
 	Namespace   string // default: from the row's key
 	Name        string // default: from the row's key
@@ -30,7 +30,7 @@ type Secret struct {
 	Immutable bool
 }
 
-const maxSecretBytes = 700 << 10 // in base64 they fit a transaction
+const maxSecretBytes = 1 << 20 // as in Kubernetes
 
 // Key is namespace/name.
 func (s Secret) Key() string { return s.Namespace + "/" + s.Name }
@@ -48,7 +48,7 @@ func (s Secret) Validate() error {
 		if why := manifest.DataKey(key); why != "" { // it may be a value that lacks a space before it
 			errs.Add("data", "has an invalid key; it "+why)
 		}
-		size += len(key) + len(s.Data[key])
+		size += len(s.Data[key])
 	}
 	if size > maxSecretBytes {
 		errs.Addf("data", "has %d bytes; must have at most %d", size, maxSecretBytes)

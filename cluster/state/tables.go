@@ -62,9 +62,16 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// NewTables returns the tables of a store. It does no I/O.
+// maxTxnBytes holds a ConfigMap of Kubernetes' 1 MiB twice, also in base64. Nodes of all releases replicate that much.
+const maxTxnBytes = 3 << 20
+
+// NewTables returns the tables of a store. It does no I/O. It raises a *raftstore.Store's limit on transactions to 3 MiB; a client has
+// the limit of its server.
 func NewTables(cfg Config) Tables {
 	store, log := cfg.Store, cfg.Logger
+	if local, ok := store.(*raftstore.Store); ok && local != nil {
+		_ = local.RaiseTxnLimit(maxTxnBytes) // it is in range
+	}
 	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log}
 	t := Tables{
 		Tables: workload.NewTablesOn(store, log), store: store, Secrets: newSecrets(f), Nodes: newTable(f, schema.Nodes, admitNode),
