@@ -69,9 +69,9 @@ func ProbeHTTP(path string) func(context.Context, Running) error {
 func (r Running) Check(ctx context.Context, p workload.Probe) error {
 	switch {
 	case p.TCP && p.GRPC != nil:
-		return r.checkGRPC(ctx, r.probeAddr(p.Port), *p.GRPC)
+		return r.checkGRPC(ctx, r.probeAddr(&p), *p.GRPC)
 	case p.TCP:
-		return r.checkTCP(ctx, r.probeAddr(p.Port))
+		return r.checkTCP(ctx, r.probeAddr(&p))
 	case p.HTTP != "":
 		return r.checkHTTP(ctx, &p)
 	}
@@ -101,8 +101,17 @@ func (r Running) checkTCP(ctx context.Context, addr netip.AddrPort) error {
 	return err
 }
 
-// probeAddr also takes the number of a port that the pod has not declared.
-func (r Running) probeAddr(port string) netip.AddrPort {
+// probeAddr leaves the pod's address only for the machine's loopback, and only if the pod can reach that itself.
+func (r Running) probeAddr(p *workload.Probe) netip.AddrPort {
+	addr := r.addrOfAnyPort(p.Port)
+	if r.HostNetwork && addr.IsValid() && (p.Host == "127.0.0.1" || p.Host == "::1") {
+		return netip.AddrPortFrom(netip.MustParseAddr(p.Host), addr.Port())
+	}
+	return addr
+}
+
+// addrOfAnyPort also takes the number of a port that the pod has not declared.
+func (r Running) addrOfAnyPort(port string) netip.AddrPort {
 	if addr := r.Addr(port); addr.IsValid() || len(r.Status.Addrs) == 0 {
 		return addr
 	}

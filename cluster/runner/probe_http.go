@@ -26,7 +26,7 @@ const (
 
 // checkHTTP follows redirects as the kubelet does: one that leads away from the pod is a success.
 func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
-	addr, scheme := r.probeAddr(p.Port), "http://"
+	addr, scheme := r.probeAddr(p), "http://"
 	if p.HTTPS {
 		scheme = "https://"
 	}

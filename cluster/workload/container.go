@@ -63,7 +63,8 @@ func (p PullPolicy) For(image string) PullPolicy {
 // Hook is something that is done when a container has started, or before it is asked to stop. Set one of Command, HTTP and Sleep.
 type Hook struct {
 	Command []string          `json:"command,omitempty"` // runs in the container
-	HTTP    string            `json:"http,omitempty"`    // a GET of this path; Port, HTTPS and Headers are as in a Probe
+	HTTP    string            `json:"http,omitempty"`    // a GET of this path; Host, Port, HTTPS and Headers are as in a Probe
+	Host    string            `json:"host,omitempty"`
 	Port    string            `json:"port,omitempty"`
 	HTTPS   bool              `json:"https,omitempty"`
 	Headers map[string]string `json:"headers,omitempty"`
@@ -72,7 +73,7 @@ type Hook struct {
 
 // AsProbe returns the check that does what the hook does, unless that is to sleep.
 func (h Hook) AsProbe() Probe {
-	return Probe{Command: h.Command, HTTP: h.HTTP, Port: h.Port, HTTPS: h.HTTPS, Headers: h.Headers}
+	return Probe{Command: h.Command, HTTP: h.HTTP, Host: h.Host, Port: h.Port, HTTPS: h.HTTPS, Headers: h.Headers}
 }
 
 // EnvSource gives a container variables from a ConfigMap or a Secret of its namespace, or from a field of its pod. They are read each

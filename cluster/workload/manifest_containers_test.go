@@ -176,3 +176,21 @@ func TestOnlyItsOwnFieldMakesAContainerPrivileged(t *testing.T) {
 	}
 	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "securityContext.privileged")
 }
+
+func TestChecksMayNameOnlyTheLoopbackOfTheHostsNetwork(t *testing.T) {
+	const checks = `image: a, readinessProbe: {httpGet: {host: localhost, port: 1}}, livenessProbe: {tcpSocket: {host: "::1", port: 1}},
+	  startupProbe: {httpGet: {host: 127.96.0.1, port: 1}}, lifecycle: {preStop: {httpGet: {host: 127.0.0.1, port: 1}}}`
+	hosts := func(p Pod) []string {
+		return []string{p.Readiness.Host, p.Liveness.Host, p.Startup.Host, p.PreStop.Host}
+	}
+	text := manifestText("DaemonSet", "", "hostNetwork: true", checks)
+	s := convertText(t, text)
+	expectSameJSON(t, "the hosts", hosts(s.Pod), []string{"127.0.0.1", "::1", "", "127.0.0.1"})
+	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "containers[0].startupProbe.httpGet.host")
+	if s.Pod.Startup.Host = "127.96.0.1"; s.Validate() == nil {
+		t.Error("another host is valid")
+	}
+	text = manifestText("DaemonSet", "", "", checks)
+	expectSameJSON(t, "without hostNetwork", hosts(convertText(t, text).Pod), make([]string, 4))
+	expectSameJSON(t, "unread hosts", strings.Count(listUnread(t, withContainers, text), ".host"), 4)
+}

@@ -31,6 +31,10 @@ func (r containerReader) readProbe(purpose string) *Probe {
 	return p
 }
 
+// loopbackHosts are the hosts that a check may name. With any other, a manifest could make the node call what its pod may not. That
+// includes the rest of 127.0.0.0/8, where other pods and services may have their addresses.
+var loopbackHosts = map[string]string{"127.0.0.1": "127.0.0.1", "localhost": "127.0.0.1", "::1": "::1"}
+
 // readCheck reads what a probe or a hook does. converted is the path of the result.
 func (r containerReader) readCheck(kind string, check jsonObject, p *Probe, converted string) {
 	switch {
@@ -60,6 +64,10 @@ func (r containerReader) readCheck(kind string, check jsonObject, p *Probe, conv
 	default:
 		p.TCP = true
 	}
+	if host, _ := check.fields["host"].(string); r.whole && r.pod.HostNetwork && kind != "grpc" && loopbackHosts[host] != "" {
+		p.Host = loopbackHosts[host]
+		check.dropFields("host")
+	}
 	check.requireFields("port")
 	check.convertsTo("port", converted+".port")
 	name, isName := check.fields["port"].(string)
@@ -84,5 +92,5 @@ func (r containerReader) readHook(o jsonObject, name string) *Hook {
 		}
 		return nil
 	}
-	return &Hook{Command: p.Command, HTTP: p.HTTP, Port: p.Port, HTTPS: p.HTTPS, Headers: p.Headers}
+	return &Hook{Command: p.Command, HTTP: p.HTTP, Host: p.Host, Port: p.Port, HTTPS: p.HTTPS, Headers: p.Headers}
 }

@@ -230,6 +230,8 @@ type Probe struct {
 	Port    string            `json:"port,omitempty"`    // a port's name or number; default: the pod's first TCP port
 	HTTPS   bool              `json:"https,omitempty"`   // the certificate is not verified
 	Headers map[string]string `json:"headers,omitempty"`
+	// Host is "127.0.0.1" or "::1", for a pod that listens only there. It counts only with HostNetwork. Default: the pod's address.
+	Host string `json:"host,omitempty"`
 	// GRPC goes with TCP: Port also answers gRPC's health check, without TLS, with SERVING for this service. new("") is the whole server.
 	GRPC *string `json:"grpc,omitempty"`
 

@@ -147,6 +147,9 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	if p.HTTP == "" && (p.HTTPS || len(p.Headers) > 0) {
 		v.Add(path+".http", "is required with https and headers")
 	}
+	if checkOneOf(v, path+".host", p.Host, "127.0.0.1", "::1"); !network && p.Host != "" {
+		v.Add(path+".host", "needs tcp or http")
+	}
 	number, err := strconv.ParseUint(p.Port, 10, 16)
 	switch {
 	case !network && p.Port != "":
