@@ -194,3 +194,15 @@ func TestChecksMayNameOnlyTheLoopbackOfTheHostsNetwork(t *testing.T) {
 	expectSameJSON(t, "without hostNetwork", hosts(convertText(t, text).Pod), make([]string, 4))
 	expectSameJSON(t, "unread hosts", strings.Count(listUnread(t, withContainers, text), ".host"), 4)
 }
+
+func TestOnlyItsOwnFieldGivesAContainerCapabilities(t *testing.T) {
+	text := manifestText("Deployment", "", `securityContext: {capabilities: {add: [SYS_ADMIN], drop: [NET_RAW]}},
+	  initContainers: [{name: own, image: a, securityContext: {capabilities: {add: [KILL]}}}, {name: other, image: a}]`, "image: a")
+	var got []Security
+	for _, c := range convertText(t, text).Pod.AllContainers() {
+		got = append(got, c.Security)
+	}
+	inherited := Security{DropCapabilities: []string{"NET_RAW"}}
+	expectSameJSON(t, "the containers", got, []Security{{AddCapabilities: []string{"KILL"}}, inherited, inherited})
+	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "securityContext.capabilities.add")
+}

@@ -35,6 +35,13 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 		r.unread = append(r.unread, f.path)
 		delete(fields, "privileged")
 	}
+	if asked, _ := fields["capabilities"].value.(map[string]any); asked["add"] != nil { // nor does this; what it drops stays a guard
+		path, rest := fields["capabilities"].path, maps.Clone(asked)
+		delete(rest, "add")
+		if fields["capabilities"] = (securityField{path, rest}); r.whole {
+			r.unread = append(r.unread, path+".add")
+		}
+	}
 	r.collectSecurityContext(container, fields) // it overrides the pod's
 	if r.whole && fields["privileged"].value == true && !strings.HasPrefix(fields["seccompProfile"].path, container.path) {
 		delete(fields, "seccompProfile") // as in Kubernetes, the pod's profile is for its other containers
