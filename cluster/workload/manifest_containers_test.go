@@ -206,3 +206,27 @@ func TestOnlyItsOwnFieldGivesAContainerCapabilities(t *testing.T) {
 	expectSameJSON(t, "the containers", got, []Security{{AddCapabilities: []string{"KILL"}}, inherited, inherited})
 	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "securityContext.capabilities.add")
 }
+
+func TestVariablesThatDependOnTheirOrderAreReadOrListed(t *testing.T) {
+	const (
+		secret   = "{name: P, valueFrom: {secretKeyRef: {name: s, key: k}}}"
+		optional = "{name: P, valueFrom: {secretKeyRef: {name: s, key: k, optional: true}}}"
+		literal  = "{name: P, value: p}"
+		extends  = `{name: P, value: "$(P) more"}`
+		uses     = `{name: Q, value: "$(P)"}`
+		all      = "envFrom: [{secretRef: {name: s}}], "
+	)
+	env := func(entries ...string) string { return "env: [" + strings.Join(entries, ", ") + "]" }
+	for container, want := range map[string]string{
+		env(literal, optional): "env[0]", env(literal, secret): "", env(optional, literal): "",
+		env(secret, uses, literal): "env[1].value", env(secret, uses, secret): "env[1].value", env(secret, literal, uses): "", env(secret, uses): "",
+		all + env(uses, literal): "env[0].value", env(uses, literal): "", all + env(uses): "",
+		env(secret, extends, uses, literal): "env[2].value", env(secret, extends, extends, uses): "",
+	} {
+		got := listUnread(t, withContainers, manifestText("Deployment", "", "", "image: a, "+container))
+		expectSameJSON(t, container, strings.TrimPrefix(got, "containers[0]."), want)
+	}
+	// The node would add " more" a second time to a copy of P's value.
+	p := convertText(t, manifestText("Deployment", "", "", `args: ["$(P)", "$()"], `+all+env(extends, uses))).Pod
+	expectSameJSON(t, "an extended variable", []any{p.Env, p.Args}, []any{map[string]string{"P": "$(P) more", "Q": "$(P)"}, []string{"$(P)", "$()"}})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -25,36 +26,51 @@ func (r containerReader) readEnv() {
 	}
 	c.convertsTo("env", r.prefix+"env")
 	env, later, replaced, room := map[string]string{}, map[string]bool{}, map[string]bool{}, maxPodBytes
-	variables := c.takeObjects("env")
-	for _, v := range variables {
+	// The node resolves what is left by each name's last definition. Where Kubernetes takes an earlier one, the field is unread.
+	last, extended, defaults := map[string]int{}, map[string]bool{}, map[string]string{}
+	variables, wholeSources := c.takeObjects("env"), r.into.EnvFrom
+	for i, v := range variables {
 		name, _ := v.fields["name"].(string)
-		later[name] = true
+		later[name], last[name] = true, i
 		replaced[name] = replaced[name] || fieldVariables[fieldPathOf(v.fields["valueFrom"])] != name
 	}
-	substitute := func(text string) string {
+	substitute := func(text string, at int, own string) string { // at and own are the index and the name of text's variable
+		differsIf := func(differs bool) {
+			if differs && r.whole {
+				variables[at].markUnread("value")
+			}
+		}
 		return variableReference.ReplaceAllStringFunc(text, func(reference string) string {
 			name := strings.TrimSuffix(strings.TrimPrefix(reference, "$("), ")")
 			value, defined := env[name]
 			switch {
 			case reference == "$$":
+			case defined && extended[name] && last[name] < at: // its value has its own name, which means another thing elsewhere
 			case defined:
+				differsIf(extended[name] && name != own)
 				if room -= len(value); room >= 0 { // each variable can double the size
 					return value
 				}
 			case later[name]: // Kubernetes leaves it as it is
+				differsIf(slices.ContainsFunc(wholeSources, func(s EnvSource) bool { return strings.HasPrefix(name, s.Name) }))
 				return "$" + reference
+			case name == own:
+				extended[name] = r.whole
+			default:
+				differsIf(last[name] > at)
 			}
 			return reference
 		})
 	}
-	for _, v := range variables {
+	for i, v := range variables {
 		v.requireFields("name")
 		name := v.takeString("name")
 		if len(r.into.EnvFrom) > 0 { // one of them may have the name, as in OPTS: "$(OPTS) -x"
 			delete(later, name)
 		}
-		value := substitute(v.takeString("value"))
+		value := substitute(v.takeString("value"), i, name)
 		if source := v.takeValue("valueFrom"); source != nil {
+			sources := len(r.into.EnvFrom)
 			var ok bool
 			if value, ok = r.resolveFieldRef(fieldPathOf(source), replaced); !ok {
 				if delete(later, name); !r.whole {
@@ -62,16 +78,19 @@ func (r containerReader) readEnv() {
 					continue
 				}
 				if value, ok = r.readValueFrom(name, r.openObject(v.pathOf("valueFrom"), source)); !ok {
+					if _, had := env[name]; had && len(r.into.EnvFrom) > sources && r.into.EnvFrom[sources].Optional {
+						r.unread = append(r.unread, defaults[name]) // Env overrides all sources, so it cannot have one's default
+					}
 					delete(env, name)
 					continue
 				}
 			}
 		}
-		env[name] = value
+		env[name], defaults[name] = value, v.path
 	}
 	for _, words := range [][]string{r.into.Command, r.into.Args} {
 		for i, word := range words {
-			words[i] = substitute(word)
+			words[i] = substitute(word, len(variables), "")
 		}
 	}
 	if room < 0 {
