@@ -230,3 +230,15 @@ func TestVariablesThatDependOnTheirOrderAreReadOrListed(t *testing.T) {
 	p := convertText(t, manifestText("Deployment", "", "", `args: ["$(P)", "$()"], `+all+env(extends, uses))).Pod
 	expectSameJSON(t, "an extended variable", []any{p.Env, p.Args}, []any{map[string]string{"P": "$(P) more", "Q": "$(P)"}, []string{"$(P)", "$()"}})
 }
+
+func TestLabelKeysThatTheTemplateLacksAreUnread(t *testing.T) {
+	text := manifestText("Deployment", "", `
+	  topologySpreadConstraints: [{maxSkew: 1, topologyKey: zone, whenUnsatisfiable: DoNotSchedule, labelSelector: {}, matchLabelKeys: [app, pod-template-hash]}],
+	  affinity: {podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {}, mismatchLabelKeys: [pod-template-hash]}]}}`,
+		"image: a")
+	for _, rt := range []Runtime{{}, withContainers} {
+		expectSameJSON(t, "unread", strings.Fields(listUnread(t, rt, text)), []string{
+			"affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].mismatchLabelKeys[0]", "topologySpreadConstraints[0].matchLabelKeys[1]",
+		})
+	}
+}

@@ -170,6 +170,7 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 	placed := pickFields(spec.fields, "hostNetwork")
 	maps.Copy(placed, pickFields(spec.fields, placementFields...))
 	r.noteNearMisses(spec.path, spec.fields, placementFields...)
+	r.markMissingLabelKeys(spec.path, placed)
 	spec.dropFields(placementFields...)
 	placed["resources"] = pickFields(spec.fields["resources"], "requests", "limits")
 	for _, list := range []string{"containers", "initContainers"} {
@@ -207,6 +208,27 @@ func (r podReader) readPlacement(path string, spec jsonObject) {
 		for i := range p.NodeAffinity {
 			pin := clusterparts.Requirement{Key: "metadata.name", Operator: clusterparts.OpIn, Values: []string{node}}
 			p.NodeAffinity[i].Names = append(p.NodeAffinity[i].Names, pin)
+		}
+	}
+}
+
+// markMissingLabelKeys finds the keys of matchLabelKeys and mismatchLabelKeys that narrow no selector, since the template has no such
+// label. In Kubernetes its controller may add one, such as pod-template-hash.
+func (r podReader) markMissingLabelKeys(path string, value any) {
+	switch value := value.(type) {
+	case map[string]any:
+		for name, field := range value {
+			r.markMissingLabelKeys(joinPath(path, name), field)
+		}
+	case []any:
+		hasKeys := strings.HasSuffix(path, ".matchLabelKeys") || strings.HasSuffix(path, ".mismatchLabelKeys")
+		for i, element := range value {
+			at := fmt.Sprintf("%s[%d]", path, i)
+			key, _ := element.(string)
+			if _, labeled := r.pod.Labels[key]; hasKeys && !labeled {
+				r.unread = append(r.unread, at)
+			}
+			r.markMissingLabelKeys(at, element)
 		}
 	}
 }
