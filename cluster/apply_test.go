@@ -167,7 +167,7 @@ func TestApplyWritesAllOrNothing(t *testing.T) {
 			good + "kind: [":                          "manifests:13: yaml: line 13",
 			good + "apiVersion: v1\nkind: Pod":        "manifests:13: Pod: metadata.name: is required",
 			good + deploymentText("api", -1, "api:1"): "manifests:14: Deployment default/api: spec.replicas: is -1",
-			good + fmt.Sprintf(job, "b"):              "manifests:13: Job Job/default/j: spec.template: ",
+			good + fmt.Sprintf(job, "b"):              "manifests:13: Job default/j: spec.template: ",
 			good + "{apiVersion: v1, kind: Service, metadata: {name: s}, spec: {prots: []}}": "manifests:13: Service default/s: spec.prots: unknown field",
 		} {
 			_, applied, err := n.Apply(s.ctx, []byte(text))

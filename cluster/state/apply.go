@@ -58,7 +58,8 @@ type Applied struct {
 // Errors: a *clusterparts.FieldError for each invalid field, for each object of another kind and for text that is not YAML or has
 // no object or aliases that add more than 4 MiB, joined, each after the line of its document, and at most 50; raftstore.ErrTooLarge if
 // the text has more than 16 MiB, or the objects do not fit one transaction, which has at most 3 MiB and 4,096 reads and writes: a
-// workload takes two, and another object at least three and its size twice; those of the tables' Put.
+// workload takes two, and another object at least three and its size twice; those of the tables' Put. A FieldError names its
+// object as "Kind namespace/name", or "Kind name" for a kind without a namespace.
 func (t *Tables) Apply(ctx context.Context, manifests []byte) (raftstore.Revision, []Applied, error) {
 	objects, errs := t.parseManifests(manifests)
 	skipControlledObjects(objects)
@@ -110,9 +111,12 @@ func (k Kind) describe(namespace, name string) string {
 
 // preparePut converts the object, which needs no store.
 func (o *manifestObject) preparePut() error {
+	name := o.kind.describe(o.id.namespace, o.id.name)
 	put, unread, err := o.kind.rows.read(o.data)
+	nameObject(name, err)
 	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
 		replaced, err := put(tx, o.Key)
+		nameObject(name, err)
 		if o.Unread = unread; len(unread) > 0 && o.kind.rows.narrowUnread != nil {
 			o.Unread = o.kind.rows.narrowUnread(tx, o.data, unread)
 		}
@@ -202,6 +206,9 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		errs.Add("metadata.name", "is required")
 	}
 	if len(errs.Faults) > 0 {
+		if meta.Name != "" {
+			errs.Object = kind.describe(meta.Namespace, meta.Name)
+		}
 		return nil, errs.Err()
 	}
 	id := objectID{found.Kind, cmp.Or(meta.Namespace, "default"), meta.Name}

@@ -3,6 +3,8 @@ package state
 import (
 	"errors"
 	"fmt"
+
+	"github.com/clusterparts/clusterparts"
 )
 
 const maxManifestErrors = 50
@@ -34,4 +36,18 @@ func (errs *manifestErrors) join() error {
 		return errors.Join(append((*errs)[:maxManifestErrors], errors.New("and more errors"))...)
 	}
 	return errors.Join(*errs...)
+}
+
+// nameObject gives the faults in err the name that the manifest has for their object. The tables name it by their own types and keys.
+func nameObject(name string, err error) {
+	switch err := err.(type) { //nolint:errorlint // it walks the tree itself
+	case *clusterparts.FieldError:
+		if err.Object != "PodNetwork" { // that fault is the cluster's
+			err.Object = name
+		}
+	case interface{ Unwrap() []error }:
+		for _, err := range err.Unwrap() {
+			nameObject(name, err)
+		}
+	}
 }

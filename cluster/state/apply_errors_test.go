@@ -55,3 +55,25 @@ func TestHostileManifestsGetShortErrors(t *testing.T) {
 		l.expectNoKeys("after all were refused")
 	})
 }
+
+func TestErrorsNameEachObjectInOneWay(t *testing.T) {
+	onStoreAndClient(t, func(l *lab) {
+		expectNamed := func(name, text string) {
+			l.Helper()
+			if _, _, err := l.Apply(l.ctx, []byte(text)); err == nil || strings.Count(err.Error(), ": "+name+": ") != 1+strings.Count(err.Error(), "\n") {
+				l.Errorf("want %s in each line: %v", name, err)
+			}
+		}
+		for _, k := range l.Kinds() {
+			name := k.Name + " a"
+			if k.Namespaced {
+				name = k.Name + " default/a"
+			}
+			text, _ := sampleOf(k, samples[k.Name].nearMiss)
+			expectNamed(name, text)
+			expectNamed(name, strings.Replace(text, k.APIVersion, "other.example/v1", 1))
+		}
+		text, _ := sampleOf(l.kind("Deployment"), "")
+		expectNamed("Deployment default/a", strings.Replace(text, "{name: c}", "{name: c, volumeMounts: [{name: v, mountPath: /v}]}", 1))
+	})
+}
