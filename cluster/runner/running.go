@@ -53,10 +53,11 @@ type Running struct {
 	StateDir string
 	// PodStateDir is the StateDir of the whole pod, for what its containers share.
 	PodStateDir string
-	// Volumes has the directory of each of the pod's claims that is not shared, by the claim's name. If the files of one are not the
-	// pod's alone, as with a PersistentVolume that has a Path, Pod.Volumes has an entry with both that Claim and a HostPath. Leave their
-	// owners and modes as they are, whatever Security.FSGroup says.
+	// Volumes has the directory of each of the pod's claims that is not shared, by the claim's name.
 	Volumes map[string]string
+	// KeepPermissions names those of Volumes whose files are not the pod's alone, as with a PersistentVolume that has a Path. Leave their
+	// owners and modes as they are, whatever Security.FSGroup says.
+	KeepPermissions []string
 	// VolumeDirs has the directory of each of Pod.Volumes that is no claim, by its name. See [Running.VolumeDir].
 	VolumeDirs map[string]string
 	// Sourced has the variables from EnvFrom, as they were when this run began. See [Running.Environ].

@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
@@ -91,7 +90,7 @@ func (v *Volumes) LastStep() runner.Step {
 			case !bound:
 			case r.Volumes[name] != "":
 				if keepsPermissions(pv) {
-					markAsHostPath(r, name)
+					r.KeepPermissions = append(r.KeepPermissions, name)
 				}
 			case pv.Other != "":
 				return fmt.Errorf("volume %s is of the kind %s, which is not supported", pv.Name, pv.Other)
@@ -107,20 +106,6 @@ func (v *Volumes) LastStep() runner.Step {
 func keepsPermissions(v workload.PersistentVolume) bool {
 	hasOneNode := v.Modes == 0 || v.Modes&(workload.ReadWriteOnce|workload.ReadWriteOncePod) != 0
 	return v.Path != "" && !v.Local || v.IsCSI() && !hasOneNode
-}
-
-// markAsHostPath gives the volumes of a claim a HostPath as well: see runner.Running.Volumes.
-func markAsHostPath(r *runner.Running, claim string) {
-	volumes := slices.Clone(r.Pod.Volumes)
-	if !slices.ContainsFunc(volumes, func(v workload.Volume) bool { return v.Claim == claim }) {
-		volumes = append(volumes, workload.Volume{Name: claim, Claim: claim})
-	}
-	for i, v := range volumes {
-		if v.Claim == claim {
-			volumes[i].HostPath = r.Volumes[claim]
-		}
-	}
-	r.Pod.Volumes = volumes
 }
 
 func (s *persistent) prepare(ctx context.Context, r *runner.Running) error {

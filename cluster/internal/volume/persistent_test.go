@@ -1,7 +1,7 @@
 package volume
 
 import (
-	"reflect"
+	"slices"
 	"testing"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -35,16 +35,9 @@ func TestVolumesThatOthersUseAreMarked(t *testing.T) {
 	} {
 		ofClaim := func(string) (workload.PersistentVolume, bool) { return c.volume, true }
 		v := &Volumes{persistent: &persistent{PersistentConfig: PersistentConfig{OfClaim: ofClaim}}}
-		row := workload.Pod{Claims: []string{"a", "b"}, Volumes: []workload.Volume{{Name: "data", Claim: "a"}}}
-		r, want := runner.Running{Pod: row, Volumes: map[string]string{"a": "/a", "b": "/b"}}, row.Volumes
-		if c.marked {
-			want = []workload.Volume{{Name: "data", Claim: "a", HostPath: "/a"}, {Name: "b", Claim: "b", HostPath: "/b"}}
-		}
-		if err := v.LastStep().Prepare(t.Context(), &r); err != nil || !reflect.DeepEqual(r.Pod.Volumes, want) {
-			t.Errorf("%s: %+v (%v)", name, r.Pod.Volumes, err)
-		}
-		if row.Volumes[0].HostPath != "" {
-			t.Errorf("%s: the pod's row is changed", name)
+		r := runner.Running{Pod: workload.Pod{Claims: []string{"a"}}, Volumes: map[string]string{"a": "/a"}}
+		if err := v.LastStep().Prepare(t.Context(), &r); err != nil || slices.Contains(r.KeepPermissions, "a") != c.marked {
+			t.Errorf("%s: %q (%v)", name, r.KeepPermissions, err)
 		}
 	}
 }

@@ -15,7 +15,6 @@ import (
 	"syscall"
 
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sys/unix"
 )
 
@@ -30,8 +29,7 @@ func giveDirectories(r runner.Running, user *syscall.Credential) error {
 	}
 	err := giveTree(r.Dir, user, isNodes(r.Dir), nil)
 	for claim, dir := range r.Volumes {
-		isHostPath := slices.ContainsFunc(r.Pod.Volumes, func(v workload.Volume) bool { return v.Claim == claim && v.HostPath != "" })
-		if !isHostPath && !isReadOnlyClaim(r, claim) {
+		if !slices.Contains(r.KeepPermissions, claim) && !isReadOnlyClaim(r, claim) {
 			err = errors.Join(err, giveTree(dir, user, isNodes(dir), r.Security.FSGroup))
 		}
 	}
