@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -363,6 +364,22 @@ func TestRenewedCertificates(t *testing.T) {
 				t.Errorf("%s: %+v", n.name, s)
 			}
 		}
+	})
+}
+
+// A member that gets its certificate after Open does not wait a minute for its next look at it.
+func TestALateCertificateCountsAtOnce(t *testing.T) {
+	simulate(t, 1, lan, func(c *cluster) {
+		ca := c.enableTLS()
+		c.form(2, 3, 0, 3*time.Second)
+		var current atomic.Pointer[tls.Config]
+		current.Store(newAuthority(t).tls("late", time.Hour))
+		c.edit = func(cfg *membership.Config) {
+			cfg.TLS = &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return current.Load(), nil }}
+		}
+		c.open("late", "late", c.seeds(1))
+		current.Store(ca.tls("late", time.Hour))
+		c.within(20*time.Second, "late", c.converged)
 	})
 }
 

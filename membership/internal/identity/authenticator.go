@@ -88,10 +88,10 @@ func NewAuthenticator(cfg *tls.Config, cluster, wire string, hooks Hooks) (*Auth
 		return nil, err
 	}
 	r := &Authenticator{
-		cluster: cluster, wire: wire, tls: cfg, server: certs.Mutual(cfg), key: key, hooks: hooks,
+		cluster: cluster, wire: wire, tls: cfg, server: certs.Mutual(cfg), key: key, hooks: hooks, certCheckedAt: time.Now(),
 		known: map[string]*verifiedBoot{}, pending: map[string]*pendingBoot{}, verified: map[[sha256.Size]byte]struct{}{},
 	}
-	if _, err := r.renewProof(time.Now()); err != nil {
+	if _, err := r.renewProof(); err != nil {
 		return nil, err
 	}
 	r.known[wire] = &verifiedBoot{key: key.Public().(ed25519.PublicKey), since: time.Now()}
@@ -117,14 +117,13 @@ var signatureSchemes = []tls.SignatureScheme{
 }
 
 // renewProof creates a new proof if our certificate has changed, and reports whether it did.
-func (r *Authenticator) renewProof(now time.Time) (bool, error) {
+func (r *Authenticator) renewProof() (bool, error) {
 	cert, err := r.currentCertificate()
 	if err != nil {
 		return false, err
 	}
 	r.mu.Lock()
 	same := len(cert.Certificate) > 0 && bytes.Equal(cert.Certificate[0], r.leaf)
-	r.certCheckedAt = now
 	if !same {
 		r.proofSeq++
 	}
@@ -139,8 +138,20 @@ func (r *Authenticator) renewProof(now time.Time) (bool, error) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if number != r.proofSeq { // another goroutine has made a later one
+		return false, nil
+	}
 	r.proof, r.leaf = proof, cert.Certificate[0]
 	return true, nil
+}
+
+// followCertificate gossips a new proof if our certificate has changed.
+func (r *Authenticator) followCertificate() {
+	if renewed, err := r.renewProof(); err != nil {
+		r.hooks.CountDrop(packet.BadIdentity, err) // the old proof stays in use
+	} else if renewed {
+		r.gossipProof(r.wire, r.Proof())
+	}
 }
 
 // Run requests missing proofs and renews our own, until sleep returns false. sleep should wait one gossip interval.
@@ -161,11 +172,9 @@ func (r *Authenticator) renewAndPrune(now time.Time) {
 	if !due {
 		return
 	}
-	renewed, err := r.renewProof(now)
-	if err != nil {
-		r.hooks.CountDrop(packet.BadIdentity, err) // the old proof stays in use
-	}
+	r.followCertificate()
 	r.mu.Lock()
+	r.certCheckedAt = now
 	var old []string
 	for w, b := range r.known {
 		if w != r.wire && now.Sub(b.since) > unusedEntryTTL {
@@ -179,9 +188,6 @@ func (r *Authenticator) renewAndPrune(now time.Time) {
 		delete(r.known, w)
 	}
 	r.mu.Unlock()
-	if renewed {
-		r.gossipProof(r.wire, r.Proof())
-	}
 }
 
 // acceptProof stores a proof, and reports whether it was valid and new. It redelivers an announcement that waited for it.

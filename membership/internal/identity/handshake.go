@@ -67,6 +67,7 @@ func (r *Authenticator) runTLSHandshake(ctx context.Context, s *tls.Conn) (PeerN
 		}
 		return nil, err
 	}
+	r.followCertificate() // a peer that has accepted a new one may refuse the proof of the old
 	return append(PeerNames{}, certs.Names(s.ConnectionState().PeerCertificates[0])...), nil
 }
 
