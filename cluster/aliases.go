@@ -18,6 +18,8 @@ type (
 	ConfigMap = state.ConfigMap
 	// Secret is the same, encrypted in the store.
 	Secret = state.Secret
+	// TokenOptions describe a token that Tables.Credentials is to create.
+	TokenOptions = state.TokenOptions
 	// Event is something that a node has seen happen.
 	Event = state.Event
 	// NodeInfo is a row of Tables.Nodes.
@@ -41,6 +43,12 @@ const (
 	Away     = state.Away
 	Down     = state.Down
 	Lost     = state.Lost
+)
+
+// The values of [state.Role].
+const (
+	ServerRole = state.ServerRole
+	ClientRole = state.ClientRole
 )
 
 // The values of [state.NetworkMode].

@@ -117,7 +117,7 @@ func (w *wiring) authorizeClient(clusterID string, names []string, ops ...raftst
 
 // onlyForNodes keeps a client from getting round its permissions by asking as a node. A node has a replica, so it may read all.
 func (w *wiring) onlyForNodes(handle peer.Handler) peer.Handler {
-	if w.cfg.TLS == nil || w.parts.Store != nil && w.parts.Store.Permissions == nil {
+	if w.tls == nil || w.parts.Store != nil && w.parts.Store.Permissions == nil {
 		return handle
 	}
 	return func(from string, args json.RawMessage) (func(context.Context, *peer.Conn) error, error) {

@@ -47,9 +47,13 @@ type Config struct {
 	BootstrapExpect int
 	// Learner keeps the node from voting in the store and from running the controllers. By default up to five nodes vote.
 	Learner bool
-	// TLS makes all connections between nodes use mutual TLS, and signs gossip: see raftstore.Config.TLS and raftstore.LoadTLS.
-	// Each node needs a certificate for its Name. It does not cover the traffic of pods. Default: no authentication, so whoever
-	// reaches Listen can run pods.
+	// Token makes all connections between nodes use mutual TLS, and signs gossip, with an authority of the cluster's own. It does not
+	// cover the traffic of pods. Give the first node [NewCluster], and each other one Join and a token from Tables.Credentials. A node
+	// that has joined keeps its credentials in Dir, and then ignores Token. If the token is refused the node stops, and [Node.Err] says
+	// why. Default: without TLS no authentication, so whoever reaches Listen can run pods.
+	Token string
+	// TLS does the same with an authority of yours, and excludes Token: see raftstore.Config.TLS and raftstore.LoadTLS. Each node needs
+	// a certificate for its Name.
 	TLS *tls.Config
 	// Network is where the node listens and dials. Default: the operating system's.
 	Network clusterparts.Network
@@ -146,6 +150,7 @@ func (c *Config) defaultAndValidate() error {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
+	errs.Check("Token", c.checkToken())
 	errs.AddErrors("PodNetwork.", c.completePodNetwork())
 	validateAddons(&errs, c.Addons)
 	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -86,8 +87,9 @@ func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revis
 	return err
 }
 
-// Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip. Its pods move, even while
-// evictions are paused. Its claims stay until they are deleted. A node that it does not know is no error.
+// Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip, and revokes the key that it
+// has joined with. Its pods move, even while evictions are paused. Its claims stay until they are deleted. A node that it does not
+// know is no error.
 //
 // Errors: ErrNodeInUse if the node is not Down or Lost, or a new one is taking its name; those of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error { return n.wiring.forget(ctx, name) }
@@ -95,6 +97,11 @@ func (n *Node) Forget(ctx context.Context, name string) error { return n.wiring.
 func (w *wiring) forget(ctx context.Context, name string) error {
 	if err := w.deleteNodeRow(ctx, name); err != nil {
 		return err
+	}
+	if w.credentials != nil {
+		if err := w.credentials.Forget(ctx, name); err != nil {
+			return err
+		}
 	}
 	if err := w.withdrawDirectories(ctx, name, func(string) bool { return true }); err != nil {
 		return err
@@ -144,7 +151,7 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 }
 
 // Leave takes this node out of the cluster for good, and closes it: it drains the node, stops the pods of DaemonSets, removes the
-// node's row, rules and routes, and gives up its vote. Dir stays, with the directories of its claims.
+// node's row, rules, routes and credentials, and gives up its vote. Dir stays, with the directories of its claims.
 //
 // If the drain fails, Leave returns its error, and the node keeps running and draining. After that it always closes.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
@@ -178,7 +185,7 @@ func (w *wiring) leave(ctx context.Context) error {
 		errs = append(errs, w.Members.Leave(ctx))
 	}
 	if errs = append(errs, w.Close()); w.network != nil {
-		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir))
+		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), os.RemoveAll(credentialsDir(w.cfg.Dir)))
 	}
 	return errors.Join(errs...)
 }

@@ -104,6 +104,9 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 	if w.agent != nil {
 		waits = append(waits, w.agent.WaitRevision, w.volumes.WaitRevision)
 	}
+	if w.credentials != nil {
+		waits = append(waits, w.credentials.WaitRevision)
+	}
 	for _, a := range w.attachedAddons() {
 		waits = append(waits, a.WaitRevision)
 	}

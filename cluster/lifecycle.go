@@ -84,6 +84,9 @@ func (w *wiring) describeWait() string {
 		return ""
 	}
 	if waiting := w.Store.Stats().Waiting; waiting != "" {
+		if w.credentials != nil && w.credentials.DescribeWait() != "" {
+			return w.credentials.DescribeWait()
+		}
 		if w.Members != nil && w.Members.JoinError() != nil {
 			waiting += "; gossip: " + w.Members.JoinError().Error()
 		}

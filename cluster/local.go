@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -26,7 +27,7 @@ type LocalConfig struct {
 	// Nodes is how many there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default 3.
 	Nodes int
 	// Node is the Config of every node. Local sets Name, Dir, Listen, Join, BootstrapExpect, Learner and Network in it. Failover
-	// defaults to 5 s here.
+	// defaults to 5 s here. With the Token NewCluster, all nodes start with one authority.
 	Node Config
 	// Configure may change one node's Config, each time before it is opened.
 	Configure func(*Config)
@@ -77,6 +78,9 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 		c.names = append(c.names, fmt.Sprint("n", i+1))
 		c.network.Host(c.names[i]) // in this order, so that each has the same address in every run
 	}
+	if err := c.foundAuthority(); err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
 	for _, name := range c.names {
 		if _, err := c.Start(name); err != nil {
 			return nil, errors.Join(err, c.Close())
@@ -86,6 +90,19 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+// foundAuthority lets the voters start together, which they could not if they had to wait for a token.
+func (c *LocalCluster) foundAuthority() error {
+	var dirs []string
+	for _, name := range c.names {
+		dirs = append(dirs, credentialsDir(filepath.Join(c.cfg.Dir, name)))
+	}
+	if c.cfg.Node.Token != NewCluster || slices.ContainsFunc(dirs, credentials.Exist) {
+		return nil
+	}
+	_, err := credentials.Found(dirs...)
+	return err
 }
 
 func (c *LocalCluster) awaitNodes(ctx context.Context) error {

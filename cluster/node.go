@@ -115,7 +115,9 @@ func (n *Node) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 func (n *Node) Leader() string { return n.wiring.leader() }
 
 // Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault: that of the store,
-// raftstore.ErrRemoved if the node was forgotten, or a *clusterparts.FieldError for a Config that contradicts the cluster's.
+// raftstore.ErrRemoved if the node was forgotten, or a *clusterparts.FieldError for a Config that contradicts the cluster's. For a
+// token that was refused it matches state.ErrTokenExpired, ErrRevoked or ErrUnknownCredential, or state.ErrOtherCluster if no address
+// in Join belongs to its cluster.
 func (n *Node) Err() error {
 	if !chans.IsClosed(n.done) {
 		return nil

@@ -88,12 +88,12 @@ func (w *wiring) deriveParts() Parts {
 	p := Parts{
 		Store: &raftstore.Config{
 			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "store"), Join: c.Join, BootstrapExpect: c.BootstrapExpect,
-			Learner: c.Learner, TLS: c.TLS, HeartbeatTimeout: w.timings.Heartbeat, Logger: log,
+			Learner: c.Learner, TLS: w.tls, HeartbeatTimeout: w.timings.Heartbeat, Logger: log,
 			Listen: w.port.Addr().String(), Network: w.port.Network(peer.Store),
 		},
 		Gossip: &membership.Config{
 			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "gossip"), Seeds: c.Join, Advertise: c.Advertise,
-			TLS: c.TLS, Attributes: c.initialAttributes(), Logger: log,
+			TLS: w.tls, Attributes: c.initialAttributes(), Logger: log,
 			Listen: w.port.Addr().String(), Network: w.port.Network(peer.Gossip),
 		},
 		Scheduler: &loop.Config{Preempt: scheduler.PreemptLower, Workers: 64, Logger: log},

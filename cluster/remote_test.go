@@ -123,7 +123,7 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 		expect("for another cluster", ask(relay.LogQuery{Cluster: "other", Pod: "a/p"}), raftstore.ErrCluster)
 		_, err = peer.AskAsClient(ctx, must(outside.DialContext(ctx, "tcp", addrOf("n1")))(t), toolTLS, "later", json.RawMessage("{}"))
 		expect("an unknown request", err, peer.ErrUnknownRequest)
-		port := must(peer.Listen(outside, outside.Addr().String()+":7000"))(t)
+		port := must(peer.Listen(outside, outside.Addr().String()+":7000", nil))(t)
 		defer port.Close()
 		asNode := peer.Endpoint{Port: port, Cluster: "cluster", Node: "tool", TLS: toolTLS, DialTimeout: time.Second}
 		if _, err := asNode.Dial(ctx, "n1", netip.MustParseAddrPort(addrOf("n1")), podlog.Request, podlog.Query{Pod: "b/secret"}); err == nil {

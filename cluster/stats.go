@@ -43,7 +43,7 @@ type Stats struct {
 	Sets map[string]SetStats `prom:"label=set"`
 	// Troubles says, for each trouble that a node can find in itself, whether this one has it. Its row has the reasons.
 	Troubles map[string]bool `prom:"label=trouble"`
-	// CertificateExpiry is when the node's certificate or that of its authority expires, whichever is first. Nil without TLS.
+	// CertificateExpiry is when the node's certificate or that of its authority expires, whichever is first. Nil without Config.TLS.
 	CertificateExpiry *time.Time
 
 	Store     *raftstore.Stats `prom:"omit=Waiting"`

@@ -21,8 +21,11 @@ var (
 	memoryPressure      = trouble{name: state.MemoryPressure, repelsPods: true}
 	certificateExpiring = trouble{name: state.CertificateExpiring}
 	certificateInvalid  = trouble{name: state.CertificateInvalid, unready: true}
+	unauthenticated     = trouble{name: state.Unauthenticated}
 
-	allTroubles = []trouble{diskPressure, memoryPressure, certificateExpiring, certificateInvalid, servicesUnserved, podsUnreachable, hostMisconfigured}
+	allTroubles = []trouble{
+		diskPressure, memoryPressure, certificateExpiring, certificateInvalid, unauthenticated, servicesUnserved, podsUnreachable, hostMisconfigured,
+	}
 )
 
 // troubles has the reason for each present trouble. It is safe for concurrent use.

@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -13,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
@@ -52,7 +55,9 @@ type wiring struct {
 	usage    usageCache
 	meter    usageMeter
 
-	certificateExpiry atomic.Pointer[time.Time] // nil without TLS
+	tls               *tls.Config               // Config.TLS, or that of the credentials
+	credentials       *credentials.Replica      // nil unless the cluster has an authority of its own
+	certificateExpiry atomic.Pointer[time.Time] // nil without Config.TLS
 
 	// These are nil on a node without a store.
 	peers     *peer.Endpoint
@@ -96,16 +101,22 @@ func newWiring(cfg Config) *wiring {
 
 // open starts no loop. What it has opened is in closers, also after an error.
 func (w *wiring) open() (err error) {
-	if w.port, err = peer.Listen(w.cfg.Network, w.cfg.Listen); err != nil {
+	guard, err := w.openCredentials()
+	if err != nil {
 		return err
 	}
-	w.closers = append(w.closers, w.port.Close)
+	if w.port, err = peer.Listen(w.cfg.Network, w.cfg.Listen, guard); err != nil {
+		return err
+	}
+	if w.closers = append(w.closers, w.port.Close); guard == nil {
+		w.port.Refuse(peer.Credentials)
+	}
 	if w.parts = w.deriveParts(); w.cfg.Tune != nil {
 		if err := retry.CatchPanic(func() error { w.cfg.Tune(&w.parts); return nil }); err != nil {
 			return fmt.Errorf("cluster: Config.Tune: %w", err)
 		}
 	}
-	if err := w.parts.settle(&w.cfg); err != nil {
+	if err := cmp.Or(w.parts.settle(&w.cfg), w.checkPartsForCredentials()); err != nil {
 		return err
 	}
 	if w.parts.Store == nil {
@@ -116,7 +127,7 @@ func (w *wiring) open() (err error) {
 	}
 	steps := []func() error{w.wirePressure, w.openGossip, w.openStore}
 	if w.parts.hasStore() {
-		steps = append(steps, w.loadSecretKey, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wirePods)
+		steps = append(steps, w.loadSecretKey, w.wireCredentials, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wirePods)
 	} else {
 		w.port.Refuse(peer.Requests)
 	}
@@ -129,7 +140,7 @@ func (w *wiring) open() (err error) {
 }
 
 func (w *wiring) wireBarrier() error {
-	w.peers = &peer.Endpoint{Port: w.port, Cluster: w.cfg.Cluster, Node: w.name, TLS: w.cfg.TLS, DialTimeout: w.timings.Lease}
+	w.peers = &peer.Endpoint{Port: w.port, Cluster: w.cfg.Cluster, Node: w.name, TLS: w.tls, DialTimeout: w.timings.Lease}
 	w.peers.Clients = map[string]peer.ClientHandler{
 		relay.Logs: w.serveLogsToClient, podexec.Request: w.serveExecToClient, relay.Dial: w.serveDialToClient, relay.Call: w.serveCallToClient,
 	}
@@ -164,7 +175,7 @@ func (w *wiring) wireTables() error {
 		Store: w.Store, Nodes: w.Nodes, Node: w.name, Addr: w.addr, RunsPods: w.cfg.Run != nil, Timings: w.timings,
 		Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, Attributes: w.currentAttributes, Members: w.Members,
 		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
-		BeforeJoin: w.reconcileClaims, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
+		BeforeJoin: w.prepareToJoin, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
 				w.volumes.Start(w.Store.Stats().Cluster)
@@ -181,7 +192,17 @@ func (w *wiring) wireTables() error {
 	return nil
 }
 
+func (w *wiring) prepareToJoin(ctx context.Context) error {
+	if w.credentials != nil { // first, so that a cluster with a node and no authority has none to come
+		if err := w.credentials.Publish(ctx); err != nil {
+			return err
+		}
+	}
+	return w.reconcileClaims(ctx)
+}
+
 func (w *wiring) startLoops() {
+	w.startCredentials()
 	if w.startAddons(); w.cfg.TLS != nil {
 		w.checkCertificate()
 		w.loops.Go(func() { w.watchCertificate(w.ctx) })

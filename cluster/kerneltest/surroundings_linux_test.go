@@ -146,6 +146,13 @@ func TestMachineBecomesNoRouter(t *testing.T) {
 	}
 }
 
+func TestANodeThatAnybodyMayJoinSaysSo(t *testing.T) {
+	s := newSite(t, ipv4)
+	s.startNodes("n1")
+	s.awaitTrouble("n1", state.Unauthenticated, "set Config.Token")
+	s.awaitPageState("n1", "set Config.Token")
+}
+
 func TestFirewallOnInputIsReported(t *testing.T) {
 	s := newSite(t, ipv4)
 	s.host("n1").Ruleset() // skips without nft

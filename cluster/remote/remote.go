@@ -2,7 +2,7 @@
 // and Apply; the logs and the usage of pods, Exec and DialPod; and what an operator does to nodes. It can write Secrets, and cannot read
 // them. It needs no setup on the nodes, and does not link package cluster.
 //
-//	c, err := remote.Open(client.Config{Servers: []string{"10.0.0.1:7000"}, TLS: tlsConfig})
+//	c, err := remote.OpenWithToken(ctx, client.Config{Servers: []string{"10.0.0.1:7000"}}, token)
 //	defer c.Close()
 //	_, err = c.Sets.Put(ctx, "default/build", job)
 //	log, err := c.Logs(ctx, podKey, state.LogOptions{Follow: true})
@@ -17,15 +17,19 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/podexec"
 	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/relay"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/client"
 )
@@ -42,18 +46,61 @@ type Client struct {
 }
 
 // Open returns at once, and connects in the background; calls wait for that. Its errors are those of [client.Open].
-func Open(cfg client.Config) (*Client, error) {
-	cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second)
-	if cfg.Network == nil {
+func Open(cfg client.Config) (*Client, error) { return open(withDefaults(cfg), nil) }
+
+// OpenWithToken is Open for a cluster with an authority of its own. The token has the role state.ClientRole, and takes the place of
+// cfg.TLS. It waits until a server has accepted the token; ctx limits only that wait. When the token expires or is revoked the client
+// loses its connections, and its calls wait and then fail with that reason.
+//
+// Errors: those of Open; a *clusterparts.FieldError for the token; state.ErrTokenExpired, ErrRevoked, ErrUnknownCredential and
+// ErrOtherCluster; ctx's, with why each server has failed.
+func OpenWithToken(ctx context.Context, cfg client.Config, token string) (*Client, error) {
+	cfg = withDefaults(cfg)
+	errs := validation.FieldErrors{Object: "remote.OpenWithToken"}
+	parsed, err := trust.ParseToken(token)
+	if err != nil {
+		errs.Add("token", err.Error())
+	} else if parsed.Role != trust.Client {
+		errs.Addf("token", "is for a %.40s; must be for a client", parsed.Role)
+	}
+	if cfg.TLS != nil {
+		errs.Add("TLS", "excludes a token")
+	}
+	if len(cfg.Servers) == 0 {
+		errs.Add("Servers", "is required")
+	}
+	if err := errs.Err(); err != nil {
+		return nil, err
+	}
+	dial := func(ctx context.Context, addr string) (net.Conn, error) {
+		return peer.Dial(ctx, cfg.Network, peer.Credentials, addr)
+	}
+	certificate, err := credentials.OpenClient(ctx, parsed, dial, cfg.Servers, cfg.Timeout)
+	if err != nil {
+		return nil, fmt.Errorf("remote: presenting the token: %w", err)
+	}
+	return open(cfg, certificate)
+}
+
+func withDefaults(cfg client.Config) client.Config {
+	if cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second); cfg.Network == nil {
 		cfg.Network = clusterparts.SystemNetwork{}
+	}
+	return cfg
+}
+
+// open takes nil for a client without a token.
+func open(cfg client.Config, certificate *credentials.Client) (*Client, error) {
+	ctx, cancel := context.WithCancel(context.Background())
+	if certificate != nil {
+		cfg.TLS = certificate.TLS(ctx)
 	}
 	store, err := client.Open(cfg)
 	if err != nil {
+		cancel()
 		return nil, err
 	}
-	c := &Client{Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}), Store: store, cfg: cfg}
-	c.ctx, c.cancel = context.WithCancel(context.Background())
-	return c, nil
+	return &Client{Tables: state.NewTables(state.Config{Store: store, Logger: cfg.Logger}), Store: store, cfg: cfg, ctx: ctx, cancel: cancel}, nil
 }
 
 // Close ends all calls and logs with clusterparts.ErrClosed. The error is always nil.

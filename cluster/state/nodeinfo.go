@@ -70,6 +70,7 @@ const (
 	MemoryPressure      = "MemoryPressure"      // among its Conditions: its memory is nearly used up
 	CertificateExpiring = "CertificateExpiring" // among its Warnings: less than a tenth of the life is left, and less than 30 days
 	CertificateInvalid  = "CertificateInvalid"  // among its Warnings: it has expired, or is not valid yet
+	Unauthenticated     = "Unauthenticated"     // among its Warnings: it listens beyond loopback, with neither a token nor TLS
 	ServicesUnserved    = "ServicesUnserved"    // among its Warnings: its proxy does not serve a service, as when another program has the port
 	PodsUnreachable     = "PodsUnreachable"     // among its Warnings: its packets do not get to the pods of a node that is up
 	HostMisconfigured   = "HostMisconfigured"   // among its Warnings: a firewall or a setting of its machine is in the pods' way

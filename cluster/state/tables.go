@@ -7,6 +7,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/validation"
@@ -29,6 +30,9 @@ type Tables struct {
 	// ConfigMaps and Secrets have what pods get as variables and as files.
 	ConfigMaps *table.Table[ConfigMap]
 	Secrets    *Secrets
+
+	// Credentials has the tokens and the nodes' keys, if the cluster has an authority of its own.
+	Credentials *Credentials
 
 	// Nodes has a row for each node that has joined. Only that of a Lost node can be deleted: see cluster.Node.Forget.
 	Nodes *table.Table[NodeInfo]
@@ -75,6 +79,8 @@ func NewTables(cfg Config) Tables {
 	f := tableFactory{store, cfg.Network, cfg.Runtime, cfg.SecretKey, log}
 	t := Tables{
 		Tables: workload.NewTablesOn(store, log), store: store, Secrets: newSecrets(f), Nodes: newTable(f, schema.Nodes, admitNode),
+		Credentials: &Credentials{store, keyring.FromSeed(cfg.SecretKey)},
+
 		Quotas: newTable(f, workload.Prefix+"quotas/", admitValid("Quota", func(q *scheduler.Quota) (*string, *string) { return &q.Namespace, &q.Name })),
 		Gangs:  newTable(f, workload.Prefix+"gangs/", admitValid("Gang", func(g *scheduler.Gang) (*string, *string) { return &g.Namespace, &g.Name })),
 	}

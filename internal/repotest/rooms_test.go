@@ -12,8 +12,11 @@ var rooms = map[string]string{
 	"workload":         "internal/schema",
 	"internal/schema":  "",
 	"internal/ipam":    "internal/schema",
-	"state":            "workload internal/schema internal/ipam internal/keyring",
+	"state":            "workload internal/schema internal/ipam internal/keyring internal/trust",
 	"internal/keyring": "internal/schema",
+
+	"internal/trust":       "internal/schema internal/keyring",
+	"internal/credentials": "internal/schema internal/keyring internal/trust",
 
 	"runner":            "workload internal/schema",
 	"runner/process":    "workload runner", // only what any other runner can use
@@ -43,7 +46,7 @@ var rooms = map[string]string{
 	"internal/page":      "workload state internal/view",
 
 	"internal/relay": "state internal/peer",
-	"remote":         "state internal/peer internal/podexec internal/podlog internal/relay",
+	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",
 
 	"kerneltest": "",
 }

@@ -57,7 +57,7 @@ func LoadSeed(path string) ([]byte, error) {
 	case errors.Is(err, fs.ErrNotExist):
 		seed = make([]byte, SeedSize)
 		_, _ = rand.Read(seed) // it never fails
-		err = writeSynced(path, seed)
+		err = WriteSynced(path, seed)
 	case err == nil && len(seed) != SeedSize:
 		err = fmt.Errorf("%s %w: it has %d bytes, not %d", path, ErrBadFile, len(seed), SeedSize)
 	}
@@ -67,8 +67,8 @@ func LoadSeed(path string) ([]byte, error) {
 	return seed, nil
 }
 
-// writeSynced syncs the directory too: on a cluster of one, all Secrets depend on this file.
-func writeSynced(path string, data []byte) error {
+// WriteSynced syncs the directory too: on a cluster of one, all Secrets depend on this file.
+func WriteSynced(path string, data []byte) error {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err

@@ -22,9 +22,10 @@ type Protocol byte
 
 // The protocols.
 const (
-	Store    Protocol = 0
-	Gossip   Protocol = 0xc7
-	Requests Protocol = 0xce
+	Store       Protocol = 0
+	Gossip      Protocol = 0xc7
+	Credentials Protocol = 0xcd
+	Requests    Protocol = 0xce
 )
 
 const (
@@ -32,9 +33,18 @@ const (
 	maxUnsorted     = 1024 // connections that have not sent their first byte; beyond that the oldest is closed
 )
 
+// Guard decides about the connections of a port.
+type Guard interface {
+	// AwaitJoined is called before each dial, except for Credentials.
+	AwaitJoined(context.Context) error
+	// Track returns the connection to use in the place of a new one.
+	Track(net.Conn) net.Conn
+}
+
 // Port lets the store, gossip and the node's own requests use one port.
 type Port struct {
 	network   clusterparts.Network
+	guard     Guard          // or nil
 	addr      netip.AddrPort // as bound
 	listener  net.Listener
 	packets   net.PacketConn
@@ -47,9 +57,9 @@ type Port struct {
 	unsorted list.List // of net.Conn, the oldest first
 }
 
-// Listen opens the port for TCP and UDP.
-func Listen(network clusterparts.Network, listen string) (p *Port, err error) {
-	p = &Port{network: network, listeners: map[Protocol]*protocolListener{}}
+// Listen opens the port for TCP and UDP. guard may be nil.
+func Listen(network clusterparts.Network, listen string, guard Guard) (p *Port, err error) {
+	p = &Port{network: network, guard: guard, listeners: map[Protocol]*protocolListener{}}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	_, port, _ := net.SplitHostPort(listen)
 	for try := 0; p.packets == nil; try++ { // a free TCP port may be taken for UDP
@@ -58,7 +68,7 @@ func Listen(network clusterparts.Network, listen string) (p *Port, err error) {
 			return nil, fmt.Errorf("cluster: listening on %s: %w", listen, err)
 		}
 	}
-	for _, proto := range []Protocol{Store, Gossip, Requests} {
+	for _, proto := range []Protocol{Store, Gossip, Credentials, Requests} {
 		p.listeners[proto] = &protocolListener{addr: p.listener.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}
 	}
 	p.wg.Go(p.sortConnections)
@@ -93,6 +103,9 @@ func (p *Port) sortConnections() {
 		}
 		if err != nil { // out of file descriptors, perhaps
 			continue
+		}
+		if p.guard != nil {
+			c = p.guard.Track(c)
 		}
 		p.mu.Lock()
 		waiting := p.unsorted.PushBack(c)
@@ -136,6 +149,9 @@ func (p *Port) handOver(c net.Conn) bool {
 
 // Addr returns the address as it is bound.
 func (p *Port) Addr() netip.AddrPort { return p.addr }
+
+// Listener returns the one of a protocol.
+func (p *Port) Listener(proto Protocol) net.Listener { return p.listeners[proto] }
 
 // Refuse closes the connections of a protocol that the node does not speak.
 func (p *Port) Refuse(proto Protocol) { p.listeners[proto].Close() }
@@ -211,11 +227,29 @@ func (n protocolNetwork) ListenPacket(context.Context, string, string) (net.Pack
 }
 
 func (n protocolNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	c, err := n.port.network.DialContext(ctx, network, address)
-	if err != nil || n.proto == Store || network == "udp" {
+	guard := n.port.guard
+	if network == "udp" {
+		return n.port.network.DialContext(ctx, network, address)
+	} else if guard == nil || n.proto == Credentials {
+		return Dial(ctx, n.port.network, n.proto, address)
+	}
+	if err := guard.AwaitJoined(ctx); err != nil {
+		return nil, err
+	}
+	c, err := Dial(ctx, n.port.network, n.proto, address)
+	if err != nil {
+		return nil, err
+	}
+	return guard.Track(c), nil
+}
+
+// Dial connects to the listener of a protocol on a node's port.
+func Dial(ctx context.Context, network clusterparts.Network, proto Protocol, address string) (net.Conn, error) {
+	c, err := network.DialContext(ctx, "tcp", address)
+	if err != nil || proto == Store {
 		return c, err
 	}
-	if _, err := c.Write([]byte{byte(n.proto)}); err != nil {
+	if _, err := c.Write([]byte{byte(proto)}); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
@@ -226,7 +260,12 @@ func (n protocolNetwork) Unwrap() clusterparts.Network { return n.port.network }
 
 // LookupHost lets the store find all addresses of a name in Join.
 func (n protocolNetwork) LookupHost(ctx context.Context, host string) ([]string, error) {
-	switch network := n.port.network.(type) {
+	return n.port.LookupHost(ctx, host)
+}
+
+// LookupHost returns all addresses of a name, or the name if the port's network cannot tell them.
+func (p *Port) LookupHost(ctx context.Context, host string) ([]string, error) {
+	switch network := p.network.(type) {
 	case clusterparts.SystemNetwork:
 		return net.DefaultResolver.LookupHost(ctx, host)
 	case interface {

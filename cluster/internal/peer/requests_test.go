@@ -19,7 +19,7 @@ func TestRequestsOnTheWire(t *testing.T) {
 		network := memnet.New(memnet.Config{})
 		defer network.Close()
 		host := network.Host("n1")
-		port, err := Listen(host, netip.AddrPortFrom(host.Addr(), 7000).String())
+		port, err := Listen(host, netip.AddrPortFrom(host.Addr(), 7000).String(), nil)
 		if err != nil {
 			t.Fatal(err)
 		}

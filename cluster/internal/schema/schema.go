@@ -35,6 +35,10 @@ const (
 	SecretsAndKeyring = Configuration + "secret"
 	Keyring           = SecretsAndKeyring + "keys"
 	Secrets           = SecretsAndKeyring + "s/"
+
+	Trust     = prefix + "trust/"
+	Authority = Trust + "authority"
+	Grants    = Trust + "grants/" // by the ID of a key
 )
 
 // AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes it if it

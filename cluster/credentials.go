@@ -1,0 +1,142 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+)
+
+// NewCluster is the Config.Token of a cluster's first node, which makes the authority. It is no secret.
+const NewCluster = "new"
+
+func credentialsDir(nodeDir string) string { return filepath.Join(nodeDir, "credentials") }
+
+func (c *Config) checkToken() string {
+	switch {
+	case c.Token != "" && c.TLS != nil:
+		return "excludes TLS"
+	case c.Token == "" || c.Token == NewCluster:
+		return ""
+	}
+	token, err := trust.ParseToken(c.Token)
+	if err != nil {
+		return err.Error()
+	} else if token.Role != trust.Server {
+		return fmt.Sprintf("is for a %.40s; must be for a server", token.Role)
+	}
+	return ""
+}
+
+func configFault(field, reason string) error {
+	return &clusterparts.FieldError{Object: "cluster.Config", Path: field, Reason: reason}
+}
+
+// openCredentials settles the node's TLS. It returns nil unless the cluster has an authority of its own.
+func (w *wiring) openCredentials() (peer.Guard, error) {
+	c, dir := &w.cfg, credentialsDir(w.cfg.Dir)
+	hasJoined := credentials.Exist(dir)
+	if w.tls = c.TLS; c.TLS != nil || c.Token == "" && !hasJoined {
+		return nil, nil
+	}
+	cfg := credentials.Config{Dir: dir, Cluster: c.Cluster, Node: c.Name, Patience: min(max(w.timings.Lease, 2*time.Second), 10*time.Second), Fatal: w.stopForFault, Logger: w.log}
+	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
+		if cfg.Token = &token; len(c.Join) == 0 {
+			return nil, configFault("Join", "is required with a token")
+		} else if c.BootstrapExpect != 0 {
+			return nil, configFault("BootstrapExpect", "must be 0 with a token, whose cluster exists")
+		}
+	}
+	keeper, err := credentials.Open(cfg)
+	if err != nil {
+		return nil, err
+	}
+	w.credentials, w.tls = &credentials.Replica{Keeper: keeper}, keeper.TLS()
+	return keeper, nil
+}
+
+func (w *wiring) checkPartsForCredentials() error {
+	if p := &w.parts; w.credentials != nil && (p.Store == nil || p.OwnGossip != nil) {
+		return configFault("Token", "needs Parts.Store, and excludes Parts.OwnGossip; use TLS with those")
+	}
+	return nil
+}
+
+// wireCredentials makes the authority of a first node. One with a store but no credentials has been restored, or has had none so far.
+func (w *wiring) wireCredentials() error {
+	c := w.credentials
+	if c == nil {
+		return nil
+	}
+	if c.Store, c.SecretKey = w.Store, keyring.FromSeed(w.parts.SecretKey); c.HasJoined() || w.cfg.Token != NewCluster {
+		return nil
+	}
+	if w.cfg.BootstrapExpect != 1 && w.Store.Stats().Cluster == "" {
+		return configFault("Token", "is NewCluster, which starts a cluster of one: leave Join and BootstrapExpect out, or give a token of the cluster to join")
+	}
+	return c.Found()
+}
+
+func (w *wiring) startCredentials() {
+	c := w.credentials
+	if c == nil {
+		w.checkExposure()
+		return
+	}
+	dial := func(ctx context.Context, addr string) (net.Conn, error) {
+		return w.port.Network(peer.Credentials).DialContext(ctx, "tcp", addr)
+	}
+	w.loops.Go(func() { c.Serve(w.ctx, w.port.Listener(peer.Credentials)) })
+	w.loops.Go(func() { c.AskOthers(w.ctx, dial, w.otherServers) })
+	w.keepRunning("saving credentials", c.Save)
+	w.keepRunning("expiry of tokens", c.ExpireConnections)
+	if w.keepRunning("credentials", c.Follow); w.parts.WatchOnly {
+		return
+	}
+	w.keepRunning("publishing credentials", c.KeepPublished)
+	w.keepRunning("keys of earlier nodes", func(ctx context.Context) error {
+		if w.waitReady(ctx) != nil {
+			return nil
+		}
+		if err := c.ClaimName(ctx); err != nil {
+			return err
+		}
+		<-ctx.Done()
+		return nil
+	})
+}
+
+// otherServers returns the addresses in Join, and those that the store remembers.
+func (w *wiring) otherServers(ctx context.Context) (addrs []string) {
+	for _, joined := range w.cfg.Join {
+		host, port, _ := net.SplitHostPort(joined)
+		hosts, err := w.port.LookupHost(ctx, host)
+		if err != nil { // dialling it gives the reason
+			hosts = []string{host}
+		}
+		for _, host := range hosts {
+			addrs = append(addrs, net.JoinHostPort(host, port))
+		}
+	}
+	for _, p := range w.Store.Peers() {
+		if p.Addr.IsValid() {
+			addrs = append(addrs, p.Addr.String())
+		}
+	}
+	return slices.DeleteFunc(addrs, func(addr string) bool { return addr == w.addr.String() })
+}
+
+// checkExposure cannot judge a Network of the application's, which may do its own authentication.
+func (w *wiring) checkExposure() {
+	if addr := w.port.Addr(); w.tls == nil && unlessSystem(w.cfg.Network) == nil && !addr.Addr().IsLoopback() {
+		w.reportTrouble(unauthenticated, "whoever reaches "+addr.String()+" can run pods and read all data; set Config.Token")
+	}
+}

@@ -1,0 +1,164 @@
+package credentials
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// Dialer connects to [Replica.Serve] at an address.
+type Dialer func(ctx context.Context, addr string) (net.Conn, error)
+
+// asker proves a key to the servers of an authority.
+type asker struct {
+	dial      Dialer
+	patience  time.Duration
+	authority ed25519.PublicKey // any generation
+	key       ed25519.PrivateKey
+	isToken   bool // and not a node's key
+	request   request
+}
+
+func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
+	ctx, cancel := context.WithTimeout(ctx, a.patience)
+	defer cancel()
+	own, err := trust.SelfSigned("asker", a.key)
+	if err != nil {
+		return reply, err
+	}
+	raw, err := a.dial(ctx, addr)
+	if err != nil {
+		return reply, err
+	}
+	defer raw.Close()
+	defer context.AfterFunc(ctx, func() { raw.Close() })()
+	c := tls.Client(raw, &tls.Config{
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{own}, PrivateKey: a.key}},
+		InsecureSkipVerify: true, VerifyConnection: a.verifyServer, // by the authority, and not by a host name
+	})
+	if err = c.Handshake(); err == nil {
+		err = json.NewEncoder(c).Encode(a.request)
+	}
+	if err == nil {
+		err = receiveLine(c, maxAnswerBytes, &reply)
+	}
+	switch {
+	case errors.Is(err, trust.ErrOtherCluster):
+		return reply, err
+	case err != nil && ctx.Err() != nil:
+		return reply, fmt.Errorf("it does not answer: %w", ctx.Err())
+	case err != nil:
+		return reply, fmt.Errorf("it is no server with credentials: %w", err)
+	}
+	return reply, reply.err()
+}
+
+// verifyServer ignores the clock, which may be what is wrong with this machine. A server's certificate is always new.
+func (a asker) verifyServer(s tls.ConnectionState) error {
+	leaf, chain := s.PeerCertificates[0], s.PeerCertificates[1:]
+	known := slices.IndexFunc(chain, func(c *x509.Certificate) bool { return a.authority.Equal(c.PublicKey) })
+	if role, _ := trust.Describe(leaf); known < 0 || role != trust.Server {
+		return trust.ErrOtherCluster
+	}
+	opts := x509.VerifyOptions{Roots: x509.NewCertPool(), Intermediates: x509.NewCertPool(), CurrentTime: leaf.NotBefore}
+	opts.Roots.AddCert(chain[known])
+	for _, c := range chain[:known] {
+		opts.Intermediates.AddCert(c)
+	}
+	if _, err := leaf.Verify(opts); err != nil {
+		return fmt.Errorf("%w: %w", trust.ErrOtherCluster, err)
+	}
+	return nil
+}
+
+// isFinal reports whether a server has proved itself and then refused a token, so that asking again would not help.
+func isFinal(err error) bool {
+	_, mismatch := errors.AsType[*clusterparts.FieldError](err)
+	return mismatch || errors.Is(err, trust.ErrExpired) || errors.Is(err, trust.ErrRevoked) || errors.Is(err, trust.ErrUnknown)
+}
+
+// maxAsked is how many servers are asked at once.
+const maxAsked = 5
+
+// askSome passes the answers of a few of the servers to accept. The error is nil if that has taken one. A token needs only one answer,
+// whereas a node that is behind needs that of a server which is not.
+func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) error) error {
+	type result struct {
+		addr  string
+		reply answer
+		err   error
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	addrs = slices.Compact(slices.Sorted(slices.Values(addrs)))
+	asked, results := rand.Perm(len(addrs))[:min(len(addrs), maxAsked)], make(chan result)
+	for _, i := range asked {
+		go func() {
+			reply, err := a.ask(ctx, addrs[i])
+			results <- result{addrs[i], reply, err}
+		}()
+	}
+	failures := map[string]error{}
+	for range asked {
+		r := <-results
+		if r.err == nil {
+			r.err = accept(r.reply)
+		}
+		if r.err != nil {
+			failures[r.addr] = r.err
+		}
+		if a.isToken && (r.err == nil || isFinal(r.err)) {
+			cancel()
+		}
+	}
+	if len(failures) < len(asked) {
+		return nil
+	}
+	return summarizeFailures(failures, len(addrs))
+}
+
+// summarizeFailures matches trust.ErrOtherCluster only if that is true of all servers: one wrong address must not stop a node.
+func summarizeFailures(byAddr map[string]error, servers int) error {
+	var reasons []string
+	strangers := 0
+	for _, addr := range slices.Sorted(maps.Keys(byAddr)) {
+		err := fmt.Errorf("%s: %w", addr, byAddr[addr])
+		if errors.Is(err, trust.ErrOtherCluster) {
+			strangers++
+		}
+		if isFinal(err) || strangers == servers {
+			return err
+		}
+		reasons = append(reasons, err.Error())
+	}
+	return errors.New(cmp.Or(strings.Join(reasons, "; "), "it knows of no other server"))
+}
+
+// presentToken asks until accept has taken an answer, or the token is refused for good, or ctx ends. failed gets each other failure.
+func (a asker) presentToken(ctx context.Context, addrs func(context.Context) []string, accept func(answer) error, failed func(error)) error {
+	a.isToken = true
+	for pause := (retry.Backoff{First: 50 * time.Millisecond, Max: a.patience}); ; {
+		err := a.askSome(ctx, addrs(ctx), accept)
+		if err == nil || isFinal(err) || errors.Is(err, trust.ErrOtherCluster) {
+			return err
+		}
+		if failed(err); !retry.Sleep(ctx, pause.Next()) {
+			return fmt.Errorf("%w (%w)", ctx.Err(), err)
+		}
+	}
+}

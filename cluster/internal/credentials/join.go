@@ -1,0 +1,73 @@
+package credentials
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// AskOthers presents the node's token, if it has not joined yet. From then on, until ctx ends, it asks the others what it has missed
+// whenever it may be locked out: after a rotation the store cannot tell it. servers returns their addresses.
+func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(context.Context) []string) {
+	a := asker{dial: dial, patience: r.cfg.Patience, request: request{Cluster: r.cfg.Cluster, Name: r.cfg.Node, Key: trust.PublicKey(r.key)}}
+	if !r.HasJoined() {
+		a.authority, a.key = r.cfg.Token.Authority, r.cfg.Token.Key
+		if err := a.presentToken(ctx, servers, r.acceptAnswer, r.noteRefusal); err != nil {
+			if ctx.Err() == nil {
+				r.cfg.Fatal(fmt.Errorf("cluster: joining with Config.Token: %w", err))
+			}
+			return
+		}
+		r.noteRefusal(nil)
+	}
+	a.key = r.key
+	for refusedBefore := uint64(0); ; {
+		store := r.Store.Stats()
+		r.mu.Lock()
+		current, isBehind := r.authority, r.isBehind
+		r.mu.Unlock()
+		var err error
+		if isBehind || store.Waiting != "" || store.RefusedCertificates > refusedBefore { // the last for a node that is restored, and so alone
+			_, a.authority, _ = current.Lineage.Current() // it has been read before
+			err = a.askSome(ctx, servers(ctx), r.acceptAnswer)
+		}
+		switch refusedBefore = store.RefusedCertificates; {
+		case errors.Is(err, trust.ErrRevoked):
+			r.learn(nil, trust.Grants{r.id: {Role: trust.Server, Name: r.cfg.Node, Revoked: true}})
+		case isFinal(err), errors.Is(err, trust.ErrOtherCluster):
+			r.noteRefusal(err)
+		default: // the store says better who cannot be reached
+			r.noteRefusal(nil)
+		}
+		if !retry.Sleep(ctx, r.cfg.Patience/4) {
+			return
+		}
+	}
+}
+
+func (k *Keeper) noteRefusal(err error) {
+	k.mu.Lock()
+	isNews := err != nil && k.refusal == nil
+	k.refusal = err
+	k.mu.Unlock()
+	if isNews {
+		k.cfg.Logger.Warn("no server has given the node credentials; it keeps asking", "error", err)
+	}
+}
+
+func (k *Keeper) acceptAnswer(reply answer) error {
+	a, grants, err := decodeAuthority(reply.Server)
+	if err != nil {
+		return fmt.Errorf("reading its answer: %w", err)
+	}
+	if !k.HasJoined() { // on disk first: the node is about to have a replica, and its token to expire
+		if err := saveAuthority(k.cfg.Dir, a, grants); err != nil {
+			return fmt.Errorf("saving its answer: %w", err)
+		}
+	}
+	k.learn(a, grants)
+	return nil
+}

@@ -1,0 +1,139 @@
+package credentials
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Replica is a keeper with its node's store, which cannot be opened without the keeper.
+type Replica struct {
+	*Keeper
+	Store     *raftstore.Store
+	SecretKey keyring.PrivateKey // zero if the node has none
+}
+
+// Follow learns what the store has, until ctx ends. It takes a write whole, so that no server hands out a new authority without
+// knowing who was shut out before it.
+func (r Replica) Follow(ctx context.Context) error {
+	if err := r.AwaitJoined(ctx); err != nil {
+		return err
+	}
+	var stored trust.StoredAuthority
+	news, isSynced, isNew := trust.Grants{}, false, true
+	for ev, err := range r.Store.Watch(ctx, raftstore.Range{Prefix: schema.Trust}, raftstore.ProgressOn(r.ask)) {
+		if err != nil {
+			return err
+		}
+		switch id, isGrant := strings.CutPrefix(ev.Key, schema.Grants); {
+		case ev.Key == schema.Authority:
+			stored = trust.DecodeAuthority(ev.Value.Value)
+		case isGrant && ev.Op == clusterparts.Put:
+			news[id] = trust.DecodeGrant(ev.Value.Value)
+		case ev.Op == clusterparts.Reset:
+			isSynced = false
+		case ev.Op == clusterparts.Synced, ev.Op == clusterparts.Progress && isSynced:
+			if isNew {
+				r.learnStored(stored, news)
+				chans.Signal(r.unsent)
+			}
+			clear(news)
+			isSynced, isNew = true, false
+			r.reached.Set(ev.Revision)
+		}
+		isNew = isNew || ev.Key != ""
+	}
+	return nil
+}
+
+func (r Replica) learnStored(stored trust.StoredAuthority, grants trust.Grants) {
+	r.learn(stored.Unlock(r.SecretKey), grants)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.isBehind = len(stored.Lineage) > len(r.authority.Lineage) && stored.Lineage.Extends(r.authority.Lineage)
+}
+
+// WaitRevision waits until the node obeys the grants and the authority of a revision that its store has reached.
+func (r Replica) WaitRevision(ctx context.Context, rev uint64) error {
+	if have, synced := r.reached.Get(); !synced || have < rev {
+		chans.Signal(r.ask)
+	}
+	return r.reached.Wait(ctx, rev)
+}
+
+// Publish writes what the node knows and the store does not: all of it in a new cluster, and after a restore what has happened since the
+// backup. So a restore admits nobody who was shut out.
+func (r Replica) Publish(ctx context.Context) error {
+	if err := r.WaitRevision(ctx, 0); err != nil { // the stored authority may be the one to keep
+		return err
+	}
+	var replaced bool
+	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		a, grants := r.snapshot()
+		stored, now := trust.ReadGrantsTx(tx), time.Now()
+		for id, g := range grants {
+			if stored.Lacks(id, g, now) {
+				trust.PutGrantTx(tx, id, g)
+			}
+		}
+		for id, g := range stored {
+			if g.IsObsolete(now) {
+				tx.Delete(schema.Grants + id)
+			}
+		}
+		replaced = r.publishAuthorityTx(tx, a)
+		return nil
+	})
+	if err == nil && replaced {
+		r.cfg.Logger.Warn("the store's authority is replaced by this node's, which has no key for it; the earlier tokens and nodes are refused")
+	}
+	return err
+}
+
+// publishAuthorityTx reports whether it has overwritten an authority of another lineage.
+func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
+	stored := trust.ReadAuthorityTx(tx)
+	isOurs, isLater, isLocked := a.Lineage.Extends(stored.Lineage), stored.Lineage.Extends(a.Lineage), stored.Unlock(r.SecretKey) == nil
+	switch {
+	case isOurs && isLater: // the same
+		if isLocked && r.SecretKey.Public() != "" {
+			trust.PutAuthorityTx(tx, a, r.SecretKey, stored.Copies)
+		}
+	case isOurs, !isLater && isLocked:
+		trust.PutAuthorityTx(tx, a, r.SecretKey, nil)
+		return !isOurs
+	}
+	return false
+}
+
+// KeepPublished calls Publish after each change, until ctx ends or that fails.
+func (r Replica) KeepPublished(ctx context.Context) error {
+	for {
+		if err := r.Publish(ctx); err != nil {
+			return err
+		}
+		select {
+		case <-r.unsent:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+// ClaimName revokes the keys of the nodes that had this one's name before. It is called once the name is known to be this node's.
+func (r Replica) ClaimName(ctx context.Context) error { return r.revokeServer(ctx, r.cfg.Node, r.id) }
+
+// Forget revokes the keys of the named server.
+func (r Replica) Forget(ctx context.Context, name string) error { return r.revokeServer(ctx, name, "") }
+
+func (r Replica) revokeServer(ctx context.Context, name, keep string) error {
+	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.RevokeServerTx(tx, name, keep); return nil })
+	return err
+}

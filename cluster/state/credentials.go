@@ -1,0 +1,204 @@
+package state
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// Role is what the holder of a token may be.
+type Role string
+
+// The roles.
+const (
+	// ServerRole is for a node with a replica of the store. It gets the key of the authority, and is trusted with everything.
+	ServerRole Role = Role(trust.Server)
+	// ClientRole is for remote.OpenWithToken. It may do everything, unless the servers have raftstore.Permissions for its name.
+	ClientRole Role = Role(trust.Client)
+)
+
+// Why a token, or the key that a node has joined with, is refused.
+var (
+	// ErrTokenExpired is by the clock of the server that was asked.
+	ErrTokenExpired = trust.ErrExpired
+	// ErrRevoked follows [Credentials.Revoke], or cluster.Node.Forget.
+	ErrRevoked = trust.ErrRevoked
+	// ErrUnknownCredential is for a token that has expired over 30 days ago, or is newer than the backup that was restored.
+	ErrUnknownCredential = trust.ErrUnknown
+	// ErrOtherCluster means that a server could not prove that it belongs to the cluster. It has learned nothing of the credential.
+	ErrOtherCluster = trust.ErrOtherCluster
+)
+
+// ErrNoAuthority means that the cluster does not use tokens: see cluster.Config.Token.
+var ErrNoAuthority = trust.ErrNoAuthority
+
+// TokenOptions describe a token.
+type TokenOptions struct {
+	// Role is required.
+	Role Role
+	// Name is the only one that the holder may have: a DNS name in lower case, of at most 63 characters. Required for a client.
+	// Default for a server: any.
+	Name string
+	// TTL is how long the token is good, for any number of uses: 1 s to 10 years. A node needs it only to join, whereas a client is
+	// shut out at its end. Default 24 h.
+	TTL time.Duration
+}
+
+const maxTokenTTL = 10 * 365 * 24 * time.Hour
+
+func (o TokenOptions) validate() error {
+	errs := validation.FieldErrors{Object: "TokenOptions"}
+	if o.Role != ServerRole && o.Role != ClientRole {
+		errs.Addf("Role", "is %.40q; must be %q or %q", o.Role, ServerRole, ClientRole)
+	}
+	switch {
+	case o.Name == "" && o.Role == ClientRole:
+		errs.Add("Name", "is required for a client")
+	case len(o.Name) > 63:
+		errs.Addf("Name", "has %d characters; must have at most 63", len(o.Name))
+	case o.Name != "":
+		errs.Check("Name", manifest.DNSSubdomain(o.Name))
+	}
+	if o.TTL != 0 && (o.TTL < time.Second || o.TTL > maxTokenTTL) {
+		errs.Addf("TTL", "is %v; must be 1s to 10 years", o.TTL)
+	}
+	return errs.Err()
+}
+
+// Credential is a token, or the key that a node has joined with. It holds nothing secret.
+type Credential struct {
+	ID      string
+	Role    Role
+	Name    string // "" for a token that is good for any
+	Token   bool
+	Created time.Time
+	Expires time.Time // zero for a node's key
+	Revoked bool
+}
+
+// Credentials say who may be in a cluster that has an authority of its own. The methods are safe for concurrent use, and return the
+// errors of the store. After a change, cluster.Node.WaitRevision waits until all nodes that are Up obey it.
+type Credentials struct {
+	store table.Store
+	key   keyring.PrivateKey
+}
+
+func (c *Credentials) update(ctx context.Context, f func(*raftstore.Tx) error) (raftstore.Revision, error) {
+	if !isStore(c.store) {
+		return 0, schema.ErrNoStore
+	}
+	return c.store.Update(ctx, f)
+}
+
+// errNotFounded means that the first node has yet to store the authority, if there is to be one.
+var errNotFounded = errors.New("cluster: no node has joined yet")
+
+// CreateToken returns a new token. The cluster keeps only its public half, so it cannot be shown again.
+// Errors: joined *clusterparts.FieldErrors, [ErrNoAuthority].
+func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token string, err error) {
+	if err := opts.validate(); err != nil {
+		return "", err
+	}
+	create := func(tx *raftstore.Tx) error {
+		_, authority, err := trust.ReadAuthorityTx(tx).Lineage.Current()
+		if err != nil {
+			if _, err := tx.Get(schema.Settings); err != nil {
+				return errNotFounded
+			}
+			return ErrNoAuthority
+		}
+		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
+		g := trust.Grant{Role: t.Role, Name: opts.Name, Token: true, Created: now, Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour))}
+		token = t.Encode()
+		trust.PutGrantTx(tx, t.ID(), g)
+		return nil
+	}
+	for _, err = c.update(ctx, create); errors.Is(err, errNotFounded); _, err = c.update(ctx, create) {
+		retry.Sleep(ctx, 20*time.Millisecond) // after ctx's end the store has the error
+	}
+	if err != nil {
+		return "", err
+	}
+	return token, nil
+}
+
+// TokenID returns the Credential.ID of a token, or "" if the text is none. The ID is no secret.
+func TokenID(token string) string {
+	t, err := trust.ParseToken(token)
+	if err != nil {
+		return ""
+	}
+	return t.ID()
+}
+
+// List returns all credentials, the oldest first. A token stays until 30 days after its end, and a node's key for good.
+func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
+	if !isStore(c.store) {
+		return nil, schema.ErrNoStore
+	}
+	for kv, err := range c.store.Range(ctx, raftstore.Range{Prefix: schema.Grants}) {
+		if err != nil {
+			return nil, err
+		}
+		id, g := strings.TrimPrefix(kv.Key, schema.Grants), trust.DecodeGrant(kv.Value)
+		all = append(all, Credential{ID: id, Role: Role(g.Role), Name: g.Name, Token: g.Token, Created: g.Created, Expires: g.Expires, Revoked: g.Revoked})
+	}
+	slices.SortStableFunc(all, func(a, b Credential) int { return a.Created.Compare(b.Created) })
+	return all, nil
+}
+
+// Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have joined with a
+// token stay. A node whose key is revoked stops, and counts as a failed voter until it is forgotten.
+// Errors: [ErrUnknownCredential]; a *clusterparts.FieldError for the key of the last server.
+func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision, error) {
+	return c.update(ctx, func(tx *raftstore.Tx) error {
+		all := trust.ReadGrantsTx(tx)
+		g, known := all[id]
+		if !known {
+			return ErrUnknownCredential
+		}
+		g.Revoked = true
+		trust.PutGrantTx(tx, id, g)
+		for other, g := range all {
+			if other != id && g.IsServer(g.Name) && !g.Revoked {
+				return nil
+			}
+		}
+		return &clusterparts.FieldError{Object: "Credential " + id, Reason: "is the key of the last server"}
+	})
+}
+
+// RotateAuthority gives the cluster a new authority, and refuses from then on the certificates of the earlier ones. Nodes, clients and
+// tokens that are not revoked go on, also those that are away. Call it on a node.
+// Errors: [ErrNoAuthority]; [ErrSecretLocked] on a client, and on a node that has no key for Secrets.
+func (c *Credentials) RotateAuthority(ctx context.Context) (raftstore.Revision, error) {
+	return c.update(ctx, func(tx *raftstore.Tx) error {
+		stored := trust.ReadAuthorityTx(tx)
+		if len(stored.Lineage) == 0 {
+			return ErrNoAuthority
+		}
+		current := stored.Unlock(c.key)
+		if current == nil {
+			return fmt.Errorf("%w: that of the authority", ErrSecretLocked)
+		}
+		next, err := trust.NewAuthority(current)
+		if err == nil {
+			trust.PutAuthorityTx(tx, next, c.key, nil)
+		}
+		return err
+	})
+}
