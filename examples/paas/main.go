@@ -24,17 +24,19 @@ import (
 
 // serve runs the node until ctx ends or the node fails. The apps run on without it.
 func serve(ctx context.Context, cfg cluster.Config, api string) error {
-	cfg.Run = cluster.Processes{}.Run
 	n, err := cluster.Open(cfg)
 	if err != nil {
 		return err
 	}
-	route("PUT", func(ctx context.Context, key string, app workload.Set) (any, error) { return deploy(ctx, n, key, app) })
-	route("GET", func(ctx context.Context, key string, _ workload.Set) (any, error) { return n.Sets.Pods(ctx, key) })
-	route("DELETE", func(ctx context.Context, key string, _ workload.Set) (any, error) {
+	route("PUT /apps/{name}", func(ctx context.Context, key string, app workload.Set) (any, error) { return deploy(ctx, n, key, app) })
+	route("GET /apps/{name}", func(ctx context.Context, key string, _ workload.Set) (any, error) { return n.Sets.Pods(ctx, key) })
+	route("DELETE /apps/{name}", func(ctx context.Context, key string, _ workload.Set) (any, error) {
 		return n.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			return errors.Join(n.Sets.DeleteTx(tx, key), n.Services.DeleteTx(tx, key))
 		})
+	})
+	route("POST /tokens", func(ctx context.Context, _ string, _ workload.Set) (any, error) {
+		return n.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.ServerRole})
 	})
 	go func() { log.Fatal(http.ListenAndServe(api, nil)) }()
 	select {
@@ -62,12 +64,12 @@ func deploy(ctx context.Context, n *cluster.Node, key string, app workload.Set) 
 	return fmt.Sprintf("http://%v:8080", row.Value.VIPs[0]), n.WaitRevision(ctx, n.Store.Revision()) // all nodes send to the new pods
 }
 
-func route(method string, answer func(ctx context.Context, key string, app workload.Set) (any, error)) {
-	http.HandleFunc(method+" /apps/{name}", func(w http.ResponseWriter, r *http.Request) {
+func route(pattern string, answer func(ctx context.Context, key string, app workload.Set) (any, error)) {
+	http.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		var app workload.Set
 		body := json.NewDecoder(http.MaxBytesReader(w, r.Body, 1<<20))
 		body.DisallowUnknownFields()
-		if err := body.Decode(&app); err != nil && method == "PUT" {
+		if err := body.Decode(&app); err != nil && r.Method == "PUT" {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 		} else if result, err := answer(r.Context(), "default/"+r.PathValue("name"), app); err != nil {
 			http.Error(w, err.Error(), http.StatusUnprocessableEntity)
@@ -78,13 +80,13 @@ func route(method string, answer func(ctx context.Context, key string, app workl
 }
 
 func main() {
-	cfg := cluster.Config{Logger: slog.Default()}
+	cfg := cluster.Config{Token: os.Getenv("TOKEN"), Run: cluster.Processes{}.Run, Logger: slog.Default()}
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "paas-data", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "127.0.0.1:7000", "its address for other nodes")
 	flag.Func("join", "the address of another node; may be repeated", func(s string) error { cfg.Join = append(cfg.Join, s); return nil })
 	flag.StringVar((*string)(&cfg.PodNetwork.Mode), "network", "SharedAddress", "how apps get addresses: SharedAddress, Loopback, Namespaces")
-	flag.Func("tls", "a directory with node.crt, node.key and ca.crt", func(dir string) (err error) {
+	flag.Func("tls", "a directory with node.crt, node.key and ca.crt, in the place of $TOKEN", func(dir string) (err error) {
 		cfg.TLS, err = raftstore.LoadTLS(dir+"/node.crt", dir+"/node.key", dir+"/ca.crt", cfg.Logger)
 		return err
 	})

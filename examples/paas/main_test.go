@@ -69,6 +69,7 @@ func eventually(t *testing.T, what string, holds func() bool) {
 // machine is a node with an address of its own.
 type machine struct {
 	name, addr, dir string
+	token           string
 	cmd             *exec.Cmd
 }
 
@@ -82,7 +83,7 @@ func (m *machine) appURL(name string) string { return "http://" + m.addr + ":800
 func (m *machine) start(t *testing.T, args ...string) {
 	program, _ := os.Executable()
 	cmd := exec.Command(program, append(args, "-name", m.name, "-dir", m.dir, "-listen", m.addr+":7000", "-api", m.addr+":8000")...)
-	m.cmd, cmd.Env, cmd.Stderr = cmd, append(os.Environ(), "AS=node"), t.Output()
+	m.cmd, cmd.Env, cmd.Stderr = cmd, append(os.Environ(), "AS=node", "TOKEN="+m.token), t.Output()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +94,11 @@ func (m *machine) start(t *testing.T, args ...string) {
 func TestRollOutAndRestart(t *testing.T) {
 	program, _ := os.Executable()
 	n1, n2 := newMachine(t, "n1"), newMachine(t, "n2")
+	n1.token = "new"
 	n1.start(t)
+	if status, answer := request("POST", "http://"+n1.addr+":8000/tokens", ""); json.Unmarshal([]byte(answer), &n2.token) != nil {
+		t.Fatal(status, answer)
+	}
 	n2.start(t, "-join", n1.addr+":7000")
 	deploy := func(through *machine, version string) (url string) {
 		t.Helper()
