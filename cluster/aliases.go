@@ -32,6 +32,8 @@ type (
 	NodeState = state.NodeState
 	// PodNetwork describes the addresses of pods and services.
 	PodNetwork = state.PodNetwork
+	// VXLAN carries the packets of pods across networks.
+	VXLAN = state.VXLAN
 	// NetworkMode says how pods get their addresses.
 	NetworkMode = state.NetworkMode
 )
@@ -56,6 +58,12 @@ const (
 	Loopback      = state.Loopback
 	SharedAddress = state.SharedAddress
 	Namespaces    = state.Namespaces
+)
+
+// The values of [state.VXLANMode].
+const (
+	VXLANCrossSubnet = state.VXLANCrossSubnet
+	VXLANAlways      = state.VXLANAlways
 )
 
 // ErrNodeInUse means that a node cannot be removed, because its process may still run.

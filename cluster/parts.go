@@ -181,6 +181,8 @@ func (p *Parts) settle(c *Config) error {
 		errs.Add("Store", "is left out; Config.Run needs a store")
 	case p.WatchOnly && c.Run != nil:
 		errs.Add("WatchOnly", "excludes Config.Run")
+	case p.WatchOnly && c.PodNetwork.VXLAN.Mode != "":
+		errs.Add("WatchOnly", "excludes PodNetwork.VXLAN, whose other ends let in only the Nodes")
 	}
 	if p.LogFileSize < 4<<10 || p.LogFileSize > 1<<40 {
 		errs.Addf("LogFileSize", "is %d; must be 4 KiB to 1 TiB", p.LogFileSize)

@@ -58,6 +58,7 @@ type NodeStatus struct {
 	Addr     netip.AddrPort `json:"addr,omitzero"`      // Node.Addr
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"` // of its pods
 	RunsPods bool           `json:"runsPods,omitempty"`
+	VXLAN    VXLAN          `json:"vxlan,omitzero"` // that of its PodNetwork
 	// SecretKey is the public half of the node's key, to which the others give the keys of Secrets.
 	SecretKey string `json:"secretKey,omitempty"`
 

@@ -21,12 +21,32 @@ const (
 	// and works across machines. Policy cannot tell such pods apart, so policies are refused.
 	SharedAddress NetworkMode = "SharedAddress"
 	// Namespaces gives each pod a network namespace with addresses of its own, and routes them between the nodes without NAT.
-	// Services and policy are nftables rules. It needs Linux and root, and nodes that share a link, or a network that routes each
-	// node's prefixes to it.
+	// Services and policy are nftables rules. It needs Linux and root, and either nodes that share a link, or PodNetwork.VXLAN, or a
+	// network that routes each node's prefixes to it.
 	Namespaces NetworkMode = "Namespaces"
 )
 
-// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for DNS, NetNS and Network.
+// VXLANMode says which of the packets between pods go through a tunnel.
+type VXLANMode string
+
+const (
+	// VXLANCrossSubnet is for those to nodes that are not in one of the machine's networks.
+	VXLANCrossSubnet VXLANMode = "CrossSubnet"
+	// VXLANAlways is for all, where even the local network drops packets with the addresses of pods, as clouds do.
+	VXLANAlways VXLANMode = "Always"
+)
+
+// VXLAN carries the packets of pods between the nodes' own addresses, without encryption. Two nodes use it if both have it with the
+// same Port, so it can be turned on one node at a time.
+type VXLAN struct {
+	// Mode defaults to none.
+	Mode VXLANMode `json:"mode,omitempty"`
+	// Port is for UDP, on all addresses of the machine. Only the nodes are let in, and pods cannot send to that port outside the pod
+	// network. Default 4789.
+	Port uint16 `json:"port,omitempty"`
+}
+
+// PodNetwork describes the addresses of pods and services. Use the same on all nodes, except for MTU, DNS, NetNS and Network.
 type PodNetwork struct {
 	// Mode has the default that cluster.Config.PodNetwork describes.
 	Mode NetworkMode
@@ -44,6 +64,11 @@ type PodNetwork struct {
 	// Masquerade lets pods in Namespaces reach addresses outside the cluster under their node's address. Default: their packets
 	// leave with their own address.
 	Masquerade bool
+	// VXLAN lets Namespaces span networks that do not route the pods' addresses. Default: none.
+	VXLAN VXLAN
+	// MTU is the size in bytes of the largest packet that the network between the nodes carries, for Namespaces: 1,280 to 65,535. New
+	// pods get that, less 50 or, on a machine with IPv6, 70 for VXLAN. Default: that of the link with the node's address.
+	MTU int
 	// DNS lets pods resolve the cluster's names in Loopback and SharedAddress, as they always do in Namespaces. The node answers
 	// them at port 53 of an address in 127.53.0.0/16, and asks the machine's resolvers for other names. It needs Linux and root.
 	// While the node's program is down, its pods resolve no name. Default: pods use the machine's resolver.
@@ -72,8 +97,16 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	default:
 		errs.Addf("Mode", "is %q; must be Loopback, SharedAddress or Namespaces", p.Mode)
 	}
-	if p.Mode != Namespaces && (p.Masquerade || p.NetNS != "") {
-		errs.Addf("Mode", "is %s; Masquerade and NetNS need Namespaces", p.Mode)
+	if p.Mode != Namespaces && (p.Masquerade || p.NetNS != "" || p.VXLAN != VXLAN{} || p.MTU != 0) {
+		errs.Addf("Mode", "is %s; Masquerade, VXLAN, MTU and NetNS need Namespaces", p.Mode)
+	}
+	if v := &p.VXLAN; v.Mode == VXLANCrossSubnet || v.Mode == VXLANAlways {
+		v.Port = cmp.Or(v.Port, 4789)
+	} else if *v != (VXLAN{}) {
+		errs.Addf("VXLAN.Mode", "is %.40q; must be CrossSubnet or Always", v.Mode)
+	}
+	if p.MTU != 0 && (p.MTU < 1280 || p.MTU > 65535) {
+		errs.Addf("MTU", "is %d; must be 1280 to 65535", p.MTU)
 	}
 	if p.Mode == Namespaces && len(p.Services) == 0 {
 		for _, r := range p.Pods {

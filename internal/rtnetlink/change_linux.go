@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"math"
+	"net/netip"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -59,6 +60,13 @@ func (c *Conn) AddBridge(name string) error {
 	return c.addLink(request, "bridge", appendAttribute(nil, unix.IFLA_BR_MCAST_SNOOPING, []byte{0}))
 }
 
+// AddVXLAN makes a link that is down, and whose routes each have a Tunnel. It takes packets from any address and with any ID.
+func (c *Conn) AddVXLAN(name string, port uint16, hardwareAddr []byte) error {
+	request := appendAttribute(appendString(linkRequest(0, 0, 0), unix.IFLA_IFNAME, name), unix.IFLA_ADDRESS, hardwareAddr)
+	options := appendAttribute(appendAttribute(nil, unix.IFLA_VXLAN_COLLECT_METADATA, []byte{1}), unix.IFLA_VXLAN_LEARNING, []byte{0})
+	return c.addLink(request, "vxlan", appendAttribute(options, unix.IFLA_VXLAN_PORT, binary.BigEndian.AppendUint16(nil, port)))
+}
+
 func (c *Conn) addLink(request []byte, kind string, options []byte) error {
 	info := appendAttribute(appendString(nil, unix.IFLA_INFO_KIND, kind), unix.IFLA_INFO_DATA, options)
 	return c.change(unix.RTM_NEWLINK, netlink.Create|netlink.Excl, appendAttribute(request, unix.IFLA_LINKINFO, info))
@@ -76,6 +84,11 @@ func (c *Conn) SetLinkFlag(link, flag uint32, on bool) error {
 		flags = flag
 	}
 	return c.change(unix.RTM_SETLINK, 0, linkRequest(link, flags, flag))
+}
+
+// SetMTU sets the size in bytes of a link's largest packet.
+func (c *Conn) SetMTU(link, mtu uint32) error {
+	return c.change(unix.RTM_SETLINK, 0, appendUint32(linkRequest(link, 0, 0), unix.IFLA_MTU, mtu))
 }
 
 // SetMaster makes a link a port of a bridge.
@@ -127,7 +140,39 @@ func (c *Conn) ReplaceRoute(r Route) error {
 	if r.Type == Unicast && !r.Gateway.IsValid() {
 		scope = unix.RT_SCOPE_LINK
 	}
-	return c.change(unix.RTM_NEWROUTE, netlink.Create|netlink.Replace, routeRequest(r, scope))
+	return c.change(unix.RTM_NEWROUTE, netlink.Create|netlink.Replace, appendTunnel(routeRequest(r, scope), r.Tunnel))
+}
+
+// appendTunnel asks for UDP's checksum, without which a receiver drops the packets over IPv6.
+func appendTunnel(b []byte, t Tunnel) []byte {
+	if !t.Dst.IsValid() {
+		return b
+	}
+	const withChecksum = 1 // TUNNEL_CSUM
+	encap := appendAttribute(appendAttribute(nil, tunnelID, binary.BigEndian.AppendUint64(nil, t.ID)), tunnelDst, t.Dst.AsSlice())
+	if encap = appendAttribute(encap, tunnelFlags, []byte{0, withChecksum}); t.Src.IsValid() {
+		encap = appendAttribute(encap, tunnelSrc, t.Src.AsSlice())
+	}
+	kind := uint16(encapIPv6)
+	if t.Dst.Is4() {
+		kind = encapIPv4
+	}
+	return appendAttribute(appendAttribute(b, rtaEncapType, binary.NativeEndian.AppendUint16(nil, kind)), rtaEncap|unix.NLA_F_NESTED, encap)
+}
+
+// ReplaceNeighbour sets the hardware address of a neighbour for good.
+func (c *Conn) ReplaceNeighbour(link uint32, addr netip.Addr, hardwareAddr []byte) error {
+	return c.change(unix.RTM_NEWNEIGH, netlink.Create|netlink.Replace, appendAttribute(neighbourRequest(link, addr), unix.NDA_LLADDR, hardwareAddr))
+}
+
+// DeleteNeighbour undoes ReplaceNeighbour.
+func (c *Conn) DeleteNeighbour(link uint32, addr netip.Addr) error {
+	return c.change(unix.RTM_DELNEIGH, 0, neighbourRequest(link, addr))
+}
+
+func neighbourRequest(link uint32, addr netip.Addr) []byte {
+	b := binary.NativeEndian.AppendUint32([]byte{byte(familyOf(addr)), 0, 0, 0}, link)
+	return appendAttribute(append(binary.NativeEndian.AppendUint16(b, unix.NUD_PERMANENT), 0, 0), unix.NDA_DST, addr.AsSlice())
 }
 
 // DeleteRoute removes a listed route from the main table.

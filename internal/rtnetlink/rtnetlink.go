@@ -30,6 +30,9 @@ const (
 	ifaAddress, ifaLocal, ifaFlags          = 1, 2, 8
 	rtaDst, rtaOIf, rtaGateway, rtaPriority = 1, 4, 5, 6
 
+	rtaEncapType, rtaEncap, encapIPv4, encapIPv6 = 21, 22, 2, 4
+	tunnelID, tunnelDst, tunnelSrc, tunnelFlags  = 1, 2, 3, 6 // LWTUNNEL_IP_…, and the same for IPv6
+
 	operUp        = 6      // IF_OPER_UP
 	tableMain     = 254    // RT_TABLE_MAIN
 	nextHopOnLink = 4      // RTNH_F_ONLINK
@@ -104,6 +107,29 @@ type Route struct {
 	OnLink   bool // Gateway counts as a neighbour on Link
 	Metric   uint32
 	Main     bool // it is in the main table
+	Tunnel   Tunnel
+}
+
+// Tunnel has the outer header of a route's packets, for a link such as that of [Conn.AddVXLAN]. The zero value is none.
+type Tunnel struct {
+	ID       uint64
+	Src, Dst netip.Addr // the kernel chooses a zero Src
+}
+
+func parseTunnel(encap []byte) (t Tunnel) {
+	attrs, err := netlink.NewAttributeDecoder(encap)
+	for err == nil && attrs.Next() {
+		value := attrs.Bytes()
+		switch addr, _ := netip.AddrFromSlice(value); {
+		case attrs.Type() == tunnelID && len(value) == 8:
+			t.ID = binary.BigEndian.Uint64(value)
+		case attrs.Type() == tunnelDst:
+			t.Dst = addr
+		case attrs.Type() == tunnelSrc && !addr.IsUnspecified():
+			t.Src = addr
+		}
+	}
+	return t
 }
 
 // Conn is a route netlink socket. A Conn that has joined groups is for events only, as they would mix with replies.
@@ -299,6 +325,8 @@ func ParseRoute(msg []byte) (Route, error) {
 	if Family(msg[0]) == IPv6 {
 		dst = netip.IPv6Unspecified()
 	}
+	var encap []byte
+	isTunnel := false
 	for attrs.Next() {
 		switch attrs.Type() {
 		case rtaDst:
@@ -309,7 +337,14 @@ func ParseRoute(msg []byte) (Route, error) {
 			r.Metric = attrs.Uint32()
 		case rtaOIf:
 			r.Link = attrs.Uint32()
+		case rtaEncap:
+			encap = attrs.Bytes()
+		case rtaEncapType:
+			isTunnel = attrs.Uint16() == encapIPv4 || attrs.Uint16() == encapIPv6
 		}
+	}
+	if isTunnel {
+		r.Tunnel = parseTunnel(encap)
 	}
 	r.Dst = netip.PrefixFrom(dst, int(msg[1]))
 	return r, attrs.Err()

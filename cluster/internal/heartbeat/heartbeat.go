@@ -32,6 +32,7 @@ type Config struct {
 	Timings   timing.Timings
 	Settings  schema.Agreed
 	Pods      []netip.Prefix // the ranges that the node takes its prefixes from
+	VXLAN     state.VXLAN
 	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may be nil,
 	// reports a change.
 	Attributes        func() state.NodeAttributes

@@ -38,6 +38,7 @@ type podNamespaces struct {
 	kernelMu   sync.Mutex // held across changes of links and routes, so that a repair never meets half a pod
 	closed     bool
 	unused     bool // the machine had no pod network before Open, and this one has not been synced
+	hasRules   bool // the last update of the rules has succeeded
 	mtu        uint32
 	attached   map[string]attachedPod // by the name of the link
 	survivors  map[int]string         // paths of the namespaces from before a restart, by netns.PeerID
@@ -104,6 +105,9 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 		return err
 	})
 	if err != nil {
+		return err
+	}
+	if err := p.prepareTunnel(links); err != nil {
 		return err
 	}
 	off, err := p.findForwardingOff()

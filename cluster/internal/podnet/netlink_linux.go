@@ -88,13 +88,17 @@ func listOwnRoutes(c *rtnetlink.Conn) (own []rtnetlink.Route, err error) {
 	return slices.DeleteFunc(own, func(r rtnetlink.Route) bool { return !r.Main }), err
 }
 
-// routeTarget is where a route leads: through a gateway, to a link, or with neither nowhere.
+// routeTarget is where a route leads: through a gateway, to a link, with both through a tunnel, or with neither nowhere.
 type routeTarget struct {
 	gateway netip.Addr
 	link    uint32
+	tunnel  rtnetlink.Tunnel
 }
 
 func targetOf(r rtnetlink.Route) routeTarget {
+	if r.Tunnel.Dst.IsValid() {
+		return routeTarget{r.Gateway, r.Link, r.Tunnel}
+	}
 	if r.Gateway.IsValid() || r.Type != rtnetlink.Unicast {
 		return routeTarget{gateway: r.Gateway}
 	}
@@ -103,7 +107,7 @@ func targetOf(r rtnetlink.Route) routeTarget {
 
 func replaceRoute(c *rtnetlink.Conn, dst netip.Prefix, to routeTarget) error {
 	r := rtnetlink.Route{Dst: dst, Gateway: to.gateway, Link: to.link, Protocol: ownRouteProtocol, Metric: ownRouteMetric}
-	if to == (routeTarget{}) {
+	if r.Tunnel, r.OnLink = to.tunnel, to.tunnel.Dst.IsValid() && to.gateway.Is4(); to == (routeTarget{}) {
 		r.Type = unix.RTN_UNREACHABLE
 	}
 	return c.ReplaceRoute(r)

@@ -1,6 +1,6 @@
 // Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets (sockets.go),
-// their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other nodes' pods (routes_linux.go).
-// problems.go finds what keeps traffic from them.
+// their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other nodes' pods (routes_linux.go,
+// vxlan*.go). problems.go finds what keeps traffic from them.
 package podnet
 
 import (
@@ -64,6 +64,7 @@ type knownNode struct {
 	Addrs    []netip.Addr // through which they are reached
 	Port     uint16
 	Up       bool
+	VXLAN    state.VXLAN
 }
 
 // Open prepares the machine for pods.
@@ -141,7 +142,7 @@ func (n *Network) hasNamespace(addrs []netip.Addr) bool {
 
 // SetNode notes the status of a node, which may be this one. A zero status removes it.
 func (n *Network) SetNode(name string, s state.NodeStatus) {
-	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up}
+	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up, s.VXLAN}
 	if n.namespaces != nil {
 		n.namespaces.setNodeRoutes(name, node)
 	}

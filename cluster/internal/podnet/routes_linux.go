@@ -29,7 +29,7 @@ type unroutedNode struct {
 func (p *podNamespaces) setNodeRoutes(name string, node knownNode) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if old := p.nodes[name]; slices.Equal(old.Prefixes, node.Prefixes) && slices.Equal(old.Addrs, node.Addrs) && old.Up == node.Up {
+	if old := p.nodes[name]; slices.Equal(old.Prefixes, node.Prefixes) && slices.Equal(old.Addrs, node.Addrs) && old.Up == node.Up && old.VXLAN == node.VXLAN {
 		return
 	}
 	if p.nodes[name], p.changed = node, true; len(node.Prefixes)+len(node.Addrs) == 0 {
@@ -140,11 +140,21 @@ func (p *podNamespaces) reconcileKernel() error {
 		return err
 	}
 	off, offErr := p.findForwardingOff()
-	if err = p.updatePodRules(podRules{nodes, ports, p.guarded, listBridges(links)}); err == nil {
+	networks := make([]netip.Prefix, len(addrs))
+	for i, a := range addrs {
+		networks[i] = netip.PrefixFrom(a.Local, a.Prefix.Bits())
+	}
+	self := knownNode{Addrs: nodes[p.nodeName].Addrs, VXLAN: p.network.VXLAN} // its row may be missing, or that of its last start
+	if len(self.Addrs) == 0 {
+		self.Addrs = []netip.Addr{p.nodeAddr}
+	}
+	tunnels := planTunnels(p.nodeName, self, nodes, networks)
+	err = p.updatePodRules(podRules{nodes, tunnels, ports, p.guarded, listBridges(links)})
+	if p.hasRules = err == nil; p.hasRules {
 		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs))
 	}
 	errs := []error{offErr, err, p.reconcileResolver()}
-	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, nodes) }))
+	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, nodes, tunnels) }))
 	lost := maps.Clone(p.attached)
 	for _, l := range links {
 		delete(lost, l.Name)
@@ -157,7 +167,7 @@ func (p *podNamespaces) reconcileKernel() error {
 	return errors.Join(errs...)
 }
 
-func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, nodes map[string]knownNode) error {
+func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, nodes map[string]knownNode, tunnels map[string]tunnel) error {
 	own, _, err := p.ensureNodeLink(c)
 	if err != nil {
 		return err
@@ -166,8 +176,14 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	if err != nil {
 		return err
 	}
-	p.mtu = chooseMTU(links, findLinkOfAddr(addrs, p.nodeAddr))
-	errs := []error{p.reconcileNodeAddrs(c, own, addrs, nodes[p.nodeName].Prefixes)}
+	self := nodes[p.nodeName]
+	p.mtu = podMTU(p.network, uplinkMTU(links, findLinkOfAddr(addrs, p.nodeAddr)), self.Addrs)
+	errs := []error{p.reconcileNodeAddrs(c, own, addrs, self.Prefixes)}
+	var vxlan rtnetlink.Link
+	if p.network.VXLAN.Mode != "" {
+		vxlan, err = p.raiseTunnel(c, addrs, self.Prefixes)
+		errs = append(errs, err)
+	}
 
 	want, owners, unrouted := map[netip.Prefix]routeTarget{}, map[netip.Prefix]string{}, map[unroutedNode]bool{}
 	for _, vips := range p.network.Services { // the machine's own packets need a route before the proxy's rules see them
@@ -187,13 +203,17 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	}
 	for name, node := range nodes {
 		for _, prefix := range node.Prefixes {
-			switch i := slices.IndexFunc(node.Addrs, func(a netip.Addr) bool { return a.Is4() == prefix.Addr().Is4() }); {
+			t, isTunnelled := tunnels[name]
+			switch gateway := addrInFamily(node.Addrs, prefix.Addr().Is4()); {
 			case name == p.nodeName: // unreachable, or packets for unused addresses would go to and fro between here and the router
 				want[prefix] = routeTarget{}
-			case i < 0:
+			case isTunnelled && vxlan.Index != 0:
+				want[prefix], err = routeThroughTunnel(c, vxlan.Index, name, prefix, t)
+				errs = append(errs, err)
+			case !gateway.IsValid():
 				unrouted[unroutedNode{name, prefix, "it has no address of that family"}] = true
 			default:
-				want[prefix], owners[prefix] = routeTarget{gateway: node.Addrs[i]}, name
+				want[prefix], owners[prefix] = routeTarget{gateway: gateway}, name
 			}
 		}
 	}
@@ -206,7 +226,7 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	}
 	for u := range unrouted {
 		if !p.complaints[u] {
-			p.log.Warn("no route to the pods of a node; they are reached only if the network routes their prefix",
+			p.log.Warn("no route to the pods of a node; they are reached only with PodNetwork.VXLAN, or if the network routes their prefix",
 				"node", u.name, "prefix", u.prefix, "reason", u.reason)
 		}
 	}
@@ -214,8 +234,8 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	return errors.Join(append(errs, err)...)
 }
 
-// chooseMTU returns that of the uplink. A node at a loopback or a translated address has none, and gets Ethernet's.
-func chooseMTU(links []rtnetlink.Link, uplink uint32) uint32 {
+// uplinkMTU returns that of the uplink. A node at a loopback or a translated address has none, and gets Ethernet's.
+func uplinkMTU(links []rtnetlink.Link, uplink uint32) uint32 {
 	for _, l := range links {
 		if l.Index == uplink && l.Flags&unix.IFF_LOOPBACK == 0 {
 			return l.MTU
@@ -258,6 +278,9 @@ func reconcileRoutes(c *rtnetlink.Conn, want map[netip.Prefix]routeTarget) (offL
 			delete(missing, r.Dst)
 		} else {
 			err = errors.Join(err, deleteRoute(c, r))
+			if r.Tunnel.Dst.IsValid() && want[r.Dst].gateway != r.Gateway {
+				err = errors.Join(err, ignoreErrno(c.DeleteNeighbour(r.Link, r.Gateway), unix.ENOENT, unix.ENODEV))
+			}
 		}
 	}
 	for dst, to := range missing {

@@ -20,6 +20,7 @@ const (
 // podRules is what the table depends on, beside the settings.
 type podRules struct {
 	nodes     map[string]knownNode
+	tunnels   map[string]tunnel
 	hostPorts []hostPort
 	guarded   guardedFamilies
 	bridges   []bridge
@@ -41,31 +42,54 @@ func planPodRules(network *state.PodNetwork, in podRules) *nft.Plan {
 	if len(in.hostPorts) > 0 {
 		plan.Chains = append(plan.Chains, planHostPorts(in.hostPorts)...)
 	}
-	if !network.Masquerade {
-		return plan
+	if network.VXLAN.Mode != "" {
+		planTunnelRules(plan, network, in.nodes)
+	}
+	if network.Masquerade || network.VXLAN.Mode != "" {
+		planMasquerade(plan, network, in)
+	}
+	return plan
+}
+
+// planMasquerade also covers the packets to a machine that is behind a tunnel, since only those to its pods go through that.
+func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in podRules) {
+	var direct, tunnelled []netip.Addr
+	for name, node := range in.nodes {
+		if _, ok := in.tunnels[name]; ok {
+			tunnelled = append(tunnelled, node.Addrs...)
+		} else {
+			direct = append(direct, node.Addrs...)
+		}
 	}
 	leaving := nft.Chain{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT + 1} // after the proxy's
 	for _, pods := range network.Pods {
-		f, keys := nft.FamilyOf(pods.Addr()), map[string]bool{}
-		for _, node := range in.nodes {
-			for _, addr := range node.Addrs {
-				if nft.FamilyOf(addr) == f {
-					keys[string(nft.Bytes(nil).Addr(addr))] = true
-				}
-			}
-		}
-		set := nft.Set{Name: "nodes" + f.Suffix, Key: []nft.Type{f.AddrType}}
-		for _, key := range slices.Sorted(maps.Keys(keys)) {
-			set.Elements = append(set.Elements, nft.Element{Key: key})
+		f := nft.FamilyOf(pods.Addr())
+		set, match := addrSet("nodes", f, direct), nft.NotInSet
+		if !network.Masquerade {
+			set, match = addrSet("tunnelled", f, tunnelled), nft.InSet
 		}
 		plan.Sets = append(plan.Sets, set)
 		leaving.Rules = append(leaving.Rules, nft.Rule{ID: "masquerade" + f.Suffix, Exprs: slices.Concat(
 			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods),
-			[]nft.Expr{f.DstAddr(nft.R0), nft.NotInSet(set.Name, nft.R0), nft.Masquerade},
+			[]nft.Expr{f.DstAddr(nft.R0), match(set.Name, nft.R0), nft.Masquerade},
 		)})
 	}
 	plan.Chains = append(plan.Chains, leaving)
-	return plan
+}
+
+// addrSet has those of the addresses that are of the family.
+func addrSet(name string, f *nft.IPFamily, addrs []netip.Addr) nft.Set {
+	keys := map[string]bool{}
+	for _, addr := range addrs {
+		if nft.FamilyOf(addr) == f {
+			keys[string(nft.Bytes(nil).Addr(addr))] = true
+		}
+	}
+	set := nft.Set{Name: name + f.Suffix, Key: []nft.Type{f.AddrType}}
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		set.Elements = append(set.Elements, nft.Element{Key: key})
+	}
+	return set
 }
 
 func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.Prefix) []nft.Expr {
