@@ -39,15 +39,19 @@ func TestInvalidConfigNamesTheFieldAndLeavesNothing(t *testing.T) {
 	leak.Check(t)
 	idle := func(context.Context, cluster.Running) error { return nil }
 	for path, change := range map[string]func(*cluster.Config){
-		"Name":                   func(c *cluster.Config) { c.Name = "Node_1" },
-		"Dir":                    func(c *cluster.Config) { c.Dir = "" },
-		"Listen":                 func(c *cluster.Config) { c.Listen = "7000" },
-		"Join[1]":                func(c *cluster.Config) { c.Join = []string{"127.0.0.1:1", "host"} },
-		"BootstrapExpect":        func(c *cluster.Config) { c.BootstrapExpect, c.Learner = 3, true },
-		"Failover":               func(c *cluster.Config) { c.Failover = 10 },
-		"TLS":                    func(c *cluster.Config) { c.TLS = &tls.Config{} },
-		"spec.taints[0].effect":  func(c *cluster.Config) { c.Taints = []scheduler.Taint{{Key: "k"}} },
-		"PodNetwork.Mode":        func(c *cluster.Config) { c.PodNetwork.Masquerade = true },
+		"Name":                  func(c *cluster.Config) { c.Name = "Node_1" },
+		"Dir":                   func(c *cluster.Config) { c.Dir = "" },
+		"Listen":                func(c *cluster.Config) { c.Listen = "7000" },
+		"Join[1]":               func(c *cluster.Config) { c.Join = []string{"127.0.0.1:1", "host"} },
+		"BootstrapExpect":       func(c *cluster.Config) { c.BootstrapExpect, c.Learner = 3, true },
+		"Failover":              func(c *cluster.Config) { c.Failover = 10 },
+		"TLS":                   func(c *cluster.Config) { c.TLS = &tls.Config{} },
+		"spec.taints[0].effect": func(c *cluster.Config) { c.Taints = []scheduler.Taint{{Key: "k"}} },
+		"PodNetwork.Mode":       func(c *cluster.Config) { c.PodNetwork.Masquerade = true },
+		"PodNetwork.VXLAN.Mode": func(c *cluster.Config) {
+			c.PodNetwork = cluster.PodNetwork{Mode: cluster.Namespaces, VXLAN: cluster.VXLAN{Port: 1}}
+		},
+		"PodNetwork.MTU":         func(c *cluster.Config) { c.PodNetwork = cluster.PodNetwork{Mode: cluster.Namespaces, MTU: 576} },
 		"PodNetwork.Pods[0]":     func(c *cluster.Config) { c.PodNetwork.Pods = prefixes("127.96.0.0/12") },
 		"PodNetwork.Services[1]": func(c *cluster.Config) { c.PodNetwork.Services = prefixes("127.1.0.0/16", "127.2.0.0/16") },
 		"[1].Prefix":             func(c *cluster.Config) { c.Controllers = []workload.Controller{rooms, rooms} },
