@@ -27,11 +27,6 @@ func (c *containerRun) isReadOnly(v workload.Volume) bool {
 	return len(v.Files) > 0 || v.Claim != "" && (slices.Contains(names, v.Claim) || slices.Contains(names, strings.TrimSuffix(v.Claim, "-"+c.pod.Name)))
 }
 
-// keepsPermissions reports whether the node has marked a claim's files as not the pod's alone: see runner.Running.Volumes.
-func (c *containerRun) keepsPermissions(claim string) bool {
-	return slices.ContainsFunc(c.pod.Pod.Volumes, func(v workload.Volume) bool { return v.Claim == claim && v.HostPath != "" })
-}
-
 func (c *containerRun) addVolumes(b *bundle) (err error) {
 	for i, m := range c.pod.Mounts {
 		field := fmt.Sprintf("mounts[%d].", i)
@@ -81,12 +76,11 @@ func (c *containerRun) tmpfsOptions(v workload.Volume) string {
 }
 
 func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, dir string) (option, obstacle string) {
-	isHostPath := v.HostPath != "" && v.Claim == ""
 	switch m.Propagation {
 	case "", "None":
 		return "rprivate", ""
 	case "HostToContainer":
-		if !isHostPath { // the machine mounts nothing there
+		if v.HostPath == "" { // the machine mounts nothing there
 			return "rprivate", ""
 		}
 		if tags := propagationOf(dir); !strings.Contains(tags, "shared:") && !strings.Contains(tags, "master:") {
@@ -97,7 +91,7 @@ func (c *containerRun) choosePropagation(m workload.Mount, v workload.Volume, di
 		switch {
 		case !c.pod.Security.Privileged:
 			return "", "the container is not privileged"
-		case !isHostPath || userns.Current().Nested:
+		case v.HostPath == "" || userns.Current().Nested:
 			return "", "that needs a hostPath, and a node that is root"
 		case !strings.Contains(propagationOf(dir), "shared:"):
 			return "", v.HostPath + " is not on a shared mount; see mount --make-rshared"
@@ -127,7 +121,7 @@ func propagationOf(file string) string {
 func (c *containerRun) openVolumes(ctx context.Context) error {
 	for _, m := range c.pod.Mounts {
 		v, _ := c.pod.Volume(m.Volume)
-		if wanted := v.Claim != "" && !c.keepsPermissions(v.Claim) || isEmptyDir(v) && !v.Memory; !wanted || c.isReadOnly(v) {
+		if wanted := v.Claim != "" && !slices.Contains(c.pod.KeepPermissions, v.Claim) || isEmptyDir(v) && !v.Memory; !wanted || c.isReadOnly(v) {
 			continue
 		}
 		mark := filepath.Join(c.dir.Pod(c.id), "opened-"+filepath.Base(m.Volume))
