@@ -25,7 +25,7 @@ import (
 )
 
 // deploy stores an app with its service and its route, and returns when it is rolled out and all gateways serve it.
-func deploy(n *cluster.Node, r *http.Request, key string) error {
+func deploy(n *cluster.Node, r *http.Request, key string) (string, error) {
 	port, badPort := strconv.ParseUint(r.FormValue("port"), 10, 16)
 	replicas, badReplicas := strconv.Atoi(r.FormValue("replicas"))
 	labels := clusterparts.Labels{"app": r.PathValue("name")}
@@ -36,48 +36,48 @@ func deploy(n *cluster.Node, r *http.Request, key string) error {
 			n.Routes.PutTx(tx, key, workload.Route{Hosts: []string{r.FormValue("host")}, Service: labels["app"]}))
 	})
 	if err != nil {
-		return err
+		return "", err
 	}
 	_, stalled := n.Sets.Wait(r.Context(), key)
 	_, refused := n.WaitServing(r.Context(), "Route", key)
-	return errors.Join(stalled, refused, n.WaitRevision(r.Context(), n.Store.Revision()))
+	return "", errors.Join(stalled, refused, n.WaitRevision(r.Context(), n.Store.Revision()))
 }
 
-func remove(n *cluster.Node, r *http.Request, key string) error {
+func remove(n *cluster.Node, r *http.Request, key string) (string, error) {
 	_, err := n.Store.Update(r.Context(), func(tx *raftstore.Tx) error {
 		return errors.Join(n.Routes.DeleteTx(tx, key), n.Services.DeleteTx(tx, key), n.Sets.DeleteTx(tx, key))
 	})
-	return err
+	return "", err
+}
+
+func createToken(n *cluster.Node, r *http.Request, _ string) (string, error) {
+	return n.Credentials.CreateToken(r.Context(), cluster.TokenOptions{Role: cluster.ServerRole})
 }
 
 func main() {
 	container.Main()
-	cfg := cluster.Config{PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Masquerade: true}, Logger: slog.Default()}
+	cfg := cluster.Config{Token: os.Getenv("TOKEN"), PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces, Masquerade: true}, Logger: slog.Default()}
 	flag.StringVar(&cfg.Name, "name", "n1", "the node's name")
 	flag.StringVar(&cfg.Dir, "dir", "/var/lib/platform", "its directory")
 	flag.StringVar(&cfg.Listen, "listen", "", "its address for other nodes, such as 10.0.0.1:7000")
 	flag.Func("join", "the address of another node; may be repeated", func(s string) error { cfg.Join = append(cfg.Join, s); return nil })
-	flag.Func("tls", "a directory with node.crt, node.key and ca.crt", func(dir string) (err error) {
-		cfg.TLS, err = raftstore.LoadTLS(dir+"/node.crt", dir+"/node.key", dir+"/ca.crt", cfg.Logger)
-		return err
-	})
 	api := flag.String("api", "127.0.0.1:5000", "the address of the API and the registry, for the user admin with $PASSWORD")
 	flag.Parse()
-
 	admin := registry.User{Name: "admin", Password: os.Getenv("PASSWORD")}
 	rt := must(container.Open(container.Config{Dir: cfg.Dir + "/containers", Logger: cfg.Logger}))
 	defer rt.Close()
 	images := must(registry.Open(registry.Config{Dir: cfg.Dir + "/registry", Images: rt.Images(), Users: []registry.User{admin}}))
 	cfg.Addons = []cluster.Addon{rt.Addon(), images.Addon(), ingress.Addon(ingress.Config{})}
 	n := must(cluster.Open(cfg))
-
 	http.Handle("/v2/", images)
-	for method, change := range map[string]func(*cluster.Node, *http.Request, string) error{"PUT": deploy, "DELETE": remove} {
-		http.HandleFunc(method+" /apps/{name}", func(w http.ResponseWriter, r *http.Request) {
+	for pattern, call := range map[string]func(*cluster.Node, *http.Request, string) (string, error){"PUT /apps/{name}": deploy, "DELETE /apps/{name}": remove, "POST /tokens": createToken} {
+		http.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			if _, password, _ := r.BasicAuth(); subtle.ConstantTimeCompare([]byte(password), []byte(admin.Password)) != 1 {
 				http.Error(w, "wrong password", http.StatusUnauthorized)
-			} else if err := change(n, r, "default/"+r.PathValue("name")); err != nil {
+			} else if answer, err := call(n, r, "default/"+r.PathValue("name")); err != nil {
 				http.Error(w, err.Error(), http.StatusUnprocessableEntity)
+			} else {
+				_, _ = w.Write([]byte(answer)) // it fails only if the client has gone
 			}
 		})
 	}

@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 type machine struct {
 	*testing.T
 	*box.Box
-	addr, dir string
+	addr, dir, token string
 }
 
 func newMachines(t *testing.T) (a, b *machine) {
@@ -54,7 +54,7 @@ func newMachines(t *testing.T) (a, b *machine) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { b.Close() })
-		m := &machine{t, b, addr, dir}
+		m := &machine{t, b, addr, dir, ""}
 		m.shell("mount -t tmpfs tmpfs " + dir) // the temporary directory may lie on an overlayfs
 		return m, net
 	}
@@ -92,7 +92,7 @@ const curl = "curl -q --noproxy '*' -sS -m 120 "
 
 func (m *machine) startNode(args ...string) *box.Process {
 	cmd := exec.Command(must(os.Executable()), append(args, "-dir", m.dir, "-listen", m.addr+":7000")...)
-	cmd.Env, cmd.Stderr = append(os.Environ(), "PASSWORD=secret"), m.Output()
+	cmd.Env, cmd.Stderr = append(os.Environ(), "PASSWORD=secret", "TOKEN="+m.token), m.Output()
 	node, err := m.Start(cmd)
 	if err != nil {
 		m.Fatal(err)
@@ -111,7 +111,9 @@ func (m *machine) push(version string) {
 
 func TestPushDeployUpdateAndRestart(t *testing.T) {
 	a, b := newMachines(t)
+	a.token = "new"
 	a.startNode("-name", "a")
+	b.token = a.shell(curl + "-f -u admin:secret -X POST 127.0.0.1:5000/tokens")
 	nodeB := b.startNode("-name", "b", "-join", "10.0.0.1:7000")
 	const put = curl + "-u admin:secret -X PUT 127.0.0.1:5000/apps/shop -d host=shop.example.com -d port=8080 -d replicas=2 -d image=registry.cluster.local/shop:"
 	askBothCopies := func(version string) map[string]bool {
