@@ -16,7 +16,9 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/nstest"
+	"github.com/clusterparts/clusterparts/scheduler"
 	"github.com/vishvananda/netlink"
 )
 
@@ -185,6 +187,11 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	far := s.spanSubnets(func(c *cluster.Config) { c.PodNetwork.Masquerade = true })[0]
 	s.startNodes("n1", "n3")
 	db, client, other := s.startPod("db", "n3", "db"), s.startPod("client", "n1", "client"), s.startPod("other", "n1", "other")
+	thief := podOn("n3", "thief")
+	thief.HostPorts = []scheduler.HostPort{{Port: 4789, Protocol: clusterparts.UDP}}
+	thief.PortMappings = []workload.PortMapping{{Host: 4789, Pod: inboxPort, Protocol: clusterparts.UDP}}
+	s.stored(s.nodes["n1"].Pods.Put(s.ctx, "default/thief", thief))
+	s.awaitReady("thief")
 	s.admitOnly("db", "client")
 	var mac net.HardwareAddr
 	s.must(s.host("n3").WithNetlink(func(h *netlink.Handle) error {
@@ -209,6 +216,16 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	s.awaitDatagrams(in, "node", 1) // so the packets are well made
 	if s.flushInbox(in, client.sockets, db.Status.Addrs[0]); in.countPrefix("refused") > 0 {
 		t.Errorf("the pod has got %q", in.seen)
+	}
+
+	outside := s.openInbox(s.host("world"))
+	fromPort, err := other.sockets.ListenPacket(s.ctx, "udp", ":4789")
+	s.must(err)
+	defer fromPort.Close()
+	_, err = fromPort.WriteTo([]byte("refused"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.machineAddrs(worldHost)[0], inboxPort)))
+	s.must(err)
+	if s.flushInbox(outside, other.sockets, s.machineAddrs(worldHost)[0]); outside.countPrefix("refused") > 0 {
+		t.Error("a pod has sent from the tunnel's port of its node")
 	}
 }
 

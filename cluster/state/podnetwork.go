@@ -41,8 +41,8 @@ const (
 type VXLAN struct {
 	// Mode defaults to none.
 	Mode VXLANMode `json:"mode,omitempty"`
-	// Port is for UDP, on all addresses of the machine. Only the nodes are let in, and pods cannot send to that port outside the pod
-	// network. Default 4789.
+	// Port is for UDP, on all addresses of the machine. Only the nodes are let in, and pods cannot use that port outside the pod
+	// network, also not as a host port. Default 4789.
 	Port uint16 `json:"port,omitempty"`
 }
 

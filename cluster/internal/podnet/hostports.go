@@ -3,6 +3,7 @@ package podnet
 import (
 	"cmp"
 	"net/netip"
+	"slices"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -27,20 +28,20 @@ func (n *Network) SetPod(key string, p *workload.Pod) {
 	}
 	var ports []hostPort
 	if p != nil && p.Status.Node == n.cfg.Node && !p.Finished() {
-		ports = listHostPorts(p, n.cfg.NodePort)
+		ports = listHostPorts(p, n.cfg.NodePort, n.cfg.VXLAN.Port)
 	}
 	n.namespaces.setHostPorts(key, ports)
 }
 
-// listHostPorts returns those that are also among the pod's Ports or PortMappings; the others only keep pods apart. The node keeps its own port.
-func listHostPorts(p *workload.Pod, nodePort uint16) (ports []hostPort) {
+// listHostPorts returns those that are also among the pod's Ports or PortMappings; the others only keep pods apart. The node keeps its own ports.
+func listHostPorts(p *workload.Pod, own ...uint16) (ports []hostPort) {
 	for _, addr := range p.Status.Addrs {
 		for _, h := range p.HostPorts {
 			protocol, at := cmp.Or(h.Protocol, clusterparts.TCP), h.IP.Unmap()
 			if at.IsUnspecified() {
 				at = netip.Addr{}
 			}
-			if to := findTarget(p, h.Port, protocol); to != 0 && h.Port != nodePort && (!at.IsValid() || at.Is4() == addr.Is4()) {
+			if to := findTarget(p, h.Port, protocol); to != 0 && !slices.Contains(own, h.Port) && (!at.IsValid() || at.Is4() == addr.Is4()) {
 				ports = append(ports, hostPort{addr, to, at, protocolNumbers[protocol], h.Port})
 			}
 		}

@@ -78,10 +78,12 @@ func routeThroughTunnel(c *rtnetlink.Conn, link uint32, node string, prefix neti
 	return to, ignoreErrno(c.ReplaceNeighbour(link, gateway, mac[:]), unix.ENODEV)
 }
 
-// planTunnelRules keeps all but the nodes out of the tunnel. Pods must not send to its port outside the pod network: under their
-// node's address they could pose as any other pod.
+// planTunnelRules keeps all but the nodes out of the tunnel. Pods must not use its port outside the pod network: under their node's
+// address they could pose as any other pod, or get the node's packets as answers.
 func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, nodes map[string]knownNode) {
-	toPort := append(nft.MatchProto(unix.IPPROTO_UDP), nft.DstPort(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(network.VXLAN.Port)))
+	matchPort := func(load func(nft.Reg) nft.Expr) []nft.Expr {
+		return append(nft.MatchProto(unix.IPPROTO_UDP), load(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(network.VXLAN.Port)))
+	}
 	in := nft.Chain{Name: "tunnel-in", Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityPolicy}
 	out := nft.Chain{Name: "tunnel-out", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityPolicy}
 	var addrs []netip.Addr
@@ -94,14 +96,15 @@ func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, nodes map[string
 		set := addrSet("tunnel-ends", f, addrs)
 		plan.Sets = append(plan.Sets, set)
 		in.Rules = append(in.Rules, nft.Rule{ID: "stranger" + f.Suffix, Exprs: slices.Concat(
-			f.Match(), toPort, []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet(set.Name, nft.R0), nft.Count, nft.Drop},
+			f.Match(), matchPort(nft.DstPort), []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet(set.Name, nft.R0), nft.Count, nft.Drop},
 		)})
 	}
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
-		out.Rules = append(out.Rules, nft.Rule{ID: "pod" + f.Suffix, Exprs: slices.Concat(
-			f.Match(), toPort, comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods), []nft.Expr{nft.Count, nft.Drop},
-		)})
+		leaves := slices.Concat(f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods))
+		out.Rules = append(out.Rules,
+			nft.Rule{ID: "to" + f.Suffix, Exprs: slices.Concat(leaves, matchPort(nft.DstPort), []nft.Expr{nft.Count, nft.Drop})},
+			nft.Rule{ID: "from" + f.Suffix, Exprs: slices.Concat(leaves, matchPort(nft.SrcPort), []nft.Expr{nft.Count, nft.Drop})})
 	}
 	plan.Chains = append(plan.Chains, in, out)
 }
