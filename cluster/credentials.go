@@ -2,8 +2,10 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -12,7 +14,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // NewCluster is the Config.Token of a cluster's first node, which makes the authority. It is no secret.
@@ -47,7 +51,8 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 	if w.tls = c.TLS; c.TLS != nil || c.Token == "" && !hasJoined {
 		return nil, nil
 	}
-	cfg := credentials.Config{Dir: dir, Cluster: c.Cluster, Node: c.Name, Patience: min(max(w.timings.Lease, 2*time.Second), 10*time.Second), Fatal: w.stopForFault, Logger: w.log}
+	patience := min(max(w.timings.Lease, 2*time.Second), 10*time.Second)
+	cfg := credentials.Config{Dir: dir, Cluster: c.Cluster, Node: c.Name, Patience: patience, Fatal: w.stopForFault, Logger: w.log}
 	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
 		if cfg.Token = &token; len(c.Join) == 0 {
 			return nil, configFault("Join", "is required with a token")
@@ -85,17 +90,51 @@ func (w *wiring) wireCredentials() error {
 	return c.Found()
 }
 
+func (w *wiring) credentialID() string {
+	if w.credentials == nil {
+		return ""
+	}
+	return w.credentials.ID()
+}
+
+// settleAuthority comes before the node's row, so that a cluster with a node and no authority has none to come. It stops a node that
+// would serve a cluster with an authority to anybody, as after a restore.
+func (w *wiring) settleAuthority(ctx context.Context) error {
+	if w.credentials != nil {
+		return w.credentials.Publish(ctx)
+	} else if w.tls != nil {
+		return nil
+	}
+	_, err := w.Store.Get(ctx, schema.Authority)
+	if errors.Is(err, raftstore.ErrNotFound) {
+		return nil
+	} else if err == nil {
+		err = configFault("Token", "is required: the cluster has an authority, and the node no credentials")
+		w.stopForFault(err)
+	}
+	return err
+}
+
+// retireCredentials follows the Close of a node that has left. others are the addresses of the servers that stay.
+func (w *wiring) retireCredentials(ctx context.Context, others []string) (err error) {
+	if w.credentials != nil && w.credentials.HasJoined() && len(others) > 0 {
+		err = w.credentials.Retire(ctx, w.dialForCredentials, others)
+	}
+	return errors.Join(err, os.RemoveAll(credentialsDir(w.cfg.Dir)))
+}
+
+func (w *wiring) dialForCredentials(ctx context.Context, addr string) (net.Conn, error) {
+	return peer.Dial(ctx, w.cfg.Network, peer.Credentials, addr)
+}
+
 func (w *wiring) startCredentials() {
 	c := w.credentials
 	if c == nil {
 		w.checkExposure()
 		return
 	}
-	dial := func(ctx context.Context, addr string) (net.Conn, error) {
-		return w.port.Network(peer.Credentials).DialContext(ctx, "tcp", addr)
-	}
 	w.loops.Go(func() { c.Serve(w.ctx, w.port.Listener(peer.Credentials)) })
-	w.loops.Go(func() { c.AskOthers(w.ctx, dial, w.otherServers) })
+	w.loops.Go(func() { c.AskOthers(w.ctx, w.dialForCredentials, w.otherServers) })
 	w.keepRunning("saving credentials", c.Save)
 	w.keepRunning("expiry of tokens", c.ExpireConnections)
 	if w.keepRunning("credentials", c.Follow); w.parts.WatchOnly {
@@ -126,12 +165,19 @@ func (w *wiring) otherServers(ctx context.Context) (addrs []string) {
 			addrs = append(addrs, net.JoinHostPort(host, port))
 		}
 	}
+	return append(slices.DeleteFunc(addrs, func(addr string) bool { return addr == w.addr.String() }), w.otherPeers()...)
+}
+
+func (w *wiring) otherPeers() (addrs []string) {
+	if w.Store == nil {
+		return nil
+	}
 	for _, p := range w.Store.Peers() {
-		if p.Addr.IsValid() {
+		if p.Addr.IsValid() && p.Name != w.name {
 			addrs = append(addrs, p.Addr.String())
 		}
 	}
-	return slices.DeleteFunc(addrs, func(addr string) bool { return addr == w.addr.String() })
+	return addrs
 }
 
 // checkExposure cannot judge a Network of the application's, which may do its own authentication.

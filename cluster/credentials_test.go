@@ -225,7 +225,11 @@ func TestNodesJoinByTokenAndComeBackAfterTheirCertificatesEnd(t *testing.T) {
 		s.expectLogsEverywhere(siteNodes...)
 		s.within(failover, "the long-expired token is dropped", func() bool { return len(must(s.nodes["n1"].Credentials.List(s.soon()))(t)) == 3 })
 
+		copied := s.impersonate("n3", "n3")
 		check(t, s.nodes["n3"].Leave(s.limited(time.Minute)))
+		if synctest.Wait(); s.canWrite(s.openStoreClient(copied, "n1", "n2")) {
+			t.Error("the key of a node that has left can write")
+		}
 		if _, err := os.Stat(filepath.Join(s.dir, "n3", "credentials")); err == nil {
 			t.Error("a node that has left keeps the authority's key")
 		}
@@ -295,11 +299,13 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 			_, err := n1.Credentials.CreateToken(s.soon(), opts)
 			expectField(t, err, field)
 		}
+		_, err = n1.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ClientRole, Name: "n1"})
+		expectField(t, err, "Name")
 		if _, err := s.open("plain", "").Credentials.CreateToken(s.soon(), server); !errors.Is(err, state.ErrNoAuthority) {
 			t.Errorf("without an authority: %v", err)
 		}
 		keys := slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool { return c.Token })
-		if _, err := n1.Credentials.Revoke(s.soon(), keys[0].ID); len(keys) != 1 || err == nil {
+		if _, err := n1.Credentials.Revoke(s.soon(), keys[0].ID); len(keys) != 1 || !errors.Is(err, state.ErrNodeInUse) {
 			t.Errorf("the nodes' keys are %+v, and revoking the first gives %v", keys, err)
 		}
 		s.open("n2", good, "n1") // its refusals have left nothing in its way
@@ -344,8 +350,14 @@ func TestANewDiskRevokesTheKeyOfTheOld(t *testing.T) {
 			t.Error("the key on the old disk can write")
 		}
 		all := must(n3.Credentials.List(s.soon()))(t)
-		must(s.nodes["n1"].Credentials.Revoke(s.soon(), all[len(all)-1].ID))(t)
-		s.expectStop(n3, state.ErrRevoked)
+		if key := all[len(all)-1]; key.ID != s.nodeStatus(n3, "n3").Credential || key.JoinedWith != state.TokenID(token) {
+			t.Errorf("the newest credential is %+v", key)
+		}
+		s.close("n3")
+		renamed := s.config("n4", token, "n1")
+		renamed.Dir = n3.Config().Dir
+		_, err := cluster.Open(renamed)
+		expectField(t, err, "Name")
 	})
 }
 
@@ -460,6 +472,8 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			if s.restore(backup); hasKey {
 				check(t, os.WriteFile(keyFile, key, 0o600))
 			}
+			expectField(t, s.start(s.config("n1", "", "n2", "n3")).WaitReady(s.limited(4*failover)), "Token")
+			<-s.nodes["n1"].Done()
 			n1 := s.open("n1", cluster.NewCluster, "n2", "n3")
 			if hasKey {
 				s.open("n2", token, "n1")
@@ -468,6 +482,9 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 				return
 			}
 			s.expectStop(s.start(s.config("n2", token, "n1")), state.ErrOtherCluster)
+			s.within(failover, "the backup's credentials are revoked", func() bool {
+				return len(slices.DeleteFunc(must(n1.Credentials.List(s.soon()))(t), func(c state.Credential) bool { return c.Revoked })) == 1
+			})
 			token, _ = s.createToken(n1, cluster.TokenOptions{Role: cluster.ServerRole})
 			s.open("n2", token, "n1")
 		})
@@ -499,6 +516,29 @@ func TestARestoreUndoesNeitherRevocationsNorRotations(t *testing.T) {
 	})
 }
 
+func TestARestoreOnANewDiskTakesASurvivorsAuthority(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		s.openThree()
+		backup := s.backUp()
+		check(t, s.nodes["n1"].WaitRevision(s.soon(), must(s.nodes["n1"].Credentials.RotateAuthority(s.soon()))(t)))
+		s.closeAll()
+		s.remove("n1")
+		s.remove("n2", "store")
+		s.remove("n3", "store")
+		s.restore(backup)
+		s.copyAuthority("n2", "n1")
+		s.reopen("n1")
+		s.reopen("n2", "n3")
+		s.expectLogsEverywhere(siteNodes...)
+	})
+}
+
+func (s *tokenSite) copyAuthority(from, to string) {
+	authority := must(os.ReadFile(filepath.Join(s.dir, from, "credentials", "authority.json")))(s.t)
+	dir := filepath.Join(s.dir, to, "credentials")
+	check(s.t, errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "authority.json"), authority, 0o600)))
+}
+
 func TestAClusterWithoutTokensGetsAnAuthority(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		s.open("n1", "")
@@ -506,11 +546,8 @@ func TestAClusterWithoutTokensGetsAnAuthority(t *testing.T) {
 		s.within(time.Minute, "three nodes vote", func() bool { return s.nodes["n1"].Store.Stats().Voters == 3 })
 		s.close(siteNodes...)
 		s.start(s.config("n1", cluster.NewCluster, siteNodes...))
-		authority := must(os.ReadFile(filepath.Join(s.dir, "n1", "credentials", "authority.json")))(t)
-		for _, name := range siteNodes[1:] {
-			dir := filepath.Join(s.dir, name, "credentials")
-			check(t, errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "authority.json"), authority, 0o600)))
-		}
+		s.copyAuthority("n1", "n2")
+		s.copyAuthority("n1", "n3")
 		s.reopen("n2", "n3")
 		check(t, s.nodes["n1"].WaitReady(s.limited(4*failover)))
 		s.expectLogsEverywhere(siteNodes...)

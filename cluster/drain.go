@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"time"
 
@@ -151,7 +150,7 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 }
 
 // Leave takes this node out of the cluster for good, and closes it: it drains the node, stops the pods of DaemonSets, removes the
-// node's row, rules, routes and credentials, and gives up its vote. Dir stays, with the directories of its claims.
+// node's row, rules and routes, and gives up its vote and its credentials. Dir stays, with the directories of its claims.
 //
 // If the drain fails, Leave returns its error, and the node keeps running and draining. After that it always closes.
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
@@ -176,6 +175,7 @@ func (w *wiring) leave(ctx context.Context) error {
 		errs = append(errs, w.heartbeat.RemoveRow(ctx))
 	}
 	w.stoppingParts.Store(true)
+	others := w.otherPeers()
 	if w.parts.Store != nil && len(w.Store.Peers()) > 1 { // while it still counts towards the majority that has to agree
 		if err := w.Store.Forget(ctx, w.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
 			errs = append(errs, err)
@@ -185,7 +185,7 @@ func (w *wiring) leave(ctx context.Context) error {
 		errs = append(errs, w.Members.Leave(ctx))
 	}
 	if errs = append(errs, w.Close()); w.network != nil {
-		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), os.RemoveAll(credentialsDir(w.cfg.Dir)))
+		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), w.retireCredentials(ctx, others))
 	}
 	return errors.Join(errs...)
 }

@@ -175,7 +175,8 @@ func (w *wiring) wireTables() error {
 		Store: w.Store, Nodes: w.Nodes, Node: w.name, Addr: w.addr, RunsPods: w.cfg.Run != nil, Timings: w.timings,
 		Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, Attributes: w.currentAttributes, Members: w.Members,
 		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
-		BeforeJoin: w.prepareToJoin, VXLAN: w.cfg.PodNetwork.VXLAN, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
+		BeforeJoin: w.prepareToJoin, VXLAN: w.cfg.PodNetwork.VXLAN, Credential: w.credentialID(),
+		SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
 		CaughtUp: func(prefixes []netip.Prefix) {
 			if w.agent != nil {
 				w.volumes.Start(w.Store.Stats().Cluster)
@@ -193,10 +194,8 @@ func (w *wiring) wireTables() error {
 }
 
 func (w *wiring) prepareToJoin(ctx context.Context) error {
-	if w.credentials != nil { // first, so that a cluster with a node and no authority has none to come
-		if err := w.credentials.Publish(ctx); err != nil {
-			return err
-		}
+	if err := w.settleAuthority(ctx); err != nil {
+		return err
 	}
 	return w.reconcileClaims(ctx)
 }

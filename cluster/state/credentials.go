@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -27,7 +28,7 @@ type Role string
 const (
 	// ServerRole is for a node with a replica of the store. It gets the key of the authority, and is trusted with everything.
 	ServerRole Role = Role(trust.Server)
-	// ClientRole is for remote.OpenWithToken. It may do everything, unless the servers have raftstore.Permissions for its name.
+	// ClientRole is for remote.OpenWithToken. It may do everything, unless the servers have raftstore.Permissions.
 	ClientRole Role = Role(trust.Client)
 )
 
@@ -88,6 +89,8 @@ type Credential struct {
 	Created time.Time
 	Expires time.Time // zero for a node's key
 	Revoked bool
+	// JoinedWith is the ID of the token by which a node's key was admitted, if any.
+	JoinedWith string
 }
 
 // Credentials say who may be in a cluster that has an authority of its own. The methods are safe for concurrent use, and return the
@@ -120,6 +123,9 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 				return errNotFounded
 			}
 			return ErrNoAuthority
+		}
+		if opts.Role == ClientRole && trust.ReadGrantsTx(tx).HasServer(opts.Name) {
+			return &clusterparts.FieldError{Object: "TokenOptions", Path: "Name", Reason: "is that of a node, whose permissions the client would have"}
 		}
 		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
 		g := trust.Grant{Role: t.Role, Name: opts.Name, Token: true, Created: now, Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour))}
@@ -155,30 +161,31 @@ func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 			return nil, err
 		}
 		id, g := strings.TrimPrefix(kv.Key, schema.Grants), trust.DecodeGrant(kv.Value)
-		all = append(all, Credential{ID: id, Role: Role(g.Role), Name: g.Name, Token: g.Token, Created: g.Created, Expires: g.Expires, Revoked: g.Revoked})
+		all = append(all, Credential{
+			ID: id, Role: Role(g.Role), Name: g.Name, Token: g.Token, Created: g.Created, Expires: g.Expires, Revoked: g.Revoked, JoinedWith: g.JoinedWith,
+		})
 	}
 	slices.SortStableFunc(all, func(a, b Credential) int { return a.Created.Compare(b.Created) })
 	return all, nil
 }
 
 // Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have joined with a
-// token stay. A node whose key is revoked stops, and counts as a failed voter until it is forgotten.
-// Errors: [ErrUnknownCredential]; a *clusterparts.FieldError for the key of the last server.
+// token stay. Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a node that is not Down or Lost, since the majority may need it.
 func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision, error) {
 	return c.update(ctx, func(tx *raftstore.Tx) error {
-		all := trust.ReadGrantsTx(tx)
-		g, known := all[id]
-		if !known {
+		if len(id) > 64 {
 			return ErrUnknownCredential
 		}
-		g.Revoked = true
-		trust.PutGrantTx(tx, id, g)
-		for other, g := range all {
-			if other != id && g.IsServer(g.Name) && !g.Revoked {
-				return nil
-			}
+		g, err := trust.ReadGrantTx(tx, id)
+		if err != nil {
+			return err
 		}
-		return &clusterparts.FieldError{Object: "Credential " + id, Reason: "is the key of the last server"}
+		var node NodeInfo
+		if kv, _ := tx.Get(schema.Nodes + g.Name); json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() {
+			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, g.Name, node.Status.State)
+		}
+		trust.RevokeTx(tx, trust.Grants{id: g})
+		return nil
 	})
 }
 

@@ -59,6 +59,8 @@ type NodeStatus struct {
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"` // of its pods
 	RunsPods bool           `json:"runsPods,omitempty"`
 	VXLAN    VXLAN          `json:"vxlan,omitzero"` // that of its PodNetwork
+	// Credential is the ID of its key among Tables.Credentials, if the cluster has an authority of its own.
+	Credential string `json:"credential,omitempty"`
 	// SecretKey is the public half of the node's key, to which the others give the keys of Secrets.
 	SecretKey string `json:"secretKey,omitempty"`
 

@@ -69,6 +69,9 @@ func (k *Keeper) admitPeer(c net.Conn, leaf *x509.Certificate) error {
 	if role != trust.Server && role != trust.Client { // a later version's may be trusted less
 		return fmt.Errorf("cluster: the certificate has the unknown role %.40q", role)
 	}
+	if _, known := k.grants[id]; !known && role == trust.Client { // its certificate outlives the grant of its token
+		return trust.ErrUnknown
+	}
 	if err := k.checkPeer(id, leaf); err != nil {
 		return err
 	}

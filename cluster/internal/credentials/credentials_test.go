@@ -95,6 +95,21 @@ func TestAServersCertificateAlwaysHasHalfItsLifeLeft(t *testing.T) {
 	})
 }
 
+func TestAClientsCertificateCountsOnlyWithItsToken(t *testing.T) {
+	k, key := foundKeeper(t), trust.PublicKey(trust.NewKey())
+	synctest.Test(t, func(t *testing.T) {
+		a, _ := k.snapshot()
+		leaf := must(x509.ParseCertificate(must(a.Issue(trust.Client, "ops", key, time.Now()))))
+		k.learn(nil, trust.Grants{trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(time.Hour)}})
+		for day := range 90 {
+			if k.learn(nil, nil); (k.admitPeer(nil, leaf) == nil) != (day == 0) {
+				t.Fatalf("on day %d: %v", day, k.admitPeer(nil, leaf))
+			}
+			time.Sleep(24 * time.Hour)
+		}
+	})
+}
+
 // connect returns a Dialer whose connections go to serve.
 func connect(t testing.TB, serve func(net.Conn)) Dialer {
 	network := memnet.New(memnet.Config{})

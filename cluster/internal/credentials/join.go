@@ -38,7 +38,7 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 		case errors.Is(err, trust.ErrRevoked):
 			r.learn(nil, trust.Grants{r.id: {Role: trust.Server, Name: r.cfg.Node, Revoked: true}})
 		case isFinal(err), errors.Is(err, trust.ErrOtherCluster):
-			r.noteRefusal(err)
+			r.noteRefusal(fmt.Errorf("%w; if that does not pass, remove %s and give the node a token", err, r.cfg.Dir))
 		default: // the store says better who cannot be reached
 			r.noteRefusal(nil)
 		}
@@ -46,6 +46,16 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 			return
 		}
 	}
+}
+
+// Retire has one of the servers revoke the key of a node that has left, and so can write nothing itself.
+func (k *Keeper) Retire(ctx context.Context, dial Dialer, servers []string) error {
+	current, _ := k.snapshot()
+	a := asker{dial: dial, patience: k.cfg.Patience, authority: trust.PublicKey(current.Key), key: k.key, request: request{Retire: true}}
+	if err := a.askSome(ctx, servers, func(answer) error { return nil }); err != nil && !errors.Is(err, trust.ErrRevoked) {
+		return fmt.Errorf("cluster: the node's key is not revoked, so Forget it on another node: %w", err)
+	}
+	return nil
 }
 
 func (k *Keeper) noteRefusal(err error) {

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/watch"
@@ -61,7 +62,12 @@ func Open(cfg Config) (*Keeper, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cluster: reading the node's credentials: %w", err)
 	}
-	if k.id = trust.KeyID(trust.PublicKey(k.key)); a != nil {
+	k.id = trust.KeyID(trust.PublicKey(k.key))
+	if own, known := grants[k.id]; known && own.Name != cfg.Node {
+		reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token", cfg.Node, own.Name, cfg.Dir)
+		return nil, &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: reason}
+	}
+	if a != nil {
 		k.authority = a
 		k.grants.Merge(grants, time.Now())
 		close(k.joined)
@@ -70,6 +76,9 @@ func Open(cfg Config) (*Keeper, error) {
 	return k, nil
 }
 
+// ID returns that of the node's key.
+func (k *Keeper) ID() string { return k.id }
+
 // HasJoined reports whether the node has the authority.
 func (k *Keeper) HasJoined() bool { return chans.IsClosed(k.joined) }
 
@@ -77,6 +86,7 @@ func (k *Keeper) HasJoined() bool { return chans.IsClosed(k.joined) }
 func (k *Keeper) Found() error {
 	a, err := Found(k.cfg.Dir)
 	if err == nil {
+		k.cfg.Logger.Info("the node has made a new authority")
 		k.learn(a, nil)
 	}
 	return err

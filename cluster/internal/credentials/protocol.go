@@ -21,6 +21,7 @@ type request struct {
 	Cluster string            `json:"cluster,omitempty"` // these are for a node
 	Name    string            `json:"name,omitempty"`
 	Key     ed25519.PublicKey `json:"key,omitempty"`
+	Retire  bool              `json:"retire,omitempty"` // the node has left, and asks that its key be revoked
 }
 
 type answer struct {

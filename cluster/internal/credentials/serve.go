@@ -69,19 +69,26 @@ func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q req
 	if err != nil {
 		return answer{}, err
 	}
-	switch g.Role {
-	case trust.Client:
+	switch {
+	case q.Retire && !g.Token:
+		_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.RevokeTx(tx, trust.Grants{trust.KeyID(key): g}); return nil })
+		return answer{}, err
+	case g.Role == trust.Client:
 		a, _ := r.snapshot()
 		leaf, err := a.Issue(trust.Client, g.Name, key, time.Now())
 		return answer{Client: [][]byte{leaf, a.Certificate.Raw}}, err
-	case trust.Server:
+	case g.Role == trust.Server:
 		if err = r.checkNode(g, q); err == nil && g.Token {
 			err = r.admitNode(ctx, trust.KeyID(key), q)
 		}
 		if err != nil {
 			return answer{}, err
 		}
-		return answer{Server: encodeAuthority(r.snapshot())}, nil
+		a, grants := r.snapshot()
+		if grants[trust.KeyID(key)].Revoked { // meanwhile, and perhaps before a rotation
+			return answer{}, trust.ErrRevoked
+		}
+		return answer{Server: encodeAuthority(a, grants)}, nil
 	}
 	return answer{}, fmt.Errorf("this version does not know the role %.40q", g.Role)
 }
@@ -100,7 +107,9 @@ func (r Replica) findGrant(ctx context.Context, id string) (trust.Grant, error) 
 	case err != nil:
 		return g, errNoMajority
 	}
-	return trust.DecodeGrant(kv.Value), nil
+	g = trust.DecodeGrant(kv.Value)
+	r.learn(nil, trust.Grants{id: g})
+	return g, nil
 }
 
 // errNoMajority says no more, since the asker may be anybody.
@@ -130,7 +139,7 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 			return err
 		}
 		if admitted, err = trust.ReadGrantTx(tx, id); errors.Is(err, trust.ErrUnknown) {
-			admitted = trust.Grant{Role: trust.Server, Name: q.Name, Created: time.Now().UTC()}
+			admitted = trust.Grant{Role: trust.Server, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()}
 			trust.PutGrantTx(tx, id, admitted)
 			return nil
 		}

@@ -2,6 +2,7 @@ package credentials
 
 import (
 	"context"
+	"maps"
 	"strings"
 	"time"
 
@@ -88,16 +89,19 @@ func (r Replica) Publish(ctx context.Context) error {
 				tx.Delete(schema.Grants + id)
 			}
 		}
-		replaced = r.publishAuthorityTx(tx, a)
+		if replaced = r.publishAuthorityTx(tx, a); replaced {
+			delete(stored, r.id)
+			trust.RevokeTx(tx, stored)
+		}
 		return nil
 	})
 	if err == nil && replaced {
-		r.cfg.Logger.Warn("the store's authority is replaced by this node's, which has no key for it; the earlier tokens and nodes are refused")
+		r.cfg.Logger.Warn("the store's authority is replaced by this node's, which has no key for it; the earlier tokens and keys are revoked")
 	}
 	return err
 }
 
-// publishAuthorityTx reports whether it has overwritten an authority of another lineage.
+// publishAuthorityTx reports whether it has overwritten an authority that has no generation in common with a.
 func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
 	stored := trust.ReadAuthorityTx(tx)
 	isOurs, isLater, isLocked := a.Lineage.Extends(stored.Lineage), stored.Lineage.Extends(a.Lineage), stored.Unlock(r.SecretKey) == nil
@@ -108,7 +112,7 @@ func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
 		}
 	case isOurs, !isLater && isLocked:
 		trust.PutAuthorityTx(tx, a, r.SecretKey, nil)
-		return !isOurs
+		return !isOurs && !a.Lineage.Extends(stored.Lineage[:1])
 	}
 	return false
 }
@@ -134,6 +138,11 @@ func (r Replica) ClaimName(ctx context.Context) error { return r.revokeServer(ct
 func (r Replica) Forget(ctx context.Context, name string) error { return r.revokeServer(ctx, name, "") }
 
 func (r Replica) revokeServer(ctx context.Context, name, keep string) error {
-	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.RevokeServerTx(tx, name, keep); return nil })
+	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		keys := trust.ReadGrantsTx(tx)
+		maps.DeleteFunc(keys, func(id string, g trust.Grant) bool { return id == keep || !g.IsServer(name) })
+		trust.RevokeTx(tx, keys)
+		return nil
+	})
 	return err
 }

@@ -23,16 +23,17 @@ import (
 
 // Config is what the heartbeat needs of its node.
 type Config struct {
-	Store     *raftstore.Store
-	Nodes     *table.Table[state.NodeInfo]
-	Node      string
-	Addr      netip.AddrPort
-	RunsPods  bool
-	SecretKey string // its public half
-	Timings   timing.Timings
-	Settings  schema.Agreed
-	Pods      []netip.Prefix // the ranges that the node takes its prefixes from
-	VXLAN     state.VXLAN
+	Store      *raftstore.Store
+	Nodes      *table.Table[state.NodeInfo]
+	Node       string
+	Addr       netip.AddrPort
+	RunsPods   bool
+	SecretKey  string // its public half
+	Credential string // the ID of its key, or ""
+	Timings    timing.Timings
+	Settings   schema.Agreed
+	Pods       []netip.Prefix // the ranges that the node takes its prefixes from
+	VXLAN      state.VXLAN
 	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may be nil,
 	// reports a change.
 	Attributes        func() state.NodeAttributes

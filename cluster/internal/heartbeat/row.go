@@ -36,7 +36,7 @@ func (h *Heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (state
 	s := state.NodeStatus{
 		State: state.Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: h.cfg.Timings.Failover, Addr: h.cfg.Addr,
 		Cluster: store.Cluster, RunsPods: h.cfg.RunsPods, NodeAttributes: h.cfg.Attributes(), Prefixes: old.Prefixes,
-		SecretKey: h.cfg.SecretKey, VXLAN: h.cfg.VXLAN,
+		SecretKey: h.cfg.SecretKey, Credential: h.cfg.Credential, VXLAN: h.cfg.VXLAN,
 	}
 	if s.RunsPods || s.VXLAN.Mode != "" { // the answers of pods come through the tunnel only to an address among theirs
 		if s.Prefixes, err = ipam.AllocatePrefixes(tx, h.cfg.Pods, h.cfg.Settings.NodeBits, name, old.Prefixes); err != nil {

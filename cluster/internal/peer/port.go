@@ -35,7 +35,7 @@ const (
 
 // Guard decides about the connections of a port.
 type Guard interface {
-	// AwaitJoined is called before each dial, except for Credentials.
+	// AwaitJoined is called before each dial through a Network of the port.
 	AwaitJoined(context.Context) error
 	// Track returns the connection to use in the place of a new one.
 	Track(net.Conn) net.Conn
@@ -230,7 +230,7 @@ func (n protocolNetwork) DialContext(ctx context.Context, network, address strin
 	guard := n.port.guard
 	if network == "udp" {
 		return n.port.network.DialContext(ctx, network, address)
-	} else if guard == nil || n.proto == Credentials {
+	} else if guard == nil {
 		return Dial(ctx, n.port.network, n.proto, address)
 	}
 	if err := guard.AwaitJoined(ctx); err != nil {

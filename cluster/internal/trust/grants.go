@@ -22,6 +22,8 @@ type Grant struct {
 	Created time.Time `json:"created"`
 	Expires time.Time `json:"expires,omitzero"` // of a token
 	Revoked bool      `json:"revoked,omitempty"`
+
+	JoinedWith string `json:"joinedWith,omitempty"` // the ID of a node's token
 }
 
 // expiredTokensKept is how long a token is refused as expired, before it is unknown.
@@ -46,10 +48,11 @@ func (g Grant) IsObsolete(now time.Time) bool {
 // Grants are by KeyID.
 type Grants map[string]Grant
 
-// Lacks reports whether a grant would be news.
+// Lacks reports whether a grant would be news. One that another machine's clock may call obsolete is none, or the two would add and
+// drop it in turn.
 func (all Grants) Lacks(id string, g Grant, now time.Time) bool {
 	have, known := all[id]
-	return !g.IsObsolete(now) && (!known || g.Revoked && !have.Revoked)
+	return !g.IsObsolete(now.Add(ClockSkew)) && (!known || g.Revoked && !have.Revoked)
 }
 
 // Merge adds what others know, drops what is obsolete, and reports whether anything has changed.

@@ -110,10 +110,10 @@ func PutGrantTx(tx *raftstore.Tx, id string, g Grant) {
 	tx.Put(schema.Grants+id, data)
 }
 
-// RevokeServerTx revokes the keys of the named server, except the one with the ID keep.
-func RevokeServerTx(tx *raftstore.Tx, name, keep string) {
-	for id, g := range ReadGrantsTx(tx) {
-		if g.IsServer(name) && !g.Revoked && id != keep {
+// RevokeTx revokes grants.
+func RevokeTx(tx *raftstore.Tx, grants Grants) {
+	for id, g := range grants {
+		if !g.Revoked {
 			g.Revoked = true
 			PutGrantTx(tx, id, g)
 		}
