@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/peer"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -180,9 +181,9 @@ func (w *wiring) otherPeers() (addrs []string) {
 	return addrs
 }
 
-// checkExposure cannot judge a Network of the application's, which may do its own authentication.
 func (w *wiring) checkExposure() {
-	if addr := w.port.Addr(); w.tls == nil && unlessSystem(w.cfg.Network) == nil && !addr.Addr().IsLoopback() {
+	_, isLocal := w.cfg.Network.(*memnet.Host)
+	if addr := w.port.Addr(); w.tls == nil && !isLocal && !addr.Addr().IsLoopback() {
 		w.reportTrouble(unauthenticated, "whoever reaches "+addr.String()+" can run pods and read all data; set Config.Token")
 	}
 }
