@@ -66,7 +66,7 @@ func ParseToken(text string) (Token, error) {
 	text = strings.Trim(text, "\ufeff \t\r\n")
 	rest, isToken := strings.CutPrefix(text, tokenPrefix)
 	if !isToken {
-		return Token{}, errors.New("is no token: those begin with " + tokenPrefix)
+		return Token{}, errors.New(`is no token: those begin with "` + tokenPrefix + `"`)
 	}
 	role, encoded, _ := strings.Cut(rest, ".")
 	if body, _ := base64.RawURLEncoding.DecodeString(encoded); len(body) >= ed25519.PublicKeySize+ed25519.SeedSize {
