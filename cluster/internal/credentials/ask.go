@@ -30,7 +30,7 @@ type asker struct {
 	patience  time.Duration
 	authority ed25519.PublicKey // any generation
 	key       ed25519.PrivateKey
-	isToken   bool // and not a node's key
+	needsOne  bool // answer; a node that is behind needs that of a server which is not
 	request   request
 }
 
@@ -95,8 +95,7 @@ func isFinal(err error) bool {
 // maxAsked is how many servers are asked at once.
 const maxAsked = 5
 
-// askSome passes the answers of a few of the servers to accept. The error is nil if that has taken one. A token needs only one answer,
-// whereas a node that is behind needs that of a server which is not.
+// askSome passes the answers of a few of the servers to accept. The error is nil if that has taken one.
 func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) error) error {
 	type result struct {
 		addr  string
@@ -122,7 +121,7 @@ func (a asker) askSome(ctx context.Context, addrs []string, accept func(answer) 
 		if r.err != nil {
 			failures[r.addr] = r.err
 		}
-		if a.isToken && (r.err == nil || isFinal(r.err)) {
+		if a.needsOne && (r.err == nil || isFinal(r.err)) {
 			cancel()
 		}
 	}
@@ -151,7 +150,7 @@ func summarizeFailures(byAddr map[string]error, servers int) error {
 
 // presentToken asks until accept has taken an answer, or the token is refused for good, or ctx ends. failed gets each other failure.
 func (a asker) presentToken(ctx context.Context, addrs func(context.Context) []string, accept func(answer) error, failed func(error)) error {
-	a.isToken = true
+	a.needsOne = true
 	for pause := (retry.Backoff{First: 50 * time.Millisecond, Max: a.patience}); ; {
 		err := a.askSome(ctx, addrs(ctx), accept)
 		if err == nil || isFinal(err) || errors.Is(err, trust.ErrOtherCluster) {

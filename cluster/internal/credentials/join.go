@@ -51,7 +51,8 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 // Retire has one of the servers revoke the key of a node that has left, and so can write nothing itself.
 func (k *Keeper) Retire(ctx context.Context, dial Dialer, servers []string) error {
 	current, _ := k.snapshot()
-	a := asker{dial: dial, patience: k.cfg.Patience, authority: trust.PublicKey(current.Key), key: k.key, request: request{Retire: true}}
+	a := asker{dial: dial, patience: k.cfg.Patience, authority: trust.PublicKey(current.Key), key: k.key, needsOne: true}
+	a.request.Retire = true
 	if err := a.askSome(ctx, servers, func(answer) error { return nil }); err != nil && !errors.Is(err, trust.ErrRevoked) {
 		return fmt.Errorf("cluster: the node's key is not revoked, so Forget it on another node: %w", err)
 	}
