@@ -24,7 +24,8 @@ type Addon struct {
 	// for the cluster, or close the node. Its error or panic is that of Open. Required.
 	Open func(*Node) (Attachment, error)
 	// RunImage is a runner that gets the pods with an Image, in place of Config.Run, and mounts their volumes. At most one addon has it.
-	// A pod that [Processes] has started before stays with that while it runs. Default: Config.Run gets all pods.
+	// A pod that [Processes] has started before stays with that while it runs. A pod is first probed once the runner has called
+	// runner.Agent's HoldProbes and Started, or after 3 s without the first. Default: Config.Run gets all pods.
 	RunImage func(context.Context, Running) error
 }
 
@@ -87,9 +88,12 @@ func combineRunners(others func(context.Context, Running) error, addons []Addon)
 	}
 	images := addons[i].RunImage
 	return func(ctx context.Context, r Running) error {
+		if others != nil && r.Image == "" { // at once, since its time to hold the probes is short
+			return others(ctx, r)
+		}
 		isProcess := process.Remains(r) // from before the node had the addon, which would start a container beside it
 		switch {
-		case others != nil && (r.Image == "" || isProcess):
+		case others != nil && isProcess:
 			return others(ctx, r)
 		case isProcess:
 			return process.Runner{}.Run(ctx, r)

@@ -55,8 +55,9 @@ func (w *wiring) wirePods() (err error) {
 		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
 		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Files: w.files, Volumes: w.volumes.Dirs, Logger: w.log,
-		Guards:    podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
-		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
+		Guards:     podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
+		RunsImages: slices.ContainsFunc(w.cfg.Addons, runsImages),
+		Provision:  w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
 	})
 	if err == nil {
 		w.agent.AddStep(w.volumes.Step())

@@ -41,6 +41,24 @@ func TestAnImageIsReadyWithOnePortOpen(t *testing.T) {
 	}
 }
 
+func TestAnImageIsNotReadyWhileABusyMachineGetsToItsRunner(t *testing.T) {
+	images := attach("images", cluster.Attachment{})
+	images.RunImage = func(ctx context.Context, r cluster.Running) error {
+		time.Sleep(time.Second)
+		r.Agent.HoldProbes()
+		<-ctx.Done() // it is never pulled
+		return nil
+	}
+	simulate(t, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Addons: []cluster.Addon{images}}}, func(s *simulation) {
+		n := s.Nodes()[0]
+		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{Image: "web"}))(s.t)
+		time.Sleep(failover)
+		if status := s.pod(n, "default/a").Status; status.Node == "" || !status.ReadySince.IsZero() {
+			s.t.Errorf("%+v", status)
+		}
+	})
+}
+
 func TestAPodIsStartingUntilItsRunnerHasStartedIt(t *testing.T) {
 	run := func(ctx context.Context, r cluster.Running) error {
 		r.Agent.HoldProbes()

@@ -34,6 +34,7 @@ type Config struct {
 	Run, Probe func(context.Context, runner.Running) error
 	Describe   func(*runner.Running)
 	Guards     podrun.Guards
+	RunsImages bool // the pods with an Image go to a runner of images
 
 	Pods    mirror.Source[*workload.Pod] // those placed on this node
 	Reports Reports

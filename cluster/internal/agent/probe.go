@@ -15,8 +15,12 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// headStart is the time that a runner has to call HoldProbes before the first check.
-const headStart = time.Millisecond
+// A runner has this much time to call HoldProbes before the first check. A function may never call it, so the first is short. One that
+// runs images does, and a busy machine must not make a pod ready that has not been pulled.
+const (
+	headStart      = time.Millisecond
+	imageHeadStart = 3 * time.Second
+)
 
 // prober runs the probes of one run.
 type prober struct {
@@ -46,7 +50,11 @@ func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 		}
 	})
 	wg.Go(func() {
-		if !sleepUnless(ctx, headStart, run.Held()) {
+		wait := headStart
+		if w.agent.cfg.RunsImages && r.Image != "" {
+			wait = imageHeadStart
+		}
+		if !sleepUnless(ctx, wait, run.Held()) {
 			return
 		}
 		if run.IsStarting() && run.AwaitStart(ctx) { // the pull of an image is not the program's time to start
