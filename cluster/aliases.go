@@ -50,6 +50,7 @@ const (
 // The values of [state.Role].
 const (
 	ServerRole = state.ServerRole
+	WorkerRole = state.WorkerRole
 	ClientRole = state.ClientRole
 )
 

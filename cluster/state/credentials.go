@@ -28,6 +28,8 @@ type Role string
 const (
 	// ServerRole is for a node with a replica of the store. It gets the key of the authority, and is trusted with everything.
 	ServerRole Role = Role(trust.Server)
+	// WorkerRole is for a node without a replica. It reads and writes only its share.
+	WorkerRole Role = Role(trust.Worker)
 	// ClientRole is for remote.OpenWithToken. It may do everything, unless the servers have raftstore.Permissions.
 	ClientRole Role = Role(trust.Client)
 )
@@ -57,6 +59,8 @@ type TokenOptions struct {
 	// TTL is how long the token is good, for any number of uses: 1 s to 10 years. A node needs it only to join, whereas a client is
 	// shut out at its end. Default 24 h.
 	TTL time.Duration
+	// Node is for a worker: its Labels and Taints go into the row of each one that joins, as an operator's. Default: none.
+	Node *NodeInfo
 }
 
 const maxTokenTTL = 10 * 365 * 24 * time.Hour

@@ -59,6 +59,8 @@ type NodeStatus struct {
 	Prefixes []netip.Prefix `json:"prefixes,omitempty"` // of its pods
 	RunsPods bool           `json:"runsPods,omitempty"`
 	VXLAN    VXLAN          `json:"vxlan,omitzero"` // that of its PodNetwork
+	// Worker means that it has no replica of the store and no port of the cluster's: that of Addr is 0.
+	Worker bool `json:"worker,omitempty"`
 	// Credential is the ID of its key among Tables.Credentials, if the cluster has an authority of its own.
 	Credential string `json:"credential,omitempty"`
 	// SecretKey is the public half of the node's key, to which the others give the keys of Secrets.
@@ -92,6 +94,8 @@ type NodeAttributes struct {
 	Warnings map[string]string `json:"warnings,omitempty"`
 	Cordoned bool              `json:"cordoned,omitempty"`
 	Draining bool              `json:"draining,omitempty"`
+	// Tunnel is what an addon that carries the packets of pods tells all other nodes, such as its public key: at most 512 bytes.
+	Tunnel string `json:"tunnel,omitempty"`
 }
 
 // Key is the node's name.

@@ -13,6 +13,9 @@ type Timings struct {
 	Restart   time.Duration // that a node keeps its pods after Shutdown, and again while it catches up
 }
 
+// WorkerLease is longer than a server's, since a worker may have to find another server within it.
+func (t Timings) WorkerLease() time.Duration { return t.Failover / 2 }
+
 // For returns the timings of a node with that Failover.
 func For(failover time.Duration) Timings {
 	return Timings{

@@ -21,6 +21,7 @@ type Role = string
 // The roles.
 const (
 	Server Role = "server"
+	Worker Role = "worker"
 	Client Role = "client"
 )
 
