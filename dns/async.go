@@ -55,14 +55,18 @@ type pendingQuery struct {
 	send  func(reply []byte) // must not retain reply
 }
 
-// deferReply arranges for w's last request to be answered later: when its source has replied or, if reply is not nil, when
-// the hook releases it.
+// deferReply arranges for w's last request to be answered later: after its fetch, when its source has replied or, if reply is
+// not nil, when the hook releases it.
 func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bool, send func(reply []byte)) {
 	l := &pendingQuery{query: *w.q, s: s, from: from, tcp: tcp, limit: w.replyLimit(w.q.size, tcp), send: send}
 	l.request, l.name = bytes.Clone(l.request[:l.end]), bytes.Clone(l.name)
+	fetches := w.fetches
+	w.fetches = queryFetches{}
 	switch {
 	case s.waiting.Add(1) > maxPending:
 		l.sendReply(nil)
+	case fetches.pending != nil:
+		l.deferUntilFetched(bytes.Clone(w.q.request), fetches)
 	case reply != nil:
 		s.hook.holdAnswer(l, reply)
 	default:

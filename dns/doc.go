@@ -49,6 +49,8 @@
 //
 // [Zone.Search] resolves short names on the server, with one query instead of several.
 //
+// With ZoneConfig.Fetch, a zone holds only some namespaces, and a query for another waits while the program fetches it.
+//
 // # Access control
 //
 // Config.Clients limits who may send queries, and Config.Recursion who may use forwarders. Config.View restricts a client

@@ -81,6 +81,12 @@ func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 	}
 	start := bytes.LastIndexByte(name[:dot], '.') + 1
 	r := z.services.Get(name[start:])
+	if r == nil && z.fetch != nil {
+		if namespace := string(name[dot+1:]); z.mayFetch(namespace, p.q.view) && z.fetch(namespace) != nil {
+			return false, false
+		}
+		r = z.services.Get(name[start:]) // a fetch may have ended since the first lookup
+	}
 	switch {
 	case r == nil || r.absent || !p.q.view.showsNamespace(r.namespace()):
 		return false, true

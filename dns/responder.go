@@ -45,9 +45,10 @@ type responder struct {
 	maxUDP    int
 
 	p             replyWriter
-	q             *query      // the last query
-	pendingSource asyncSource // the source that must resolve it, if there is no answer yet
-	external      bool        // the answer may contain addresses that belong to no service or pod
+	q             *query       // the last query
+	pendingSource asyncSource  // the source that must resolve it, if there is no answer yet
+	external      bool         // the answer may contain addresses that belong to no service or pod
+	fetches       queryFetches // of the last query; zero again once that is answered or deferred
 }
 
 // parseRequest parses and routes a request as far as the fast path can.
@@ -60,7 +61,7 @@ func (r *responder) parseRequest(q *query, request []byte) {
 }
 
 // buildReply answers a request in buf, and allocates only if that is too small or the slow path is needed. It returns nil if
-// it has set pendingSource, or if the request must be dropped because it is too short or is itself a response.
+// it has set pendingSource or fetches.pending, or if the request must be dropped because it is too short or is a response.
 func (r *responder) buildReply(q *query, buf []byte, c client) []byte {
 	r.q, r.pendingSource, r.external = q, nil, false
 	switch {
@@ -106,8 +107,24 @@ func (r *responder) replyLimit(size int, tcp bool) int {
 	return min(size, r.maxUDP)
 }
 
-// replySlow answers any valid request, using miekg/dns.
-func (r *responder) replySlow(asked *query, c client) []byte {
+// replySlow answers any valid request, unless it must wait for a source or a fetch.
+func (r *responder) replySlow(q *query, c client) []byte {
+	for {
+		out := r.replyWithoutFetching(q, c)
+		if r.fetches.lacking.zone == nil {
+			r.fetches = queryFetches{}
+			return out
+		}
+		r.pendingSource, r.external, q.alias = nil, false, nil
+		if r.fetches.fetchLacking(c); r.fetches.pending != nil {
+			return nil
+		}
+		// Look again, because a fetch may have ended since the lookup.
+	}
+}
+
+// replyWithoutFetching answers from what the zones hold now, using miekg/dns.
+func (r *responder) replyWithoutFetching(asked *query, c client) []byte {
 	var q mdns.Msg
 	err := q.Unpack(asked.request)
 	end := questionEnd(asked.request)
@@ -144,6 +161,7 @@ func (r *responder) replySlow(asked *query, c client) []byte {
 		asked.end, asked.qtype, asked.name = end, q.Question[0].Qtype, []byte(strings.ToLower(q.Question[0].Name))
 		// A record takes at least 16 bytes. SRV weights need the exact count up to 100.
 		reply := slowReply{Msg: m, view: c.view, maxRecords: 100 + r.replyLimit(size, c.tcp)/16, self: nameServer{r.server, c.addr}}
+		reply.fetches = &r.fetches
 		r.querySource(&reply, string(asked.name), c)
 		r.followExternalCNAME(asked, &reply, c)
 		if r.pendingSource != nil {
@@ -218,7 +236,7 @@ func (r *responder) followExternalCNAME(q *query, m *slowReply, c client) {
 		switch source := r.router.matchName(name).(type) {
 		case *Zone:
 			next := slowReply{Msg: new(mdns.Msg).SetQuestion(m.target, q.qtype), view: m.view, maxRecords: m.maxRecords, self: m.self}
-			next.Id = m.Id
+			next.Id, next.fetches = m.Id, m.fetches
 			source.answerSlow(&next, name, q.qtype)
 			m.Answer, m.Ns, m.Extra, m.Rcode = append(m.Answer, next.Answer...), next.Ns, next.Extra, next.Rcode
 			m.target, m.static = next.target, m.static || next.static
@@ -313,7 +331,7 @@ func (w *worker) answerAndCount(q *query, from netip.AddrPort, buf []byte, tcp b
 		c.view = w.s.view(c.addr)
 	}
 	out := w.buildReply(q, buf, c)
-	w.deferred = w.pendingSource != nil || w.external && w.s.hook.appliesTo(q, out)
+	w.deferred = w.pendingSource != nil || w.fetches.pending != nil || w.external && w.s.hook.appliesTo(q, out)
 	switch {
 	case w.deferred:
 	case out != nil:

@@ -32,7 +32,7 @@ func (s searchSource) answerSearch(m *slowReply, name string, qtype uint16) {
 			continue
 		}
 		found := slowReply{Msg: new(mdns.Msg).SetQuestion(full, qtype), view: m.view, maxRecords: m.maxRecords, self: m.self}
-		found.Id = m.Id
+		found.Id, found.fetches = m.Id, m.fetches
 		s.Zone.answerSlow(&found, full, qtype)
 		if found.Rcode != mdns.RcodeNameError {
 			m.Rcode, m.Ns, m.Extra, m.static, m.target = found.Rcode, found.Ns, found.Extra, found.static, found.target

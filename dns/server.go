@@ -46,6 +46,7 @@ type Server struct {
 	listeners     []net.Listener
 	conns         *tcpConnSet
 	waiting       atomic.Int64 // number of pendingQuery values that are not answered yet
+	fetching      atomic.Int64 // number of those that wait for ZoneConfig.Fetch
 
 	ctx  context.Context // ends when the server stops
 	stop context.CancelFunc

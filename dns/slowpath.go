@@ -26,9 +26,10 @@ type slowReply struct {
 	*mdns.Msg
 	view       *View
 	self       nameServer
-	static     bool   // it contains static records
-	target     string // the last CNAME's target, if that is outside the zone
-	maxRecords int    // more records than can fit in the reply; 0: no limit
+	fetches    *queryFetches // nil: nothing is fetched
+	static     bool          // it contains static records
+	target     string        // the last CNAME's target, if that is outside the zone
+	maxRecords int           // more records than can fit in the reply; 0: no limit
 }
 
 // answerSlow fills in reply, which holds the question. name is the query name in lower case. Owner names in the answer keep
@@ -231,6 +232,9 @@ func (l *zoneLookup) answerClusterName(owner string, labels []string, depth int)
 		return l.answerPod(owner, labels[:n-1])
 	}
 	r := z.services.Get([]byte(labels[n-3] + "." + labels[n-2]))
+	if r == nil && z.mayFetch(labels[n-2], l.reply.view) {
+		l.reply.fetches.noteLacking(zoneNamespace{z, labels[n-2]})
+	}
 	switch {
 	case r == nil || r.absent:
 		return nameMissing

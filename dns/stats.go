@@ -17,7 +17,7 @@ type Stats struct {
 	NoError, FormErr, ServFail, NXDomain, NotImp, Refused uint64 // responses by code
 
 	TCPConns int // connections open now
-	Waiting  int // requests now waiting for a source or for Config.Answered
+	Waiting  int // requests now waiting for a source, ZoneConfig.Fetch or Config.Answered
 }
 
 // counters belong to one busy goroutine, or are shared by several that are less busy.

@@ -40,6 +40,14 @@ type ZoneConfig struct {
 	// Namespaces limits the zone to these namespaces. Default all.
 	Namespaces []string
 
+	// Fetch is for a zone that is given only some namespaces. It is called, perhaps several times, when a query or a CNAME
+	// leads to a name at or below that of a service which the zone lacks. The namespace is a DNS label in lower case that
+	// Namespaces and the client's View allow; it need not exist. Fetch returns nil if there is nothing to wait for, or else
+	// a channel that is closed once the zone has the namespace's services. The query is then answered afresh. It gets
+	// SERVFAIL after 2 s in all, or if 1,024 others wait at its server. Fetch must not block. It is called concurrently, with
+	// no lock held. Default none.
+	Fetch func(namespace string) (fetched <-chan struct{})
+
 	// Pods selects whether pods have names such as 10-1-2-3.shop.pod.<origin>. Default [PodsOff].
 	Pods PodNames
 
@@ -83,6 +91,7 @@ type Zone struct {
 	podNames    PodNames
 	fallThrough bool // ZoneConfig.ReverseFallthrough
 	log         *slog.Logger
+	fetch       func(string) <-chan struct{}
 	reached     watch.Revision
 	following   atomic.Bool // Follow runs
 
@@ -135,7 +144,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 		origin: canonicalName(cfg.Origin), ttl: uint32(cfg.TTL / time.Second), prefixes: cfg.Reverse, podNames: cfg.Pods,
 		services: newHashTable[serviceRecord](), namespaces: newHashTable[int](), pods: newHashTable[int](), static: newHashTable[staticNode](),
 		owners: newReverseIndex(), declared: map[string]bool{}, podAddrs: map[string][]netip.Addr{},
-		fallThrough: cfg.ReverseFallthrough, log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)),
+		fallThrough: cfg.ReverseFallthrough, log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), fetch: cfg.Fetch,
 	}
 	z.builder = recordBuilder{originLen: len(z.origin), ignoreEmpty: cfg.IgnoreEmpty, podNames: cfg.EndpointPodNames, nodeZone: cfg.NodeZone}
 	z.serial.Store(1)

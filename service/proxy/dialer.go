@@ -33,6 +33,13 @@ type DialerConfig struct {
 	// Admit is called before each connection, with the ctx of DialContext; an error rejects it. Default: all are allowed.
 	Admit func(context.Context, Flow) error
 
+	// Fetch is for a Dialer that is given only some namespaces. It is called when a dialled name, or the target of an
+	// ExternalName service, could be that of a service which the Dialer lacks, or of one of its endpoints. The namespace is a
+	// DNS label in lower case and need not exist: for example.com it is "com". Fetch returns nil if there is nothing to wait
+	// for, or else a channel that is closed once the Dialer has the namespace's services. The dial waits for that until its
+	// ctx ends, and looks the name up afresh. Fetch must not block. It is called concurrently, with no lock held. Default: none.
+	Fetch func(namespace string) (fetched <-chan struct{})
+
 	// Network is where connections are made. Default: the operating system's.
 	Network clusterparts.Network
 }
@@ -232,7 +239,7 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 			return nil, fmt.Errorf("proxy: dialing %s, its services are not known yet: %w", address, context.Cause(ctx))
 		}
 	}
-	r, host, err := d.resolveRoute(host, port, proto, want)
+	r, host, err := d.fetchAndResolveRoute(ctx, host, port, proto, want)
 	if r == nil && err == nil {
 		conn, err := d.dialer.net.DialContext(ctx, network, net.JoinHostPort(host, port))
 		if err != nil {
@@ -254,8 +261,44 @@ func (d *Dialer) DialContext(ctx context.Context, network, address string) (net.
 	return conn, err
 }
 
+// fetchAndResolveRoute is resolveRoute after fetching the namespaces that host leads to, each at most once.
+func (d *Dialer) fetchAndResolveRoute(ctx context.Context, host, port string, proto clusterparts.Protocol, want targetSetKey) (*route, string, error) {
+	var asked []string
+	for {
+		r, unknown, err := d.resolveRoute(host, port, proto, want)
+		if r != nil || d.cfg.Fetch == nil {
+			return r, unknown, err
+		}
+		namespace := d.namespaceOf(unknown)
+		if namespace == "" || slices.Contains(asked, namespace) {
+			return nil, unknown, err
+		}
+		asked = append(asked, namespace)
+		// Look again even after nil, because a fetch may have ended since the lookup.
+		if fetched := d.cfg.Fetch(namespace); fetched != nil {
+			select {
+			case <-fetched:
+			case <-ctx.Done():
+				return nil, "", fmt.Errorf("fetching namespace %s: %w", namespace, context.Cause(ctx))
+			}
+		}
+	}
+}
+
+// namespaceOf returns the namespace if host has the form of the name of a service or an endpoint, and otherwise "".
+func (d *Dialer) namespaceOf(host string) string {
+	host = strings.TrimSuffix(strings.ToLower(strings.TrimSuffix(host, ".")), "."+d.cfg.Domain)
+	labels := strings.Split(strings.TrimSuffix(host, ".svc"), ".")
+	if len(labels) < 2 || len(labels) > 3 || slices.ContainsFunc(labels, func(l string) bool {
+		return l == "" || len(l) > 63 || l[0] == '-' || l[len(l)-1] == '-' || strings.Trim(l, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
+	}) {
+		return ""
+	}
+	return labels[len(labels)-1]
+}
+
 // resolveRoute finds the service and port of an address. If it belongs to no service, r is nil and plain is the host to dial
-// directly.
+// directly or, with an error, the name of the service that is missing.
 func (d *Dialer) resolveRoute(host, port string, proto clusterparts.Protocol, want targetSetKey) (r *route, plain string, err error) {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
@@ -276,7 +319,7 @@ func (d *Dialer) resolveRoute(host, port string, proto clusterparts.Protocol, wa
 		s := d.services[key]
 		switch {
 		case s == nil && certain:
-			return nil, "", fmt.Errorf("%w: %s", ErrNoService, key)
+			return nil, host, fmt.Errorf("%w: %s", ErrNoService, key)
 		case s == nil:
 			return nil, host, nil
 		case s.service.ExternalName != "":

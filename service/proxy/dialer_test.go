@@ -351,3 +351,68 @@ func ExampleDialer() {
 	fmt.Println(string(text))
 	// Output: hello from a pod
 }
+
+func TestDialerFetch(t *testing.T) {
+	for _, c := range []struct {
+		host, fetched string
+		want          error
+	}{
+		{"web.default", "default", nil},
+		{"Web.Default.svc.cluster.local.", "default", nil},
+		{"web-0.web.default", "default", nil},
+		{"web-0.web.default.svc", "default", nil},
+		{"alias.bank", "bank default", nil},
+		{"none.default.svc", "default", ErrNoService},
+		{"web._bad.svc", "", ErrNoService},
+		{"backend", "", nil},
+		{"web.stuck", "stuck", context.DeadlineExceeded},
+	} {
+		for _, justFetched := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				n := memnet.New(memnet.Config{})
+				defer n.Close()
+				l, err := n.Host("backend").Listen(t.Context(), "tcp", ":80")
+				if err != nil {
+					t.Fatal(err)
+				}
+				defer l.Close()
+				s := serviceAt("10.96.0.10", 80, "", netip.AddrPortFrom(n.Host("backend").Addr(), 80))
+				s.Slices[0].Endpoints[0].Hostname = "web-0"
+				services := map[string]clusterparts.Service{"default": s, "bank": {Namespace: "bank", Name: "alias", ExternalName: "web.default.svc"}}
+				var d *Dialer
+				var fetched []string
+				d = newDialer(t, DialerConfig{Network: n.Host("client"), Fetch: func(namespace string) <-chan struct{} {
+					fetched = append(fetched, namespace)
+					done := make(chan struct{})
+					load := func() {
+						defer close(done)
+						if err := d.SetService(services[namespace]); err != nil {
+							t.Error(err)
+						}
+					}
+					switch {
+					case namespace == "stuck":
+					case justFetched:
+						load()
+						return nil
+					default:
+						time.AfterFunc(time.Second, load)
+					}
+					return done
+				}})
+				if err := d.Sync(0); err != nil {
+					t.Fatal(err)
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				conn, err := d.DialContext(ctx, "tcp", c.host+":80")
+				if err == nil {
+					conn.Close()
+				}
+				if !errors.Is(err, c.want) || strings.Join(fetched, " ") != c.fetched {
+					t.Errorf("%s: %v after fetching %q, want %v after %q", c.host, err, fetched, c.want, c.fetched)
+				}
+			})
+		}
+	}
+}

@@ -10,7 +10,7 @@
 //
 // On other systems, or without the privilege, it listens on the addresses and relays the traffic in userspace, which requires
 // the addresses to be local. [Proxy.Mode] reports the mode. A program that only needs to reach services by name can use a
-// [Dialer] instead.
+// [Dialer] instead. With DialerConfig.Fetch, it holds only some namespaces and asks for others when they are dialled.
 //
 // # Load balancing
 //
