@@ -14,7 +14,10 @@ import (
 )
 
 // clientServer serves the calls of clients by those of the store.
-type clientServer struct{ store *Store }
+type clientServer struct {
+	store *Store
+	guest *Guest // nil for the clients that come to the store's port
+}
 
 func (s *clientServer) admitClient(names []string) error {
 	switch n := s.store.node; {
@@ -33,10 +36,16 @@ type clientCall struct {
 	args, reply  wire
 	ticket       mvcc.Ticket // of callOnce
 	isClientGone bool
+
+	guest      *Guest           // nil unless the client is one
+	checkGuest func(*Txn) error // authorizeGuest with the call's context
 }
 
 func (s *clientServer) serveCall(ctx context.Context, request *rpc.ServerCall) []byte {
 	c := &clientCall{ServerCall: request, store: s.store, args: *readWire(request.Body)}
+	if s.guest != nil {
+		c.guest, c.checkGuest = s.guest, func(t *Txn) error { return c.authorizeGuest(ctx, t) }
+	}
 	if c.Kind == rpc.CallStatus {
 		return c.serveStatus(ctx)
 	}
@@ -124,6 +133,9 @@ func (c *clientCall) authorizeTxn(t *Txn) error {
 	if err := c.args.in.End(); err != nil {
 		return fmt.Errorf("raftstore: the arguments of call %d: %w", c.Kind, err)
 	}
+	if c.guest != nil {
+		return c.checkGuest(t)
+	}
 	if c.store.node.cfg.Permissions == nil {
 		return nil
 	}
@@ -133,14 +145,14 @@ func (c *clientCall) authorizeTxn(t *Txn) error {
 func (c *clientCall) authorize() error { return c.authorizeTxn(&Txn{}) }
 
 func (c *clientCall) authorizeRead(r Range) error {
-	if c.store.node.cfg.Permissions == nil {
+	if c.store.node.cfg.Permissions == nil && c.guest == nil {
 		return c.authorize()
 	}
 	return c.authorizeTxn(&Txn{Then: []Op{{Kind: GetKey, Range: &r}}})
 }
 
 func (c *clientCall) authorizeKey(key string) error {
-	if c.store.node.cfg.Permissions == nil {
+	if c.store.node.cfg.Permissions == nil && c.guest == nil {
 		return c.authorize()
 	}
 	return c.authorizeTxn(&Txn{Then: []Op{{Kind: GetKey, Key: key}}})
@@ -170,6 +182,9 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 	_, err := c.store.reads.linearizableView(ctx)
 	leader, _ := n.Leader()
 	status := rpc.ServerStatus{IsReady: err == nil, Cluster: n.dir.Identity.Get().Cluster, Leader: leader.Name(), TicketsSince: c.ticketsSince()}
+	if c.guest != nil {
+		return (&rpc.ServerStatus{IsReady: status.IsReady, Cluster: status.Cluster}).AppendTo(nil)
+	}
 	for _, m := range n.raftServers() {
 		if n.acl.CanWriteAll(datadir.NodeID(m.ID).Name()) {
 			status.Addrs = append(status.Addrs, datadir.NetworkAddress(m.Address))
@@ -356,6 +371,11 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 		}
 		if err != nil {
 			return err
+		}
+		if c.guest != nil {
+			if err := c.authorizeRead(h.keys); err != nil {
+				return err
+			}
 		}
 		message.batch(&batch)
 		if err := c.Send(message.out); err != nil {

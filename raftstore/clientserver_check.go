@@ -8,6 +8,9 @@ import (
 // checkBeforeCall applies OpenOptions.CheckClients to a call that begins. A replica that lags, as each does after a restart, would
 // permit too much, so it catches up first. Calls that work without a leader cannot; those that read keys check again once they have read.
 func (c *clientCall) checkBeforeCall(ctx context.Context) error {
+	if c.guest != nil {
+		return c.admitGuestCall()
+	}
 	if c.store.options.CheckClients == nil {
 		return nil
 	}
@@ -27,7 +30,7 @@ func (c *clientCall) checkBeforeCall(ctx context.Context) error {
 
 // checkByReplica goes by a state that is at least as new as all that the call has read.
 func (c *clientCall) checkByReplica(ctx context.Context) error {
-	if c.store.options.CheckClients == nil {
+	if c.store.options.CheckClients == nil || c.guest != nil {
 		return nil
 	}
 	err := c.store.options.CheckClients(ctx, c.store)

@@ -13,6 +13,9 @@ import (
 
 // leaseOwner is the name under which the client's leases are granted.
 func (c *clientCall) leaseOwner() string {
+	if c.guest != nil {
+		return c.guest.leaseOwner()
+	}
 	if len(c.Names) == 0 {
 		return c.store.node.cfg.Name
 	}
@@ -21,6 +24,10 @@ func (c *clientCall) leaseOwner() string {
 
 // checkLeaseOwner refuses to renew or revoke a lease of somebody else, unless the client may write all keys.
 func (c *clientCall) checkLeaseOwner(ctx context.Context, ids ...int64) error {
+	if c.guest != nil {
+		_, err := c.lookUpGuestLeases(ctx, ids)
+		return err
+	}
 	if len(ids) == 0 || c.store.node.cfg.Permissions == nil || c.authorizeAdministration() == nil {
 		return nil
 	}
@@ -42,10 +49,14 @@ func (c *clientCall) serveGrant(ctx context.Context) (err error) {
 	if err := c.authorize(); err != nil {
 		return err
 	}
-	if !c.store.node.acl.CanWriteAny(c.Names) {
+	switch {
+	case c.guest != nil:
+		g.LeaseInfo, err = c.grantToGuest(ctx, g.LeaseInfo)
+	case !c.store.node.acl.CanWriteAny(c.Names):
 		return fmt.Errorf("%w: %q may write no key, and so has no use for a lease", ErrDenied, c.Names)
+	default:
+		g.LeaseInfo, err = c.store.grantLeaseTo(ctx, c.ticket, c.leaseOwner(), g.ID, g.TTL)
 	}
-	g.LeaseInfo, err = c.store.grantLeaseTo(ctx, c.ticket, c.leaseOwner(), g.ID, g.TTL)
 	g.heartbeat = c.store.node.cfg.HeartbeatTimeout
 	c.reply.grant(&g)
 	return err
@@ -63,7 +74,7 @@ func (c *clientCall) serveLeaseRequests(ctx context.Context) error {
 	}
 	var renewed []int64
 	for _, r := range requests {
-		if !r.ReadOnly {
+		if !r.ReadOnly || c.guest != nil {
 			renewed = append(renewed, r.ID)
 		}
 	}
@@ -107,7 +118,7 @@ func (c *clientCall) serveRevoke(ctx context.Context) error {
 		return err
 	}
 	owner := "" // any
-	if c.authorizeAdministration() != nil {
+	if c.guest != nil || c.authorizeAdministration() != nil {
 		owner = c.leaseOwner() // the state machine checks again: the ID may have passed to another
 	}
 	outcome, err := c.store.writes.proposeOnce(ctx, c.ticket, mvcc.EncodeRevoke(id, owner))
@@ -125,6 +136,9 @@ func (c *clientCall) serveLeaseKeys(ctx context.Context) error {
 	var id LeaseID
 	wireNumber(&c.args, &id)
 	if err := c.authorize(); err != nil {
+		return err
+	}
+	if err := c.requireGuestLeases(ctx, int64(id)); err != nil {
 		return err
 	}
 	keys, err := c.store.LeaseKeys(ctx, id)

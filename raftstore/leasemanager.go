@@ -3,6 +3,7 @@ package raftstore
 import (
 	"context"
 	"errors"
+	"sync"
 	"time"
 
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
@@ -21,6 +22,8 @@ type leaseManager struct {
 	renewer   *leaseRenewer
 	router    lease.Router
 	expiryDue wakeup // for runExpiryLoop
+
+	guestsGranting sync.Map // the owners for which grantToGuest runs
 }
 
 func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *leaseManager {

@@ -79,7 +79,7 @@ func (s *Store) assembleParts() error {
 	if err := n.openDataDir(); err != nil {
 		return err
 	}
-	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed, &clientServer{s}); err != nil {
+	if err := n.listenForPeers(s.dispatchRequest, s.failover.onRaftConnClosed, &clientServer{store: s}); err != nil {
 		return err
 	}
 	peerLoop := newWakeup()

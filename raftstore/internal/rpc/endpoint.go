@@ -194,6 +194,7 @@ type conn struct {
 	endpoint *Endpoint      // nil in a client
 	peer     datadir.NodeID // set on outbound connections
 	traffic  *Traffic       // nil before the hello, and for clients
+	isGuest  bool
 	once     sync.Once
 	err      error
 }

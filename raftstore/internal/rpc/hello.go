@@ -210,6 +210,9 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	switch {
 	case purpose == purposeClient && peer.clusterName != "" && peer.clusterName != me.clusterName:
 		return refuse(helloCluster, "the client asks for cluster %q, and %s belongs to %q", peer.clusterName, me.id.Name(), me.clusterName)
+	case c.isGuest && purpose != purposeClient:
+		return refuse(helloDenied, "a guest may only be a client")
+	case c.isGuest:
 	case purpose == purposeClient:
 		if err := e.cfg.AdmitClient(c.certificateNames()); err != nil {
 			return refuse(helloDenied, "%v", err)

@@ -74,7 +74,7 @@ func (e *Endpoint) handleInbound(c *conn) {
 		return
 	}
 	if purpose == purposeClient {
-		e.serveSession(c)
+		e.serveSession(c, e.cfg.ServeClient)
 		return
 	}
 	if e.Connections() > maxOpen {

@@ -20,11 +20,11 @@ const (
 
 // serverSession is the server's side of a session.
 type serverSession struct {
-	endpoint *Endpoint
-	names    []string
-	writer   *batchWriter
-	ended    chan struct{}
-	running  sync.WaitGroup
+	serve   func(context.Context, *ServerCall) []byte
+	names   []string
+	writer  *batchWriter
+	ended   chan struct{}
+	running sync.WaitGroup
 
 	mu          sync.Mutex
 	calls       map[uint64]*ServerCall
@@ -44,6 +44,7 @@ type ServerCall struct {
 	id      uint64
 	ctx     context.Context
 	cancel  context.CancelFunc
+	stalled time.Duration // see guestPatience
 
 	// session.mu guards the rest.
 	credit int // bytes that may be sent
@@ -54,10 +55,10 @@ type ServerCall struct {
 }
 
 // serveSession serves a client until its connection ends, and then waits for its calls.
-func (e *Endpoint) serveSession(c *conn) {
+func (e *Endpoint) serveSession(c *conn, serve func(context.Context, *ServerCall) []byte) {
 	s := &serverSession{
-		endpoint: e, names: c.certificateNames(), writer: newBatchWriter(c, e.goUnlessDisconnected),
-		ended: make(chan struct{}), calls: map[uint64]*ServerCall{},
+		serve: serve, names: c.certificateNames(), writer: newBatchWriter(c, e.goUnlessDisconnected),
+		ended: make(chan struct{}), calls: map[uint64]*ServerCall{}, load: sessionLoad{isGuest: c.isGuest},
 	}
 	if e.addSession(s) {
 		s.readRequests(c)
@@ -157,7 +158,7 @@ func (s *serverSession) startCall(id uint64, request []byte) bool {
 // runWorker serves one call after the other. A new goroutine for each would spend a tenth of a node's time on growing its stack.
 func (s *serverSession) runWorker(call *ServerCall) {
 	for next := make(chan *ServerCall, 1); call != nil; call = <-next {
-		last := s.endpoint.cfg.ServeClient(call.ctx, call)
+		last := s.serve(call.ctx, call)
 		_ = call.sendFragments(frameLast, last) // it fails only if the client has gone
 		call.cancel()
 		s.mu.Lock()
@@ -234,6 +235,9 @@ func (c *ServerCall) Send(message []byte) error { return c.sendFragments(frameMe
 func (c *ServerCall) SendPart(part []byte) error { return c.sendFragments(frameFragment, part) }
 
 func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
+	if c.session.writer.conn.isGuest {
+		defer c.limitStall()()
+	}
 	for {
 		kind, n := endKind, len(message)
 		if n > maxFragment {

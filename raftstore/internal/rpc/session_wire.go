@@ -41,11 +41,17 @@ const (
 )
 
 // sessionLoad limits the calls that run. Both sides count, so that a client does not send what would be refused.
-type sessionLoad struct{ calls, requestBytes int }
+type sessionLoad struct {
+	calls, requestBytes int
+	isGuest             bool // only the server knows
+}
 
 // tryAdd leaves room for the calls by which a client keeps its leases, and finds out that it should leave.
 func (l *sessionLoad) tryAdd(request []byte) bool {
 	maxCalls, maxBytes := 1<<16, 32<<20
+	if l.isGuest {
+		maxCalls, maxBytes = guestCalls, guestRequestBytes
+	}
 	if request[0] == CallStatus || request[0] == CallLeases {
 		maxCalls, maxBytes = 2*maxCalls, 2*maxBytes
 	}

@@ -1,0 +1,209 @@
+package raftstore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"net"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/internal/validation"
+	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
+)
+
+// Guest is a client that the program has authenticated itself, and does not trust. See [Store.ServeGuest].
+type Guest struct {
+	// Name tells guests apart: those of one name share their leases, through all nodes. It has nothing to do with the names of
+	// nodes and Permissions. Required, at most 255 bytes.
+	Name string
+	// Check decides each call before it runs, and each batch of a watch before it is sent. Its error reaches the client as
+	// ErrDenied, with that text. It is called concurrently, and must neither change nor keep t. Required.
+	//
+	// t is valid. A read or a watch comes as a transaction that only reads, also if it is of an earlier revision, and a call
+	// without keys as an empty one. A prefix may come as From and To. What [Remote.Update] has read comes as conditions that Mod
+	// is Less than a revision. Mind the conditions, both branches, nested transactions and Op.Query, as [Permissions.Check] does.
+	Check func(ctx context.Context, t Txn) error
+	// Leases is how many leases the guest may own; a lock takes one. Grants that are under way on other nodes, or whose outcome
+	// is unknown, are not counted yet. Default: none.
+	Leases int
+}
+
+const (
+	// Every node evaluates a transaction while all other writes wait.
+	maxGuestParts  = 1024
+	maxGuestRanges = 32
+	// maxGuestArguments bounds the calls that carry no values, in bytes.
+	maxGuestArguments = 32 << 10
+)
+
+// ServeGuest serves one client of package client on c, until ctx ends, the connection ends or the store stops. It closes c, and
+// returns when the client's calls have ended. The client is opened without TLS, with OnlyServers, and with a Network that leads here.
+// Guest.Check takes the place of Config.TLS, Config.Permissions and OpenOptions.CheckClients.
+//
+// A guest reads, watches and writes keys, and uses its own leases, whose IDs the store chooses. All else is ErrDenied. Its writes
+// leave no receipts, which would displace those of other clients, so one that loses its connection ends with ErrUnknownOutcome.
+//
+// A connection runs 64 calls and watches at a time, and begins none while their requests take 1 MiB; the others wait in the client.
+// It is closed when one call has waited a minute in all for the guest to read. A transaction with more than 1024 conditions and
+// operations, or more than 32 on ranges, is ErrTooLarge. The caller limits the number of connections.
+//
+// The error is nil if the connection has ended after a client's greeting. Otherwise it is ctx's, the reason why the store stopped,
+// joined *clusterparts.FieldErrors, ErrDenied if this node may not write all keys or the guest greets as a node, or why the
+// greeting failed.
+func (s *Store) ServeGuest(ctx context.Context, c net.Conn, g Guest) error {
+	if c == nil {
+		return argumentError("ServeGuest", "c", "is nil")
+	}
+	err := g.validate()
+	if name := s.node.cfg.Name; err == nil && !s.node.acl.CanWriteAll(name) {
+		err = fmt.Errorf("%w: %s serves no guests, because it may not write all keys", ErrDenied, name)
+	}
+	if err != nil {
+		_ = c.Close()
+		return err
+	}
+	err = s.node.rpc.ServeGuest(ctx, c, (&clientServer{store: s, guest: &g}).serveCall)
+	return cmp.Or(ctx.Err(), s.life.errIfStopping(), err)
+}
+
+func (g *Guest) validate() error {
+	faults := validation.FieldErrors{Object: "raftstore.Guest"}
+	if g.Name == "" || len(g.Name) > 255 {
+		faults.Add("Name", "must have 1 to 255 bytes")
+	}
+	if g.Check == nil {
+		faults.Add("Check", "is required")
+	}
+	if g.Leases < 0 {
+		faults.Add("Leases", "is negative")
+	}
+	return faults.Err()
+}
+
+// leaseOwner cannot be the name of a node.
+func (g *Guest) leaseOwner() string { return "\x00guest " + g.Name }
+
+// admitGuestCall names the calls that are open, so that one that is added later is not.
+func (c *clientCall) admitGuestCall() error {
+	switch c.Kind {
+	case callWrite, callTxn:
+		return nil
+	case callGet, callRange, callQuery, callCount, callRevision, callHistory, callHistoryInOpOrder,
+		callGrant, callLeaseRequests, callRevoke, callLeaseKeys, callHasContenders, callAwaitTurn, callAwaitDeparture:
+		return checkSize(len(c.Body), maxGuestArguments)
+	}
+	return fmt.Errorf("%w: a guest has only keys and its own leases", ErrDenied)
+}
+
+func (c *clientCall) authorizeGuest(ctx context.Context, t *Txn) error {
+	if t.measure().parts > maxGuestParts {
+		return fmt.Errorf("%w: a guest's transaction has at most %d conditions and operations", ErrTooLarge, maxGuestParts)
+	}
+	if _, err := t.validateAndConvert(); err != nil {
+		return err
+	}
+	var uses guestUses
+	shown := uses.survey(*t)
+	if uses.ranges > maxGuestRanges {
+		return fmt.Errorf("%w: a guest's transaction has at most %d ranges", ErrTooLarge, maxGuestRanges)
+	}
+	if err := c.guest.Check(ctx, shown); err != nil {
+		// It is not wrapped: a client would take ErrNotFound for its call's outcome.
+		return cmp.Or(c.store.life.errIfStopping(), ctx.Err(), fmt.Errorf("%w: %s", ErrDenied, err.Error()))
+	}
+	return c.requireGuestLeases(ctx, uses.leases...)
+}
+
+// guestUses is what a transaction needs besides its keys.
+type guestUses struct {
+	leases []int64
+	ranges int
+}
+
+// survey returns t as Guest.Check sees it. A condition of Update becomes one that it implies, since its exported fields can say anything.
+func (u *guestUses) survey(t Txn) Txn {
+	t = Txn{slices.Clone(t.If), slices.Clone(t.Then), slices.Clone(t.Else)}
+	for i, c := range t.If {
+		if u.countRange(c.Range); c.unchanged {
+			t.If[i] = Cond{Key: c.Key, Range: c.Range, Field: Mod, Is: Less, Number: min(c.Number, math.MaxUint64-1) + 1}
+		}
+	}
+	for _, ops := range [...][]Op{t.Then, t.Else} {
+		for i, o := range ops {
+			switch u.countRange(o.Range); {
+			case o.Kind == Nested:
+				ops[i] = Op{Kind: Nested, Txn: new(u.survey(*o.Txn))}
+			case o.Query != nil:
+				u.countRange(&o.Query.Range)
+			case o.Kind == PutKey && o.Lease != 0:
+				u.leases = append(u.leases, int64(o.Lease))
+			}
+		}
+	}
+	return t
+}
+
+func (u *guestUses) countRange(r *Range) {
+	if r == nil {
+		return
+	}
+	if _, isSingle := r.toKeySpan().SingleKey(); !isSingle {
+		u.ranges++
+	}
+}
+
+// requireGuestLeases also refuses a lease that does not exist, since somebody else may be about to get its ID.
+func (c *clientCall) requireGuestLeases(ctx context.Context, ids ...int64) error {
+	isMissing, err := c.lookUpGuestLeases(ctx, ids)
+	if err == nil && isMissing {
+		return ErrNoLease
+	}
+	return err
+}
+
+// lookUpGuestLeases fails if one of the leases is somebody else's.
+func (c *clientCall) lookUpGuestLeases(ctx context.Context, ids []int64) (isMissing bool, err error) {
+	if c.guest == nil || len(ids) == 0 {
+		return false, nil
+	}
+	v, err := c.store.reads.linearizableView(ctx)
+	if err != nil {
+		return false, err
+	}
+	owner := c.guest.leaseOwner()
+	for _, id := range ids {
+		if l, ok := v.Lease(id); !ok {
+			isMissing = true
+		} else if l.Owner != owner {
+			return false, fmt.Errorf("%w: lease %d does not belong to %q", ErrDenied, id, c.guest.Name)
+		}
+	}
+	return isMissing, nil
+}
+
+// grantToGuest ignores the ID that is asked for. With that of a lease that has just ended, a guest would make the renewals of
+// its former holder succeed.
+func (c *clientCall) grantToGuest(ctx context.Context, asked LeaseInfo) (LeaseInfo, error) {
+	owner, granting, owned := c.guest.leaseOwner(), &c.store.leases.guestsGranting, 0
+	if c.guest.Leases > 0 {
+		if _, isBusy := granting.LoadOrStore(owner, nil); isBusy {
+			return LeaseInfo{}, errElsewhere // the client asks again
+		}
+		defer granting.Delete(owner)
+		v, err := c.store.reads.linearizableView(ctx)
+		if err != nil {
+			return LeaseInfo{}, err
+		}
+		v.Leases(func(l mvcc.Lease) bool {
+			if l.Owner == owner {
+				owned++
+			}
+			return owned < c.guest.Leases
+		})
+	}
+	if owned >= c.guest.Leases {
+		return LeaseInfo{}, fmt.Errorf("%w: %q may own %d leases", ErrDenied, c.guest.Name, c.guest.Leases)
+	}
+	return c.store.grantLeaseTo(ctx, mvcc.Ticket{}, owner, 0, asked.TTL)
+}
