@@ -93,6 +93,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	}
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
 	r.readHostname(spec)
+	r.readStayOnNode(path)
 	if r.whole {
 		r.readSharedFields(spec)
 		r.readResolver(spec)
@@ -105,6 +106,15 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	resources := spec.takeObject("resources")
 	if r.readLimits(resources, &p.Limits, p.Requests); len(p.Init)+len(p.Containers) > 0 && resources.isPresent() {
 		spec.markUnread("resources") // its limits bound the main container alone
+	}
+}
+
+// readStayOnNode reads an annotation. Kubernetes says it with a toleration, but stored sets have that one and expect to move.
+func (r podReader) readStayOnNode(path string) {
+	value, set := r.pod.Annotations[AnnotationStayOnNode]
+	if r.pod.StayOnNode = value == "true"; set && value != "true" && value != "false" {
+		at := joinPath(path, "metadata.annotations["+AnnotationStayOnNode+"]")
+		r.nearMisses = append(r.nearMisses, manifest.Fault{Path: at, Reason: `must be "true" or "false"`}) // a stored row stays valid
 	}
 }
 

@@ -107,6 +107,10 @@ type Pod struct {
 	// A set of such pods never runs more than it wants, not even during an update. Default: the pod runs on while its node is
 	// cut off, so it may overlap with its replacement.
 	AtMostOne bool `json:"atMostOne,omitempty"`
+	// StayOnNode keeps the pod placed, and not replaced, however long its node is Down or Lost: for a site that works on while it is
+	// cut off. It moves when that node is drained, forgotten or replaced. An update of its set may still replace it. A manifest says
+	// so with [AnnotationStayOnNode]. Default: it moves within Failover.
+	StayOnNode bool `json:"stayOnNode,omitempty"`
 
 	// Requests is what the pod needs of its node: "cpu" in millicores, "memory" in bytes, others in units. It and the
 	// following fields are those of [scheduler.Pod]. Without a Spread, the pods of a set prefer different nodes.
@@ -248,6 +252,9 @@ const (
 	LabelPodName  = "statefulset.kubernetes.io/pod-name" // in a StatefulSet
 	LabelPodIndex = "apps.kubernetes.io/pod-index"       // in a StatefulSet and an indexed Job: Origin.Index
 )
+
+// AnnotationStayOnNode, on a manifest's pod or pod template, is Pod.StayOnNode: "true" or "false".
+const AnnotationStayOnNode = "clusterparts.github.io/stay-on-node"
 
 // Key is namespace/name.
 func (p Pod) Key() string { return p.Namespace + "/" + p.Name }

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
@@ -31,30 +31,86 @@ type nodeReconciler struct {
 	env  *workload.Env
 	rows *table.Table[state.NodeInfo] // without Admit
 
+	census *census
+
 	mu   sync.Mutex
 	down map[string]downtime
 }
 
-// downtime is since when this leader has seen a session be over. Only its own clock counts, not those in the rows.
+// downtime is what this leader has seen of a node without a lease. Only its own clock counts, not those in the rows.
 type downtime struct {
-	session uint64
-	since   time.Time
+	session     uint64
+	id, cluster string
+	lastSeen    raftstore.Revision // of its row, while that was Down or Lost
+
+	missed    time.Time // its lease, if it is a worker
+	since     time.Time // it is Down, and not braked
+	explained time.Time // why it is braked
 }
 
 const drainRetry = 250 * time.Millisecond
 
+// maxGraces bounds, in Failovers, how long a server that restarts again and again can hide the death of a worker.
+const maxGraces = 3
+
 func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
-	r := &nodeReconciler{nodeController: c, env: env, rows: table.New[state.NodeInfo](env.Store, schema.Nodes), down: map[string]downtime{}}
+	r := &nodeReconciler{
+		nodeController: c, env: env, rows: table.New[state.NodeInfo](env.Store, schema.Nodes), census: newCensus(), down: map[string]downtime{},
+	}
 	leases := table.New[struct{}](env.Store, schema.Leases)
 	leases.Codec.Decode = func([]byte, *struct{}) error { return nil }
 	return table.Reconcile(ctx, c.view.Nodes, r.reconcileNode, table.ReconcileConfig{
 		Held: env.Held, Workers: 16, MinBackoff: 10 * time.Millisecond, MaxBackoff: time.Second, Logger: env.Logger,
 		Also: []func(context.Context, func(string)) error{
+			func(ctx context.Context, _ func(string)) error { return r.census.follow(ctx, c.view.Nodes.Watch) },
 			table.Mapped(leases.Watch, func(node string, _ struct{}) []string { return []string{node} }),
-			table.Mapped(c.view.Pods.Watch, func(_ string, p *workload.Pod) []string { return nonEmpty(p.Status.Node) }),
+			r.watchPods,
 			table.Mapped(c.view.Claims.Watch, func(_ string, c workload.Claim) []string { return nonEmpty(c.Status.Node) }),
 		},
 	})
+}
+
+// watchPods queues the node of each pod that changes, unless that node may keep all its pods.
+func (r *nodeReconciler) watchPods(ctx context.Context, due func(string)) error {
+	for ev, err := range r.view.Pods.Watch(ctx) {
+		if err != nil {
+			return err
+		}
+		if ev.Op == clusterparts.Put && ev.Value.Status.Node != "" {
+			row, _ := r.view.Nodes.Get(ev.Value.Status.Node)
+			if i := &row.Value; !i.Status.State.HasLease() || !i.Status.RunsPods || i.IsDraining() {
+				due(ev.Value.Status.Node)
+			}
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+// noteDowntime changes and returns the record of a node's session.
+func (r *nodeReconciler) noteDowntime(row table.Row[state.NodeInfo], change func(*downtime)) downtime {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := &row.Value.Status
+	d, known := r.down[row.Key]
+	if !known || d.session != s.Session {
+		d = downtime{session: s.Session, id: s.ID, cluster: s.Cluster}
+	}
+	if change(&d); !s.State.HasLease() {
+		d.lastSeen = row.Revision
+	}
+	r.down[row.Key] = d
+	return d
+}
+
+func (r *nodeReconciler) forgetDowntime(name string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.down, name)
+}
+
+// awaitCensus waits until the census knows the row, and all else that the cache does.
+func (r *nodeReconciler) awaitCensus(ctx context.Context, row table.Row[state.NodeInfo]) error {
+	return r.census.reached.Wait(ctx, max(row.Revision, r.view.Nodes.Revision()))
 }
 
 func nonEmpty(s string) []string {
@@ -79,11 +135,12 @@ func (r *nodeReconciler) reconcileNode(ctx context.Context, name string) (after 
 		after, err = r.watchLiveNode(ctx, row, unchanged)
 	case s.State == state.Down:
 		after, err = r.awaitLoss(ctx, row, unchanged)
+	case s.State == state.Lost && !row.Value.IsDraining():
+		r.noteDowntime(row, func(d *downtime) { d.since = time.Time{} })
+		err = r.releasePods(ctx, name, "is lost", leavesLostNode, unchanged)
 	default:
-		r.mu.Lock()
-		delete(r.down, name)
-		r.mu.Unlock()
-		if err = r.releasePods(ctx, name, "is lost", unchanged); err == nil && !known {
+		r.forgetDowntime(name)
+		if err = r.releasePods(ctx, name, "is lost", LeavesOnDrain, unchanged); err == nil && !known {
 			err = r.releaseClaims(ctx, name, unchanged)
 		}
 	}
@@ -101,11 +158,19 @@ func (r *nodeReconciler) updateStatus(ctx context.Context, name string, change f
 func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption) (time.Duration, error) {
 	name, lease := row.Key, schema.Leases+row.Key
 	if _, err := r.env.Store.Get(ctx, lease, raftstore.Local()); errors.Is(err, raftstore.ErrNotFound) {
+		if !row.Value.Status.Worker {
+			r.census.noteDisturbance()
+		} else if left, err := r.graceOfWorker(ctx, row); left > 0 || err != nil {
+			return left, err
+		}
 		return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Since, s.Message = state.Down, time.Now().UTC(), "" },
 			unchanged, raftstore.If(raftstore.Absent(lease)))
 	}
+	if err := r.endDowntime(ctx, row, unchanged); err != nil {
+		return 0, err
+	}
 	if !row.Value.Status.RunsPods { // an earlier node process on that node did
-		return 0, r.releasePods(ctx, name, "no longer runs pods", unchanged)
+		return 0, r.releasePods(ctx, name, "no longer runs pods", LeavesOnDrain, unchanged)
 	}
 	after, message := time.Duration(0), ""
 	if row.Value.IsDraining() {
@@ -127,6 +192,35 @@ func (r *nodeReconciler) watchLiveNode(ctx context.Context, row table.Row[state.
 	return after, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.Message = message }, unchanged)
 }
 
+// graceOfWorker returns how much longer a worker may lack its lease. After a change among the servers, thousands may be queueing to
+// connect.
+func (r *nodeReconciler) graceOfWorker(ctx context.Context, row table.Row[state.NodeInfo]) (time.Duration, error) {
+	err := r.awaitCensus(ctx, row)
+	d := r.noteDowntime(row, func(d *downtime) { d.missed = cmp.Or(d.missed, time.Now()) })
+	return min(r.failover-time.Since(r.census.lastDisturbance()), maxGraces*r.failover-time.Since(d.missed)), err
+}
+
+// endDowntime is for a node that has its lease. If it is another one with the same name, the pods that have waited are placed anew.
+func (r *nodeReconciler) endDowntime(ctx context.Context, row table.Row[state.NodeInfo], unchanged raftstore.WriteOption) (err error) {
+	r.mu.Lock()
+	d, was := r.down[row.Key]
+	r.mu.Unlock()
+	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
+		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
+			if p.StayOnNode && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {
+				_, err = r.env.Pods.Evict(ctx, p.Key(), "node "+row.Key+" was replaced", unchanged, raftstore.If(p.PlacementFence()))
+			}
+			return err
+		})
+	}
+	if err == nil {
+		r.forgetDowntime(row.Key)
+	}
+	return err
+}
+
+func leavesLostNode(p *workload.Pod) bool { return LeavesOnDrain(p) && !p.StayOnNode }
+
 // LeavesOnDrain reports whether a drain waits for the pod.
 func LeavesOnDrain(p *workload.Pod) bool { return p.Origin.Kind != workload.DaemonSet && !p.Finished() }
 
@@ -136,15 +230,21 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 	wait := timing.For(cmp.Or(s.Failover, r.failover)).Lost // its own, since its AtMostOne pods stop by that
 	brake := ""
 	if !row.Value.Draining && !s.Replaced { // an operator or its successor says that it is really gone
-		brake = r.checkBrake()
+		if err := r.awaitCensus(ctx, row); err != nil {
+			return 0, err
+		}
+		brake = r.census.checkBrake(name)
 	}
-	r.mu.Lock()
-	d := r.down[name]
-	if d.since.IsZero() || d.session != s.Session || s.Braked { // once the brake opens, the last nodes get time to come back too
-		d = downtime{s.Session, time.Now()}
-		r.down[name] = d
-	}
-	r.mu.Unlock()
+	d := r.noteDowntime(row, func(d *downtime) {
+		if d.since.IsZero() || s.Braked { // once the brake opens, the last nodes get time to come back too
+			d.since = time.Now()
+		}
+		if brake != "" && s.Braked && time.Since(d.explained) < wait/2 { // or each node that goes down would rewrite the rows of all
+			brake = cmp.Or(s.Message, brake)
+		} else if brake != s.Message {
+			d.explained = time.Now()
+		}
+	})
 
 	err := r.eachPodOn(name, func(p *workload.Pod) error {
 		if !p.Status.Ready {
@@ -169,27 +269,10 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 	return 0, r.updateStatus(ctx, name, func(s *state.NodeStatus) { s.State, s.Replaced = state.Lost, false }, unchanged)
 }
 
-// checkBrake returns why no pods are to be evicted, or "". If most nodes are gone at once, the fault is more likely in the network
-// around the store's voters, and the few nodes that are left could not take all pods anyway.
-func (r *nodeReconciler) checkBrake() string {
-	down, all := 0, 0
-	for _, row := range r.view.Nodes.All() {
-		if s := row.Value.Status; s.RunsPods && s.State != state.Lost {
-			if all++; s.State == state.Down {
-				down++
-			}
-		}
-	}
-	if down < 2 || 2*down <= all {
-		return ""
-	}
-	return fmt.Sprintf("%d of the %d nodes that run pods are down at once; Drain or Forget those that are really gone", down, all)
-}
-
 // releasePods ends the placements on a node that cannot end them itself. Those of DaemonSets stay, for they have nowhere else to go.
-func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, unchanged raftstore.WriteOption) error {
+func (r *nodeReconciler) releasePods(ctx context.Context, node, why string, leaves func(*workload.Pod) bool, unchanged raftstore.WriteOption) error {
 	return r.eachPodOn(node, func(p *workload.Pod) (err error) {
-		if LeavesOnDrain(p) || p.Status.Stop != "" {
+		if leaves(p) || p.Status.Stop != "" {
 			_, err = r.env.Pods.Release(ctx, p, "node "+node+" "+why, unchanged)
 		}
 		return err

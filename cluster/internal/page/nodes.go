@@ -3,6 +3,7 @@ package page
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -27,6 +28,7 @@ type pageNode struct {
 	Cordoned bool            `json:"cordoned,omitempty"`
 	Draining bool            `json:"draining,omitempty"`
 	Braked   bool            `json:"braked,omitempty"`
+	Worker   bool            `json:"worker,omitempty"`
 	RunsPods bool            `json:"runsPods"`
 
 	Taints     []string               `json:"taints,omitempty"`
@@ -59,7 +61,7 @@ func (n *sources) describeNodes(v *view.View, peers []pagePeer, pods []listedPod
 		}
 		return byName[name]
 	}
-	nodeNamed(n.Node).Addr = n.Addr.String()
+	nodeNamed(n.Node).Addr = formatNodeAddr(n.Addr)
 	if v != nil {
 		for _, row := range v.Nodes.All() {
 			nodeNamed(row.Key).addRow(&row.Value)
@@ -108,10 +110,21 @@ func (node *pageNode) addRow(i *state.NodeInfo) {
 	node.State, node.Since, node.Message, node.Zone = s.State, s.Since, clipText(s.Message), i.AllLabels()[clusterparts.LabelZone]
 	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.IsDraining(), s.Braked, s.RunsPods
 	node.Taints, node.Conditions = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String), formatConditions(s.Conditions)
-	node.Warnings = formatConditions(s.Warnings)
+	node.Warnings, node.Worker = formatConditions(s.Warnings), s.Worker
 	if node.offered = s.Resources; s.Addr.IsValid() {
-		node.Addr = s.Addr.String()
+		node.Addr = formatNodeAddr(s.Addr)
 	}
+}
+
+// formatNodeAddr leaves out the port of a worker, which has none.
+func formatNodeAddr(addr netip.AddrPort) string {
+	switch {
+	case !addr.IsValid():
+		return ""
+	case addr.Port() == 0:
+		return addr.Addr().String()
+	}
+	return addr.String()
 }
 
 // addMember takes a node's attributes from gossip only if it has written no row.

@@ -158,6 +158,9 @@ func (n *sources) describeSets() pageList[pageSet] {
 	if n.ctx.Err() != nil {
 		return unavailableList[pageSet]("This node has stopped.")
 	}
+	if n.Store == nil {
+		return unavailableList[pageSet]("A worker has no sets, and only its share of the rest. A server shows all.")
+	}
 	var troubled, others []pageSet
 	states := map[string]int{}
 	for row, err := range workload.Statuses(n.Store).All(n.ctx, raftstore.Local()) {

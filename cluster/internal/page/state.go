@@ -147,7 +147,7 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string)
 // catchUp keeps a set from being shown as complete beside a service without endpoints: sets are read from the store, which the rest
 // follows. A node that is too slow for that shows what it has.
 func (n *sources) catchUp(v *view.View) {
-	if v == nil {
+	if v == nil || n.Store == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, maxCatchUp)

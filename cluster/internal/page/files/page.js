@@ -168,6 +168,7 @@ function nodeCard(state, node) {
     element("p.address", [node.addr, node.zone].filter(Boolean).join(" · ")),
     element("div.tags",
       node.name === state.leader && tag("controllers", "busy"),
+      node.worker && tag("worker", "quiet"),
       node.store && tag(`store ${node.store}`, node.store === "leader" ? "busy" : "quiet"),
       node.state && node.gossip && tag(`gossip ${node.gossip}`, node.gossip === "alive" ? "quiet" : lookOf(node.gossip)[0]),
       node.draining ? tag("draining", "warn") : node.cordoned && tag("cordoned", "warn"),

@@ -1,0 +1,115 @@
+package leader
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/watch"
+)
+
+// census has what the fate of one node depends on of all the others. It is safe for concurrent use.
+type census struct {
+	reached watch.Revision
+
+	mu        sync.Mutex
+	nodes     map[string]countedNode
+	total     tally
+	zones     map[string]tally
+	disturbed time.Time // when workers last had a reason to look for a server
+}
+
+type countedNode struct {
+	zone     string
+	state    state.NodeState
+	session  uint64
+	runsPods bool
+}
+
+// tally counts the nodes that run pods and are not Lost.
+type tally struct{ down, all int }
+
+func (t tally) with(n countedNode, sign int) tally {
+	if n.runsPods && n.state != state.Lost {
+		if t.all += sign; n.state == state.Down {
+			t.down += sign
+		}
+	}
+	return t
+}
+
+func newCensus() *census {
+	return &census{nodes: map[string]countedNode{}, zones: map[string]tally{}, disturbed: time.Now()}
+}
+
+// follow takes the watch of a cache, which sends no Reset.
+func (c *census) follow(ctx context.Context, nodes clusterparts.Watch[state.NodeInfo]) error {
+	for ev, err := range nodes(ctx) {
+		switch {
+		case err != nil:
+			return err
+		case ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete:
+			c.countNode(ev.Key, &ev.Value)
+		default:
+			c.reached.Set(ev.Revision)
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+// countNode takes a zero row for one that is gone.
+func (c *census) countNode(name string, i *state.NodeInfo) {
+	s := &i.Status
+	n := countedNode{i.AllLabels()[clusterparts.LabelZone], s.State, s.Session, s.RunsPods}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	old := c.nodes[name]
+	if c.nodes[name] = n; n.state == "" {
+		delete(c.nodes, name)
+	}
+	c.total = c.total.with(old, -1).with(n, 1)
+	c.countInZone(old, -1)
+	c.countInZone(n, 1)
+	stopped, restarted := n.state != old.state && (n.state == state.Away || n.state == state.Down), n.session > old.session
+	if !s.Worker && old.state != "" && (stopped || restarted) {
+		c.disturbed = time.Now()
+	}
+}
+
+func (c *census) countInZone(n countedNode, sign int) {
+	if c.zones[n.zone] = c.zones[n.zone].with(n, sign); n.zone == "" || c.zones[n.zone].all == 0 {
+		delete(c.zones, n.zone)
+	}
+}
+
+func (c *census) noteDisturbance() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.disturbed = time.Now()
+}
+
+func (c *census) lastDisturbance() time.Time {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.disturbed
+}
+
+// checkBrake returns why the pods of a node are not to be evicted, or "". If most nodes are gone at once, the fault is more likely in
+// the network around the store's voters, and the few nodes that are left could not take all pods anyway. The same goes for most
+// of a zone. But to outlive a whole zone is what zones are for, so its pods move.
+func (c *census) checkBrake(node string) string {
+	const format = "%d of the %d nodes that run pods%s are down at once; Drain or Forget those that are really gone"
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if t := c.total; t.down >= 2 && 2*t.down > t.all {
+		return fmt.Sprintf(format, t.down, t.all, "")
+	}
+	zone := c.nodes[node].zone
+	if t := c.zones[zone]; t.down >= 3 && 2*t.down > t.all && t.down < t.all {
+		return fmt.Sprintf(format, t.down, t.all, " in zone "+zone)
+	}
+	return ""
+}

@@ -1,0 +1,164 @@
+package leader
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler/loop"
+)
+
+const failover = 20 * time.Second
+
+// pretended is a leader whose nodes are only rows and lease keys.
+type pretended struct {
+	*testing.T
+	state.Tables
+	store *raftstore.Store
+	view  *view.View
+}
+
+func pretend(t *testing.T, test func(*pretended)) {
+	synctest.Test(t, func(t *testing.T) {
+		p := &pretended{T: t, store: raftstoretest.New(t, 1).Leader()}
+		p.Tables = state.NewTables(state.Config{Store: p.store})
+		var err error
+		if p.view, err = view.Open(t.Context(), p.store, &p.Tables); err != nil {
+			t.Fatal(err)
+		}
+		defer p.view.Close()
+		e := NewElection(Config{
+			Store: p.store, Timings: timing.For(failover), Scheduler: &loop.Config{},
+			Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) { _ = loop(ctx) },
+		})
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		defer e.Resign(t.Context())
+		wg.Go(func() { e.Campaign(t.Context(), p.view) })
+		test(p)
+	})
+}
+
+func (p *pretended) wrote(_ raftstore.Revision, err error) {
+	if p.Helper(); err != nil {
+		p.Fatal(err)
+	}
+}
+
+// join makes a worker of a name that begins with w.
+func (p *pretended) join(name, id, zone string) {
+	s := state.NodeStatus{State: state.Up, ID: id, Session: p.status(name).Session + 1, RunsPods: true, Worker: name[0] == 'w'}
+	s.Labels, s.Resources = clusterparts.Labels{clusterparts.LabelZone: zone}, map[string]int64{"pods": 10}
+	p.wrote(p.store.Put(p.Context(), schema.Leases+name, nil))
+	p.wrote(table.New[state.NodeInfo](p.store, schema.Nodes).Put(p.Context(), name, state.NodeInfo{Name: name, Status: s}))
+}
+
+func (p *pretended) endLease(name string) { p.wrote(p.store.Delete(p.Context(), schema.Leases+name)) }
+
+func (p *pretended) status(name string) state.NodeStatus {
+	synctest.Wait()
+	row, _ := p.view.Nodes.Get(name)
+	return row.Value.Status
+}
+
+func (p *pretended) podAfter(d time.Duration, name string) workload.PodStatus {
+	time.Sleep(d)
+	row, _ := p.view.Pods.Get("default/" + name)
+	return row.Value.Status
+}
+
+func TestPodStaysOnItsNodeUntilThatIsGivenUp(t *testing.T) {
+	for name, end := range map[string]func(*pretended){
+		"back":      func(p *pretended) { p.join("a", "1", "") },
+		"replaced":  func(p *pretended) { p.join("a", "2", "") },
+		"forgotten": func(p *pretended) { p.wrote(p.Nodes.Delete(p.Context(), "a")) },
+		"drained":   func(p *pretended) { p.wrote(p.Nodes.Put(p.Context(), "a", state.NodeInfo{Draining: true})) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			pretend(t, func(p *pretended) {
+				p.join("a", "1", "")
+				p.wrote(p.Pods.Put(p.Context(), "default/stays", workload.Pod{StayOnNode: true}))
+				p.wrote(p.Pods.Put(p.Context(), "default/moves", workload.Pod{}))
+				before := p.podAfter(time.Second, "stays")
+				hasStayed := func(s workload.PodStatus) bool {
+					return s.Node == "a" && s.Placement == before.Placement && s.Stop == ""
+				}
+				p.join("b", "1", "")
+				p.endLease("a")
+				if s := p.podAfter(3*failover, "stays"); !hasStayed(s) || p.status("a").State != state.Lost || p.podAfter(0, "moves").Node != "b" {
+					p.Fatalf("%+v on %+v", s, p.status("a"))
+				}
+				end(p)
+				if s := p.podAfter(time.Second, "stays"); hasStayed(s) != (name == "back") {
+					p.Errorf("%+v", s)
+				}
+			})
+		})
+	}
+}
+
+func TestBrakeCountsByZone(t *testing.T) {
+	// A word is a zone. Of its nodes, u stays up, and the others lose their leases: B ends up braked, and L lost.
+	for _, zones := range []string{"BBBu uuuu Luuu", "LLLL uuuu uuuu", "LLu uuu", "LLLuuu uuu", "B B B u", "BBBB uu"} {
+		pretend(t, func(p *pretended) {
+			each := func(f func(name, zone string, fate rune)) {
+				for z, nodes := range strings.Fields(zones) {
+					for i, fate := range nodes {
+						f(fmt.Sprintf("n%d-%d", z, i), fmt.Sprint("z", z), fate)
+					}
+				}
+			}
+			each(func(name, zone string, _ rune) { p.join(name, "1", zone) })
+			each(func(name, _ string, fate rune) {
+				if time.Sleep(100 * time.Millisecond); fate != 'u' {
+					p.endLease(name)
+				}
+			})
+			time.Sleep(failover / 2)
+			each(func(name, _ string, fate rune) {
+				if s := p.status(name); s.Braked != (fate == 'B') || (s.State == state.Lost) != (fate == 'L') {
+					p.Errorf("%s: %s is %s: %s", zones, name, s.State, s.Message)
+				}
+			})
+		})
+	}
+}
+
+func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
+	pretend(t, func(p *pretended) {
+		expectGrace := func(after string, want time.Duration, meanwhile func()) {
+			p.join("w", "1", "")
+			p.endLease("w")
+			began := time.Now()
+			for ; p.status("w").State == state.Up && time.Since(began) < 10*failover; time.Sleep(time.Second) {
+				meanwhile()
+			}
+			if took := time.Since(began); (took - want).Abs() > 2*time.Second {
+				p.Errorf("after %s the worker is Down in %v, want %v", after, took, want)
+			}
+			time.Sleep(failover)
+		}
+		p.join("s", "1", "")
+		expectGrace("an election", failover, func() {})
+		expectGrace("nothing", 0, func() {})
+		p.join("s", "1", "")
+		expectGrace("a server's restart", failover, func() {})
+		p.endLease("s")
+		expectGrace("a server's death", failover, func() {})
+		p.join("s", "1", "")
+		expectGrace("restarts without end", maxGraces*failover, func() { p.join("s", "1", "") })
+	})
+}
