@@ -102,7 +102,7 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 			return err
 		}
 	}
-	if err := w.withdrawDirectories(ctx, name, func(string) bool { return true }); err != nil {
+	if err := w.withdrawDirectories(ctx, name); err != nil {
 		return err
 	}
 	if w.parts.Store != nil { // first: see memberAsPeer

@@ -33,6 +33,7 @@ var rooms = map[string]string{
 	"internal/podrun":   "workload runner internal/podlog",
 	"internal/podnet":   "workload state runner",
 	"internal/volume":   "workload runner internal/mirror internal/poddir",
+	"internal/ledger":   "workload state internal/schema internal/volume",
 	"internal/pressure": "workload runner",
 	"internal/agent": "workload runner internal/pressure internal/events internal/mirror internal/timing " +
 		"internal/poddir internal/podfiles internal/podlog internal/podnet internal/podrun internal/schema",

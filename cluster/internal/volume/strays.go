@@ -17,27 +17,27 @@ const setAsideDir = "deleted"
 
 func (v *Volumes) dirOfKey(key string) string { return filepath.Join(v.cfg.Dir, poddir.Name(key)) }
 
-// ListDirectories returns the keys of the claims that the node's directories are named for.
-func (v *Volumes) ListDirectories() (keys []string) {
+// listDirectories returns the keys of the claims that the node's directories are named for.
+func (v *Volumes) listDirectories() (keys []string) {
 	entries, _ := os.ReadDir(v.cfg.Dir) // there may be none
 	for _, entry := range entries {
 		namespace, name, _ := strings.Cut(entry.Name(), "_")
-		if c := (workload.Claim{Namespace: namespace, Name: name}); c.Validate() == nil && v.HasDirectory(c.Key()) {
+		if c := (workload.Claim{Namespace: namespace, Name: name}); c.Validate() == nil && v.hasDirectory(c.Key()) {
 			keys = append(keys, c.Key())
 		}
 	}
 	return keys
 }
 
-// HasDirectory reports whether there is a directory for the claim with that key, or a link to one.
-func (v *Volumes) HasDirectory(key string) bool {
+// hasDirectory reports whether there is a directory for the claim with that key, or a link to one.
+func (v *Volumes) hasDirectory(key string) bool {
 	info, err := os.Stat(v.dirOfKey(key))
 	return err == nil && info.IsDir()
 }
 
-// SetAside moves the directory of a claim that was deleted at a revision out of a new claim's way, and reports whether the name is
+// setAside moves the directory of a claim that was deleted at a revision out of a new claim's way, and reports whether the name is
 // free. It removes nothing: this may be another machine than the one that had the claim, with data that its operator has brought.
-func (v *Volumes) SetAside(key string, rev uint64) bool {
+func (v *Volumes) setAside(key string, rev uint64) bool {
 	dir, aside := v.dirOfKey(key), filepath.Join(v.cfg.Dir, setAsideDir, fmt.Sprint(poddir.Name(key), ".", rev))
 	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
 		return true
@@ -62,7 +62,7 @@ func (v *Volumes) Start(cluster string) {
 	for _, dir := range v.persistent.forgetStrays() {
 		v.cfg.Logger.Warn("a directory belongs to no volume on this node, and is kept", "dir", dir)
 	}
-	for _, key := range v.ListDirectories() {
+	for _, key := range v.listDirectories() {
 		if _, here := v.claims.Get(key); !here {
 			v.cfg.Logger.Warn("a directory belongs to no claim on this node, and is kept", "claim", key, "dir", v.dirOfKey(key))
 		}

@@ -1,0 +1,112 @@
+package ledger
+
+import (
+	"context"
+	"errors"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/volume"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+var errNotBelieved = errors.New("a worker's record is not believed")
+
+func (l Ledger) restoreVolume(ctx context.Context, r volume.Record, boot string) ([]volume.Warning, error) {
+	var what string
+	_, err := l.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
+		what, err = l.restoreVolumeTx(tx, r, boot)
+		return err
+	})
+	if errors.Is(err, errNotBelieved) {
+		what, err = volume.RowRefused, nil
+	}
+	if err != nil || what == "" {
+		return nil, ignoreUnreadable(err)
+	}
+	return []volume.Warning{{What: what}}, nil
+}
+
+func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) (warning string, err error) {
+	known := r.Volume
+	if known.DeleteWithClaim = false; !known.IsCSI() { // the policy may have changed since the record was written
+		known.Node = l.Node
+	}
+	if !l.IsTrusted && (!l.isRowFromBackupTx(tx) || !isPlausible(known)) {
+		return "", errNotBelieved
+	}
+	if _, err := tx.Get(volumePrefix + known.Name); errors.Is(err, raftstore.ErrNotFound) {
+		// A CSI volume could name any disk and any Secret. One without a claim would take the next that fits.
+		if phase := known.Status.Phase; !l.IsTrusted && (known.IsCSI() || known.Status.Claim == "" || phase != workload.VolumeBound && phase != workload.VolumeReleased) {
+			return "", errNotBelieved
+		}
+		if workload.NewTables(l.Store, nil).PersistentVolumes.PutTx(tx, known.Name, known) != nil {
+			return "", nil //nolint:nilerr // another row has its storage
+		}
+		warning = volume.RowRestored
+	}
+	err = l.volumeRows().UpdateTx(tx, known.Name, func(v *workload.PersistentVolume) error {
+		if v.Driver != known.Driver || v.Handle != known.Handle && v.Handle != "" || !v.IsCSI() && v.Node != l.Node {
+			return nil
+		}
+		// Only its handle shows that a worker has had a volume which the backup has elsewhere.
+		if !l.IsTrusted && v.IsCSI() && (v.Handle == "" && v.Status.Attachment(l.Node) == nil || !l.mayUseNodeID(v.Status, r.Attachment().NodeID)) {
+			return errNotBelieved
+		}
+		if v.Status.Phase == workload.VolumeDeleting {
+			warning = volume.RowKept
+		}
+		mergeRecord(v, r, l.Node, boot)
+		return nil
+	})
+	return warning, err
+}
+
+// isPlausible also checks what mergeRecord takes from the status.
+func isPlausible(v workload.PersistentVolume) bool {
+	reserved := v
+	reserved.Claim = v.Status.Claim
+	return v.Driver != "" && v.Validate() == nil && reserved.Validate() == nil && len(encodeRow(v.Status)) <= maxGrowth &&
+		(v.Status.Claim != "" || v.Status.Phase != workload.VolumeBound)
+}
+
+// mergeRecord changes a row out of a backup so that the volume's data goes to no other claim than its last, and is not deleted by a
+// decision that may have been taken back.
+func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot string) {
+	s, known := &v.Status, r.Volume.Status
+	isOfAnother := s.Claim != known.Claim
+	if s.Phase == workload.VolumeDeleting {
+		s.Phase, v.DeleteWithClaim = workload.VolumeReleased, false
+	}
+	switch v.DeleteWithClaim = v.DeleteWithClaim && r.Volume.DeleteWithClaim && (s.Claim == "" || !isOfAnother); {
+	case s.Phase == workload.VolumeBound || !isOfAnother:
+	case known.Phase == workload.VolumeBound:
+		v.Claim, s.Phase, s.Claim, s.Removed = known.Claim, workload.VolumeAvailable, "", false
+	case known.Phase == workload.VolumeReleased:
+		s.Phase, s.Claim = workload.VolumeReleased, known.Claim
+	}
+	if !v.IsCSI() {
+		return
+	}
+	// Only a mount that the backup knows of is trusted. For any other the driver is asked again, once the other nodes have let go.
+	mounted, stored := r.Attachment(), s.Attachment(node)
+	mounted.Node, mounted.InUse, mounted.Detaching = node, true, false
+	mounted.Attached = stored != nil && stored.Attached && !stored.Detaching && stored.Since == mounted.Since && r.Boot == boot
+	if stored != nil {
+		*stored = mounted
+	} else {
+		s.Attachments = append(s.Attachments, mounted)
+	}
+}
+
+// doubtAttachment is for a volume that a backup has on the node, and that is not mounted there. It may be on another by now.
+func (l Ledger) doubtAttachment(ctx context.Context, name string) error {
+	_, err := l.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		return l.volumeRows().UpdateTx(tx, name, func(v *workload.PersistentVolume) error {
+			if a := v.Status.Attachment(l.Node); a != nil && l.isRowFromBackupTx(tx) {
+				a.Attached, a.InUse = false, false
+			}
+			return nil
+		})
+	})
+	return err
+}
