@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/runner/process"
+	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 )
@@ -34,6 +35,8 @@ type Attachment struct {
 	// Run works until ctx ends, when the node stops. If it returns earlier or panics, that is logged and it is called again, with
 	// backoff. It must not call [Node.Close], which waits for it.
 	Run func(ctx context.Context) error
+	// Controller runs while this node leads, as those of Config.Controllers do.
+	Controller workload.Controller
 	// Steps prepare each pod of this node, after the node's own and those of the addons before.
 	Steps []runner.Step
 	// WaitRevision is for a data plane: it returns when the addon has reached a revision of the store, or when ctx ends. Any other
@@ -123,6 +126,9 @@ func (w *wiring) openAddons() error {
 		w.guardAddon(&a)
 		w.closers = append(w.closers, a.close)
 		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
+		if a.Controller != nil && w.election != nil {
+			w.election.AddController(a.Controller)
+		}
 		for i, step := range a.Steps {
 			if step.Name == "" {
 				return &clusterparts.FieldError{Object: "cluster.Attachment of " + a.name, Path: fmt.Sprintf("Steps[%d].Name", i), Reason: "is required"}

@@ -48,6 +48,9 @@ type Config struct {
 	Services *table.Table[clusterparts.Service]
 	// Usage returns what those of the pods use that are measured, within a few seconds. Default: none is, so a measured [Target] has no reading.
 	Usage func(ctx context.Context, pods []*Pod) []Usage
+	// ForkScheduler returns a copy of the scheduler's state for what-if questions, or nil while none runs. The copy may be behind the
+	// tables, and work on it holds the scheduler up. Package cluster sets it. Default: none.
+	ForkScheduler func() *scheduler.State
 	// Controllers run besides those of [Tables.Sets] and [Tables.Manifests], and the garbage collector. Default: none.
 	Controllers []Controller
 	// Logger gets a warning for each failure of a controller, and for each invalid row. Default: no logging.

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
@@ -61,6 +62,11 @@ type Election struct {
 // NewElection does no I/O.
 func NewElection(cfg Config) *Election { return &Election{cfg: cfg} }
 
+// AddController must precede Campaign.
+func (e *Election) AddController(c workload.Controller) {
+	e.cfg.Controllers = append(slices.Clip(e.cfg.Controllers), c)
+}
+
 // Leader returns the name that Observe has last seen, or "".
 func (e *Election) Leader() string {
 	e.mu.Lock()
@@ -73,6 +79,13 @@ func (e *Election) SchedulerState() *scheduler.State {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.state
+}
+
+func (e *Election) forkScheduler() *scheduler.State {
+	if s := e.SchedulerState(); s != nil {
+		return s.Fork()
+	}
+	return nil
 }
 
 func (e *Election) setSchedulerState(s *scheduler.State) {
@@ -126,6 +139,8 @@ func (e *Election) Campaign(ctx context.Context, v *view.View) {
 	}
 	lead := func(ctx context.Context, held *raftstore.Held) error {
 		return workload.Run(ctx, workload.Config{
+			ForkScheduler: e.forkScheduler,
+
 			Store: e.cfg.Store, Held: held, PodCache: v.Pods, Controllers: controllers, Logger: e.cfg.Logger, Services: e.cfg.Services, Usage: e.cfg.Usage,
 			Draining: clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return scheduler.Node{Name: i.Name}, i.IsDraining() }),
 			Nodes:    clusterparts.Map(v.Nodes.Watch, func(i state.NodeInfo) (scheduler.Node, bool) { return i.ForScheduler(), i.Status.RunsPods }),
