@@ -97,7 +97,7 @@ func compareRows[T any](old []byte, op raftstore.Op, mayRelease func(T) bool, ta
 		return errNotOwn
 	}
 	allowed := encodeRow(row)
-	if bytes.Equal(op.Value, allowed) {
+	if bytes.Equal(old, known) && bytes.Equal(op.Value, allowed) {
 		return nil
 	}
 	// A later version has written members that this one drops. They stay as they are.
