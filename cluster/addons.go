@@ -46,6 +46,8 @@ type Attachment struct {
 	// Serve gets each connection that a node makes with [Node.DialAddon]; from is that node's name. The connection is closed when Serve
 	// returns, and when ctx ends because the node stops. Calls are concurrent.
 	Serve func(ctx context.Context, from string, c net.Conn)
+	// Tunnel carries the packets between the pods of different nodes.
+	Tunnel *Tunnel
 	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
 	// are concurrent, and may come after Close.
 	Stats func() any
@@ -128,6 +130,9 @@ func (w *wiring) openAddons() error {
 		w.addons.Store(new(append(slices.Clip(w.attachedAddons()), a)))
 		if a.Controller != nil && w.election != nil {
 			w.election.AddController(a.Controller)
+		}
+		if err := w.attachTunnel(a.name, a.Tunnel); err != nil {
+			return err
 		}
 		for i, step := range a.Steps {
 			if step.Name == "" {

@@ -27,7 +27,7 @@ func (w *wiring) currentAttributes() NodeAttributes {
 	}
 	out := NodeAttributes{
 		Addrs: w.machineAddrs(), Labels: withPlatformLabels(a.Labels), Resources: maps.Clone(a.Resources),
-		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining,
+		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
 	}
 	w.troubles.addTo(&out)
 	for _, text := range a.Taints {

@@ -38,7 +38,7 @@ func (h *Heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (state
 		Cluster: store.Cluster, RunsPods: h.cfg.RunsPods, NodeAttributes: h.cfg.Attributes(), Prefixes: old.Prefixes,
 		SecretKey: h.cfg.SecretKey, Credential: h.cfg.Credential, VXLAN: h.cfg.VXLAN,
 	}
-	if s.RunsPods || s.VXLAN.Mode != "" { // the answers of pods come through the tunnel only to an address among theirs
+	if s.RunsPods || s.VXLAN.Mode != "" || s.Tunnel != "" { // the answers of pods come through the tunnel only to an address among theirs
 		if s.Prefixes, err = ipam.AllocatePrefixes(tx, h.cfg.Pods, h.cfg.Settings.NodeBits, name, old.Prefixes); err != nil {
 			return s, err
 		}

@@ -28,7 +28,7 @@ func (n *Network) SetPod(key string, p *workload.Pod) {
 	}
 	var ports []hostPort
 	if p != nil && p.Status.Node == n.cfg.Node && !p.Finished() {
-		ports = listHostPorts(p, n.cfg.NodePort, n.cfg.VXLAN.Port)
+		ports = listHostPorts(p, n.cfg.NodePort, n.cfg.VXLAN.Port, n.cfg.carrier.Port)
 	}
 	n.namespaces.setHostPorts(key, ports)
 }

@@ -27,6 +27,7 @@ const nodeLink = "cpnode"
 // needs no files, and the next node process takes over where this one stopped.
 type podNamespaces struct {
 	network  *state.PodNetwork
+	carrier  *Carrier
 	nodeName string
 	nodeAddr netip.Addr
 	log      *slog.Logger
@@ -47,12 +48,15 @@ type podNamespaces struct {
 	resolving  bool                   // resolverLink is to have its addresses
 	guarded    guardedFamilies
 	forwarded  []hostPort // in force, and without stale flows
+	nodes      map[string]knownNode
+	layout     *layout // nil unless the last change of the kernel has succeeded
 
 	mu        sync.Mutex
-	nodes     map[string]knownNode
+	noted     map[string]knownNode  // since the last syncRoutes; within a revision, two nodes may have one prefix
+	pending   map[string]knownNode  // noted before it, and not yet in nodes
 	hostPorts map[string][]hostPort // by the pod's key
-	changed   bool                  // one of them has, since the last syncRoutes
-	synced    bool                  // nodes is complete
+	changed   bool                  // hostPorts has, since the last syncRoutes
+	synced    bool                  // all nodes have been noted
 }
 
 // openPodNamespaces leaves the resolver's addresses on nodeLink for another server, unless the node has its own there.
@@ -64,15 +68,16 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		return nil, err
 	}
 	p := &podNamespaces{
-		network: network, nodeName: cfg.Node, nodeAddr: cfg.NodeAddr, log: log, drifted: make(chan struct{}, 1),
+		network: network, carrier: &cfg.carrier, nodeName: cfg.Node, nodeAddr: cfg.NodeAddr, log: log, drifted: make(chan struct{}, 1),
 		attached: map[string]attachedPod{}, nodes: map[string]knownNode{}, hostPorts: map[string][]hostPort{},
+		noted: map[string]knownNode{}, pending: map[string]knownNode{}, complaints: map[unroutedNode]bool{},
 	}
 	var err error
 	if p.machine, err = openMachine(network.NetNS); err != nil {
 		return nil, err
 	}
 	p.rules, err = nft.OpenOwner(nft.OwnerConfig{
-		Component: "cluster", NetNS: p.machine.Path(), Table: podRulesTable, Trial: planPodRules(network, podRules{}), Conntrack: true, Logger: log,
+		Component: "cluster", NetNS: p.machine.Path(), Table: podRulesTable, Trial: planPodRules(network, &podRules{}), Conntrack: true, Logger: log,
 	})
 	if err != nil {
 		return nil, errors.Join(err, p.machine.Close())
@@ -114,7 +119,7 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	if err != nil || off == (guardedFamilies{}) { // the rules of the previous node process stay until all nodes are known
 		return err
 	}
-	if err := p.updatePodRules(podRules{guarded: p.guarded, bridges: listBridges(links)}); err != nil {
+	if err := p.updatePodRules(&podRules{carried: hasLink(links, CarrierLink), guarded: p.guarded, bridges: listBridges(links)}); err != nil {
 		return err
 	}
 	return p.enableForwarding(off)
@@ -179,6 +184,10 @@ func (p *podNamespaces) ensureNodeLink(c *rtnetlink.Conn) (link rtnetlink.Link, 
 		return link, created, fmt.Errorf("setting up the link %s: %w", nodeLink, err)
 	}
 	return link, created, nil
+}
+
+func hasLink(links []rtnetlink.Link, name string) bool {
+	return slices.ContainsFunc(links, func(l rtnetlink.Link) bool { return l.Name == name })
 }
 
 func isOwnLink(name string) bool { return strings.HasPrefix(name, nodeLink) || isPodLink(name) }

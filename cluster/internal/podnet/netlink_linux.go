@@ -106,11 +106,15 @@ func targetOf(r rtnetlink.Route) routeTarget {
 }
 
 func replaceRoute(c *rtnetlink.Conn, dst netip.Prefix, to routeTarget) error {
-	r := rtnetlink.Route{Dst: dst, Gateway: to.gateway, Link: to.link, Protocol: ownRouteProtocol, Metric: ownRouteMetric}
+	return c.ReplaceRoute(ownRoute(dst, to))
+}
+
+func ownRoute(dst netip.Prefix, to routeTarget) rtnetlink.Route {
+	r := rtnetlink.Route{Type: rtnetlink.Unicast, Dst: dst, Gateway: to.gateway, Link: to.link, Protocol: ownRouteProtocol, Metric: ownRouteMetric}
 	if r.Tunnel, r.OnLink = to.tunnel, to.tunnel.Dst.IsValid() && to.gateway.Is4(); to == (routeTarget{}) {
 		r.Type = unix.RTN_UNREACHABLE
 	}
-	return c.ReplaceRoute(r)
+	return r
 }
 
 func deleteRoute(c *rtnetlink.Conn, r rtnetlink.Route) error {

@@ -1,6 +1,6 @@
 // Package podnet connects a node's pods, in each of the network modes: their addresses (addresses.go), their sockets (sockets.go),
 // their resolver (resolver.go) and, for Namespaces, their links (links_linux.go) and the way to other nodes' pods (routes_linux.go,
-// vxlan*.go). problems.go finds what keeps traffic from them.
+// nodes_linux.go, vxlan*.go, carrier*.go). problems.go finds what keeps traffic from them.
 package podnet
 
 import (
@@ -34,6 +34,8 @@ type Config struct {
 	// Tables are those of other parts that outlive the node process, and go with the pod network.
 	Tables []Table
 	Logger *slog.Logger
+
+	carrier Carrier
 }
 
 // Barrier knows how far the data planes of all nodes are.
@@ -55,7 +57,8 @@ type Network struct {
 
 	mu      sync.Mutex
 	nodes   map[string]knownNode
-	reached map[netip.Prefix]reach
+	reached map[netip.Prefix]reach // of the nodes that this one probes
+	chosen  bool                   // those are chosen from the present nodes
 }
 
 // knownNode is what the pod network knows of a node.
@@ -65,6 +68,14 @@ type knownNode struct {
 	Port     uint16
 	Up       bool
 	VXLAN    state.VXLAN
+	Worker   bool
+
+	Announcement string // of its carrier
+}
+
+// sameWay reports whether both are reached in the same way.
+func (k knownNode) sameWay(o knownNode) bool {
+	return slices.Equal(k.Prefixes, o.Prefixes) && slices.Equal(k.Addrs, o.Addrs) && k.VXLAN == o.VXLAN && k.Worker == o.Worker && k.Announcement == o.Announcement
 }
 
 // Open prepares the machine for pods.
@@ -142,15 +153,34 @@ func (n *Network) hasNamespace(addrs []netip.Addr) bool {
 
 // SetNode notes the status of a node, which may be this one. A zero status removes it.
 func (n *Network) SetNode(name string, s state.NodeStatus) {
-	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up, s.VXLAN}
-	if n.namespaces != nil {
-		n.namespaces.setNodeRoutes(name, node)
+	node := knownNode{s.Prefixes, s.Addrs, s.Addr.Port(), s.State == state.Up, s.VXLAN, s.Worker, s.Tunnel}
+	isOtherWorker := s.Worker && name != n.cfg.Node
+	if isOtherWorker && n.namespaces != nil {
+		node.Addrs = n.plausibleAddrs(s.Addrs)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	old := n.nodes[name]
 	if n.nodes[name] = node; s.State == "" {
 		delete(n.nodes, name)
 	}
+	sameWay, sameState := old.sameWay(node), old.Up == node.Up
+	if n.chosen = n.chosen && sameWay && sameState; n.namespaces != nil && (!sameWay || !sameState && !isOtherWorker) {
+		node.Up = node.Up && !isOtherWorker
+		n.namespaces.setNodeRoutes(name, node)
+	}
+}
+
+// plausibleAddrs returns, of those that a worker claims, the first of each family that a machine can have.
+func (n *Network) plausibleAddrs(claimed []netip.Addr) (addrs []netip.Addr) {
+	for _, addr := range claimed {
+		covers := func(p netip.Prefix) bool { return p.Contains(addr) }
+		isInside := slices.ContainsFunc(n.cfg.Pods, covers) || slices.ContainsFunc(n.cfg.Services, covers) || addr == ResolverAddr(addr)
+		if addr.IsGlobalUnicast() && addr == addr.Unmap().WithZone("") && !isInside && !addrInFamily(addrs, addr.Is4()).IsValid() {
+			addrs = append(addrs, addr)
+		}
+	}
+	return addrs
 }
 
 // Sync says that all nodes have been noted. When it returns, their pods can be reached.

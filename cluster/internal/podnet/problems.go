@@ -3,11 +3,14 @@ package podnet
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"hash/crc32"
 	"maps"
 	"net/netip"
 	"slices"
+	"sort"
 	"sync"
 	"syscall"
 	"time"
@@ -21,11 +24,13 @@ import (
 // A route in the kernel does not show that packets arrive: a router may lack the way on, and a cloud may drop foreign addresses.
 // So each node connects to the address that another has among its pods. A refusal is an answer too.
 const (
-	reachInterval  = 2 * time.Second
-	reachTimeout   = 2 * time.Second // it covers one lost packet
-	reachBatch     = 16              // probes at once
-	reachRecheck   = 30 * time.Second
-	reachTolerance = 2 // failures in a row, of a prefix that has been reached
+	reachInterval   = 2 * time.Second
+	reachTimeout    = 2 * time.Second // it covers one lost packet
+	reachBatch      = 16              // probes at once
+	reachRecheck    = 30 * time.Second
+	reachTolerance  = 2  // failures in a row, of a prefix that has been reached
+	reachFanOut     = 16 // the servers that a node probes, and the workers
+	reachWorkerPort = 9  // discard; a worker has no port of the cluster's
 )
 
 // reach is what the probes have shown of a prefix.
@@ -62,28 +67,51 @@ func (n *Network) CheckReach(ctx context.Context) error {
 func (n *Network) takeDueProbes() map[netip.Prefix]netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	live, due := map[netip.Prefix]reach{}, []netip.Prefix{}
+	if !n.chosen {
+		n.reached, n.chosen = n.chooseProbed(), true
+	}
+	var due []netip.Prefix
+	for prefix, r := range n.reached {
+		if r.due.Before(time.Now()) {
+			due = append(due, prefix)
+		}
+	}
+	sorting.Func(due, func(a, b netip.Prefix) int { return n.reached[a].due.Compare(n.reached[b].due) })
+	probes := map[netip.Prefix]netip.AddrPort{}
+	for _, prefix := range due[:min(len(due), reachBatch)] {
+		port := cmp.Or(n.nodes[n.reached[prefix].node].Port, reachWorkerPort) // one that firewalls let in
+		probes[prefix] = netip.AddrPortFrom(addrOfSlot(prefix, 1), port)
+	}
+	return probes
+}
+
+// chooseProbed takes the servers and the workers that follow this node on a ring of hashed names. So every node is probed, from
+// all over the cluster, and one that fails changes the rows of few others. The caller holds mu.
+func (n *Network) chooseProbed() map[netip.Prefix]reach {
+	type follower struct {
+		name     string
+		distance uint64
+	}
+	place := func(name string) uint64 { sum := sha256.Sum256([]byte(name)); return binary.BigEndian.Uint64(sum[:]) }
+	own, nearest := place(n.cfg.Node), map[bool][]follower{} // by whether they are workers
 	for name, node := range n.nodes {
-		for _, prefix := range node.Prefixes {
-			if !node.Up || name == n.cfg.Node {
-				continue
-			}
-			r := n.reached[prefix]
-			if r.node != name {
-				r = reach{node: name}
-			}
-			if live[prefix] = r; r.due.Before(time.Now()) {
-				due = append(due, prefix)
+		if !node.Up || name == n.cfg.Node || len(node.Prefixes) == 0 {
+			continue
+		}
+		list, distance := nearest[node.Worker], place(name)-own
+		if i := sort.Search(len(list), func(i int) bool { return list[i].distance > distance }); i < reachFanOut {
+			nearest[node.Worker] = slices.Insert(list[:min(len(list), reachFanOut-1)], i, follower{name, distance})
+		}
+	}
+	probed := map[netip.Prefix]reach{}
+	for _, f := range append(nearest[false], nearest[true]...) {
+		for _, prefix := range n.nodes[f.name].Prefixes {
+			if probed[prefix] = n.reached[prefix]; probed[prefix].node != f.name {
+				probed[prefix] = reach{node: f.name}
 			}
 		}
 	}
-	n.reached = live
-	sorting.Func(due, func(a, b netip.Prefix) int { return live[a].due.Compare(live[b].due) })
-	probes := map[netip.Prefix]netip.AddrPort{}
-	for _, prefix := range due[:min(len(due), reachBatch)] {
-		probes[prefix] = netip.AddrPortFrom(addrOfSlot(prefix, 1), n.nodes[live[prefix].node].Port) // a port that firewalls let in
-	}
-	return probes
+	return probed
 }
 
 func (n *Network) recordReach(prefix netip.Prefix, answered bool) {
@@ -92,14 +120,14 @@ func (n *Network) recordReach(prefix netip.Prefix, answered bool) {
 	switch r := n.reached[prefix]; {
 	case answered:
 		n.reached[prefix] = reach{r.node, 0, time.Now().Add(reachRecheck)}
-	case r.due.IsZero():
+	case r.due.IsZero() && !n.cfg.carrier.exists(): // a carrier may have to repeat its handshake
 		n.reached[prefix] = reach{r.node, reachTolerance, time.Now()}
 	default:
 		n.reached[prefix] = reach{r.node, r.failures + 1, time.Now()}
 	}
 }
 
-// Unreachable returns the names of the nodes that are up, and to whose pods this machine's packets do not get, sorted.
+// Unreachable returns the names of the probed nodes that are up, and to whose pods this machine's packets do not get, sorted.
 func (n *Network) Unreachable() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()

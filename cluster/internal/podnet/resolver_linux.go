@@ -1,9 +1,9 @@
 package podnet
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -93,18 +93,39 @@ func (p *podNamespaces) reconcileResolver() error {
 	return err
 }
 
-// chooseStandIn returns the route to the node that answers the pods' queries while this one does not: the next by name that is
-// up and shares a link with it. Without one the queries fail at once.
-func (p *podNamespaces) chooseStandIn(nodes map[string]knownNode, addrs []rtnetlink.Addr, pods netip.Prefix) routeTarget {
-	names := slices.Sorted(maps.Keys(nodes))
-	own, _ := slices.BinarySearch(names, p.nodeName)
-	for _, name := range slices.Concat(names[own:], names[:own]) {
-		for _, addr := range nodes[name].Addrs {
-			isNeighbour := func(a rtnetlink.Addr) bool { return a.Local != addr && a.Prefix.Contains(addr) && !addr.IsLoopback() }
-			if name != p.nodeName && nodes[name].Up && addr.Is4() == pods.Addr().Is4() && slices.ContainsFunc(addrs, isNeighbour) {
-				return routeTarget{gateway: addr}
-			}
+// listStandIns returns the nodes that may answer the pods' queries while this one does not: the other servers that are up, the next by
+// name first. A worker knows only the names in its scope, and is not trusted with the pods of others.
+func (p *podNamespaces) listStandIns() (names []string) {
+	for name, node := range p.nodes {
+		if name != p.nodeName && node.Up && !node.Worker {
+			names = append(names, name)
 		}
 	}
-	return routeTarget{}
+	slices.Sort(names)
+	own, _ := slices.BinarySearch(names, p.nodeName)
+	return slices.Concat(names[own:], names[:own])
+}
+
+// chooseStandIn returns the route to the first of them that shares a link with this node, or else is behind VXLAN. Without one the
+// queries fail at once.
+func (p *podNamespaces) chooseStandIn(routes map[netip.Prefix]routeTarget, addrs []rtnetlink.Addr, pods netip.Prefix) (far routeTarget) {
+	if p.carrier.exists() {
+		return far
+	}
+	for _, name := range p.listStandIns() {
+		var way routeTarget
+		for _, prefix := range p.nodes[name].Prefixes {
+			if pods.Overlaps(prefix) {
+				way = routes[prefix]
+			}
+		}
+		addr := addrInFamily(p.nodes[name].Addrs, pods.Addr().Is4())
+		isNeighbour := func(a rtnetlink.Addr) bool { return a.Local != addr && a.Prefix.Contains(addr) && !addr.IsLoopback() }
+		if way.tunnel.Dst.IsValid() { // the answer would come through the tunnel
+			far = cmp.Or(far, way)
+		} else if slices.ContainsFunc(addrs, isNeighbour) {
+			return routeTarget{gateway: addr}
+		}
+	}
+	return far
 }

@@ -18,23 +18,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unroutedNode is a node's prefix to which this machine has no route of its own.
-type unroutedNode struct {
-	name   string
-	prefix netip.Prefix
-	reason string
-}
-
 // setNodeRoutes notes a node, which may be this one; without prefixes it has no routes.
 func (p *podNamespaces) setNodeRoutes(name string, node knownNode) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if old := p.nodes[name]; slices.Equal(old.Prefixes, node.Prefixes) && slices.Equal(old.Addrs, node.Addrs) && old.Up == node.Up && old.VXLAN == node.VXLAN {
-		return
-	}
-	if p.nodes[name], p.changed = node, true; len(node.Prefixes)+len(node.Addrs) == 0 {
-		delete(p.nodes, name)
-	}
+	p.noted[name] = node
 }
 
 func (p *podNamespaces) setHostPorts(key string, ports []hostPort) {
@@ -51,10 +39,15 @@ func (p *podNamespaces) setHostPorts(key string, ports []hostPort) {
 // syncRoutes is called at each revision of the tables. When it returns, the routes noted so far are in the kernel.
 func (p *podNamespaces) syncRoutes() {
 	p.mu.Lock()
-	due := p.changed || !p.synced
+	whole := p.changed || !p.synced
 	p.changed, p.synced = false, true
+	due := whole || len(p.noted) > 0
+	if due {
+		maps.Copy(p.pending, p.noted)
+		p.noted = map[string]knownNode{}
+	}
 	p.mu.Unlock()
-	if due && p.reconcileKernel() != nil {
+	if due && p.updateKernel(whole) != nil {
 		chans.Signal(p.drifted) // maintainRoutes tries again, and reports
 	}
 }
@@ -75,11 +68,11 @@ func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
 	defer events.Close()
 	deaf := make(chan error, 1)
 	wg.Go(func() { deaf <- p.noteKernelEvents(events) })
-	const gatherEvents, checkEvery = 100 * time.Millisecond, 30 * time.Second // settings such as forwarding cause none of these events
+	const checkEvery = 30 * time.Second // settings such as forwarding cause none of these events
 	check := time.NewTicker(checkEvery)
 	defer check.Stop()
 	for {
-		if err := p.reconcileKernel(); err != nil {
+		if err := p.updateKernel(true); err != nil {
 			return fmt.Errorf("cluster: %w", err)
 		}
 		select {
@@ -89,17 +82,28 @@ func (p *podNamespaces) maintainRoutes(ctx context.Context) error {
 			return fmt.Errorf("cluster: watching links and routes: %w", err)
 		case <-ctx.Done():
 		}
-		if !retry.Sleep(ctx, gatherEvents) {
+		if !retry.Sleep(ctx, p.gatherTime()) {
 			return nil
 		}
 	}
 }
 
+// gatherTime grows with the cost of a repair, which the link of each pod sets off.
+func (p *podNamespaces) gatherTime() time.Duration {
+	p.kernelMu.Lock()
+	defer p.kernelMu.Unlock()
+	return 100*time.Millisecond + time.Duration(len(p.nodes))*200*time.Microsecond
+}
+
 func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
+	var ownSocket uint32
+	if err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { ownSocket = c.PID(); return nil }); err != nil {
+		return err
+	}
 	matters := func(m netlink.Message) bool { // the routes of a routing daemon do not, and may change all the time
 		const protocolOffset = 5 // in rtmsg
 		isRoute := (m.Header.Type == unix.RTM_NEWROUTE || m.Header.Type == unix.RTM_DELROUTE) && len(m.Data) > protocolOffset
-		return !isRoute || m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC
+		return !isRoute || m.Header.PID != ownSocket && (m.Data[protocolOffset] == ownRouteProtocol || m.Data[protocolOffset] <= unix.RTPROT_STATIC)
 	}
 	for {
 		messages, err := events.Receive()
@@ -112,21 +116,44 @@ func (p *podNamespaces) noteKernelEvents(events *rtnetlink.Conn) error {
 	}
 }
 
-// reconcileKernel makes links, addresses, routes and rules what they should be. Before all nodes are known it does nothing, so
+// updateKernel applies the changes of nodes; with whole it also looks at everything else. Before all nodes are known it does nothing, so
 // that the routes of the previous node process stay.
-func (p *podNamespaces) reconcileKernel() error {
+func (p *podNamespaces) updateKernel(whole bool) (err error) {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
 	p.mu.Lock()
-	nodes, synced := maps.Clone(p.nodes), p.synced
+	pending, synced := p.pending, p.synced
+	p.pending = map[string]knownNode{}
 	var ports []hostPort
 	for _, key := range slices.Sorted(maps.Keys(p.hostPorts)) {
 		ports = append(ports, p.hostPorts[key]...)
 	}
 	p.mu.Unlock()
-	if !synced || p.closed {
-		return nil
+	before := make(map[string]knownNode, len(pending))
+	for name, node := range pending {
+		old, existed := p.nodes[name]
+		exists := len(node.Prefixes)+len(node.Addrs) > 0
+		if before[name], p.nodes[name] = old, node; !exists {
+			delete(p.nodes, name)
+		}
+		whole = whole || name == p.nodeName || existed && !old.Worker || exists && !node.Worker // servers stand in, and relay
 	}
+	switch {
+	case !synced || p.closed:
+	case whole || p.layout == nil:
+		p.layout = &layout{}
+		err = p.reconcileKernel(p.layout, ports)
+	case len(before) > 0:
+		err = p.updateWorkers(p.layout, before)
+	}
+	if err != nil {
+		p.layout = nil
+	}
+	return err
+}
+
+// reconcileKernel makes links, addresses, routes and rules what they should be, and fills l. The caller holds kernelMu.
+func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	p.unused = false
 	var links []rtnetlink.Link
 	var addrs []rtnetlink.Addr
@@ -136,28 +163,33 @@ func (p *podNamespaces) reconcileKernel() error {
 		}
 		return err
 	})
+	if err == nil && !p.carrier.exists() && hasLink(links, CarrierLink) { // before its rules go
+		err = removeLink(p.machine, CarrierLink)
+	}
 	if err != nil {
 		return err
 	}
 	off, offErr := p.findForwardingOff()
-	networks := make([]netip.Prefix, len(addrs))
-	for i, a := range addrs {
-		networks[i] = netip.PrefixFrom(a.Local, a.Prefix.Bits())
+	for _, a := range addrs {
+		l.networks = append(l.networks, netip.PrefixFrom(a.Local, a.Prefix.Bits()))
 	}
-	self := knownNode{Addrs: nodes[p.nodeName].Addrs, VXLAN: p.network.VXLAN} // its row may be missing, or that of its last start
-	if len(self.Addrs) == 0 {
-		self.Addrs = []netip.Addr{p.nodeAddr}
+	l.self = knownNode{Addrs: p.nodes[p.nodeName].Addrs, VXLAN: p.network.VXLAN} // its row may be missing, or that of its last start
+	if len(l.self.Addrs) == 0 {
+		l.self.Addrs = []netip.Addr{p.nodeAddr}
 	}
-	tunnels := planTunnels(p.nodeName, self, nodes, networks)
-	err = p.updatePodRules(podRules{nodes, tunnels, ports, p.guarded, listBridges(links)})
+	l.rules = podRules{carried: p.carrier.exists(), hostPorts: ports, guarded: p.guarded, bridges: listBridges(links)}
+	for name, node := range p.nodes {
+		p.countAddrs(l, name, node, +1)
+	}
+	err = p.updatePodRules(&l.rules)
 	if p.hasRules = err == nil; p.hasRules {
 		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs))
 	}
 	errs := []error{offErr, err, p.reconcileResolver()}
-	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, nodes, tunnels) }))
+	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, l) }))
 	lost := maps.Clone(p.attached)
-	for _, l := range links {
-		delete(lost, l.Name)
+	for _, link := range links {
+		delete(lost, link.Name)
 	}
 	for _, pod := range lost { // somebody has deleted its link
 		if err := p.connectPod(pod); !errors.Is(err, os.ErrClosed) {
@@ -167,7 +199,7 @@ func (p *podNamespaces) reconcileKernel() error {
 	return errors.Join(errs...)
 }
 
-func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, nodes map[string]knownNode, tunnels map[string]tunnel) error {
+func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnetlink.Link, l *layout) error {
 	own, _, err := p.ensureNodeLink(c)
 	if err != nil {
 		return err
@@ -176,61 +208,43 @@ func (p *podNamespaces) reconcileLinksAndRoutes(c *rtnetlink.Conn, links []rtnet
 	if err != nil {
 		return err
 	}
-	self := nodes[p.nodeName]
-	p.mtu = podMTU(p.network, uplinkMTU(links, findLinkOfAddr(addrs, p.nodeAddr)), self.Addrs)
+	self := p.nodes[p.nodeName]
+	p.mtu = podMTU(p.network, p.carrier, uplinkMTU(links, findLinkOfAddr(addrs, p.nodeAddr)), self.Addrs)
 	errs := []error{p.reconcileNodeAddrs(c, own, addrs, self.Prefixes)}
-	var vxlan rtnetlink.Link
 	if p.network.VXLAN.Mode != "" {
-		vxlan, err = p.raiseTunnel(c, addrs, self.Prefixes)
+		l.vxlan, err = p.raiseTunnel(c, addrs)
 		errs = append(errs, err)
 	}
 
-	want, owners, unrouted := map[netip.Prefix]routeTarget{}, map[netip.Prefix]string{}, map[unroutedNode]bool{}
+	want := newRoutePlan()
+	for name, node := range p.nodes {
+		p.planRoutesTo(want, l, name, node)
+	}
 	for _, vips := range p.network.Services { // the machine's own packets need a route before the proxy's rules see them
-		want[vips] = routeTarget{link: own.Index}
+		want.routes[vips] = routeTarget{link: own.Index}
 	}
 	for _, pods := range p.network.Pods { // the machine's own address wins over this route
-		want[hostPrefix(ResolverAddr(pods.Addr()))] = p.chooseStandIn(nodes, addrs, pods)
+		want.routes[hostPrefix(ResolverAddr(pods.Addr()))] = p.chooseStandIn(want.routes, addrs, pods)
 	}
-	for _, l := range links {
-		podAddrs := addrsOfPodLink(l)
-		if len(podAddrs) > 0 && l.Flags&unix.IFF_UP == 0 {
-			errs = append(errs, ignoreErrno(c.SetLinkFlag(l.Index, unix.IFF_UP, true), unix.ENODEV))
+	for _, link := range links {
+		podAddrs := addrsOfPodLink(link)
+		if len(podAddrs) > 0 && link.Flags&unix.IFF_UP == 0 {
+			errs = append(errs, ignoreErrno(c.SetLinkFlag(link.Index, unix.IFF_UP, true), unix.ENODEV))
 		}
 		for _, addr := range podAddrs {
-			want[hostPrefix(addr)] = routeTarget{link: l.Index}
+			want.routes[hostPrefix(addr)] = routeTarget{link: link.Index}
 		}
 	}
-	for name, node := range nodes {
-		for _, prefix := range node.Prefixes {
-			t, isTunnelled := tunnels[name]
-			switch gateway := addrInFamily(node.Addrs, prefix.Addr().Is4()); {
-			case name == p.nodeName: // unreachable, or packets for unused addresses would go to and fro between here and the router
-				want[prefix] = routeTarget{}
-			case isTunnelled && vxlan.Index != 0:
-				want[prefix], err = routeThroughTunnel(c, vxlan.Index, name, prefix, t)
-				errs = append(errs, err)
-			case !gateway.IsValid():
-				unrouted[unroutedNode{name, prefix, "it has no address of that family"}] = true
-			default:
-				want[prefix], owners[prefix] = routeTarget{gateway: gateway}, name
-			}
-		}
+	if p.carrier.exists() {
+		errs = append(errs, p.routeThroughCarrier(c, addrs, want.routes))
+	} else if l.vxlan != 0 {
+		errs = append(errs, reconcileNeighbours(c, l.vxlan, want.neighbours))
 	}
-	offLink, err := reconcileRoutes(c, want)
-	for _, prefix := range offLink {
-		reason := fmt.Sprint(want[prefix].gateway, " is not on a link of this machine")
-		if owners[prefix] != "" {
-			unrouted[unroutedNode{owners[prefix], prefix, reason}] = true
-		}
+	have, err := listOwnRoutes(c)
+	if err == nil {
+		err = p.changeRoutes(c, have, want)
+		p.complaints = want.unrouted
 	}
-	for u := range unrouted {
-		if !p.complaints[u] {
-			p.log.Warn("no route to the pods of a node; they are reached only with PodNetwork.VXLAN, or if the network routes their prefix",
-				"node", u.name, "prefix", u.prefix, "reason", u.reason)
-		}
-	}
-	p.complaints = unrouted
 	return errors.Join(append(errs, err)...)
 }
 
@@ -264,33 +278,4 @@ func (p *podNamespaces) reconcileNodeAddrs(c *rtnetlink.Conn, link rtnetlink.Lin
 		err = errors.Join(err, c.AddAddr(hostAddr(link, addr)))
 	}
 	return err
-}
-
-// reconcileRoutes changes only what differs. It returns the prefixes whose gateways the kernel has refused as not being neighbours.
-func reconcileRoutes(c *rtnetlink.Conn, want map[netip.Prefix]routeTarget) (offLink []netip.Prefix, err error) {
-	have, err := listOwnRoutes(c)
-	if err != nil {
-		return nil, err
-	}
-	missing := maps.Clone(want)
-	for _, r := range have {
-		if wanted, ok := missing[r.Dst]; ok && wanted == targetOf(r) && r.Metric == ownRouteMetric {
-			delete(missing, r.Dst)
-		} else {
-			err = errors.Join(err, deleteRoute(c, r))
-			if r.Tunnel.Dst.IsValid() && want[r.Dst].gateway != r.Gateway {
-				err = errors.Join(err, ignoreErrno(c.DeleteNeighbour(r.Link, r.Gateway), unix.ENOENT, unix.ENODEV))
-			}
-		}
-	}
-	for dst, to := range missing {
-		switch refusal := replaceRoute(c, dst, to); {
-		case refusal == nil:
-		case to.gateway.IsValid() && ignoreErrno(refusal, unix.ENETUNREACH, unix.EHOSTUNREACH, unix.ENETDOWN) == nil:
-			offLink = append(offLink, dst)
-		case ignoreErrno(refusal, unix.ENODEV, unix.ENETDOWN) != nil: // otherwise the link is going, which causes another round
-			err = errors.Join(err, fmt.Errorf("routing %v: %w", dst, refusal))
-		}
-	}
-	return offLink, err
 }

@@ -3,7 +3,6 @@ package podnet
 import (
 	"context"
 	"fmt"
-	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -19,16 +18,18 @@ const (
 
 // podRules is what the table depends on, beside the settings.
 type podRules struct {
-	nodes     map[string]knownNode
-	tunnels   map[string]tunnel
-	hostPorts []hostPort
-	guarded   guardedFamilies
-	bridges   []bridge
+	direct     addrSet // of the machines that get packets under a pod's own address
+	tunnelled  addrSet // of those whose pods are behind a tunnel
+	tunnelEnds addrSet // that may send into VXLAN
+	carried    bool
+	hostPorts  []hostPort
+	guarded    guardedFamilies
+	bridges    []bridge
 }
 
 // planPodRules returns the table of the pod network itself. Policy knows pods by their addresses, so a pod may send only from its
-// own. With Masquerade, packets from pods to anything but pods and nodes leave under the machine's address.
-func planPodRules(network *state.PodNetwork, in podRules) *nft.Plan {
+// own. With Masquerade, packets from pods to anything but pods and servers leave under the machine's address.
+func planPodRules(network *state.PodNetwork, in *podRules) *nft.Plan {
 	plan := &nft.Plan{Table: podRulesTable, Chains: []nft.Chain{{
 		Name: "sources", Type: nft.Filter, Hook: nft.Prerouting, Priority: prioritySources,
 		Rules: []nft.Rule{{ID: "forged", Exprs: []nft.Expr{
@@ -43,53 +44,34 @@ func planPodRules(network *state.PodNetwork, in podRules) *nft.Plan {
 		plan.Chains = append(plan.Chains, planHostPorts(in.hostPorts)...)
 	}
 	if network.VXLAN.Mode != "" {
-		planTunnelRules(plan, network, in.nodes)
+		planTunnelRules(plan, network, &in.tunnelEnds)
 	}
-	if network.Masquerade || network.VXLAN.Mode != "" {
+	if in.carried {
+		planCarrierRules(plan, network)
+	}
+	if network.Masquerade || network.VXLAN.Mode != "" || in.carried {
 		planMasquerade(plan, network, in)
 	}
 	return plan
 }
 
 // planMasquerade also covers the packets to a machine that is behind a tunnel, since only those to its pods go through that.
-func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in podRules) {
-	var direct, tunnelled []netip.Addr
-	for name, node := range in.nodes {
-		if _, ok := in.tunnels[name]; ok {
-			tunnelled = append(tunnelled, node.Addrs...)
-		} else {
-			direct = append(direct, node.Addrs...)
-		}
-	}
+func planMasquerade(plan *nft.Plan, network *state.PodNetwork, in *podRules) {
 	leaving := nft.Chain{Name: "leaving", Type: nft.Nat, Hook: nft.Postrouting, Priority: nft.PrioritySNAT + 1} // after the proxy's
 	for _, pods := range network.Pods {
 		f := nft.FamilyOf(pods.Addr())
-		set, match := addrSet("nodes", f, direct), nft.NotInSet
+		direct := in.direct.inFamily("nodes", f)
+		plan.Sets = append(plan.Sets, direct)
+		match := []nft.Expr{f.DstAddr(nft.R0), nft.NotInSet(direct.Name, nft.R0)}
 		if !network.Masquerade {
-			set, match = addrSet("tunnelled", f, tunnelled), nft.InSet
+			tunnelled := in.tunnelled.inFamily("tunnelled", f)
+			plan.Sets, match = append(plan.Sets, tunnelled), append(match, f.DstAddr(nft.R0), nft.InSet(tunnelled.Name, nft.R0))
 		}
-		plan.Sets = append(plan.Sets, set)
 		leaving.Rules = append(leaving.Rules, nft.Rule{ID: "masquerade" + f.Suffix, Exprs: slices.Concat(
-			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods),
-			[]nft.Expr{f.DstAddr(nft.R0), match(set.Name, nft.R0), nft.Masquerade},
+			f.Match(), comparePrefix(f.SrcAddr, nft.Eq, pods), comparePrefix(f.DstAddr, nft.Ne, pods), match, []nft.Expr{nft.Masquerade},
 		)})
 	}
 	plan.Chains = append(plan.Chains, leaving)
-}
-
-// addrSet has those of the addresses that are of the family.
-func addrSet(name string, f *nft.IPFamily, addrs []netip.Addr) nft.Set {
-	keys := map[string]bool{}
-	for _, addr := range addrs {
-		if nft.FamilyOf(addr) == f {
-			keys[string(nft.Bytes(nil).Addr(addr))] = true
-		}
-	}
-	set := nft.Set{Name: name + f.Suffix, Key: []nft.Type{f.AddrType}}
-	for _, key := range slices.Sorted(maps.Keys(keys)) {
-		set.Elements = append(set.Elements, nft.Element{Key: key})
-	}
-	return set
 }
 
 func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.Prefix) []nft.Expr {
@@ -100,13 +82,16 @@ func comparePrefix(loadAddr func(nft.Reg) nft.Expr, op nft.CmpOp, prefix netip.P
 	}
 }
 
-func (p *podNamespaces) updatePodRules(in podRules) error {
+func (p *podNamespaces) updatePodRules(in *podRules) error {
 	want := planPodRules(p.network, in)
 	return p.rules.Do(context.Background(), func(ctx context.Context) error {
-		if p.plan != nil && nft.Diff(p.plan, want).Empty() && !p.rules.NeedsSync() {
-			return nil
+		var delta *nft.Delta
+		if p.plan != nil {
+			if delta = nft.Diff(p.plan, want); delta.Empty() && !p.rules.NeedsSync() {
+				return nil
+			}
 		}
-		if _, err := p.rules.Update(ctx, nil, func() *nft.Plan { return want }); err != nil {
+		if _, err := p.rules.Update(ctx, delta, func() *nft.Plan { return want }); err != nil {
 			return fmt.Errorf("writing the rules of the pod network: %w", err)
 		}
 		p.plan = want

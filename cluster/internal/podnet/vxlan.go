@@ -14,31 +14,28 @@ type tunnel struct {
 	remote netip.Addr
 }
 
-// planTunnels returns those from the named node, by the name of the other. machine has its addresses with their networks. Both ends come to
-// the same result, so that an answer takes the way of its question.
-func planTunnels(own string, self knownNode, nodes map[string]knownNode, machine []netip.Prefix) map[string]tunnel {
-	tunnels := map[string]tunnel{}
-	for name, node := range nodes {
-		if name == own || self.VXLAN.Mode == "" || node.VXLAN.Mode == "" || node.VXLAN.Port != self.VXLAN.Port {
-			continue
-		}
-		isDirect := func(prefix netip.Prefix) bool {
-			gateway := addrInFamily(node.Addrs, prefix.Addr().Is4())
-			return addrInFamily(self.Addrs, prefix.Addr().Is4()).IsValid() && slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Contains(gateway) })
-		}
-		if self.VXLAN.Mode != state.VXLANAlways && node.VXLAN.Mode != state.VXLANAlways && all(node.Prefixes, isDirect) {
-			continue
-		}
-		for _, is4 := range []bool{false, true} { // IPv4 wins: its header is shorter
-			if t := (tunnel{addrInFamily(self.Addrs, is4), addrInFamily(node.Addrs, is4)}); t.local.IsValid() && t.remote.IsValid() {
-				if !slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Addr() == t.local }) {
-					t.local = netip.Addr{}
-				}
-				tunnels[name] = t
+// planTunnel returns the one from self to another node, if they need one. machine has the addresses of self with their networks. Both
+// ends come to the same result, so that an answer takes the way of its question.
+func planTunnel(self, node knownNode, machine []netip.Prefix) (_ tunnel, ok bool) {
+	if self.VXLAN.Mode == "" || node.VXLAN.Mode == "" || node.VXLAN.Port != self.VXLAN.Port {
+		return tunnel{}, false
+	}
+	isDirect := func(prefix netip.Prefix) bool {
+		gateway := addrInFamily(node.Addrs, prefix.Addr().Is4())
+		return addrInFamily(self.Addrs, prefix.Addr().Is4()).IsValid() && slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Contains(gateway) })
+	}
+	if self.VXLAN.Mode != state.VXLANAlways && node.VXLAN.Mode != state.VXLANAlways && all(node.Prefixes, isDirect) {
+		return tunnel{}, false
+	}
+	for _, is4 := range []bool{true, false} { // IPv4 wins: its header is shorter
+		if t := (tunnel{addrInFamily(self.Addrs, is4), addrInFamily(node.Addrs, is4)}); t.local.IsValid() && t.remote.IsValid() {
+			if !slices.ContainsFunc(machine, func(p netip.Prefix) bool { return p.Addr() == t.local }) {
+				t.local = netip.Addr{}
 			}
+			return t, true
 		}
 	}
-	return tunnels
+	return tunnel{}, false
 }
 
 func all[T any](values []T, holds func(T) bool) bool {
@@ -71,12 +68,14 @@ func tunnelGateway(node string, prefix netip.Prefix) netip.Addr {
 }
 
 // podMTU leaves room for the tunnel's headers. Where that would be too little for IPv6, the tunnel's packets are fragmented instead.
-func podMTU(network *state.PodNetwork, uplink uint32, own []netip.Addr) uint32 {
+func podMTU(network *state.PodNetwork, carrier *Carrier, uplink uint32, own []netip.Addr) uint32 {
 	const headers4, headers6, leastForIPv6 = 50, 70, 1280
 	if network.MTU != 0 {
 		uplink = uint32(network.MTU)
 	}
 	switch {
+	case carrier.exists():
+		return max(uplink, leastForIPv6+carrier.Overhead) - carrier.Overhead
 	case network.VXLAN.Mode == "":
 		return uplink
 	case addrInFamily(own, false).IsValid():

@@ -56,44 +56,67 @@ func (p *podNamespaces) ensureTunnelLink(c *rtnetlink.Conn) (link rtnetlink.Link
 	return link, nil
 }
 
-// raiseTunnel opens the port only if the rules that guard it are in force.
-func (p *podNamespaces) raiseTunnel(c *rtnetlink.Conn, addrs []rtnetlink.Addr, prefixes []netip.Prefix) (rtnetlink.Link, error) {
+func (p *podNamespaces) raiseTunnel(c *rtnetlink.Conn, addrs []rtnetlink.Addr) (index uint32, err error) {
 	link, err := p.ensureTunnelLink(c)
-	if err == nil && link.MTU != p.mtu {
+	if err == nil {
+		err = p.raiseGuardedLink(c, link, addrs)
+	}
+	if err != nil {
+		return link.Index, fmt.Errorf("opening the tunnel on UDP port %d: %w", p.network.VXLAN.Port, err)
+	}
+	return link.Index, nil
+}
+
+// raiseGuardedLink opens a tunnel only if the rules that guard it are in force.
+func (p *podNamespaces) raiseGuardedLink(c *rtnetlink.Conn, link rtnetlink.Link, addrs []rtnetlink.Addr) (err error) {
+	if link.MTU != p.mtu {
 		err = c.SetMTU(link.Index, p.mtu)
 	}
 	if err == nil && link.Flags&unix.IFF_UP == 0 && p.hasRules {
 		err = errors.Join(ignoreErrno(c.OmitLinkLocalAddr(link.Index), unix.EAFNOSUPPORT, unix.EOPNOTSUPP), c.SetLinkFlag(link.Index, unix.IFF_UP, true))
 	}
 	if err != nil {
-		return link, fmt.Errorf("opening the tunnel on UDP port %d: %w", p.network.VXLAN.Port, err)
+		return err
 	}
-	return link, p.reconcileNodeAddrs(c, link, addrs, prefixes)
+	return p.reconcileNodeAddrs(c, link, addrs, p.nodes[p.nodeName].Prefixes)
 }
 
-// routeThroughTunnel also tells the kernel the gateway's hardware address, again each time, since no listing of routes shows its loss.
-func routeThroughTunnel(c *rtnetlink.Conn, link uint32, node string, prefix netip.Prefix, t tunnel) (routeTarget, error) {
-	gateway, mac := tunnelGateway(node, prefix), tunnelMAC(node)
-	to := routeTarget{gateway: gateway, link: link, tunnel: rtnetlink.Tunnel{ID: tunnelVNI, Src: t.local, Dst: t.remote}}
-	return to, ignoreErrno(c.ReplaceNeighbour(link, gateway, mac[:]), unix.ENODEV)
+func reconcileNeighbours(c *rtnetlink.Conn, link uint32, want map[netip.Addr][6]byte) error {
+	listed, err := listCompletely(c.Neighbours)
+	have := make(map[netip.Addr][6]byte, len(want))
+	for _, n := range listed {
+		if n.Link == link && n.Permanent && len(n.HardwareAddr) == 6 {
+			have[n.Addr] = [6]byte(n.HardwareAddr)
+		}
+	}
+	return errors.Join(err, changeNeighbours(c, link, have, want))
+}
+
+// changeNeighbours tells the kernel the hardware addresses of the tunnel's gateways.
+func changeNeighbours(c *rtnetlink.Conn, link uint32, have, want map[netip.Addr][6]byte) (err error) {
+	for gateway := range have {
+		if _, stays := want[gateway]; !stays {
+			err = errors.Join(err, ignoreErrno(c.DeleteNeighbour(link, gateway), unix.ENOENT, unix.ENODEV))
+		}
+	}
+	for gateway, mac := range want {
+		if have[gateway] != mac {
+			err = errors.Join(err, ignoreErrno(c.ReplaceNeighbour(link, gateway, mac[:]), unix.ENODEV))
+		}
+	}
+	return err
 }
 
 // planTunnelRules keeps all but the nodes out of the tunnel. Pods must not use its port outside the pod network: under their node's
 // address they could pose as any other pod, or get the node's packets as answers.
-func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, nodes map[string]knownNode) {
+func planTunnelRules(plan *nft.Plan, network *state.PodNetwork, ends *addrSet) {
 	matchPort := func(load func(nft.Reg) nft.Expr) []nft.Expr {
 		return append(nft.MatchProto(unix.IPPROTO_UDP), load(nft.R0), nft.Compare(nft.Eq, nft.R0, nft.U16(network.VXLAN.Port)))
 	}
 	in := nft.Chain{Name: "tunnel-in", Type: nft.Filter, Hook: nft.Input, Priority: nft.PriorityPolicy}
 	out := nft.Chain{Name: "tunnel-out", Type: nft.Filter, Hook: nft.Forward, Priority: nft.PriorityPolicy}
-	var addrs []netip.Addr
-	for _, node := range nodes {
-		if node.VXLAN.Port == network.VXLAN.Port { // any other does not hold its pods back
-			addrs = append(addrs, node.Addrs...)
-		}
-	}
 	for _, f := range []*nft.IPFamily{nft.IPv4, nft.IPv6} {
-		set := addrSet("tunnel-ends", f, addrs)
+		set := ends.inFamily("tunnel-ends", f)
 		plan.Sets = append(plan.Sets, set)
 		in.Rules = append(in.Rules, nft.Rule{ID: "stranger" + f.Suffix, Exprs: slices.Concat(
 			f.Match(), matchPort(nft.DstPort), []nft.Expr{f.SrcAddr(nft.R0), nft.NotInSet(set.Name, nft.R0), nft.Count, nft.Drop},
