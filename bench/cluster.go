@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -133,35 +134,69 @@ func measureIdleCluster(ctx context.Context) (t idleClusterTimes, err error) {
 	return idleClusterTimes{medianMicros(took) / 1000, millisSince(began)}, err
 }
 
-// measureRestartWithManyPods stores 1,000 services of 100 pods each, which run on 1,000 nodes that only have rows. Ready means that
-// the restarted node serves all their names and endpoints.
-func measureRestartWithManyPods(ctx context.Context) (ms float64, err error) {
+func measureRestartWithManyPods(ctx context.Context) (float64, error) {
+	ms, err := timeRestarts(ctx, nodeArgument)
+	return median(ms[nodeArgument]), err
+}
+
+func measureRestartAgainstStore(ctx context.Context) (node, store float64, err error) {
+	ms, err := timeRestarts(ctx, slices.Repeat([]string{storeArgument, nodeArgument}, 3)...)
+	return median(ms[nodeArgument]), median(ms[storeArgument]), err
+}
+
+// timeRestarts stores 1,000 services of 100 pods each, which run on 1,000 nodes that only have rows. Ready means that
+// the restarted node serves all their names and endpoints. It restarts once for each of the arguments, and returns the times by those.
+func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]float64, err error) {
 	c, err := openRealCluster(ctx, nil)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
 	var rev raftstore.Revision
 	for i := range 1000 {
 		if rev, err = storeRunningSet(ctx, c.nodes[0], i); err != nil {
-			return 0, err
+			return nil, err
 		}
 	}
 	i := slices.IndexFunc(c.nodes, func(n *cluster.Node) bool { return n.Name() != n.Leader() && !n.Store.Stats().Leading })
 	if err := errors.Join(c.nodes[0].WaitRevision(ctx, rev), c.nodes[i].Close()); err != nil {
-		return 0, err
+		return nil, err
 	}
 	self, err := os.Executable()
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	debug.FreeOSMemory() // so that this process does not collect the garbage of the set-up meanwhile
-	cfg := c.configs[i]
-	out, err := exec.CommandContext(ctx, self, nodeArgument, cfg.Name, cfg.Dir, cfg.Listen).CombinedOutput()
-	if err != nil {
-		return 0, fmt.Errorf("%w: %s", err, out)
+	cfg, ms := c.configs[i], map[string][]float64{}
+	for _, as := range arguments {
+		out, err1 := exec.CommandContext(ctx, self, as, cfg.Name, cfg.Dir, cfg.Listen).CombinedOutput()
+		took, err2 := strconv.ParseFloat(string(out), 64)
+		if err := cmp.Or(err1, err2); err != nil {
+			return nil, fmt.Errorf("%w: %s", err, out)
+		}
+		ms[as] = append(ms[as], took)
 	}
-	return strconv.ParseFloat(string(out), 64)
+	return ms, nil
+}
+
+// storeArgument is as nodeArgument, for only the store of that node.
+const storeArgument = "restart-as-store"
+
+var restarters = map[string]func(name, dir, listen string) error{nodeArgument: restartAsNode, storeArgument: restartAsStore}
+
+func restartAsStore(name, dir, listen string) error {
+	began := time.Now()
+	s, err := raftstore.Open(raftstore.Config{Name: name, Cluster: "cluster", Dir: filepath.Join(dir, "store"), Listen: listen, HeartbeatTimeout: 1500 * time.Millisecond})
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if err := s.WaitReady(context.Background()); err != nil {
+		return err
+	}
+	_, err = s.Get(context.Background(), "/apps/app999") // the last that was written
+	fmt.Print(millisSince(began))
+	return err
 }
 
 // nodeArgument makes this program a node that restarts, with a heap of its own, and prints how many milliseconds that took.

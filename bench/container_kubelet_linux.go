@@ -53,21 +53,30 @@ type kubernetes struct {
 	api   *http.Transport
 }
 
-func startKubernetes(ctx context.Context, m *podMachine) (_ startPodsFunc, err error) {
+func prepareKubernetes(ctx context.Context, m *podMachine) (_ *kubernetes, err error) {
 	k := &kubernetes{podMachine: m, api: &http.Transport{
 		DialContext: m.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // it makes its own certificate
+		MaxIdleConnsPerHost: 256,
 	}}
 	context.AfterFunc(ctx, k.api.CloseIdleConnections)
 	if k.peers, err = filepath.Abs(peerPath("")); err != nil {
+		return nil, err
+	}
+	if _, err := exec.LookPath(k.peers + "/kubernetes/bin/kube-apiserver"); err != nil {
+		return nil, fmt.Errorf("%w: %w", errNoPeer, err)
+	}
+	return k, k.writeFiles()
+}
+
+func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) {
+	k, err := prepareKubernetes(ctx, m)
+	if err != nil {
 		return nil, err
 	}
 	for _, program := range []string{k.peers + "/kubernetes/bin/kubelet", k.peers + "/containerd/usr/lib/cni/ptp", "runc"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return nil, fmt.Errorf("%w: %w", errNoPeer, err)
 		}
-	}
-	if err := k.writeFiles(); err != nil {
-		return nil, err
 	}
 	if err := k.boot(ctx); err != nil {
 		return nil, err
@@ -100,31 +109,44 @@ func (k *kubernetes) writeFiles() error {
 	return err
 }
 
-func (k *kubernetes) boot(ctx context.Context) error {
+const (
+	kubeClientFlags = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
+	kubeControllers = "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"
+)
+
+func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
 	if _, err := k.Run("sh", "-c", `mount --bind "$0/lib" /var/lib && mount --bind "$0/log" /var/log`, k.dir); err != nil {
 		return err
 	}
 	err := k.startAll(
-		"containerd --config containerd.toml",
 		"etcd --data-dir /var/lib/etcd",
 		"kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address 127.0.0.1 --advertise-address "+boxAddr+" --cert-dir certs --token-auth-file tokens"+
 			" --service-account-key-file accounts.key --service-account-signing-key-file accounts.key --service-account-issuer https://box"+
-			" --service-cluster-ip-range 10.96.0.0/16")
+			" --service-cluster-ip-range 10.96.0.0/16"+flags)
 	if err != nil {
 		return err
 	}
-	err = k.await(ctx, "kube-apiserver", func() error {
+	return k.await(ctx, "kube-apiserver", func() error {
 		_, err := k.fetch(ctx, "GET", "readyz", "")
-		if err == nil {
-			_, err = k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images", "import", k.dir+"/image.tar")
-		}
+		return err
+	})
+}
+
+func (k *kubernetes) boot(ctx context.Context) error {
+	if err := k.startAPIServer(ctx, ""); err != nil {
+		return err
+	}
+	if err := k.startAll("containerd --config containerd.toml"); err != nil {
+		return err
+	}
+	err := k.await(ctx, "containerd", func() error {
+		_, err := k.Run(k.peers+"/containerd/usr/bin/ctr", "--namespace", "k8s.io", "images", "import", k.dir+"/image.tar")
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	const client = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
-	err = k.startAll("kube-scheduler"+client, "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"+client,
+	err = k.startAll("kube-scheduler"+kubeClientFlags, kubeControllers+kubeClientFlags,
 		"kubelet --config kubelet.json --kubeconfig kubeconfig --node-ip "+boxAddr)
 	if err != nil {
 		return err
@@ -168,6 +190,9 @@ func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.Re
 		return nil, err
 	}
 	request.Header = http.Header{"Authorization": {"Bearer bench"}, "Content-Type": {"application/json"}}
+	if method == "PATCH" {
+		request.Header.Set("Content-Type", "application/strategic-merge-patch+json") // as a kubelet's
+	}
 	response, err := k.api.RoundTrip(request)
 	if err != nil {
 		return nil, err

@@ -42,6 +42,25 @@ type podMachine struct {
 	dir string // with image.tar
 }
 
+func openPodMachine() (m *podMachine, err error) {
+	m = &podMachine{}
+	if m.dir, err = scratchDir(); err != nil {
+		return nil, err
+	}
+	if m.net, err = netns.New(); err != nil {
+		return nil, fmt.Errorf("%w: %w", errUnjudged, err)
+	}
+	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"), m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
+		return nil, errors.Join(err, m.net.Close())
+	}
+	if m.Box, err = box.Open("box", m.net); err != nil {
+		return nil, fmt.Errorf("%w: %w", errUnjudged, errors.Join(err, m.net.Close()))
+	}
+	return m, nil
+}
+
+func (m *podMachine) close() error { return errors.Join(m.Close(), m.net.Close()) }
+
 // startPodsFunc stores pods one by one, and returns when a watch has shown all of them ready.
 type startPodsFunc func(ctx context.Context, names []string) error
 
@@ -59,24 +78,14 @@ func measurePods(ctx context.Context) (r podRound, err error) {
 func measurePodMachine(ctx context.Context, boot func(context.Context, *podMachine) (startPodsFunc, error)) (c podCosts, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	m := &podMachine{}
-	if m.dir, err = scratchDir(); err != nil {
+	m, err := openPodMachine()
+	if err != nil {
 		return c, err
 	}
+	defer func() { err = errors.Join(err, m.close()) }()
 	if err := writePodImage(m.dir + "/image.tar"); err != nil {
 		return c, err
 	}
-	if m.net, err = netns.New(); err != nil {
-		return c, fmt.Errorf("%w: %w", errUnjudged, err)
-	}
-	defer m.net.Close()
-	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"), m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
-		return c, err
-	}
-	if m.Box, err = box.Open("box", m.net); err != nil {
-		return c, fmt.Errorf("%w: %w", errUnjudged, err)
-	}
-	defer func() { err = errors.Join(err, m.Close()) }()
 	startPods, err := boot(ctx, m)
 	if err != nil {
 		return c, err

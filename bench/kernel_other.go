@@ -49,3 +49,5 @@ func measurePolicyPath(context.Context) (policyPath, error)       { return polic
 func measurePolicyEvents(context.Context) (policyEvents, error)   { return policyEvents{}, errLinux }
 func measurePolicyProgram(context.Context) (policyProgram, error) { return policyProgram{}, errLinux }
 func measurePolicyStress(context.Context) (policyStress, error)   { return policyStress{}, errLinux }
+
+func fillKubernetes(context.Context, fleetSize) (fleetFigures, error) { return nil, errLinux }

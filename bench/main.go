@@ -25,7 +25,7 @@ import (
 )
 
 // rows are all comparisons, by area.
-var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows())
+var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows(), fleet.rows())
 
 // quickRounds is the number of rounds with -quick.
 const quickRounds = 3
@@ -35,8 +35,8 @@ func main() {
 		fmt.Fprintln(os.Stderr, "bench:", listenAsPod(os.Args[2]))
 		os.Exit(1)
 	}
-	if len(os.Args) == 5 && os.Args[1] == nodeArgument {
-		if err := restartAsNode(os.Args[2], os.Args[3], os.Args[4]); err != nil {
+	if len(os.Args) == 5 && restarters[os.Args[1]] != nil {
+		if err := restarters[os.Args[1]](os.Args[2], os.Args[3], os.Args[4]); err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
 			os.Exit(1)
 		}
@@ -50,8 +50,10 @@ func main() {
 	bySize := flag.Bool("sizes", false, "compare membership with 10 to 500 members instead, and put the table into ../docs")
 	traces := flag.String("packing", "", "compare the GPU packing policies on the traces in this `directory` instead, and put table and plot into ../docs")
 	headlinesOnly := flag.Bool("headlines", false, "measure nothing; regenerate the summaries in README.md and docs/benchmarks.md from the raw tables")
+	fleetFlags := defineFleetFlags()
 	flag.Usage = printUsage
 	flag.Parse()
+	*fleet = *newFleetArea(fleetFlags(*quick)) // in place, since its rows point into it
 	chosen, err := chooseRows(rows, flag.Args(), *only)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
@@ -119,6 +121,14 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 	if quick {
 		rounds, limit = quickRounds, 25*time.Minute
 	}
+	for _, r := range chosen {
+		if r.prepare != nil {
+			r.prepare()
+		}
+	}
+	if !slices.ContainsFunc(chosen, func(r row) bool { return !r.once }) {
+		rounds = 1
+	}
 	var results []result
 	if !asJSON {
 		fmt.Print(formatHeader(resultColumns))
@@ -141,7 +151,7 @@ func runBenchmarks(ctx context.Context, chosen []row, recorded []record, quick, 
 		return 1
 	}
 	if write {
-		if err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])), writeSummaries(docsDir)); err != nil {
+		if err := errors.Join(recordResults(docsDir, rows, results, describeRun(rounds, os.Args[1:])), fleet.recordPoints(docsDir), writeSummaries(docsDir)); err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
 			return 1
 		}

@@ -64,7 +64,11 @@ func describeRun(rounds int, args []string) string {
 		}
 		command += " " + arg
 	}
-	return fmt.Sprintf("%s, %d rounds, %s, `%s`", time.Now().Format(time.DateOnly), rounds, describeMachine(), command)
+	count := fmt.Sprint(rounds, " rounds")
+	if rounds == 1 {
+		count = "1 round"
+	}
+	return fmt.Sprintf("%s, %s, %s, `%s`", time.Now().Format(time.DateOnly), count, describeMachine(), command)
 }
 
 // recordResults puts the results of a run into their areas' tables, in the order of all. A row that did not run, or could

@@ -30,6 +30,8 @@ type row struct {
 	target       target
 	ours, theirs measureFunc     // theirs is nil without a peer
 	both         measurePairFunc // instead of ours and theirs
+	once         bool            // it takes too long for more than one round
+	prepare      func()          // if set, it is called for each chosen row before the first one runs
 
 	// total, if set, makes the figures sums over the rounds instead of medians. It receives both sums and returns text to
 	// append to the row's description, or an error if the run is inconclusive.
@@ -114,6 +116,9 @@ type result struct {
 // runRounds does the row's rounds, ours and theirs in turns.
 func (r row) runRounds(ctx context.Context, rounds int) result {
 	var ours, theirs, ratios []float64
+	if r.once {
+		rounds = 1
+	}
 	for i := range rounds {
 		o, t, err := r.runRound(ctx, i)
 		if err != nil {

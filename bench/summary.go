@@ -55,16 +55,21 @@ func renderSummaries(docs string) (map[string][]byte, error) {
 	readme, err2 := os.ReadFile(readmePath(docs))
 	headlines, err3 := findHeadlines(records)
 	claims, err4 := formatClaims(readmeClaims, records)
-	if err := errors.Join(err1, err2, err3, err4); err != nil {
+	points, err5 := readFleetPoints(docs)
+	if err := errors.Join(err1, err2, err3, err4, err5); err != nil {
 		return nil, err
 	}
 	page = replaceSection(page, "headlines", formatHeadlines(headlines))
 	page = replaceSection(page, "missed", formatMissed(records))
-	return map[string][]byte{
+	files := map[string][]byte{
 		pagePath:         page,
 		readmePath(docs): replaceSection(readme, "speed", claims),
 		filepath.Join(docs, "benchmarks", "headlines.svg"): []byte(drawHeadlineChart(headlines)),
-	}, nil
+	}
+	if len(points) > 0 {
+		files[filepath.Join(docs, "benchmarks", "fleet.svg")] = []byte(drawFleetPlot(points))
+	}
+	return files, nil
 }
 
 func writeSummaries(docs string) error {

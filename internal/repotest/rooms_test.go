@@ -53,7 +53,10 @@ var rooms = map[string]string{
 }
 
 // addons are the folders of cluster that stand above it, and import it.
-var addons = []string{"ingress", "loadbalancer"}
+var addons = []string{"ingress", "loadbalancer", "machines"}
+
+// benchProgram is no library. It is below cluster only to import the protocol of workers.
+const benchProgram = "cluster/internal/benchfleet"
 
 // withoutStore has the rooms that could work on a node that has no replica, each with the package of the store that it may import.
 var withoutStore = map[string]string{
@@ -67,7 +70,7 @@ func TestRoomsOfClusterImportDownwards(t *testing.T) {
 	const below = module + "/cluster/"
 	for _, p := range golist(t, below+"...") {
 		room, isBelow := strings.CutPrefix(p.ImportPath, below)
-		if first, _, _ := strings.Cut(room, "/"); slices.Contains(addons, first) {
+		if first, _, _ := strings.Cut(room, "/"); slices.Contains(addons, first) || "cluster/"+room == benchProgram {
 			continue
 		}
 		allowed, known := rooms[room]

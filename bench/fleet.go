@@ -1,0 +1,143 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"flag"
+	"slices"
+	"strings"
+)
+
+// fleetSettings has the sizes of the area fleet. A row appends its own to its description, so a record always says them.
+type fleetSettings struct {
+	workers, middleWorkers, mostPods, peerNodes, peerPods int
+	flags, profiles                                       string // for benchfleet
+}
+
+var (
+	fullFleet  = fleetSettings{workers: 10_000, middleWorkers: 1000, mostPods: 1_000_000, peerNodes: 1000, peerPods: 10_000}
+	quickFleet = fleetSettings{workers: 1000, middleWorkers: 300, mostPods: 100_000, peerNodes: 100, peerPods: 1000}
+)
+
+// defineFleetFlags returns what gives the settings once the flags are parsed.
+func defineFleetFlags() func(quick bool) fleetSettings {
+	workers := flag.Int("fleet-workers", 0, "workers of the largest cluster, each with 30 pods (default 10000, with -quick 1000)")
+	mostPods := flag.Int("fleet-pods", 0, "pods on one server, 100 a worker (default 1000000, with -quick 100000)")
+	peerNodes := flag.Int("fleet-peer-nodes", 0, "nodes in the comparison with Kubernetes (default 1000, with -quick 100)")
+	peerPods := flag.Int("fleet-peer-pods", 0, "pods in that comparison (default 10 a node)")
+	flags := flag.String("fleet-flags", "", "more `flags` for cluster/internal/benchfleet, such as '-limit 10m'")
+	profiles := flag.String("fleet-profiles", "", "keep the logs and the CPU and heap profiles of servers and workers in this `directory`")
+	return func(quick bool) fleetSettings {
+		s := fullFleet
+		if quick {
+			s = quickFleet
+		}
+		s.workers, s.mostPods, s.peerNodes = cmp.Or(*workers, s.workers), cmp.Or(*mostPods, s.mostPods), cmp.Or(*peerNodes, s.peerNodes)
+		s.peerPods, s.flags, s.profiles = cmp.Or(*peerPods, 10*s.peerNodes), *flags, *profiles
+		return s
+	}
+}
+
+// fleetArea has the clusters that its rows share.
+type fleetArea struct {
+	small, middle, large, crowded, compared fleetRun
+
+	kube    fleetFigures // nil until it has run
+	kubeErr error
+}
+
+var fleet = newFleetArea(fullFleet)
+
+func newFleetArea(s fleetSettings) *fleetArea {
+	run := func(size fleetSize) fleetRun {
+		return fleetRun{fleetSize: size, flags: strings.Fields(s.flags), profiles: s.profiles}
+	}
+	withAgents := func(workers int) fleetRun {
+		return run(fleetSize{Servers: 3, Workers: workers, Pods: 30 * workers, Replicas: 10})
+	}
+	return &fleetArea{
+		small: withAgents(100), middle: withAgents(s.middleWorkers), large: withAgents(s.workers),
+		crowded:  run(fleetSize{Servers: 1, Workers: s.mostPods / 100, Pods: s.mostPods, Replicas: 100, Pretend: true}),
+		compared: run(fleetSize{Servers: 1, Workers: s.peerNodes, Pods: s.peerPods, Replicas: 10, Pretend: true}),
+	}
+}
+
+// fleetFigure is a figure of a step of a run, multiplied by scale.
+type fleetFigure struct {
+	run        *fleetRun
+	step, name string
+	scale      float64
+}
+
+func (f fleetFigure) measure(ctx context.Context) (float64, error) {
+	figure, err := f.run.figure(ctx, f.step, f.name)
+	return figure * f.scale, err
+}
+
+// fleetRow makes a row of our figure and, if there is one, the peer's.
+func fleetRow(work, unit, peer string, goal target, figures ...fleetFigure) row {
+	r := row{area: "fleet", work: work, unit: unit, peer: peer, target: goal, once: true, ours: figures[0].measure}
+	r.total = func(float64, float64) (string, error) { return figures[0].run.String(), nil }
+	r.prepare = func() {
+		for _, f := range figures {
+			f.run.steps = append(f.run.steps, f.step)
+		}
+	}
+	if len(figures) > 1 {
+		r.theirs = figures[1].measure
+	}
+	return r
+}
+
+const (
+	kubeControlPlane = "Kubernetes 1.34.3, etcd 3.4.16"
+	hundredWorkers   = "ours with 100 workers"
+)
+
+// rows come in five groups, each with the first word of its descriptions.
+func (a *fleetArea) rows() []row {
+	large := func(step, name string) fleetFigure { return fleetFigure{&a.large, step, name, 1} }
+	againstSmall := func(r *fleetRun, work, unit string, limit float64, step, name string, scale float64) row {
+		return fleetRow(work, unit, hundredWorkers, ratioAtMost(limit), fleetFigure{r, step, name, scale}, fleetFigure{&a.small, step, name, scale})
+	}
+	costs := func(group string, r *fleetRun) []row {
+		return []row{
+			againstSmall(r, group+": the servers' CPU for a pod, from Put to ready", "ms", 1.5, "fill", "serversCPUMillisPerPod", 1),
+			againstSmall(r, group+": a worker with data planes and 30 pods, live memory", "KB", 2, "cost", "workerBytes", 1e-3),
+			againstSmall(r, group+": that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2, "cost", "receivedBytesPerSecond", 1),
+		}
+	}
+	harm := func(what, step string) row {
+		return fleetRow("largest: "+what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0), large(step, "harmed"))
+	}
+	againstKube := func(work, unit string, goal target, name string) row {
+		r := fleetRow(work, unit, kubeControlPlane, goal, fleetFigure{&a.compared, "fill", name, 1})
+		r.theirs = func(ctx context.Context) (float64, error) {
+			if a.kube == nil && a.kubeErr == nil {
+				a.kube, a.kubeErr = fillKubernetes(ctx, a.compared.fleetSize)
+			}
+			return a.kube[name], a.kubeErr
+		}
+		return r
+	}
+	ready := fleetRow("largest: all workers join and all pods are ready", "s", "half an hour", ratioAtMost(1), large("fill", "seconds"))
+	ready.ours, ready.both = nil, func(ctx context.Context) (float64, float64, error) {
+		join, err1 := a.large.figure(ctx, "join", "seconds")
+		fill, err2 := a.large.figure(ctx, "fill", "seconds")
+		return join + fill, 1800, cmp.Or(err1, err2)
+	}
+	return slices.Concat([]row{ready}, costs("largest", &a.large), []row{
+		fleetRow("largest: the busiest server's CPU for a pod", "ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),
+		fleetRow("largest: one worker stalls, starts of other pods that wait", "starts", "", figureAtMost(0), large("stall", "delayed")),
+		harm("a server is killed", "kill-server"), harm("the leader is killed", "kill-leader"), harm("all servers are killed and restart", "restart-servers"),
+		fleetRow("largest: a tenth of the workers die, until their pods are ready elsewhere", "s", "twice Failover", ratioAtMost(1),
+			large("deaths", "seconds"), large("deaths", "limitSeconds")),
+	}, costs("middle", &a.middle), []row{
+		fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}),
+		fleetRow("crowded: all pods are ready", "s", "", target{}, fleetFigure{&a.crowded, "fill", "seconds", 1}),
+		againstKube("compared: the servers' CPU for a pod, from Put to ready", "ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),
+		againstKube("compared: pods that become ready", "pods/s", ratioAtLeast(20), "podsPerSecond"),
+		{area: "fleet", work: "restart: a server with 100,000 pods, until it is ready, median of 3", unit: "ms", peer: "its store alone", target: ratioAtMost(2),
+			once: true, both: measureRestartAgainstStore},
+	})
+}

@@ -1,0 +1,96 @@
+package main
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+)
+
+// fleetSize is that of a cluster.
+type fleetSize struct {
+	Servers, Workers, Pods int
+	Replicas               int  // pods of each set and its service
+	Pretend                bool // the workers only speak the protocol
+}
+
+func (s fleetSize) String() string {
+	servers, workers := "1 server", "workers"
+	if s.Servers > 1 {
+		servers = fmt.Sprint(s.Servers, " servers")
+	}
+	if s.Pretend {
+		workers = "pretended workers"
+	}
+	return fmt.Sprintf("%s, %s %s, %s pods, %s services", servers, formatThousands(s.Workers), workers, formatThousands(s.Pods), formatThousands(s.Pods/s.Replicas))
+}
+
+type fleetFigures map[string]float64
+
+// stepResult is a line that benchfleet prints.
+type stepResult struct {
+	Step, Error string
+	Figures     fleetFigures
+}
+
+// fleetRun is one run of benchfleet. The first row that needs it takes the steps of all chosen rows, so no two clusters exist at once.
+type fleetRun struct {
+	fleetSize
+	flags, steps []string
+	profiles     string
+
+	results map[string]stepResult // nil until it has run
+	err     error
+}
+
+func (r *fleetRun) figure(ctx context.Context, step, name string) (float64, error) {
+	if r.results == nil {
+		r.results = map[string]stepResult{}
+		r.err = r.takeSteps(ctx)
+	}
+	figure, known := r.results[step].Figures[name]
+	if problem := r.results[step].Error; problem != "" {
+		return 0, errors.New(problem)
+	} else if !known {
+		return 0, cmp.Or(r.err, fmt.Errorf("the step %s has no figure %s", step, name))
+	}
+	return figure, nil
+}
+
+func (r *fleetRun) takeSteps(ctx context.Context) error {
+	if runtime.GOOS != "linux" {
+		return fmt.Errorf("%w: it needs Linux", errUnjudged)
+	}
+	program, err := buildProgram(ctx, "../cluster/internal/benchfleet")
+	if err != nil {
+		return err
+	}
+	args := []string{
+		fmt.Sprint("-servers=", r.Servers), fmt.Sprint("-workers=", r.Workers), fmt.Sprint("-pods=", r.Pods), fmt.Sprint("-replicas=", r.Replicas), fmt.Sprint("-pretend=", r.Pretend),
+	}
+	if r.profiles != "" {
+		args = append(args, "-profiles="+filepath.Join(r.profiles, fmt.Sprint(r.Workers, "-workers-", r.Pods, "-pods")))
+	}
+	cmd := exec.CommandContext(ctx, program, slices.Concat(r.flags, args, r.steps)...)
+	cmd.Stderr, cmd.Cancel = os.Stderr, func() error { return cmd.Process.Signal(os.Interrupt) } // so that it removes its directories
+	out, err := cmd.StdoutPipe()
+	if err = errors.Join(err, cmd.Start()); err != nil {
+		return err
+	}
+	for lines := bufio.NewScanner(out); lines.Scan(); {
+		var result stepResult
+		fmt.Fprintln(os.Stderr, lines.Text())
+		err = errors.Join(err, json.Unmarshal(lines.Bytes(), &result))
+		if r.results[result.Step] = result; result.Step == "fill" { // the later steps have only the pods that it has started
+			r.Pods = int(result.Figures["pods"])
+		}
+	}
+	return prefixError("benchfleet", errors.Join(err, cmd.Wait()))
+}

@@ -1,0 +1,126 @@
+//go:build linux
+
+// Benchfleet is our side of the area fleet of bench: it starts servers and workers as processes on the loopback interface, fills the
+// cluster with pods, and then takes the steps that are named.
+//
+//	benchfleet [flags] [cost] [stall] [kill-server] [kill-leader] [restart-servers] [deaths]
+//
+// It prints its progress on standard error, and a JSON object for each step on standard output.
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"math"
+	"os"
+	"os/signal"
+	"slices"
+	"strconv"
+	"syscall"
+	"time"
+)
+
+// Settings are the flags. Each child gets them too.
+type Settings struct {
+	Servers, Workers, Pods, Replicas int
+	Pretend                          bool
+	PerProcess, Ahead                int
+	Failover, Limit, Patience        time.Duration
+	ServerGC, WorkerGC               int
+	WorkerDir, Profiles              string
+}
+
+// figures are a step's results by name.
+type figures map[string]float64
+
+type step struct {
+	name string
+	take func(*fleet, context.Context) (figures, error)
+}
+
+// steps are in the order in which they are taken. The first two always are.
+var steps = []step{
+	{"join", (*fleet).joinWorkers}, {"fill", (*fleet).fillWithPods}, {"cost", (*fleet).measureWorkerCost}, {"stall", (*fleet).stallWorker},
+	{"kill-server", (*fleet).killFollower}, {"kill-leader", (*fleet).killLeader}, {"restart-servers", (*fleet).restartServers},
+	{"deaths", (*fleet).killWorkers},
+}
+
+func main() {
+	if len(os.Args) == 2 && os.Args[1] == childArgument {
+		serveParent()
+		return
+	}
+	var s Settings
+	flag.IntVar(&s.Servers, "servers", 3, "1, 3 or 5")
+	flag.IntVar(&s.Workers, "workers", 100, "40 to 19,000")
+	flag.IntVar(&s.Pods, "pods", 0, "a multiple of -replicas, at most 180 a worker (default 30 a worker)")
+	flag.IntVar(&s.Replicas, "replicas", 10, "pods of each set and its service")
+	flag.BoolVar(&s.Pretend, "pretend", false, "the workers only speak the protocol")
+	flag.IntVar(&s.PerProcess, "per-process", 2500, "the most workers in one process")
+	flag.IntVar(&s.Ahead, "ahead", 5000, "the most pods that are put and do not run yet")
+	flag.DurationVar(&s.Failover, "failover", 30*time.Second, "Config.Failover")
+	flag.DurationVar(&s.Limit, "limit", 40*time.Minute, "for the joins, and for the fill; the next steps go on with the pods that were put by then")
+	flag.DurationVar(&s.Patience, "patience", 3*time.Minute, "for any one wait")
+	flag.IntVar(&s.ServerGC, "server-gc", 100, "GOGC of the servers")
+	flag.IntVar(&s.WorkerGC, "worker-gc", 50, "GOGC of the workers")
+	flag.StringVar(&s.WorkerDir, "worker-dir", os.TempDir(), "where the workers have their `directory`")
+	flag.StringVar(&s.Profiles, "profiles", "", "keep each process's log, and its CPU and heap profiles of each step, in this `directory`")
+	flag.Parse()
+	s.Pods = cmp.Or(s.Pods, 30*s.Workers)
+	log.SetFlags(log.Ltime)
+	if err := run(s, flag.Args()); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run(s Settings, wanted []string) (err error) {
+	if !slices.Contains([]int{1, 3, 5}, s.Servers) || s.Workers < 40 || s.Workers > 19_000 || min(s.Pods, s.Replicas, s.PerProcess) < 1 ||
+		s.Pods%s.Replicas != 0 || s.Pods > 180*s.Workers || s.Ahead < s.Replicas {
+		return errors.New("a size is out of range: see -h")
+	}
+	for _, name := range wanted {
+		if !slices.ContainsFunc(steps, func(s step) bool { return s.name == name }) {
+			return fmt.Errorf("there is no step %q", name)
+		}
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	ctx, abort := context.WithCancelCause(ctx)
+	defer abort(nil)
+	go guardMemory(ctx, abort)
+	f := &fleet{Settings: s, abort: abort, step: "start", lastProgress: time.Now()}
+	defer func() { err = errors.Join(err, f.close()) }()
+	log.Printf("%d servers, %d workers, %d pods", s.Servers, s.Workers, s.Pods)
+	if err := f.startProcesses(ctx); err != nil {
+		return err
+	}
+	for i, step := range steps {
+		if i >= 2 && !slices.Contains(wanted, step.name) {
+			continue
+		}
+		f.beginProfiles(ctx, step.name)
+		got, err := step.take(f, ctx)
+		err = cmp.Or(err, context.Cause(ctx))
+		for name, figure := range got {
+			if figure != math.Trunc(figure) {
+				got[name], _ = strconv.ParseFloat(fmt.Sprintf("%.4g", figure), 64)
+			}
+		}
+		result := map[string]any{"step": step.name, "figures": got}
+		if err != nil {
+			result["error"] = err.Error()
+		}
+		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
+			return err
+		}
+		if f.endProfiles(ctx); ctx.Err() != nil || err != nil && i == 0 {
+			return cmp.Or(err, context.Cause(ctx))
+		}
+	}
+	return nil
+}

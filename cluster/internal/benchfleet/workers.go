@@ -1,0 +1,96 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"net"
+	"sync/atomic"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// The kinds of worker. No process has two.
+const (
+	labelKind = "kind"
+	plain     = "plain"
+	doomed    = "doomed"   // the tenth that dies
+	sampled   = "sampled"  // they have data planes, and their cost is measured
+	stalling  = "stalling" // one more with data planes
+)
+
+const sampledWorkers = 19
+
+// Workers has the calls of a child that is many workers.
+type Workers struct{ running, received atomic.Int64 }
+
+// Open returns when one more worker is ready. It runs until the process ends.
+func (w *Workers) Open(o Opening, _ *None) error {
+	cfg, room := o.nodeConfig(), int64(o.Pods/o.Workers*4/3+2)
+	cfg.Labels = clusterparts.Labels{clusterparts.LabelZone: o.Zone, labelKind: o.Kind}
+	cfg.Resources = scheduler.Resources{"cpu": room * podCPU, "memory": room * podMemory}
+	ctx, cancel := o.bePatient()
+	defer cancel()
+	if o.Pretend {
+		return w.openPretended(ctx, cfg)
+	}
+	cfg.Run, cfg.Probe = w.runPod, func(context.Context, cluster.Running) error { return nil }
+	cfg.Tune = func(p *cluster.Parts) {
+		if p.Pressure = nil; o.Kind == plain || o.Kind == doomed {
+			p.Endpoints, p.Policy = nil, nil
+		}
+	}
+	if o.Kind == sampled {
+		cfg.Network, cfg.PodNetwork.Network = countingNetwork{received: &w.received}, clusterparts.SystemNetwork{}
+	}
+	n, err := cluster.Open(cfg)
+	if err != nil {
+		return err
+	}
+	return n.WaitReady(ctx)
+}
+
+func (w *Workers) runPod(ctx context.Context, _ cluster.Running) error {
+	w.running.Add(1)
+	defer w.running.Add(-1)
+	<-ctx.Done()
+	return nil
+}
+
+// Running returns the number of pods.
+func (w *Workers) Running(_ None, pods *float64) error {
+	*pods = float64(w.running.Load())
+	return nil
+}
+
+// Received returns the bytes that sampled workers have read from their servers, with those of TLS.
+func (w *Workers) Received(_ None, bytes *float64) error {
+	*bytes = float64(w.received.Load())
+	return nil
+}
+
+type countingNetwork struct {
+	clusterparts.SystemNetwork
+	received *atomic.Int64
+}
+
+func (n countingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	c, err := n.SystemNetwork.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return countingConn{c, n.received}, nil
+}
+
+type countingConn struct {
+	net.Conn
+	received *atomic.Int64
+}
+
+func (c countingConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	c.received.Add(int64(n))
+	return n, err
+}
