@@ -164,3 +164,37 @@ func TestReusedSlotBreaksTiesByName(t *testing.T) {
 	must(t, s.SetNode(Node{Name: "z", Allocatable: Resources{"cpu": 2}}))
 	goes("b")
 }
+
+// A preference that every node meets changes no choice, but has each pod planned by the tree of its class.
+func TestSoftSpreadAgreesWithTree(t *testing.T) {
+	anyNode := []PreferredNodes{{Weight: 1, Term: NodeTerm{Labels: []clusterparts.Requirement{{Key: "none", Operator: clusterparts.OpDoesNotExist}}}}}
+	for seed := range scale.Seeds(t, 1) {
+		r, index, tree := rand.New(rand.NewSource(int64(seed))), newTestState(t), newTestState(t)
+		for i := range 1500 {
+			name, gone := fmt.Sprint("n", r.Intn(150)), fmt.Sprint("d/", r.Intn(i+1))
+			n := Node{Name: name, Allocatable: Resources{"cpu": int64(1000 << r.Intn(3))}, Unschedulable: r.Intn(9) == 0}
+			if i > 1200 && r.Intn(9) == 0 {
+				n.Labels = clusterparts.Labels{"host": "shared"}
+			} else if r.Intn(9) > 0 {
+				n.Labels = clusterparts.Labels{"host": name}
+			}
+			p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))}, Requests: Resources{"cpu": int64(r.Intn(400))}}
+			same, err := clusterparts.NewSelector(p.Labels)
+			must(t, err)
+			p.Spread = []Spread{{MaxSkew: 1, TopologyKey: "host", Selector: same, Soft: true}}
+			place := func(s *State, prefer []PreferredNodes) string {
+				p.PreferNodes = prefer
+				must(t, s.SetNode(n))
+				must(t, s.DeletePod(gone))
+				must(t, s.SetPod(p))
+				plan := s.Plan([]PodRef{p.Ref()}, PlanOptions{})
+				_, err := s.Commit(plan)
+				must(t, err)
+				return fmt.Sprint(plan.Bind)
+			}
+			if got, want := place(index, nil), place(tree, anyNode); got != want {
+				t.Fatalf("%s, want %s", got, want)
+			}
+		}
+	}
+}

@@ -87,12 +87,15 @@ func (m *podMutation) swapInto(s *sharedState) {
 func nodeMutation(name string, n *Node) mutation {
 	return &valueMutation[*Node]{n, func(s *sharedState, n *Node) *Node {
 		old := s.nodes[name]
-		if n == nil {
+		if delete(s.evictingNodes, name); n == nil {
 			delete(s.nodes, name)
 			s.eng.DeleteNode(name)
 			return old
 		}
 		s.nodes[name] = n
+		if slices.ContainsFunc(n.Taints, func(t Taint) bool { return t.Effect == NoExecute }) {
+			s.evictingNodes[name] = struct{}{}
+		}
 		soft := slices.ContainsFunc(n.Taints, func(t Taint) bool { return t.Effect == PreferNoSchedule })
 		s.eng.SetNode(name, staticFilter{n, s.cfg.Filter}, n.Labels, n.Allocatable, soft)
 		return old

@@ -163,7 +163,7 @@ func (u *scaleUp) fillCandidate(trial *State, c *nodeCandidate) {
 			refused[p.Template] = !trial.eng.DependsOnOtherPods(p.Template) // with inter-pod constraints, a later replica may still fit
 			continue
 		}
-		if len(c.binds) == 0 && p.Spec.HasPreferences {
+		if len(c.binds) == 0 && (p.Spec.HasPreferences || p.Spec.HasSoftSpread) {
 			c.penalty, _ = trial.eng.NodePenalty(p.Template, node)
 		}
 		trial.assumePod(p, p.Template, node, device)

@@ -34,6 +34,7 @@ type sharedState struct {
 
 	eng               *engine.Engine
 	nodes             map[string]*Node
+	evictingNodes     map[string]struct{} // those with a NoExecute taint
 	pods              engine.PodMap
 	recentAllocatable [8]Resources // of recently set nodes, so that equal nodes share one map
 	budgets           map[string]*Budget
@@ -99,6 +100,7 @@ func New(cfg Config) (*State, error) {
 	c := &sharedState{
 		cfg:              cfg,
 		nodes:            map[string]*Node{},
+		evictingNodes:    map[string]struct{}{},
 		budgets:          map[string]*Budget{},
 		gangs:            map[string]*Gang{},
 		gangMembers:      map[string]map[*engine.Pod]struct{}{},

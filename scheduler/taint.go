@@ -115,15 +115,13 @@ type Due struct {
 func (s *State) Evictions(now time.Time) (due []Due) {
 	s.lockForRead()
 	defer s.mu.Unlock()
-	for _, n := range s.eng.Nodes() {
+	for name := range s.evictingNodes {
+		n := s.eng.Node(name)
 		var taints []Taint
 		for _, t := range s.nodes[n.Name].Taints {
 			if t.Effect == NoExecute {
 				taints = append(taints, t)
 			}
-		}
-		if len(taints) == 0 {
-			continue
 		}
 		for _, p := range n.Pods {
 			if p.Terminating {

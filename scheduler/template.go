@@ -40,8 +40,9 @@ func (p *Pod) writeStaticKey(b *engine.KeyBuilder) {
 }
 
 // fitKey encodes the fields that affect filtering and scoring, except the pod's labels.
-func (p *Pod) fitKey() string {
-	b := make(engine.KeyBuilder, 0, 128)
+func (p *Pod) fitKey() string { return string(p.appendFitKey(make(engine.KeyBuilder, 0, 128))) }
+
+func (p *Pod) appendFitKey(b engine.KeyBuilder) engine.KeyBuilder {
 	b.AddInts(int64(len(p.Requests)))
 	for _, k := range keysInOrder(p.Requests) {
 		b.AddStrings(k)
@@ -63,7 +64,7 @@ func (p *Pod) fitKey() string {
 		b.AddStrings(h.String())
 	}
 	if !p.hasPodConstraints() {
-		return string(b)
+		return b
 	}
 	b.AddStrings(p.Namespace)
 	b.AddInts(int64(len(p.PodAffinity)), int64(len(p.PodAntiAffinity)), int64(len(p.PreferPods)), int64(len(p.Spread)))
@@ -81,7 +82,7 @@ func (p *Pod) fitKey() string {
 		b.AddStrings(t.TopologyKey, t.Selector.String())
 		b.AddInts(int64(t.MaxSkew), int64(t.MinDomains), engine.BoolToInt(t.Soft), engine.BoolToInt(t.IgnoreAffinity), engine.BoolToInt(t.HonorTaints))
 	}
-	return string(b)
+	return b
 }
 
 // hasPodConstraints reports whether the pod has pod affinity, anti-affinity or topology spread.
@@ -97,11 +98,15 @@ func (p *Pod) SameDemand(o *Pod) bool {
 
 // internTemplate returns the shared template of a valid pod.
 func (s *sharedState) internTemplate(p *Pod) engine.Template {
-	return engine.Template{Spec: s.internSpec(p), Labels: s.eng.InternLabels(p.Namespace, p.Labels)}
+	tmpl := engine.Template{Spec: s.internSpec(p), Labels: s.eng.InternLabels(p.Namespace, p.Labels)}
+	if own := &compiledSpecOf(tmpl.Spec).pod.Labels; len(*own) > 0 { // one copy is enough
+		*own = tmpl.Labels.Labels
+	}
+	return tmpl
 }
 
 func (s *sharedState) internSpec(p *Pod) *engine.Spec {
-	where := engine.KeyBuilder(p.fitKey())
+	where := p.appendFitKey(make(engine.KeyBuilder, 0, 256))
 	for _, name := range p.Claims {
 		where.AddInts(s.claimGeneration(p.Namespace + "/" + name))
 	}
@@ -113,8 +118,7 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	}
 	objective := string(s.cfg.Profiles[p.Profile])
 	where.AddStrings(objective)
-	fitKey := string(where)
-	b := engine.KeyBuilder(fitKey)
+	b := where
 	b.AddStrings(p.Namespace)
 	b.AddInts(int64(p.Priority), engine.BoolToInt(p.NoPreemption))
 	b.AddInts(int64(len(p.Gates)))
@@ -132,13 +136,15 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	if sp := s.eng.LookupSpec(string(b)); sp != nil {
 		return sp
 	}
+	key := string(b)
+	fitKey := key[:len(where)]
 	t := &compiledSpec{pod: p.clone(), pinned: len(p.NodeAffinity) > 0}
 	if !custom {
 		t.pod.Labels = nil
 	}
 	t.pod.Name, t.pod.Node, t.pod.Share.Device, t.pod.Terminating, t.pod.Finished = "", "", 0, false, false
 	t.pod.Started, t.pod.Nominated = time.Time{}, ""
-	sp := &engine.Spec{Key: string(b), FitKey: fitKey, UserData: t, HasPreferences: len(p.PreferNodes) > 0, Objective: objective, Priority: p.Priority}
+	sp := &engine.Spec{Key: key, FitKey: fitKey, UserData: t, HasPreferences: len(p.PreferNodes) > 0, Objective: objective, Priority: p.Priority}
 	for _, name := range keysInOrder(p.Requests) {
 		if need := p.Requests[name]; need > 0 {
 			sp.Requests = append(sp.Requests, engine.Request{Resource: s.eng.ResourceID(name), Amount: need})
@@ -159,6 +165,9 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 		c, _ := term.compileMatcher() // already validated
 		t.required = append(t.required, c)
 		t.pinned = t.pinned && c.PinsNodeName()
+	}
+	if len(t.required) == 1 {
+		sp.OnlyNode = t.required[0].PinnedNodeName()
 	}
 	for _, term := range p.PreferNodes {
 		c, _ := term.Term.compileMatcher()

@@ -59,7 +59,7 @@ type Config struct {
 	Evict func(ctx context.Context, pod scheduler.PodRef, why string) error
 
 	// LostAfter is how long a node must be missing before its pods are evicted, so that recreating a node object does not
-	// cost its pods. Default 40 s, as in Kubernetes; 1 ms to 24 h.
+	// cost its pods. Default 40 s, as in Kubernetes; 1 ms to 24 h, or [Never].
 	LostAfter time.Duration
 
 	// Workers is how many calls of Bind and Evict run at once. Default 16; 1 to 1,024.
@@ -82,6 +82,9 @@ type Config struct {
 	// Default: no logging.
 	Logger *slog.Logger
 }
+
+// Never, as Config.LostAfter, leaves the pods of missing nodes to the caller.
+const Never time.Duration = 1<<63 - 1
 
 // defaultAndValidate fills in the defaults and checks every field except Scheduler and Queue.
 func (cfg *Config) defaultAndValidate() error {
@@ -107,7 +110,7 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.LostAfter == 0 {
 		cfg.LostAfter = 40 * time.Second
 	}
-	if cfg.LostAfter < time.Millisecond || cfg.LostAfter > 24*time.Hour {
+	if cfg.LostAfter < time.Millisecond || cfg.LostAfter > 24*time.Hour && cfg.LostAfter != Never {
 		errs.Addf("LostAfter", "%v is not between 1ms and 24h", cfg.LostAfter)
 	}
 	if cfg.Workers == 0 {

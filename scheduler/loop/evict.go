@@ -40,7 +40,7 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 		return at.After(now)
 	}
 	gone := map[string]time.Time{}
-	for _, ref := range l.state.Lost() {
+	for _, ref := range l.listLostPods() {
 		p, _ := l.state.Pod(ref)
 		if l.presentNodes[p.Node] {
 			continue
@@ -64,6 +64,13 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 		add(d.Pod, func(node string) string { return "node " + node + " has a taint that it does not tolerate" })
 	}
 	return out
+}
+
+func (l *loop) listLostPods() []scheduler.PodRef {
+	if l.cfg.LostAfter == Never {
+		return nil
+	}
+	return l.state.Lost()
 }
 
 func (l *loop) evictPod(ctx context.Context, e eviction) {

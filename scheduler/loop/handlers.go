@@ -105,7 +105,7 @@ func (l *loop) onPodSet(p scheduler.Pod) error {
 	}
 	l.mu.Lock()
 	err := l.setPodLocked(p)
-	if err != nil && p.Node == "" && l.seen[p.Ref()].Node != "" {
+	if _, wasUnbound := l.seen[p.Ref()]; err != nil && p.Node == "" && !wasUnbound {
 		l.forgetPod(p.Ref()) // its last valid value would hold a node that it has left, and be evicted again and again
 	}
 	stored, _ := l.state.Pod(p.Ref())
@@ -117,7 +117,10 @@ func (l *loop) onPodSet(p scheduler.Pod) error {
 func (l *loop) setPodLocked(p scheduler.Pod) error {
 	ref := p.Ref()
 	old, had := l.seen[ref]
-	retry := had && !p.SameDemand(&old)
+	if !had && (p.Node == "" || len(l.victims)+len(l.evictRetryAt) > 0) { // otherwise it is not needed
+		old, had = l.state.Pod(ref)
+	}
+	retry := had && p.Node == "" && !p.SameDemand(&old)
 	a, assumed := l.assumed[ref]
 	if assumed && p.Node == "" && p.Validate() == nil { // a stale value, or an update of another field
 		now := p
@@ -131,7 +134,9 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	if err := l.storeObservedPod(p, retry, p.Node == a.node); err != nil {
 		return err
 	}
-	l.seen[ref] = p
+	if delete(l.seen, ref); p.Node == "" {
+		l.seen[ref] = p
+	}
 	delete(l.assumed, ref)
 	if p.Node != old.Node || p.Terminating {
 		delete(l.victims, ref)

@@ -59,7 +59,7 @@ type loop struct {
 	mu           sync.Mutex
 	synced       bool
 	queue        *scheduler.Queue
-	seen         map[scheduler.PodRef]scheduler.Pod       // the last observed value of each pod
+	seen         map[scheduler.PodRef]scheduler.Pod       // the last observed value of each pod without a node
 	assumed      map[scheduler.PodRef]assumption          // placements that the Pods watch has not confirmed
 	evictRetryAt map[scheduler.PodRef]time.Time           // when Evict may be called again; zero during a call
 	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make

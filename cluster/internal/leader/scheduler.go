@@ -41,7 +41,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	}
 	// A node that is down is left out, or it would count as an empty domain that a topology spread waits to fill. Its pods are
 	// the node controller's business.
-	cfg.LostAfter, cfg.ConfirmWithin = 24*time.Hour, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
+	cfg.LostAfter, cfg.ConfirmWithin = loop.Never, cmp.Or(cfg.ConfirmWithin, min(e.cfg.Timings.Lease, 10*time.Second))
 	nodes := fillInput(&cfg.Nodes, v.Nodes, func(i state.NodeInfo) (scheduler.Node, bool) {
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	})

@@ -1,6 +1,9 @@
 package engine
 
-import "slices"
+import (
+	"maps"
+	"slices"
+)
 
 // The change log lists the slots of changed nodes, in order. Every cache (equivalence classes, the best-fit index, topology
 // states, preemption caches) keeps a cursor into it and catches up when it is next used. It only invalidates; it cannot undo.
@@ -41,6 +44,7 @@ func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 func (e *Engine) TrimChangeLog() {
 	if len(e.changeLog) > 8*len(e.slots)+1024 {
 		e.dropOldestChanges(len(e.changeLog) - len(e.slots))
+		maps.DeleteFunc(e.classes, func(_ string, c *equivalenceClass) bool { return c.cursor < e.logStart })
 	}
 }
 

@@ -93,7 +93,8 @@ func (e *Engine) AddPreferredAffinity(sp *Spec, m PodMatcher, topology string, w
 func (e *Engine) addConstraint(sp *Spec, b podConstraint, key string) {
 	b.topology, b.topologyKey = e.topologyID(key), key
 	sp.constraints = append(sp.constraints, b)
-	sp.HasPreferences = sp.HasPreferences || b.kind == softSpread || b.kind == preferredAffinity
+	sp.HasPreferences = sp.HasPreferences || b.kind == preferredAffinity
+	sp.HasSoftSpread = sp.HasSoftSpread || b.kind == softSpread
 }
 
 // DependsOnOtherPods reports whether inter-pod constraints may apply to a template.

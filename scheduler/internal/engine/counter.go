@@ -43,9 +43,10 @@ func (e *Engine) internCounter(c podCounter) *podCounter {
 
 // countExistingPods initializes a new counter.
 func (e *Engine) countExistingPods(c *podCounter) {
-	some := false
-	for _, ls := range e.labelSets {
-		if e.countsLabelSet(c, ls) {
+	some, u := false, e.usersOf(e.rarestLabel(c))
+	u.counters = append(u.counters, c)
+	for _, ls := range u.sets {
+		if !ls.released && e.countsLabelSet(c, ls) {
 			ls.counters = append(ls.counters, c)
 			some = true
 		}
@@ -99,6 +100,10 @@ func (e *Engine) dropUnusedCounters() {
 	})
 	for _, ls := range e.labelSets {
 		ls.counters = slices.DeleteFunc(ls.counters, idle)
+	}
+	for label, u := range e.byLabel {
+		u.counters = slices.DeleteFunc(u.counters, idle)
+		e.dropUnusedLabel(label, u)
 	}
 	for _, n := range e.nodes {
 		n.podCounts = slices.DeleteFunc(n.podCounts, func(t podCount) bool { return gone[t.counter] })

@@ -55,9 +55,10 @@ type Engine struct {
 	nodes              map[string]*Node // known nodes, and placeholders for names that pods refer to
 	namespaces         map[string]clusterparts.Labels
 	staticCaches       map[string]*staticCache
-	filledStaticCaches int // static caches that hold results
+	filledStaticCaches map[*staticCache]struct{} // static caches that hold results
 	specs              map[string]*Spec
 	labelSets          map[string]*LabelSet
+	byLabel            map[scopedLabel]*labelUsers
 
 	resourceNames []string // by resource ID; ID 0 is resourcePods
 	resourceIDs   map[string]int
@@ -111,25 +112,27 @@ type Engine struct {
 // New returns an engine without nodes.
 func New(opts Options) *Engine {
 	e := &Engine{
-		opts:             opts,
-		Events:           &Events{},
-		LostPods:         map[*Pod]struct{}{},
-		NominatedPods:    map[*Pod]struct{}{},
-		nodes:            map[string]*Node{},
-		namespaces:       map[string]clusterparts.Labels{},
-		specs:            map[string]*Spec{},
-		staticCaches:     map[string]*staticCache{},
-		labelSets:        map[string]*LabelSet{},
-		resourceIDs:      map[string]int{},
-		counters:         map[string]*podCounter{},
-		classes:          map[string]*equivalenceClass{},
-		streaks:          map[string]requestStreak{},
-		topologyStates:   map[string]*topologyState{},
-		budgets:          map[string]*Budget{},
-		quotas:           map[string]*namespaceQuota{},
-		preemptionCaches: map[string]*preemptionCache{},
-		singlePodUsers:   map[string]int32{},
-		scaleValid:       true,
+		opts:               opts,
+		Events:             &Events{},
+		LostPods:           map[*Pod]struct{}{},
+		NominatedPods:      map[*Pod]struct{}{},
+		nodes:              map[string]*Node{},
+		namespaces:         map[string]clusterparts.Labels{},
+		specs:              map[string]*Spec{},
+		staticCaches:       map[string]*staticCache{},
+		labelSets:          map[string]*LabelSet{},
+		byLabel:            map[scopedLabel]*labelUsers{},
+		filledStaticCaches: map[*staticCache]struct{}{},
+		resourceIDs:        map[string]int{},
+		counters:           map[string]*podCounter{},
+		classes:            map[string]*equivalenceClass{},
+		streaks:            map[string]requestStreak{},
+		topologyStates:     map[string]*topologyState{},
+		budgets:            map[string]*Budget{},
+		quotas:             map[string]*namespaceQuota{},
+		preemptionCaches:   map[string]*preemptionCache{},
+		singlePodUsers:     map[string]int32{},
+		scaleValid:         true,
 	}
 	e.ResourceID(resourcePods)
 	if opts.Objective == Fragmentation || opts.Objective == Packing {

@@ -27,6 +27,15 @@ func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
 		return e.selectFromClass(tmpl)
 	}
 	key, now := e.classKey(tmpl), e.logEnd()
+	if tmpl.Spec.HasSoftSpread {
+		if c := e.classes[key]; c == nil || now-c.cursor > fewChanges {
+			if i := e.searchUncrowded(tmpl); i >= 0 {
+				e.TrimChangeLog()
+				return e.nodeAndDevice(i, tmpl.Spec)
+			}
+		}
+		return e.selectFromClass(tmpl)
+	}
 	a := e.streaks[key]
 	if a.length++; now-a.logPosition > fewChanges {
 		a.length = 0

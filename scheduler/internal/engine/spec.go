@@ -20,7 +20,9 @@ type Spec struct {
 	Requests       []Request
 	Share          Share
 	Ports          []HostPort
-	HasPreferences bool // it has preferred affinity or a soft spread
+	HasPreferences bool // it has preferred affinity
+	HasSoftSpread  bool
+	OnlyNode       string // if set, no other node passes the static filters
 
 	Objective string // empty: the engine's objective
 
@@ -141,6 +143,7 @@ func (e *Engine) InternLabels(namespace string, labels clusterparts.Labels) *Lab
 		return ls
 	}
 	ls := &LabelSet{internKey: string(b), Namespace: namespace, Labels: maps.Clone(labels)}
+	e.indexLabelSet(ls)
 	e.assignCounters(ls)
 	e.labelSets[ls.internKey] = ls
 	return ls
@@ -149,9 +152,11 @@ func (e *Engine) InternLabels(namespace string, labels clusterparts.Labels) *Lab
 // assignCounters recomputes which counters count pods with these labels.
 func (e *Engine) assignCounters(ls *LabelSet) {
 	ls.counters = nil
-	for _, c := range e.counters {
-		if e.countsLabelSet(c, ls) {
-			ls.counters = append(ls.counters, c)
+	for label := range ls.scopedLabels {
+		for _, c := range e.usersOf(label).counters {
+			if e.countsLabelSet(c, ls) {
+				ls.counters = append(ls.counters, c)
+			}
 		}
 	}
 }
@@ -179,6 +184,7 @@ func (e *Engine) ReleaseTemplate(tmpl Template) {
 	if tmpl.Labels.refs--; tmpl.Labels.refs == 0 {
 		tmpl.Labels.released = true
 		delete(e.labelSets, tmpl.Labels.internKey)
+		e.unindexLabelSet(tmpl.Labels)
 	}
 	if tmpl.Spec.refs--; tmpl.Spec.refs > 0 {
 		return

@@ -29,12 +29,13 @@ func (e *Engine) staticResult(sp *Spec, i int) StaticResult {
 	}
 	if len(g.results) < len(e.slots) {
 		if g.results == nil {
-			if e.filledStaticCaches++; e.filledStaticCaches > maxStaticCaches {
-				for _, o := range e.staticCaches {
+			if len(e.filledStaticCaches) >= maxStaticCaches {
+				for o := range e.filledStaticCaches {
 					o.results = nil
 				}
-				e.filledStaticCaches = 1
+				clear(e.filledStaticCaches)
 			}
+			e.filledStaticCaches[g] = struct{}{}
 		}
 		g.results = append(g.results, make([]StaticResult, len(e.slots)-len(g.results))...)
 	}
@@ -46,7 +47,7 @@ func (e *Engine) staticResult(sp *Spec, i int) StaticResult {
 
 // invalidateStaticResults clears the cached results for a slot whose node has changed.
 func (e *Engine) invalidateStaticResults(slot int) {
-	for _, g := range e.staticCaches {
+	for g := range e.filledStaticCaches {
 		if slot < len(g.results) {
 			g.results[slot] = 0
 		}
@@ -68,7 +69,7 @@ func (e *Engine) retainStaticCache(sp *Spec) {
 func (e *Engine) releaseStaticCache(sp *Spec) {
 	if g := sp.staticCache; g != nil {
 		if g.specs--; g.specs == 0 {
-			e.filledStaticCaches -= int(BoolToInt(g.results != nil))
+			delete(e.filledStaticCaches, g)
 			g.results = nil
 			delete(e.staticCaches, sp.StaticKey)
 		}

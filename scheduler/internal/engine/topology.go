@@ -328,6 +328,9 @@ func (e *Engine) topologyStateKey(tmpl Template) KeyBuilder {
 type topology struct {
 	key string
 	ids map[string]int32 // label value to domain ID
+
+	perNode   bool   // see isPerNode
+	checkedAt uint64 // the layoutGeneration of perNode
 }
 
 func (e *Engine) topologyID(key string) int {
@@ -337,13 +340,28 @@ func (e *Engine) topologyID(key string) int {
 		}
 	}
 	i := len(e.topologies)
-	e.topologies = append(e.topologies, topology{key, map[string]int32{}})
+	e.topologies = append(e.topologies, topology{key: key, ids: map[string]int32{}})
 	for _, n := range e.slots {
 		if n != nil {
 			n.domains = append(n.domains, e.domainID(i, n))
 		}
 	}
 	return i
+}
+
+// isPerNode reports whether no two nodes share a domain. After a node's deletion it may still say no.
+func (e *Engine) isPerNode(topology int) bool {
+	t := &e.topologies[topology]
+	if t.checkedAt != e.layoutGeneration {
+		t.checkedAt, t.perNode = e.layoutGeneration, true
+		seen := make([]bool, len(t.ids))
+		for _, n := range e.byName {
+			if d := n.domains[topology]; d >= 0 {
+				t.perNode, seen[d] = t.perNode && !seen[d], true
+			}
+		}
+	}
+	return t.perNode
 }
 
 // domainID returns the ID of the node's domain in a topology, or -1 if the node lacks the label.

@@ -69,6 +69,14 @@ func (t *NodeMatcher) Matches(name string, labels clusterparts.Labels) bool {
 // PinsNodeName reports whether the term requires a specific node name.
 func (t *NodeMatcher) PinsNodeName() bool { return slices.ContainsFunc(t.names, isOperatorIn) }
 
+// PinnedNodeName returns a node name that the term requires, or "".
+func (t *NodeMatcher) PinnedNodeName() string {
+	if i := slices.IndexFunc(t.names, isOperatorIn); i >= 0 {
+		return t.names[i].Values[0]
+	}
+	return ""
+}
+
 // AllowsNodeName reports whether name satisfies all of the term's In requirements on the node name.
 func (t *NodeMatcher) AllowsNodeName(name string) bool {
 	return !slices.ContainsFunc(t.names, func(r clusterparts.Requirement) bool { return isOperatorIn(r) && r.Values[0] != name })
