@@ -25,7 +25,9 @@ func claimAddresses(tx *raftstore.Tx, pool *service.Pool, propose func() (claims
 			_ = pool.SetClaim(*c) // it refuses those of other pools
 		}
 	}
-	const guesses = 8 // after that many the range is crowded, and it is cheaper to read all claims
+	// Reading all claims conflicts with every other allocation, so it is for a range that is nearly full: at 90 %, one allocation in
+	// 850 needs it.
+	const guesses = 64
 	for try := 0; try <= guesses; try++ {
 		if try == guesses {
 			for kv := range tx.Range(raftstore.Range{Prefix: schema.Addresses}) {
