@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"reflect"
 	"slices"
 	"time"
 
@@ -122,6 +123,12 @@ func withoutCounts(s Status) Status {
 }
 
 func sameStatus(a, b Status) bool {
+	if a.State != b.State || a.PodCounts != b.PodCounts {
+		return false
+	}
+	if reflect.DeepEqual(&a, &b) {
+		return true
+	}
 	x, _ := json.Marshal(a) // a status has nothing that cannot be encoded
 	y, _ := json.Marshal(b)
 	return bytes.Equal(x, y)
@@ -146,13 +153,19 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 }
 
 func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error {
-	for _, p := range changes.Create {
+	for i := range changes.Create {
+		p := &changes.Create[i]
 		if _, err := tx.Get(podPrefix + p.Key()); err == nil {
 			return fmt.Errorf("workload: creating pod %s: %w", p.Key(), raftstore.ErrConflict)
 		}
-		if err := c.Pods.raw.PutTx(tx, p.Key(), p); err != nil {
-			return err
+		row, err := json.Marshal(p)
+		if i == 0 && err == nil { // the others have nothing more that could fail to decode
+			err = json.Unmarshal(row, new(Pod))
 		}
+		if err != nil {
+			return fmt.Errorf("workload: creating pod %s: %w", p.Key(), err)
+		}
+		tx.Put(podPrefix+p.Key(), row)
 	}
 	why := "its Job has failed"
 	if changes.Status.Cancelled {

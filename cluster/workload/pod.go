@@ -267,8 +267,10 @@ func (p Pod) GracePeriod() time.Duration { return cmp.Or(p.Grace, 30*time.Second
 
 // PlacementFence returns a condition that holds for as long as this placement of the pod lasts. A write with it in raftstore.If
 // fails with raftstore.ErrConflict once the pod has been moved or removed, even if this copy has not noticed yet.
-func (p Pod) PlacementFence() raftstore.Cond {
-	return raftstore.Cond{Key: placementPrefix + p.Key(), Field: raftstore.Value, Bytes: strconv.AppendUint(nil, p.Status.Placement, 10)}
+func (p Pod) PlacementFence() raftstore.Cond { return placementFence(p.Key(), p.Status.Placement) }
+
+func placementFence(key string, placement uint64) raftstore.Cond {
+	return raftstore.Cond{Key: placementPrefix + key, Field: raftstore.Value, Bytes: strconv.AppendUint(nil, placement, 10)}
 }
 
 // isActive reports whether the pod counts as one of its set's copies. One that moves does.

@@ -54,15 +54,27 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *Pod {
 	if !c.skipText(`},"status":{`) || !bytes.HasPrefix(c.rest, []byte(`"created":`)) {
 		return nil
 	}
-	p.Status = PodStatus{
-		Created: c.readTime(`"created":`), Node: c.readString(`,"node":`), Placement: c.readNumber(`,"placement":`),
-		Stop: Stop(c.readString(`,"stop":`)), Phase: Phase(c.readString(`,"phase":`)), Addrs: c.readAddrs(`,"addrs":[`),
-		Ready: c.skipText(`,"ready":true`), ReadySince: c.readTime(`,"readySince":`),
-	}
+	p.Status = c.readUsualStatus()
 	if c.failed || string(c.rest) != "}}" && !decodeRestOfStatus(c.rest, &p.Status) {
 		return nil
 	}
 	return &p
+}
+
+// readUsualStatus reads the members that the status of a healthy pod has.
+func (c *jsonCursor) readUsualStatus() PodStatus {
+	return PodStatus{
+		Created: c.readTime(`"created":`), Node: c.readString(`,"node":`), Placement: c.readNumber(`,"placement":`),
+		Stop: Stop(c.readString(`,"stop":`)), Phase: c.readPhase(), Addrs: c.readAddrs(`,"addrs":[`),
+		Ready: c.skipText(`,"ready":true`), ReadySince: c.readTime(`,"readySince":`),
+	}
+}
+
+func (c *jsonCursor) readPhase() Phase {
+	if c.skipText(`,"phase":"Running"`) { // without an allocation
+		return Running
+	}
+	return Phase(c.readString(`,"phase":`))
 }
 
 // decodeRestOfStatus decodes the members that few pods have. rest ends with the braces of the status and the pod.

@@ -132,23 +132,25 @@ func (t *Pods) Bind(ctx context.Context, to scheduler.Placement, opts ...raftsto
 		return 0, fieldError("Placement", to.Pod.String(), "Node", "is required")
 	}
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
-		var bound *Pod
-		err := t.raw.UpdateTx(tx, to.Pod.String(), func(p *Pod) error {
-			if s := &p.Status; s.Node == "" {
+		var claims []string
+		var placement uint64
+		key := to.Pod.String()
+		err := t.updateStatusTx(tx, key, func(s *PodStatus, itsClaims []string) error {
+			if s.Node == "" {
 				s.Node, s.Device, s.Placement, s.Message = to.Node, to.Device, tx.Revision(), ""
-				bound = p
+				claims, placement = itsClaims, s.Placement
 			}
 			return nil
 		})
-		if err != nil || bound == nil {
+		if err != nil || placement == 0 {
 			return ignoreNotFound(err)
 		}
-		for _, name := range bound.Claims {
-			if err := t.claims.bindTx(tx, bound.Namespace+"/"+name, to.Node); err != nil {
+		for _, name := range claims {
+			if err := t.claims.bindTx(tx, to.Pod.Namespace+"/"+name, to.Node); err != nil {
 				return err
 			}
 		}
-		fence := bound.PlacementFence()
+		fence := placementFence(key, placement)
 		tx.Put(fence.Key, fence.Bytes)
 		return nil
 	}, opts...)
@@ -171,13 +173,13 @@ func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.Wri
 // times, and must leave Node, Placement and Stop alone. Errors: ErrMoved, and those of the store.
 func (t *Pods) Report(ctx context.Context, p *Pod, change func(*PodStatus), opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	rev, err := t.store.Update(ctx, func(tx *raftstore.Tx) error {
-		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
-			if stored.Status.Placement != p.Status.Placement {
+		return t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
+			if s.Placement != p.Status.Placement {
 				return ErrMoved
 			}
-			before := stored.Status
-			change(&stored.Status)
-			stored.Status.noteEndOfReadiness(before)
+			before := *s
+			change(s)
+			s.noteEndOfReadiness(before)
 			return nil
 		})
 	}, opts...)
