@@ -43,7 +43,8 @@ type Tracker struct {
 	reached watch.Revision
 
 	mu         sync.Mutex
-	builder    any // see builderOf
+	builder    any           // see builderOf
+	deferred   *deferredPods // nil once all pods are in the builder
 	names      domainCache
 	rejections *validation.Rejections
 	unread     *validation.Rejections
@@ -60,7 +61,8 @@ func NewTracker(cfg TrackerConfig) (*Tracker, error) {
 		log = slog.New(slog.DiscardHandler)
 	}
 	return &Tracker{builder: newSnapshotBuilder(snapshot{}), rejections: validation.NewRejections(log, "netpolicy: invalid object rejected"),
-		unread: validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object")}, nil
+		deferred: &deferredPods{byNamespace: map[string]map[string]*deferredPod{}},
+		unread:   validation.NewRejections(log, "netpolicy: policies do not see the unread fields of an object")}, nil
 }
 
 // SetNamespace adds or updates a namespace. No namespaceSelector matches the pods of a namespace that is not set.
@@ -106,11 +108,18 @@ func (t *Tracker) DeleteNode(key string) error {
 func (t *Tracker) SetPod(p clusterparts.Pod) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.rejections.Record("Pod "+p.Key(), podFaults(p).Err()); err != nil {
+	object := "Pod " + p.Namespace + "/" + p.Name
+	if err := t.rejections.Record(object, podFaults(p).Err()); err != nil {
 		return err
 	}
-	_ = t.unread.Record("Pod "+p.Key(), unreadError(p.Unread))
-	if builderOf(t).putPod(p) {
+	_ = t.unread.Record(object, unreadError(p.Unread))
+	var changed bool
+	if t.deferred != nil && t.deferred.putPod(&p) {
+		changed = builderOf(t).deletePod(object[len("Pod "):])
+	} else {
+		changed = builderOf(t).putPod(p)
+	}
+	if changed {
 		t.invalidatePolicies()
 	}
 	return nil
@@ -118,7 +127,12 @@ func (t *Tracker) SetPod(p clusterparts.Pod) error {
 
 // DeletePod removes a pod.
 func (t *Tracker) DeletePod(key string) error {
-	return t.deleteObject("Pod "+key, func() bool { return builderOf(t).deletePod(key) })
+	return t.deleteObject("Pod "+key, func() bool {
+		if t.deferred != nil {
+			t.deferred.dropKey(key)
+		}
+		return builderOf(t).deletePod(key)
+	})
 }
 
 // SetPolicy adds or updates a policy. An invalid policy returns an error and fails closed: the pods that it selects are
@@ -141,6 +155,7 @@ func (t *Tracker) SetPolicy(p NetworkPolicy) error {
 
 // putPolicyIfChanged stores p unless an equal policy is stored already.
 func (t *Tracker) putPolicyIfChanged(p *compiledPolicy) {
+	t.indexDeferredPods()
 	if !reflect.DeepEqual(builderOf(t).policySource(p.key), p.source) {
 		builderOf(t).putPolicy(p)
 		t.invalidatePolicies()
@@ -228,6 +243,11 @@ func (t *Tracker) Policies() *Policies {
 }
 
 func (t *Tracker) policiesLocked() *Policies {
+	t.indexDeferredPods()
+	return t.withoutDeferredPods()
+}
+
+func (t *Tracker) withoutDeferredPods() *Policies {
 	if t.cached == nil {
 		t.cached = &Policies{state: new(builderOf(t).buildSnapshot()), rev: t.rev, synced: t.synced}
 	}
@@ -240,7 +260,10 @@ func (t *Tracker) Admit(ctx context.Context, client, target netip.AddrPort, prot
 	if err := t.reached.Wait(ctx, 0); err != nil {
 		return fmt.Errorf("netpolicy: waiting for policies: %w", err)
 	}
-	return t.Policies().Admit(ctx, client, target, proto)
+	t.mu.Lock()
+	p := t.withoutDeferredPods() // while there are any, there is no policy to tell pods apart
+	t.mu.Unlock()
+	return p.Admit(ctx, client, target, proto)
 }
 
 // WatchKey is the only key that [Tracker.Watch] uses.
@@ -293,7 +316,10 @@ func (p *Policies) sameSnapshot(q *Policies) bool { return *snapshotOf(p) == *sn
 func (t *Tracker) Stats() TrackerStats {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	c := snapshotOf(t.policiesLocked()).countObjects()
+	c := snapshotOf(t.withoutDeferredPods()).countObjects()
+	if d := t.deferred; d != nil { // without policies all addresses are alike
+		c.Pods, c.Identities = c.Pods+d.count, max(c.Identities, min(d.addressed, 1))
+	}
 	c.Refused, c.Unread = t.rejections.Total(), t.unread.Len()
 	return c
 }
