@@ -29,7 +29,8 @@ func OpenCache[T any](ctx context.Context, t *Table[T]) (*Cache[T], error) {
 func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
 	e := c.core.get(key)
 	if e != nil { // not through typedRow, which would copy the value once more
-		row.Key, row.Value, row.Revision = e.Key, *e.Value.(*T), e.Revision
+		row.Key, row.Revision = e.Key, e.Revision
+		unpackValue(e.Value, &row.Value)
 	}
 	return row, e != nil
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// cacheCore does the work of a [Cache] of any T. Each value of type any is a *T.
+// cacheCore does the work of a [Cache] of any T. Each value of type any is one for unpackValue.
 type cacheCore struct {
 	table    *tableCore
 	cancel   context.CancelFunc
@@ -26,16 +26,37 @@ type cacheCore struct {
 	done     chan struct{}
 
 	mu      sync.RWMutex
-	rows    map[string]*entry                     // all of one revision
-	indexes map[string]map[string]map[string]bool // index's name, value, key
+	rows    map[string]*entry    // all of one revision
+	indexes []map[string]*bucket // as in the table, and by value
 	err     error
 }
 
-// entry is immutable once it is applied.
+// entry is a row of the cache. Its Row is immutable once it is applied.
 type entry struct {
 	Row[any]
-	indexValues [][]string // the row's values in each index
-	deleted     bool       // as a change: the row was deleted
+	listings []listing // guarded by the cache's mu
+}
+
+// bucket has the rows with one value in an index, in no order.
+type bucket struct {
+	indexValue
+	entries []*entry
+}
+
+type indexValue struct {
+	index int
+	value string
+}
+
+type listing struct {
+	bucket *bucket
+	at     int
+}
+
+// change is a row that waits for the end of its revision. One without a Value was deleted.
+type change struct {
+	*entry
+	indexValues []indexValue
 }
 
 // open starts the cache and waits until it has loaded the table.
@@ -46,9 +67,8 @@ func (c *cacheCore) open(ctx context.Context, t *tableCore) error {
 	run, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	c.table, c.cancel, c.feed = t, cancel, new(watch.Set[any])
 	c.progress, c.done = make(chan struct{}, 1), make(chan struct{})
-	c.indexes = map[string]map[string]map[string]bool{}
-	for _, ix := range t.indexes {
-		c.indexes[ix.name] = map[string]map[string]bool{}
+	for range t.indexes {
+		c.indexes = append(c.indexes, map[string]*bucket{})
 	}
 	c.wg.Go(func() { c.stopFollowing(c.followTable(run)) })
 	if err := c.reached.Wait(ctx, 0); err != nil {
@@ -59,22 +79,22 @@ func (c *cacheCore) open(ctx context.Context, t *tableCore) error {
 
 // followTable applies the table's changes, one revision at a time, until its watch ends.
 func (c *cacheCore) followTable(ctx context.Context) error {
-	var changes []*entry
+	var changes []change
 	inSnapshot := true
-	for ev, err := range c.table.events(ctx, raftstore.ProgressOn(c.progress)) {
+	for ev, err := range c.table.store.Watch(ctx, raftstore.Range{Prefix: c.table.prefix}, raftstore.ProgressOn(c.progress)) {
 		if err != nil {
 			return err
 		}
-		e := &entry{Row: Row[any]{Key: ev.Key, Value: ev.Value, Revision: ev.Revision}}
-		switch ev.Op {
+		switch key := strings.TrimPrefix(ev.Key, c.table.prefix); ev.Op {
 		case clusterparts.Put:
-			for _, ix := range c.table.indexes {
-				e.indexValues = append(e.indexValues, c.table.indexValuesOf(ix, e.Row)) // the user's code, so without the lock
+			if row, err := c.table.decodeRowWith(valueType.decodeForCache, ev.Value); err == nil {
+				changes = append(changes, c.indexRow(row))
+			} else if last := c.get(key); last != nil && inSnapshot { // or it would be dropped at Synced
+				changes = append(changes, c.indexRow(last.Row))
 			}
-			changes = append(changes, e)
 		case clusterparts.Delete:
-			e.deleted = true
-			changes = append(changes, e)
+			c.table.recordDecodeResult(ev.Key, ev.Revision, nil)
+			changes = append(changes, deletionOf(key, ev.Revision))
 		case clusterparts.Reset:
 			inSnapshot, changes = true, nil
 		case clusterparts.Synced:
@@ -90,8 +110,23 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 	return clusterparts.ErrWatchEnded
 }
 
+// indexRow runs the user's code, so mu is not held.
+func (c *cacheCore) indexRow(row Row[any]) change {
+	values := make([]indexValue, 0, len(c.indexes))
+	for i, ix := range c.table.indexes {
+		for _, v := range c.table.indexValuesOf(ix, row) {
+			values = append(values, indexValue{i, v})
+		}
+	}
+	return change{&entry{Row: row}, values}
+}
+
+func deletionOf(key string, rev raftstore.Revision) change {
+	return change{entry: &entry{Row: Row[any]{Key: key, Revision: rev}}}
+}
+
 // appendVanished adds the deletion of each cached row that a snapshot lacks.
-func (c *cacheCore) appendVanished(snapshot []*entry, rev raftstore.Revision) []*entry {
+func (c *cacheCore) appendVanished(snapshot []change, rev raftstore.Revision) []change {
 	cached := c.cachedKeys()
 	if len(cached) == 0 {
 		return snapshot
@@ -102,14 +137,14 @@ func (c *cacheCore) appendVanished(snapshot []*entry, rev raftstore.Revision) []
 	}
 	for _, key := range cached {
 		if !seen[key] {
-			snapshot = append(snapshot, &entry{Row: Row[any]{Key: key, Revision: rev}, deleted: true})
+			snapshot = append(snapshot, deletionOf(key, rev))
 		}
 	}
 	return snapshot
 }
 
 // applyRevision atomically applies the changes up to rev.
-func (c *cacheCore) applyRevision(changes []*entry, rev raftstore.Revision) {
+func (c *cacheCore) applyRevision(changes []change, rev raftstore.Revision) {
 	c.mu.Lock()
 	if len(c.rows) == 0 {
 		c.rows = make(map[string]*entry, len(changes))
@@ -117,25 +152,18 @@ func (c *cacheCore) applyRevision(changes []*entry, rev raftstore.Revision) {
 	for _, e := range changes {
 		if old := c.rows[e.Key]; old != nil {
 			c.removeFromIndexes(old)
+			e.Key = old.Key // the feed and its watchers have that copy
 		}
-		if e.deleted {
+		if e.Value == nil {
 			delete(c.rows, e.Key)
 			continue
 		}
-		c.rows[e.Key] = e
-		for i, ix := range c.table.indexes {
-			by := c.indexes[ix.name]
-			for _, v := range e.indexValues[i] {
-				if by[v] == nil {
-					by[v] = map[string]bool{}
-				}
-				by[v][e.Key] = true
-			}
-		}
+		c.rows[e.Key] = e.entry
+		c.addToIndexes(e)
 	}
 	c.mu.Unlock()
 	for _, e := range changes {
-		if e.deleted {
+		if e.Value == nil {
 			c.feed.Delete(e.Key, e.Revision)
 		} else {
 			c.feed.Put(e.Key, e.Value, e.Revision)
@@ -146,14 +174,30 @@ func (c *cacheCore) applyRevision(changes []*entry, rev raftstore.Revision) {
 	c.reached.Set(rev)
 }
 
-// removeFromIndexes removes an entry from the indexes. mu is held.
+// addToIndexes lists a row once under each of its values. mu is held.
+func (c *cacheCore) addToIndexes(e change) {
+	e.listings = make([]listing, 0, len(e.indexValues))
+	for _, v := range e.indexValues {
+		b := c.indexes[v.index][v.value]
+		if b == nil {
+			b = &bucket{indexValue: v}
+			c.indexes[v.index][v.value] = b
+		} else if b.entries[len(b.entries)-1] == e.entry {
+			continue
+		}
+		e.listings, b.entries = append(e.listings, listing{b, len(b.entries)}), append(b.entries, e.entry)
+	}
+}
+
+// removeFromIndexes moves the last row of each bucket into the gap. mu is held.
 func (c *cacheCore) removeFromIndexes(e *entry) {
-	for i, values := range e.indexValues {
-		by := c.indexes[c.table.indexes[i].name]
-		for _, v := range values {
-			if delete(by[v], e.Key); len(by[v]) == 0 {
-				delete(by, v)
-			}
+	for _, l := range e.listings {
+		b, end := l.bucket, len(l.bucket.entries)-1
+		if last := b.entries[end]; last != e {
+			b.entries[l.at], last.listings[slices.Index(last.listings, listing{b, end})] = last, l
+		}
+		if b.entries = slices.Delete(b.entries, end, end+1); end == 0 {
+			delete(c.indexes[b.index], b.value)
 		}
 	}
 }
@@ -201,10 +245,11 @@ func (c *cacheCore) all() []*entry {
 
 func (c *cacheCore) by(index, value string) []*entry {
 	c.mu.RLock()
-	keys := c.indexes[index][value]
-	entries := slices.Grow([]*entry(nil), len(keys))
-	for key := range keys {
-		entries = append(entries, c.rows[key])
+	var entries []*entry
+	for i, ix := range c.table.indexes {
+		if b := c.indexes[i][value]; b != nil && ix.name == index {
+			entries = slices.Clone(b.entries)
+		}
 	}
 	c.mu.RUnlock()
 	return sortByKey(entries)

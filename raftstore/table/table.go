@@ -39,6 +39,9 @@ type Index[T any] struct {
 type Codec[T any] struct {
 	Encode func(T) ([]byte, error)
 	Decode func([]byte, *T) error
+	// DecodePacked is for a [Cache] of many large values that have much in common. If it is set, a cache calls it in place of Decode,
+	// keeps unpack, and calls that for each read, from any goroutine. unpack must return equal values each time, and not panic.
+	DecodePacked func([]byte) (unpack func() T, err error)
 }
 
 // ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps the

@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
-	"slices"
 	"strings"
 	"sync"
 
@@ -84,7 +82,12 @@ func (t *tableCore) decodeValue(b []byte) (v any, err error) {
 
 // decodeRow converts a stored key to a row. Its error is a *DecodeError.
 func (t *tableCore) decodeRow(kv raftstore.KV) (Row[any], error) {
-	v, err := t.decodeValue(kv.Value)
+	return t.decodeRowWith(valueType.decode, kv)
+}
+
+func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), kv raftstore.KV) (Row[any], error) {
+	var v any
+	err := retry.CatchPanic(func() (err error) { v, err = decode(t.values, kv.Value); return err })
 	if err != nil {
 		err = &DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
@@ -97,7 +100,7 @@ func (t *tableCore) decodeRow(kv raftstore.KV) (Row[any], error) {
 
 // indexValuesOf returns the strings under which ix indexes a row.
 func (t *tableCore) indexValuesOf(ix index, row Row[any]) (keys []string) {
-	err := retry.CatchPanic(func() error { keys = slices.Clone(ix.keys.of(row.Value)); return nil })
+	err := retry.CatchPanic(func() error { keys = ix.keys.of(row.Value); return nil })
 	if log := t.values.settings().logger; err != nil && log != nil {
 		log.Warn("index function panicked; the row is not indexed", "index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
 	}
@@ -286,21 +289,17 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 //
 //go:noinline
 func (t *tableCore) watch(ctx context.Context, yield any) {
-	t.yieldEvents(ctx, nil, func(ev clusterparts.Event[any], err error) bool { return t.values.yieldEvent(yield, ev, err) })
+	t.yieldEvents(ctx, func(ev clusterparts.Event[any], err error) bool { return t.values.yieldEvent(yield, ev, err) })
 }
 
-func (t *tableCore) events(ctx context.Context, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[any], error] {
-	return func(yield func(clusterparts.Event[any], error) bool) { t.yieldEvents(ctx, opts, yield) }
-}
-
-func (t *tableCore) yieldEvents(ctx context.Context, opts []raftstore.WatchOption, yield func(clusterparts.Event[any], error) bool) {
+func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Event[any], error) bool) {
 	if t.err != nil {
 		yield(clusterparts.Event[any]{}, t.err)
 		return
 	}
 	good := map[string]Row[any]{}
 	var seen map[string]bool // the keys of a snapshot that is under way, after a Reset
-	for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}, opts...) {
+	for ev, err := range t.store.Watch(ctx, raftstore.Range{Prefix: t.prefix}) {
 		if err != nil {
 			yield(clusterparts.Event[any]{}, err)
 			return

@@ -2,6 +2,7 @@ package table
 
 import (
 	"encoding/json"
+	"errors"
 	"log/slog"
 
 	"github.com/clusterparts/clusterparts"
@@ -17,6 +18,7 @@ type valueType interface {
 	settings() settings
 	encode(v any) ([]byte, error)
 	decode(b []byte) (any, error)
+	decodeForCache(b []byte) (any, error) // a *T or a func() T; see unpackValue
 	copy(v any) any
 	modify(v, f any) error                                            // f is a func(*T) error
 	admit(tx *raftstore.Tx, key string, old, v any) error             // old and v may be nil
@@ -52,6 +54,31 @@ func (t *valuesOf[T]) decode(b []byte) (any, error) {
 	return v, t.Codec.Decode(b, v)
 }
 
+func (t *valuesOf[T]) decodeForCache(b []byte) (any, error) {
+	if t.Codec.DecodePacked == nil {
+		return t.decode(b)
+	}
+	unpack, err := t.Codec.DecodePacked(b)
+	if unpack == nil && err == nil {
+		err = errNoUnpack
+	}
+	return unpack, err
+}
+
+var errNoUnpack = errors.New("table: Codec.DecodePacked has returned no function")
+
+// unpackValue takes a value of a cache, and does nothing for nil.
+//
+//go:noinline
+func unpackValue[T any](v any, into *T) {
+	switch v := v.(type) {
+	case *T:
+		*into = *v
+	case func() T:
+		*into = v()
+	}
+}
+
 func (*valuesOf[T]) copy(v any) any { return new(*v.(*T)) }
 
 func (*valuesOf[T]) modify(v, f any) error { return f.(func(*T) error)(v.(*T)) }
@@ -68,9 +95,7 @@ func (*valuesOf[T]) yieldRow(yield any, row Row[any], err error) bool {
 
 func (*valuesOf[T]) yieldEvent(yield any, ev clusterparts.Event[any], err error) bool {
 	out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
-	if v, ok := ev.Value.(*T); ok {
-		out.Value = *v
-	}
+	unpackValue(ev.Value, &out.Value)
 	return yield.(func(clusterparts.Event[T], error) bool)(out, err)
 }
 
@@ -82,7 +107,11 @@ type index struct {
 
 type indexKeys[T any] func(T) []string
 
-func (f indexKeys[T]) of(v any) []string { return f(*v.(*T)) }
+func (f indexKeys[T]) of(v any) []string {
+	var value T
+	unpackValue(v, &value)
+	return f(value)
+}
 
 // typedRow returns the zero T for a row without a value.
 //
@@ -103,7 +132,8 @@ func typedEntries[T any](entries []*entry) []Row[T] {
 	rows := make([]Row[T], len(entries))
 	for i, e := range entries {
 		row := &rows[i]
-		row.Key, row.Value, row.Revision = e.Key, *e.Value.(*T), e.Revision
+		row.Key, row.Revision = e.Key, e.Revision
+		unpackValue(e.Value, &row.Value)
 	}
 	return rows
 }
