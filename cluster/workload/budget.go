@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"sync"
@@ -65,8 +66,11 @@ func admitBudget(_ *raftstore.Tx, key string, _, b *Budget) error {
 type budgetLedger struct {
 	allowances watch.Set[scheduler.Budget]
 
+	untilFirstBudget context.Context
+	noteBudget       context.CancelFunc
+
 	mu       sync.Mutex
-	pods     map[string]*Pod
+	pods     map[string]*countedPod
 	spent    map[string]uint64 // the placements that are about to be stopped, by pod
 	replicas map[string]int    // what Deployments and StatefulSets want, by owner
 	budgets  map[string]*budgetTally
@@ -74,6 +78,23 @@ type budgetLedger struct {
 	podsByLabel    multiMap[scopedLabel, string]
 	budgetsByLabel multiMap[scopedLabel, *budgetTally]
 	budgetsByOwner multiMap[string, *budgetTally]
+}
+
+// countedPod is what budgets need of a pod.
+type countedPod struct {
+	namespace, owner string
+	labels           clusterparts.Labels
+	placement        uint64
+
+	healthy, finished bool
+	runs              bool // and is not stopping
+}
+
+func (p *Pod) forBudgets() *countedPod {
+	if p == nil {
+		return nil
+	}
+	return &countedPod{p.Namespace, p.Owner, p.Labels, p.Status.Placement, p.isHealthy(), p.Finished(), p.Status.Phase == Running && p.Status.Stop == ""}
 }
 
 // scopedLabel is a label within a namespace. Every pod has the one with the empty key.
@@ -103,27 +124,29 @@ func (m multiMap[K, V]) setEntry(key K, value V, present bool) {
 }
 
 func newBudgetLedger() *budgetLedger {
+	untilFirstBudget, noteBudget := context.WithCancel(context.Background())
 	return &budgetLedger{
-		pods: map[string]*Pod{}, spent: map[string]uint64{}, replicas: map[string]int{}, budgets: map[string]*budgetTally{},
+		untilFirstBudget: untilFirstBudget, noteBudget: noteBudget,
+		pods: map[string]*countedPod{}, spent: map[string]uint64{}, replicas: map[string]int{}, budgets: map[string]*budgetTally{},
 		podsByLabel: multiMap[scopedLabel, string]{}, budgetsByLabel: multiMap[scopedLabel, *budgetTally]{},
 		budgetsByOwner: multiMap[string, *budgetTally]{},
 	}
 }
 
-func (p *Pod) eachScopedLabel(f func(scopedLabel)) {
-	f(scopedLabel{namespace: p.Namespace})
-	for key, value := range p.Labels {
-		f(scopedLabel{p.Namespace, key, value})
+func (p *countedPod) eachScopedLabel(f func(scopedLabel)) {
+	f(scopedLabel{namespace: p.namespace})
+	for key, value := range p.labels {
+		f(scopedLabel{p.namespace, key, value})
 	}
 }
 
-func (l *budgetLedger) budgetsOf(p *Pod) (selecting []*budgetTally) {
+func (l *budgetLedger) budgetsOf(p *countedPod) (selecting []*budgetTally) {
 	if p == nil || len(l.budgets) == 0 {
 		return nil
 	}
 	p.eachScopedLabel(func(label scopedLabel) {
 		for b := range l.budgetsByLabel[label] {
-			if b.Selector.Matches(p.Labels) {
+			if b.Selector.Matches(p.labels) {
 				selecting = append(selecting, b)
 			}
 		}
@@ -133,14 +156,14 @@ func (l *budgetLedger) budgetsOf(p *Pod) (selecting []*budgetTally) {
 
 func (l *budgetLedger) countPodIn(b *budgetTally, key string, add bool) {
 	p := l.pods[key]
-	if _, spent := l.spent[key]; p.isHealthy() && !spent {
+	if _, spent := l.spent[key]; p.healthy && !spent {
 		b.healthy += signOf(add)
 	}
-	if !p.Finished() {
-		if b.byOwner[p.Owner] += signOf(add); b.byOwner[p.Owner] == 0 {
-			delete(b.byOwner, p.Owner)
+	if !p.finished {
+		if b.byOwner[p.owner] += signOf(add); b.byOwner[p.owner] == 0 {
+			delete(b.byOwner, p.owner)
 		}
-		l.budgetsByOwner.setEntry(p.Owner, b, b.byOwner[p.Owner] > 0)
+		l.budgetsByOwner.setEntry(p.owner, b, b.byOwner[p.owner] > 0)
 	}
 }
 
@@ -161,11 +184,12 @@ func (l *budgetLedger) recountPod(key string, change func()) {
 }
 
 // observePod records a pod's new version; nil is a deletion.
-func (l *budgetLedger) observePod(key string, p *Pod) {
+func (l *budgetLedger) observePod(key string, pod *Pod) {
+	p := pod.forBudgets()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.recountPod(key, func() {
-		if old := l.pods[key]; old == nil || p == nil || !maps.Equal(old.Labels, p.Labels) {
+		if old := l.pods[key]; old == nil || p == nil || !maps.Equal(old.labels, p.labels) {
 			if old != nil {
 				old.eachScopedLabel(func(label scopedLabel) { l.podsByLabel.setEntry(label, key, false) })
 			}
@@ -173,13 +197,24 @@ func (l *budgetLedger) observePod(key string, p *Pod) {
 				p.eachScopedLabel(func(label scopedLabel) { l.podsByLabel.setEntry(label, key, true) })
 			}
 		}
-		if p == nil || p.Status.Stop != "" || p.Status.Placement != l.spent[key] {
-			delete(l.spent, key)
-		}
+		l.settleSpending(key, pod)
 		if l.pods[key] = p; p == nil {
 			delete(l.pods, key)
 		}
 	})
+}
+
+// observeUncountedPod is observePod before the first budget.
+func (l *budgetLedger) observeUncountedPod(key string, p *Pod) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.settleSpending(key, p)
+}
+
+func (l *budgetLedger) settleSpending(key string, p *Pod) {
+	if p == nil || p.Status.Stop != "" || p.Status.Placement != l.spent[key] {
+		delete(l.spent, key)
+	}
 }
 
 // observeBudget records a budget's new version; nil is a deletion.
@@ -203,10 +238,11 @@ func (l *budgetLedger) observeBudget(key string, budget *Budget) {
 			b.label.key, b.label.value = r.Key, r.Values[0]
 		}
 	}
+	l.noteBudget()
 	l.budgets[key] = b
 	l.budgetsByLabel.setEntry(b.label, b, true)
 	for pod := range l.podsByLabel[b.label] {
-		if b.Selector.Matches(l.pods[pod].Labels) {
+		if b.Selector.Matches(l.pods[pod].labels) {
 			l.countPodIn(b, pod, true)
 		}
 	}
@@ -244,7 +280,7 @@ func (l *budgetLedger) surplusWith(b *budgetTally, healthy int) int {
 func (l *budgetLedger) pinnedBy(p *Pod) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, b := range l.budgetsOf(p) {
+	for _, b := range l.budgetsOf(p.forBudgets()) {
 		if l.surplusWith(b, l.countExpected(b)) < 1 {
 			return b.Key()
 		}
@@ -276,18 +312,21 @@ func (l *budgetLedger) spendOn(asked *Pod, forUpdate bool) (exhausted string) {
 	defer l.mu.Unlock()
 	key := asked.Key()
 	p := l.pods[key]
-	if _, spent := l.spent[key]; spent || p == nil || p.Status.Phase != Running || p.Status.Stop != "" {
+	if len(l.budgets) == 0 && p == nil { // for a budget that comes before the pod has stopped
+		p = asked.forBudgets()
+	}
+	if _, spent := l.spent[key]; spent || p == nil || !p.runs {
 		return ""
 	}
 	for _, b := range l.budgetsOf(p) {
 		if forUpdate && b.healthy >= l.countExpected(b) { // no wait would bring more
 			continue
 		}
-		if surplus := l.surplusOf(b); p.isHealthy() && surplus < 1 || !p.isHealthy() && surplus < 0 && !b.AlwaysEvictUnready {
+		if surplus := l.surplusOf(b); p.healthy && surplus < 1 || !p.healthy && surplus < 0 && !b.AlwaysEvictUnready {
 			return b.Key()
 		}
 	}
-	l.recountPod(key, func() { l.spent[key] = p.Status.Placement })
+	l.recountPod(key, func() { l.spent[key] = p.placement })
 	return ""
 }
 

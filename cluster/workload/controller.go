@@ -73,7 +73,7 @@ func cachesOf(e *Env) *envCaches { return e.caches.(*envCaches) }
 // envCaches is what only this package's controllers read.
 type envCaches struct {
 	statuses *table.Cache[Status] // by the owner's store key
-	setCache *table.Cache[Set]
+	setCache *table.Cache[ownedSet]
 	budgets  *table.Cache[Budget]
 	claims   *table.Cache[Claim]
 	routes   *table.Cache[Route]
@@ -109,10 +109,13 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 	closeCaches, err := env.openCaches(running)
 	defer closeCaches()
 	if err == nil {
-		wg.Go(func() { stop(feedLedger(running, env.PodCache, &env.podsCounted, env.observePodPointer)) })
+		wg.Go(func() { stop(env.countPods(running)) })
 		wg.Go(func() { stop(feedLedger(running, caches.budgets, &env.budgetsRead, caches.ledger.observeBudget)) })
 		wg.Go(func() { stop(feedLedger(running, caches.statuses, &env.statusesRead, caches.ledger.observeStatus)) })
-		err = errors.Join(env.podsCounted.Wait(running, 0), env.budgetsRead.Wait(running, 0), env.statusesRead.Wait(running, 0))
+		err = errors.Join(env.budgetsRead.Wait(running, 0), env.statusesRead.Wait(running, 0))
+	}
+	if err == nil && caches.ledger.untilFirstBudget.Err() != nil {
+		err = env.podsCounted.Wait(running, 0)
 	}
 	if err != nil {
 		stop(err)
@@ -162,7 +165,7 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 			_ = closeCache() // it never fails
 		}
 	}
-	ownedSets := table.Index[Set]{Name: ByOwner, Keys: func(s Set) []string { return listUnlessEmpty(s.Owner) }}
+	ownedSets := table.Index[ownedSet]{Name: ByOwner, Keys: func(s ownedSet) []string { return listUnlessEmpty(s.Owner) }}
 	ownedClaims := table.Index[Claim]{Name: ByOwner, Keys: func(c Claim) []string { return listUnlessEmpty(c.Owner) }}
 	ownedRoutes := table.Index[Route]{Name: ByOwner, Keys: func(r Route) []string { return listUnlessEmpty(r.Owner) }}
 	caches := cachesOf(e)
@@ -206,11 +209,17 @@ func feedLedger[T any](ctx context.Context, c *table.Cache[T], reached *watch.Re
 	return clusterparts.ErrWatchEnded
 }
 
-func (e *Env) observePodPointer(key string, p **Pod) {
-	if p == nil {
-		p = new(*Pod)
+// countPods gives the ledger the pods once there has been a budget. Until then it only needs to know which have stopped.
+func (e *Env) countPods(ctx context.Context) error {
+	l := cachesOf(e).ledger
+	feed := func(ctx context.Context, reached *watch.Revision, observe func(string, *Pod)) error {
+		return feedLedger(ctx, e.PodCache, reached, func(key string, p **Pod) { observe(key, *cmp.Or(p, new(*Pod))) })
 	}
-	cachesOf(e).ledger.observePod(key, *p)
+	idle, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(l.untilFirstBudget, cancel)()
+	_ = feed(idle, new(watch.Revision), l.observeUncountedPod) // any other reason ends the next one too
+	return feed(ctx, &e.podsCounted, l.observePod)
 }
 
 // awaitLedger waits until the ledger knows what the local store knows, so that a budget holds from its Put on.
@@ -222,6 +231,7 @@ func (e *Env) awaitLedger(ctx context.Context) error {
 	if err := e.budgetsRead.Wait(ctx, rev); err != nil || cachesOf(e).budgets.Len() == 0 {
 		return err
 	}
+	cachesOf(e).ledger.noteBudget() // the ledger's watch may skip one that is deleted at once
 	if err := errors.Join(e.PodCache.WaitRevision(ctx, rev), cachesOf(e).statuses.WaitRevision(ctx, rev)); err != nil {
 		return err
 	}

@@ -133,10 +133,18 @@ func (c *ownerController) listLeavingPods(ctx context.Context, m *managedSet) (n
 	}
 	var pods []*Pod
 	c.mu.Lock()
-	for node := range c.draining {
-		for _, row := range c.PodCache.By(ByNode, node) {
-			if m.ownsPod(row.Value) {
-				pods = append(pods, row.Value)
+	if len(c.draining) > 0 && len(m.planner.pods.byName) < 100*len(c.draining) { // whichever are likely to be fewer
+		for _, p := range m.planner.pods.byName {
+			if c.draining[p.Status.Node] {
+				pods = append(pods, p.Pod)
+			}
+		}
+	} else {
+		for node := range c.draining {
+			for _, row := range c.PodCache.By(ByNode, node) {
+				if m.ownsPod(row.Value) {
+					pods = append(pods, row.Value)
+				}
 			}
 		}
 	}
@@ -159,9 +167,9 @@ func (c *ownerController) listLeavingPods(ctx context.Context, m *managedSet) (n
 
 // forgetSurges keeps drains from waiting for a controller that has ended.
 func (c *ownerController) forgetSurges() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, m := range c.sets {
-		c.surges.Delete(m.owner)
+	for owner := range c.surges.Range {
+		if c.rowsOf(owner.(string)) != nil {
+			c.surges.Delete(owner)
+		}
 	}
 }

@@ -28,8 +28,15 @@ type dependent struct {
 	created raftstore.Revision // of the owner; 0: any row with that key
 }
 
-func (s Set) asDependent() dependent   { return dependent{s.Owner, s.OwnerCreated} }
-func (c Claim) asDependent() dependent { return dependent{c.Owner, c.OwnerCreated} }
+// ownedSet is the little that the leader keeps of each row of Tables.Sets.
+type ownedSet struct {
+	Owner        string             `json:"owner"`
+	OwnerCreated raftstore.Revision `json:"ownerCreated"`
+}
+
+func (s ownedSet) asDependent() dependent { return dependent{s.Owner, s.OwnerCreated} }
+func (s Set) asDependent() dependent      { return dependent{s.Owner, s.OwnerCreated} }
+func (c Claim) asDependent() dependent    { return dependent{c.Owner, c.OwnerCreated} }
 
 func (p *Pod) asDependent() dependent {
 	if p.Status.Stop == Delete && !p.Finished() { // its node does the rest
@@ -50,7 +57,7 @@ func collectGarbage(ctx context.Context, env *Env) error {
 		Also: []func(context.Context, func(string)) error{
 			gc.watchDeletions, gc.queueOrphanedObjects,
 			watchOrphans(gc, env.PodCache, (*Pod).asDependent),
-			watchOrphans(gc, gc.setCache, Set.asDependent),
+			watchOrphans(gc, gc.setCache, ownedSet.asDependent),
 			watchOrphans(gc, gc.claims, Claim.asDependent),
 			watchOrphans(gc, gc.routes, Route.asDependent),
 			watchOrphans(gc, gc.services, ownedService.asDependent),
@@ -134,7 +141,7 @@ func (gc *garbageCollector) collectOwner(ctx context.Context, owner string) (tim
 		err := errors.Join(
 			gc.deleteOrphanedObject(ctx, owner), gc.deleteOrphanedServices(ctx, owner, orphaned),
 			deleteOrphans(ctx, gc.Env, routePrefix, gc.routes.By(ByOwner, owner), Route.asDependent, orphaned, gc.Routes.DeleteTx),
-			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), Set.asDependent, orphaned, gc.Sets.DeleteTx),
+			deleteOrphans(ctx, gc.Env, setPrefix, gc.setCache.By(ByOwner, owner), ownedSet.asDependent, orphaned, gc.Sets.DeleteTx),
 			deleteOrphans(ctx, gc.Env, podPrefix, gc.PodCache.By(ByOwner, owner), (*Pod).asDependent, orphaned, gc.Pods.discardTx),
 			deleteOrphans(ctx, gc.Env, claimPrefix, gc.claims.By(ByOwner, owner), Claim.asDependent, orphaned, gc.Claims.DeleteTx))
 		if err != nil {

@@ -55,6 +55,8 @@ type managedSet struct {
 	unexposed     string             // why they do not
 	pinned        bool               // a budget keeps one of its pods on a node that is drained
 	followsConfig bool               // it is among rollingOn
+	skewed        bool               // the times of one of its pods were in the future, and reading it again would give other ones
+	busyAt        time.Time          // when its row or one of its pods last changed
 
 	status    Status // of the last plan
 	stored    Status // as in the store
@@ -234,8 +236,29 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 		for _, pod := range spent {
 			c.ledger.refundPod(pod)
 		}
+	} else if after == 0 {
+		after = c.unloadIfIdle(m)
 	}
 	return retryIfOutdated(after, err)
+}
+
+// A set is unloaded when it has been idle for so long. Loading a pod takes a few microseconds, so that stays below a hundredth of the
+// time, whatever happens.
+const idlePerSet, idlePerPod = 2 * time.Second, time.Millisecond
+
+// unloadIfIdle drops the state of a set that has nothing to do, or returns when to try again. The next change loads it as a new
+// leader does. Sets that follow nodes or configuration, or would search for their claims again, stay.
+func (c *ownerController) unloadIfIdle(m *managedSet) time.Duration {
+	if m.set.Kind == DaemonSet || m.set.DeleteClaimsWithSet || m.followsConfig || m.skewed || m.invalid != nil {
+		return 0
+	}
+	if wait := idlePerSet + idlePerPod*time.Duration(len(m.planner.pods.byName)) - time.Since(m.busyAt); wait > 0 {
+		return wait
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.sets, m.key)
+	return 0
 }
 
 // retryIfOutdated plans again at once, without a warning, after a write that met a newer state than its plan knew.
@@ -258,7 +281,9 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 	m := c.sets[key]
 	c.mu.Unlock()
 	if m == nil || m.row.Create != kv.Create {
-		c.forgetSet(key)
+		if m != nil { // one that was unloaded keeps its entry in surges, or a drain would not wait for it
+			c.forgetSet(key)
+		}
 		m = &managedSet{key: key, owner: kv.Key, history: map[string]Pod{}, changedPods: map[string]bool{}, changedNodes: map[string]bool{}}
 		row, err := Statuses(c.Store).Get(ctx, kv.Key, raftstore.Local())
 		if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
@@ -274,7 +299,7 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 	if m.row.Mod == kv.Mod {
 		return m, nil
 	}
-	m.row = kv
+	m.row, m.busyAt = kv, time.Now()
 	if m.invalid = c.adoptRow(ctx, m, kv.Value); m.invalid == nil {
 		return m, nil
 	}
@@ -341,8 +366,10 @@ func (c *ownerController) updatePlanner(m *managedSet) bool {
 		m.planner.setNode(name, n)
 	}
 	for key := range pods {
+		m.busyAt = time.Now()
 		if row, ok := c.PodCache.Get(key); ok && m.ownsPod(row.Value) {
-			m.planner.pods.putPod(boundTimes(row.Value, time.Now().UTC()))
+			m.planner.pods.putPod(boundTimes(row.Value, m.busyAt.UTC()))
+			m.skewed = m.skewed || m.set.MinReady > 0 && row.Value.Status.ReadySince.After(m.busyAt) || row.Value.exitTime().After(m.busyAt)
 		} else {
 			m.planner.pods.dropPod(path.Base(key))
 		}

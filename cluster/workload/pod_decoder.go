@@ -14,51 +14,66 @@ import (
 // podDecoder decodes the part that the pods of a template have in common only once, and the rest without reflection. Every node
 // decodes every change of every pod, so this sets the time of a restart and the size of the cache. It is not safe for concurrent use.
 type podDecoder struct {
-	templates map[string]*Pod // by their JSON members
+	templates map[string]*Pod // by their namespace and JSON members
 	bytes     int             // of these keys
+	key       []byte          // a buffer
 }
 
 const maxCachedTemplateBytes = 8 << 20
 
 func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
 
-func (d *podDecoder) decodePod(data []byte, into **Pod) error {
-	if *into = d.decodeWithTemplate(data); *into != nil {
-		return nil
+func (d *podDecoder) decodePod(data []byte) (unpack func() *Pod, err error) {
+	if k := d.decodeWithTemplate(data); k != nil {
+		return k.unpack, nil
 	}
-	if err := json.Unmarshal(data, into); err != nil || *into != nil {
-		return err
+	var p *Pod
+	if err = json.Unmarshal(data, &p); err == nil && p == nil {
+		err = errors.New("workload: a pod must be an object")
 	}
-	return errors.New("workload: a pod must be an object")
+	return func() *Pod { return p }, err
 }
 
 // decodeWithTemplate returns nil unless data is a set's pod as this version of the program writes it. A cut inside a nested value
 // leaves no valid JSON.
-func (d *podDecoder) decodeWithTemplate(data []byte) *Pod {
+func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	c := jsonCursor{rest: data}
-	namespace, name := c.readString(`{"namespace":`), c.readString(`,"name":`)
-	end := bytes.LastIndex(c.rest, []byte(`,"origin":{"kind":`))
-	if namespace == "" || end < 0 || !bytes.HasPrefix(c.rest, []byte(`,"owner":`)) {
+	namespace, name := c.readQuoted(`{"namespace":`), c.readString(`,"name":`)
+	members, end := c.rest, bytes.LastIndex(c.rest, []byte(`,"origin":{"kind":`))
+	if len(namespace) == 0 || end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
 		return nil
 	}
-	template := d.decodeTemplate(c.rest[1:max(end, 1)])
-	if template == nil {
-		return nil
-	}
-	p := *template
-	p.Namespace, p.Name, c.rest = namespace, name, c.rest[end:]
-	p.Origin = Origin{
-		Kind: Kind(c.readString(`,"origin":{"kind":`)), Created: c.readNumber(`,"created":`), Template: c.readString(`,"template":`),
-		Number: int(c.readNumber(`,"number":`)), Index: int(c.readNumber(`,"index":`)), Node: c.readString(`,"node":`),
-	}
+	c.rest = members[end:]
+	kind, created, hash := c.readQuoted(`,"origin":{"kind":`), c.readNumber(`,"created":`), c.readQuoted(`,"template":`)
+	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
+	k := &packedPod{template: d.templates[string(d.key)], name: name, number: int(c.readNumber(`,"number":`))}
+	index, node := int(c.readNumber(`,"index":`)), c.readString(`,"node":`)
 	if !c.skipText(`},"status":{`) || !bytes.HasPrefix(c.rest, []byte(`"created":`)) {
 		return nil
 	}
-	p.Status = c.readUsualStatus()
-	if c.failed || string(c.rest) != "}}" && !decodeRestOfStatus(c.rest, &p.Status) {
+	s := c.readUsualStatus()
+	switch phase, ends := slices.Index(usualPhases[:], s.Phase), string(c.rest) == "}}"; {
+	case c.failed:
 		return nil
+	case ends && phase >= 0 && s.Stop == "" && index == 0 && node == "":
+		k.created, k.node, k.placement, k.phase = s.Created, s.Node, s.Placement, uint8(phase)
+		k.addrs, k.ready, k.readySince = s.Addrs, s.Ready, s.ReadySince
+	default:
+		if k.unusual = (&unusualFields{index, node, s}); !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {
+			return nil
+		}
 	}
-	return &p
+	if k.template == nil {
+		if k.template = decodeTemplate(members[1:end]); k.template == nil {
+			return nil
+		}
+		k.template.Namespace, k.template.Origin = string(namespace), Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
+		if d.bytes += len(d.key); d.bytes > maxCachedTemplateBytes {
+			d.templates, d.bytes = map[string]*Pod{}, len(d.key)
+		}
+		d.templates[string(d.key)] = k.template
+	}
+	return k
 }
 
 // readUsualStatus reads the members that the status of a healthy pod has.
@@ -84,19 +99,12 @@ func decodeRestOfStatus(rest []byte, s *PodStatus) bool {
 }
 
 // decodeTemplate returns nil if the members are not valid, or include one that differs between pods.
-func (d *podDecoder) decodeTemplate(members []byte) *Pod {
-	if template := d.templates[string(members)]; template != nil {
-		return template
-	}
+func decodeTemplate(members []byte) *Pod {
 	p := &Pod{Namespace: "\xff", Name: "\xff"} // no JSON decodes to these
 	err := json.Unmarshal(slices.Concat([]byte("{"), members, []byte("}")), p)
 	if err != nil || p.Namespace+p.Name != "\xff\xff" || p.Origin != (Origin{}) || !reflect.ValueOf(p.Status).IsZero() {
 		return nil
 	}
-	if d.bytes += len(members); d.bytes > maxCachedTemplateBytes {
-		d.templates, d.bytes = map[string]*Pod{}, len(members)
-	}
-	d.templates[string(members)] = p
 	return p
 }
 

@@ -109,8 +109,9 @@ func FuzzPodDecoder(f *testing.F) {
 	f.Add([]byte(`{"namespace":"a","image":"first","owner":"o","name":"n","origin":{},"grace":1}`))
 	d := newPodDecoder()
 	f.Fuzz(func(t *testing.T, data []byte) {
-		var got, want *Pod
-		err, wantErr := d.decodePod(data, &got), json.Unmarshal(data, &want)
+		var want *Pod
+		unpack, err := d.decodePod(data)
+		got, wantErr := unpack(), json.Unmarshal(data, &want)
 		if (err == nil) != (wantErr == nil && want != nil) || err == nil && !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v, %v\nwant %+v, %v", got, err, want, wantErr)
 		}

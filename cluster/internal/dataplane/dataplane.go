@@ -65,10 +65,10 @@ func (p *Planes) Start(ctx context.Context, w Watches, keepRunning func(name str
 	follow := func(name string, sync func(uint64) error, inputs ...clusterparts.Input) { // the inputs remember their keys
 		keepRunning(name, func(ctx context.Context) error { return clusterparts.Follow(ctx, sync, inputs...) })
 	}
-	f := &feeder{Planes: p, pods: map[string]*workload.Pod{}, nodes: map[string]state.NodeInfo{}}
+	f := &feeder{Planes: p, pods: byPod[seenPod]{}, nodes: map[string]state.NodeInfo{}}
 	follow("tables", f.syncTables, f.tableInputs(w)...)
 	if p.Policy != nil {
-		f := &policyFeeder{Planes: p, pods: map[string]*workload.Pod{}, podsIn: map[string]int{}, namespaces: map[string]clusterparts.Namespace{}}
+		f := &policyFeeder{Planes: p, hasAddrs: byPod[bool]{}, namespaces: map[string]clusterparts.Namespace{}}
 		follow("policies", f.syncPolicies, f.tableInputs(ctx, w)...)
 	}
 	if p.Endpoints != nil {

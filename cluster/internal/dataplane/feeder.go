@@ -2,8 +2,11 @@ package dataplane
 
 import (
 	"errors"
+	"strings"
+	"unique"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
@@ -14,8 +17,53 @@ type feeder struct {
 	*Planes
 
 	synced bool
-	pods   map[string]*workload.Pod // as last seen
+	pods   byPod[seenPod]
 	nodes  map[string]state.NodeInfo
+}
+
+// seenPod is what is kept of a pod's last version. The Pod itself would take a hundred times as much.
+type seenPod struct {
+	placement uint64
+	traits    unique.Handle[podTraits]
+}
+
+type podTraits struct {
+	events.PodState
+	hasAddrs, hasHostPorts bool
+}
+
+// byPod is by namespace and name, since a key would be one more string for each pod.
+type byPod[V any] map[string]map[string]V
+
+// swap returns the previous value.
+func (m byPod[V]) swap(p *workload.Pod, v V) (old V, had bool) {
+	if m[p.Namespace] == nil {
+		m[p.Namespace] = map[string]V{}
+	}
+	names := m[p.Namespace]
+	old, had = names[p.Name]
+	names[p.Name] = v
+	return old, had
+}
+
+func (m byPod[V]) remove(key string) (namespace string, had bool) {
+	namespace, name, _ := strings.Cut(key, "/")
+	_, had = m[namespace][name]
+	if delete(m[namespace], name); len(m[namespace]) == 0 {
+		delete(m, namespace)
+	}
+	return namespace, had
+}
+
+// rememberPod returns the traits of the previous version, or zero.
+func (f *feeder) rememberPod(p *workload.Pod) (old podTraits) {
+	traits := podTraits{events.StateOf(p), len(p.Status.Addrs) > 0, len(p.HostPorts) > 0}
+	traits.Placement = 0
+	if seen, had := f.pods.swap(p, seenPod{p.Status.Placement, unique.Make(traits)}); had {
+		old = seen.traits.Value()
+		old.Placement = seen.placement
+	}
+	return old
 }
 
 func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
@@ -35,34 +83,31 @@ func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 }
 
 func (f *feeder) feedPod(p *workload.Pod) error {
-	key := p.Key()
-	old := f.pods[key]
-	if f.pods[key] = p; p.HostNetwork { // it listens on the machine's ports itself
+	key, old := p.Key(), f.rememberPod(p)
+	if p.HostNetwork { // it listens on the machine's ports itself
 		f.Routes.SetPod(key, nil)
-	} else if len(p.HostPorts) > 0 || old != nil && len(old.HostPorts) > 0 {
+	} else if len(p.HostPorts) > 0 || old.hasHostPorts {
 		f.Routes.SetPod(key, p)
 	}
 	if f.synced {
-		f.Events.RecordPod(key, old, p)
+		f.Events.RecordPod(key, old.PodState, p)
 	}
 	switch {
 	case len(p.Status.Addrs) > 0:
 		return f.setNetworkPod(podForNetwork(p, f.Mode))
-	case old != nil && len(old.Status.Addrs) > 0:
+	case old.hasAddrs:
 		return f.deleteNetworkPod(key)
 	}
 	return nil
 }
 
 func (f *feeder) withdrawPod(key string) error {
-	old := f.pods[key]
-	if old == nil {
+	if _, had := f.pods.remove(key); !had {
 		return nil
 	}
-	delete(f.pods, key)
 	f.Routes.SetPod(key, nil)
 	if f.synced {
-		f.Events.RecordPod(key, old, nil)
+		f.Events.RecordPod(key, events.PodState{}, nil)
 	}
 	return f.deleteNetworkPod(key)
 }

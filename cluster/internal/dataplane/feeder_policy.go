@@ -15,8 +15,7 @@ import (
 type policyFeeder struct {
 	*Planes
 
-	pods       map[string]*workload.Pod // as last seen
-	podsIn     map[string]int           // by namespace
+	hasAddrs   byPod[bool]
 	namespaces map[string]clusterparts.Namespace
 }
 
@@ -31,27 +30,25 @@ func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterpart
 }
 
 func (f *policyFeeder) feedPod(p *workload.Pod) (err error) {
-	key := p.Key()
-	old := f.pods[key]
-	if f.pods[key] = p; old == nil {
-		err = f.countNamespace(p.Namespace, 1)
+	hadAddrs, had := f.hasAddrs.swap(p, len(p.Status.Addrs) > 0)
+	if !had && len(f.hasAddrs[p.Namespace]) == 1 {
+		err = f.refreshNamespace(p.Namespace)
 	}
 	switch {
 	case len(p.Status.Addrs) > 0:
 		return errors.Join(err, f.Policy.SetPod(podForNetwork(p, f.Mode)))
-	case old != nil && len(old.Status.Addrs) > 0:
-		return f.Policy.DeletePod(key)
+	case hadAddrs:
+		return f.Policy.DeletePod(p.Key())
 	}
 	return err
 }
 
 func (f *policyFeeder) withdrawPod(key string) error {
-	old := f.pods[key]
-	if old == nil {
-		return nil
+	err := f.Policy.DeletePod(key)
+	if namespace, had := f.hasAddrs.remove(key); had && f.hasAddrs[namespace] == nil {
+		return errors.Join(err, f.refreshNamespace(namespace))
 	}
-	delete(f.pods, key)
-	return errors.Join(f.Policy.DeletePod(key), f.countNamespace(old.Namespace, -1))
+	return err
 }
 
 func (f *policyFeeder) feedNamespace(ns clusterparts.Namespace) error {
@@ -64,25 +61,13 @@ func (f *policyFeeder) withdrawNamespace(name string) error {
 	return f.refreshNamespace(name)
 }
 
-func (f *policyFeeder) countNamespace(name string, pods int) error {
-	f.podsIn[name] += pods
-	switch f.podsIn[name] {
-	case 0:
-		delete(f.podsIn, name)
-	case pods: // its first pod
-	default:
-		return nil
-	}
-	return f.refreshNamespace(name)
-}
-
 // refreshNamespace makes a namespace exist for policies as long as it has a row or a pod. Otherwise no selector of namespaces
 // would match its pods.
 func (f *policyFeeder) refreshNamespace(name string) error {
 	switch row, ok := f.namespaces[name]; {
 	case ok:
 		return f.Policy.SetNamespace(row)
-	case f.podsIn[name] > 0:
+	case f.hasAddrs[name] != nil:
 		return f.Policy.SetNamespace(clusterparts.Namespace{Name: name, Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name}})
 	}
 	return f.Policy.DeleteNamespace(name)

@@ -56,12 +56,25 @@ func (l *Log) Record(e state.Event) {
 	}
 }
 
-// RecordPod records the most telling difference between two versions of a pod; either may be nil.
-func (l *Log) RecordPod(key string, old, p *workload.Pod) {
-	var before, s workload.PodStatus
-	if old != nil {
-		before = old.Status
-	}
+// PodState is what RecordPod needs of a pod's previous version. It is comparable, and without Placement most pods have the same.
+type PodState struct {
+	Placement     uint64
+	Phase         workload.Phase
+	Stop          workload.Stop
+	Message       string
+	Restarts      int
+	Placed, Ready bool
+}
+
+// StateOf returns the state of a pod.
+func StateOf(p *workload.Pod) PodState {
+	s := &p.Status
+	return PodState{s.Placement, s.Phase, s.Stop, s.Message, s.Restarts, s.Node != "", s.Ready}
+}
+
+// RecordPod records the most telling difference between two versions of a pod. before is zero for a new one, and p nil for one that is gone.
+func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
+	var s workload.PodStatus
 	if p != nil {
 		s = p.Status
 	}
@@ -73,7 +86,7 @@ func (l *Log) RecordPod(key string, old, p *workload.Pod) {
 		e.Reason, e.Message, e.Warning = string(s.Phase), s.Exit.Message, s.Phase == workload.Failed
 	case s.Stop != "" && s.Stop != before.Stop:
 		e.Reason = "Stopping"
-	case s.Node == "" && before.Node != "":
+	case s.Node == "" && before.Placed:
 		if e.Reason = "Evicted"; before.Stop != "" { // the scheduler may have replaced the message by now
 			e.Message = before.Message
 		}
