@@ -48,6 +48,8 @@ type Attachment struct {
 	Serve func(ctx context.Context, from string, c net.Conn)
 	// Tunnel carries the packets between the pods of different nodes.
 	Tunnel *Tunnel
+	// ServeWorker is the same on a server, for the connections of its workers. A worker may have been taken over: only its name is sure.
+	ServeWorker func(ctx context.Context, worker string, c net.Conn)
 	// Stats returns a struct for [Stats].Addons, whose fields /metrics has as cluster_addon_NAME_…, by the rules of package prom. Calls
 	// are concurrent, and may come after Close.
 	Stats func() any

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"runtime"
@@ -8,6 +9,8 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/podnet"
+	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -20,11 +23,41 @@ func (c *Config) initialAttributes() membership.Attributes {
 	return a
 }
 
-func (w *wiring) currentAttributes() NodeAttributes {
-	a := w.cfg.initialAttributes()
-	if w.Members != nil {
-		a = w.Members.Self().Attributes
+// SetAttributes changes what the node says of itself, as membership.Members.Set does, also on a node without gossip. Its row follows.
+// change edits a copy, and may be called again. Errors: *clusterparts.FieldError; with gossip, those of Set.
+func (n *Node) SetAttributes(change func(*membership.Attributes)) error {
+	return n.wiring.setAttributes(change)
+}
+
+func (w *wiring) setAttributes(change func(*membership.Attributes)) error {
+	if change == nil {
+		return &clusterparts.FieldError{Object: "SetAttributes", Path: "change", Reason: "is nil"}
+	} else if w.Members != nil {
+		return w.Members.Set(change)
 	}
+	for {
+		old := w.attributes.Load()
+		a := old.Clone()
+		change(&a)
+		if err := cmp.Or(a.Validate(), workerapi.CheckAttributes(w.describeNode(a))); err != nil {
+			return err
+		} else if w.attributes.CompareAndSwap(old, new(a.Clone())) {
+			chans.Signal(w.troubles.changed)
+			return nil
+		}
+	}
+}
+
+func (w *wiring) ownAttributes() membership.Attributes {
+	if w.Members != nil {
+		return w.Members.Self().Attributes
+	}
+	return *w.attributes.Load()
+}
+
+func (w *wiring) currentAttributes() NodeAttributes { return w.describeNode(w.ownAttributes()) }
+
+func (w *wiring) describeNode(a membership.Attributes) NodeAttributes {
 	out := NodeAttributes{
 		Addrs: w.machineAddrs(), Labels: withPlatformLabels(a.Labels), Resources: maps.Clone(a.Resources),
 		Conditions: a.Conditions, Cordoned: a.Cordoned, Draining: a.Draining, Tunnel: w.network.Announcement(),
@@ -59,11 +92,7 @@ func withPlatformLabels(own clusterparts.Labels) clusterparts.Labels {
 // machineAddrs returns the advertised address, and one of the other family if the machine has one.
 func (w *wiring) machineAddrs() []netip.Addr {
 	addrs := []netip.Addr{w.addr.Addr().WithZone("")}
-	var others []netip.Addr
-	if w.Members != nil {
-		others = w.Members.Self().Attributes.Addrs
-	}
-	others = slices.Concat(others, w.network.SiblingAddrs(addrs[0]))
+	others := slices.Concat(w.ownAttributes().Addrs, w.network.SiblingAddrs(addrs[0]))
 	if i := slices.IndexFunc(others, func(a netip.Addr) bool { return a.Is4() != addrs[0].Is4() }); i >= 0 {
 		addrs = append(addrs, others[i])
 	}

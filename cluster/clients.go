@@ -59,7 +59,7 @@ func (w *wiring) serveDialToClient(ctx context.Context, c *peer.Conn, names []st
 	if err != nil {
 		return relay.SendResult(c, err)
 	}
-	return joinConnections(ctx, c, pod, func() error { return relay.SendResult(c, nil) })
+	return c.Join(ctx, pod, func() error { return relay.SendResult(c, nil) })
 }
 
 // serveCallToClient is the node's side of the methods of remote.Client that have a single result.
@@ -131,5 +131,5 @@ func (w *wiring) onlyForNodes(handle peer.Handler) peer.Handler {
 // hasJoined is for a node whose OwnStore has another name.
 func (w *wiring) hasJoined(node string) bool {
 	row, _ := w.Nodes.Get(w.ctx, node, raftstore.Local()) // without a row it has not
-	return row.Value.Status.State != ""
+	return row.Value.Status.State != "" && !row.Value.Status.Worker
 }

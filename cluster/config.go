@@ -35,12 +35,13 @@ type Config struct {
 	Cluster string
 
 	// Listen is the address for all traffic between nodes: one port, TCP and UDP. Default "127.0.0.1:0". Give a fixed port to a
-	// node that is to be restarted, and that others name in Join.
+	// node that is to be restarted, and that others name in Join. A worker opens no port, and only takes its address from it; its
+	// default is a wildcard, unless all of Join is on the loopback network.
 	Listen string
 	// Advertise is the address at which the others reach the node; port 0 means that of Listen. Default: Listen or, for a
 	// wildcard, the local address that leads to the other nodes.
 	Advertise netip.AddrPort
-	// Join lists host:port addresses of any nodes; it may include this one. They are retried indefinitely.
+	// Join lists host:port addresses of any servers; it may include this one. They are retried indefinitely.
 	Join []string
 	// BootstrapExpect forms a cluster once this many nodes with the same setting have met: 1 to 9, usually 3. A node that has
 	// data ignores it. Default: 1 without Join, so that the first node starts a cluster; with Join, the node only joins.
@@ -50,7 +51,8 @@ type Config struct {
 	// Token makes all connections between nodes use mutual TLS, and signs gossip, with an authority of the cluster's own. It does not
 	// cover the traffic of pods. Give the first node [NewCluster], and each other one Join and a token from Tables.Credentials. A node
 	// that has joined keeps its credentials in Dir, and then ignores Token. If the token is refused the node stops, and [Node.Err] says
-	// why. Default: without TLS no authentication, so whoever reaches Listen can run pods.
+	// why. A token for a worker makes the node one, and a token for a server promotes a worker.
+	// Default: without TLS no authentication, so whoever reaches Listen can run pods.
 	Token string
 	// TLS does the same with an authority of yours, and excludes Token: see raftstore.Config.TLS and raftstore.LoadTLS. Each node needs
 	// a certificate for its Name.
@@ -71,7 +73,7 @@ type Config struct {
 	// Resources is what the node offers to pods. Default: "cpu" and, on Linux, "memory" of the whole machine, and the disk of Dir as
 	// "ephemeral-storage" where [PressureConfig] can measure it.
 	Resources scheduler.Resources
-	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.Members.Set. The node
+	// Labels and Taints describe the node to the scheduler. Both, and Resources, can be changed through Node.SetAttributes. The node
 	// also has the labels kubernetes.io/hostname, kubernetes.io/os and kubernetes.io/arch, the last two also with "beta." before them.
 	Labels clusterparts.Labels
 	Taints []scheduler.Taint
@@ -103,8 +105,8 @@ func defaultProbe(addons []Addon) func(context.Context, Running) error {
 }
 
 // defaultAndValidate checks what no part checks by itself, before anything is opened.
-func (c *Config) defaultAndValidate() error {
-	c.Cluster, c.Listen, c.Failover = cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, "127.0.0.1:0"), cmp.Or(c.Failover, 30*time.Second)
+func (c *Config) defaultAndValidate(isWorker bool) error {
+	c.Cluster, c.Listen, c.Failover = cmp.Or(c.Cluster, "cluster"), cmp.Or(c.Listen, c.defaultListen(isWorker)), cmp.Or(c.Failover, 30*time.Second)
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Network == nil {
 		c.Network = clusterparts.SystemNetwork{}
@@ -150,7 +152,9 @@ func (c *Config) defaultAndValidate() error {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
-	errs.Check("Token", c.checkToken())
+	if errs.Check("Token", c.checkToken(isWorker)); isWorker {
+		c.validateWorker(&errs)
+	}
 	errs.AddErrors("PodNetwork.", c.completePodNetwork())
 	validateAddons(&errs, c.Addons)
 	described := scheduler.Node{Name: "node", Labels: c.Labels, Allocatable: c.Resources, Taints: c.Taints}
@@ -173,10 +177,8 @@ func (c *Config) completePodNetwork() (err error) {
 		p.Network = c.Network
 	}
 	if p.Mode == "" {
-		host, _, _ := net.SplitHostPort(c.Listen)
-		addr, _ := netip.ParseAddr(host)
 		// Other systems have only the first address of the loopback network.
-		if p.Mode = SharedAddress; (host == "localhost" || addr.IsLoopback()) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
+		if p.Mode = SharedAddress; isLoopback(c.Listen) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
 			p.Mode = Loopback
 		}
 	}

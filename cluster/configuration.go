@@ -28,10 +28,10 @@ func (w *wiring) newPodFiles(dirs poddir.Root) *podfiles.Files {
 // readConfiguration asks the node's own replica, so that pods restart without a majority. That has all that was written before the pod.
 func (w *wiring) readConfiguration(ctx context.Context, ref podfiles.Ref) (values map[string][]byte, err error) {
 	if ref.Secret {
-		row, getErr := w.Secrets.Get(ctx, ref.Key, raftstore.Local())
+		row, getErr := w.Share.Secrets.Get(ctx, ref.Key, raftstore.Local())
 		values, err = row.Value.Data, getErr
 	} else {
-		row, getErr := w.ConfigMaps.Get(ctx, ref.Key, raftstore.Local())
+		row, getErr := w.Share.ConfigMaps.Get(ctx, ref.Key, raftstore.Local())
 		values, err = row.Value.Values(), getErr
 	}
 	if errors.Is(err, raftstore.ErrNotFound) {
@@ -42,7 +42,7 @@ func (w *wiring) readConfiguration(ctx context.Context, ref podfiles.Ref) (value
 
 // followConfiguration decodes nothing: a node opens only the Secrets of its own pods.
 func (w *wiring) followConfiguration(ctx context.Context) error {
-	for ev, err := range w.Store.Watch(ctx, raftstore.Range{Prefix: schema.Configuration}) {
+	for ev, err := range w.Share.KV.Watch(ctx, raftstore.Range{Prefix: schema.Configuration}) {
 		if err != nil {
 			return err
 		}

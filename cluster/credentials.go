@@ -25,7 +25,7 @@ const NewCluster = "new"
 
 func credentialsDir(nodeDir string) string { return filepath.Join(nodeDir, "credentials") }
 
-func (c *Config) checkToken() string {
+func (c *Config) checkToken(isWorker bool) string {
 	switch {
 	case c.Token != "" && c.TLS != nil:
 		return "excludes TLS"
@@ -35,8 +35,10 @@ func (c *Config) checkToken() string {
 	token, err := trust.ParseToken(c.Token)
 	if err != nil {
 		return err.Error()
-	} else if token.Role != trust.Server {
-		return fmt.Sprintf("is for a %.40s; must be for a server", token.Role)
+	} else if token.Role == trust.Worker && !isWorker {
+		return "is for a worker, and Dir is a server's: see Node.Demote"
+	} else if token.Role != trust.Server && !isWorker {
+		return fmt.Sprintf("is for a %.40s; must be for a server or a worker", token.Role)
 	}
 	return ""
 }
@@ -52,8 +54,7 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 	if w.tls = c.TLS; c.TLS != nil || c.Token == "" && !hasJoined {
 		return nil, nil
 	}
-	patience := min(max(w.timings.Lease, 2*time.Second), 10*time.Second)
-	cfg := credentials.Config{Dir: dir, Cluster: c.Cluster, Node: c.Name, Patience: patience, Fatal: w.stopForFault, Logger: w.log}
+	cfg := credentials.Config{Dir: dir, Cluster: c.Cluster, Node: c.Name, Patience: w.credentialsPatience(), Fatal: w.stopForFault, Logger: w.log}
 	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
 		if cfg.Token = &token; len(c.Join) == 0 {
 			return nil, configFault("Join", "is required with a token")
@@ -67,6 +68,10 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 	}
 	w.credentials, w.tls = &credentials.Replica{Keeper: keeper}, keeper.TLS()
 	return keeper, nil
+}
+
+func (w *wiring) credentialsPatience() time.Duration {
+	return min(max(w.timings.Lease, 2*time.Second), 10*time.Second)
 }
 
 func (w *wiring) checkPartsForCredentials() error {
@@ -121,7 +126,7 @@ func (w *wiring) retireCredentials(ctx context.Context, others []string) (err er
 	if w.credentials != nil && w.credentials.HasJoined() && len(others) > 0 {
 		err = w.credentials.Retire(ctx, w.dialForCredentials, others)
 	}
-	return errors.Join(err, os.RemoveAll(credentialsDir(w.cfg.Dir)))
+	return errors.Join(err, os.RemoveAll(credentialsDir(w.cfg.Dir)), os.RemoveAll(workerDir(w.cfg.Dir)))
 }
 
 func (w *wiring) dialForCredentials(ctx context.Context, addr string) (net.Conn, error) {
@@ -142,11 +147,12 @@ func (w *wiring) startCredentials() {
 		return
 	}
 	w.keepRunning("publishing credentials", c.KeepPublished)
+	w.keepRunning("tokens of workers", c.DropWorkerTokens)
 	w.keepRunning("keys of earlier nodes", func(ctx context.Context) error {
 		if w.waitReady(ctx) != nil {
 			return nil
 		}
-		if err := c.ClaimName(ctx); err != nil {
+		if err := errors.Join(c.ClaimName(ctx), w.completePromotion()); err != nil {
 			return err
 		}
 		<-ctx.Done()
@@ -155,17 +161,8 @@ func (w *wiring) startCredentials() {
 }
 
 // otherServers returns the addresses in Join, and those that the store remembers.
-func (w *wiring) otherServers(ctx context.Context) (addrs []string) {
-	for _, joined := range w.cfg.Join {
-		host, port, _ := net.SplitHostPort(joined)
-		hosts, err := w.port.LookupHost(ctx, host)
-		if err != nil { // dialling it gives the reason
-			hosts = []string{host}
-		}
-		for _, host := range hosts {
-			addrs = append(addrs, net.JoinHostPort(host, port))
-		}
-	}
+func (w *wiring) otherServers(ctx context.Context) []string {
+	addrs := peer.ResolveAll(ctx, w.cfg.Network, w.cfg.Join)
 	return append(slices.DeleteFunc(addrs, func(addr string) bool { return addr == w.addr.String() }), w.otherPeers()...)
 }
 

@@ -15,12 +15,17 @@ const addonRequest = "addon"
 // DialAddon connects to the Attachment.Serve of an addon on a node, which may be this one. The connection goes through the nodes'
 // port, with their TLS. ctx limits only the dialing; the connection ends when either node stops.
 //
+// A worker reaches only itself and, as the node "", the Attachment.ServeWorker of its server. Others are raftstore.ErrDenied.
+//
 // Errors: raftstore.ErrNotFound if there is no such node; ErrNoStore; those of connecting, also if that node lacks the addon.
 func (n *Node) DialAddon(ctx context.Context, node, addon string) (net.Conn, error) {
 	return n.wiring.dialAddon(ctx, node, addon)
 }
 
 func (w *wiring) dialAddon(ctx context.Context, node, addon string) (net.Conn, error) {
+	if w.worker != nil && node == "" {
+		return w.worker.uplink.DialAddon(ctx, addon)
+	}
 	c, err := w.dialNode(ctx, node, addonRequest, addon)
 	if err != nil {
 		return nil, err
@@ -29,7 +34,7 @@ func (w *wiring) dialAddon(ctx context.Context, node, addon string) (net.Conn, e
 }
 
 // dialNode sends a request whose connection outlives ctx.
-func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (*releasingConn, error) {
+func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (*peer.Conn, error) {
 	v, err := w.awaitCaches(ctx)
 	if err != nil {
 		return nil, err
@@ -40,27 +45,7 @@ func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (
 			return nil, fmt.Errorf("cluster: finding node %s: %w", node, err)
 		}
 	}
-	life, end := context.WithCancel(w.ctx)
-	stop := context.AfterFunc(ctx, end)
-	c, err := w.peers.Dial(life, node, row.Value.Status.Addr, request, args)
-	if !stop() {
-		err = fmt.Errorf("cluster: connecting to %s: %w", node, context.Cause(ctx))
-	}
-	if err != nil {
-		end()
-		return nil, err
-	}
-	return &releasingConn{c, end}, nil
-}
-
-type releasingConn struct {
-	*peer.Conn
-	release func()
-}
-
-func (c releasingConn) Close() error {
-	defer c.release()
-	return c.Conn.Close()
+	return w.peers.DialWithin(ctx, w.ctx, node, row.Value.Status.Addr, request, args)
 }
 
 func (w *wiring) acceptForAddon(from string, args json.RawMessage) (func(context.Context, *peer.Conn) error, error) {

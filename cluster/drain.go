@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,7 +32,7 @@ func (n *Node) Uncordon(ctx context.Context, name string) error {
 }
 
 func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInfo)) (raftstore.Revision, error) {
-	if n.Store == nil {
+	if n.KV == nil {
 		return 0, ErrNoStore
 	}
 	return n.Nodes.Update(ctx, name, func(i *NodeInfo) error { change(i); return nil })
@@ -41,21 +42,41 @@ func (n *Node) updateNode(ctx context.Context, name string, change func(*NodeInf
 // and finished ones are left. A Deployment that may surge starts each new pod before the old one stops: see workload.Env.Drain.
 // A pod whose claim is on that node then waits for it. Draining a node that is Down overrides the eviction pause.
 //
-// The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon, and ctx's error with
-// what the drain waits for.
+// The drain goes on after ctx has ended and across restarts, until [Node.Uncordon]. Errors: those of Cordon; ErrNoStore on a
+// worker; ctx's error with what the drain waits for.
 func (n *Node) Drain(ctx context.Context, name string) error { return n.wiring.drain(ctx, name) }
 
 func (w *wiring) drain(ctx context.Context, name string) error {
+	if w.Store == nil {
+		return ErrNoStore
+	}
 	rev, err := w.updateNode(ctx, name, func(i *NodeInfo) { i.Draining = true })
 	if err != nil {
 		return err
 	}
+	return w.awaitDrain(ctx, name, rev, false)
+}
+
+// drainSelf uses a worker's own attributes, since the rest of its row is the operator's.
+func (w *wiring) drainSelf(ctx context.Context) error {
+	if w.worker == nil {
+		return w.drain(ctx, w.name)
+	}
+	if err := cmp.Or(w.waitReady(ctx), w.setAttributes(func(a *membership.Attributes) { a.Draining = true })); err != nil {
+		return err
+	}
+	return w.awaitDrain(ctx, w.name, 0, true)
+}
+
+func (w *wiring) awaitDrain(ctx context.Context, name string, rev raftstore.Revision, byOwnWish bool) error {
 	return w.awaitNode(ctx, name, rev, func(v *view.View, i NodeInfo) (string, error) {
 		left := slices.DeleteFunc(v.Pods.By(workload.ByNode, name), func(p table.Row[*workload.Pod]) bool { return !leader.LeavesOnDrain(p.Value) })
 		switch {
+		case byOwnWish && !i.Status.Draining:
+			return "its server has yet to hear of it", nil
 		case len(left) == 0:
 			return "", nil
-		case !i.Draining:
+		case !i.Draining && !byOwnWish:
 			return "", fmt.Errorf("cluster: %s was uncordoned during its drain: %w", name, raftstore.ErrConflict)
 		}
 		return fmt.Sprintf("%d pods are left, such as %s", len(left), left[0].Key), nil
@@ -88,12 +109,16 @@ func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revis
 
 // Forget removes a node that is gone for good, from the Nodes, from the store's voters and from gossip, and revokes the key that it
 // has joined with. Its pods move, even while evictions are paused. Its claims stay until they are deleted. A node that it does not
-// know is no error.
+// know is no error. A worker may still be Up: it is shut out at once, and Forget returns when its lease has ended and its pods have moved.
 //
-// Errors: ErrNodeInUse if the node is not Down or Lost, or a new one is taking its name; those of raftstore.Store.Forget.
+// Errors: ErrNodeInUse if a server is not Down or Lost, or a new node is taking the name; ErrNoStore on a worker;
+// those of raftstore.Store.Forget.
 func (n *Node) Forget(ctx context.Context, name string) error { return n.wiring.forget(ctx, name) }
 
 func (w *wiring) forget(ctx context.Context, name string) error {
+	if err := w.shutOutWorker(ctx, name); err != nil {
+		return err
+	}
 	if err := w.deleteNodeRow(ctx, name); err != nil {
 		return err
 	}
@@ -116,6 +141,26 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 		}
 	}
 	return nil
+}
+
+// shutOutWorker takes a worker's key, and waits for the end of its lease, which its pods with AtMostOne rely on.
+func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
+	if w.Store == nil {
+		return ErrNoStore
+	}
+	if row, _ := w.Nodes.Get(ctx, name); w.credentials == nil || name == "" || row.Value.Status.Replaced { // deleteNodeRow has the error
+		return nil
+	}
+	rev, err := w.credentials.ForgetWorker(ctx, name)
+	if err != nil {
+		return err
+	}
+	return w.awaitNode(ctx, name, rev, func(_ *view.View, i NodeInfo) (string, error) {
+		if i.Status.Worker && i.Status.State.HasLease() {
+			return "it is shut out, and its lease has yet to end", nil
+		}
+		return "", nil
+	})
 }
 
 // deleteNodeRow drains a node that is Down, which overrides the eviction pause, and deletes its row once it is Lost.
@@ -156,9 +201,9 @@ func (w *wiring) deleteNodeRow(ctx context.Context, name string) error {
 func (n *Node) Leave(ctx context.Context) error { return n.wiring.leave(ctx) }
 
 func (w *wiring) leave(ctx context.Context) error {
-	hasRow := w.Store != nil && !w.parts.WatchOnly
+	hasRow := w.KV != nil && !w.parts.WatchOnly
 	if hasRow {
-		if err := w.Drain(ctx, w.cfg.Name); err != nil {
+		if err := w.drainSelf(ctx); err != nil {
 			return err
 		}
 	}
@@ -171,11 +216,22 @@ func (w *wiring) leave(ctx context.Context) error {
 		if w.agent != nil {
 			errs = append(errs, w.agent.EvictAll(ctx))
 		}
-		w.election.Resign(ctx)
+		if w.election != nil {
+			w.election.Resign(ctx)
+		}
 		errs = append(errs, w.heartbeat.RemoveRow(ctx))
 	}
-	w.stoppingParts.Store(true)
 	others := w.otherPeers()
+	if errs = append(errs, w.leaveServers(ctx), w.Close()); w.network != nil {
+		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), w.retireCredentials(ctx, others))
+	}
+	return errors.Join(errs...)
+}
+
+// leaveServers takes the node out of the store's peers and of gossip.
+func (w *wiring) leaveServers(ctx context.Context) error {
+	var errs []error
+	w.stoppingParts.Store(true)
 	if w.parts.Store != nil && len(w.Store.Peers()) > 1 { // while it still counts towards the majority that has to agree
 		if err := w.Store.Forget(ctx, w.cfg.Name); !errors.Is(err, raftstore.ErrRemoved) {
 			errs = append(errs, err)
@@ -183,9 +239,6 @@ func (w *wiring) leave(ctx context.Context) error {
 	}
 	if w.parts.Gossip != nil {
 		errs = append(errs, w.Members.Leave(ctx))
-	}
-	if errs = append(errs, w.Close()); w.network != nil {
-		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), w.retireCredentials(ctx, others))
 	}
 	return errors.Join(errs...)
 }

@@ -5,9 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"sync"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
@@ -50,10 +48,10 @@ func findContainer(p *workload.Pod, name string) (workload.Container, error) {
 }
 
 func (w *wiring) findPlacedPod(ctx context.Context, key string) (*workload.Pod, error) {
-	if w.Store == nil {
+	if w.KV == nil {
 		return nil, ErrNoStore
 	}
-	row, err := w.Pods.Get(ctx, key)
+	row, err := w.Share.Pods.Get(ctx, key)
 	switch p := &row.Value; {
 	case err != nil:
 		return nil, fmt.Errorf("cluster: finding pod %s: %w", key, err)
@@ -148,20 +146,6 @@ func (w *wiring) acceptDial(_ string, args json.RawMessage) (func(context.Contex
 		if err != nil {
 			return c.SendLine(dialResult{events.Shorten(err.Error()), errors.Is(err, ErrNotRunning)})
 		}
-		return joinConnections(ctx, c, pod, func() error { return c.SendLine(dialResult{}) })
+		return c.Join(ctx, pod, func() error { return c.SendLine(dialResult{}) })
 	}, nil
-}
-
-// joinConnections calls accept and then copies in both directions, until one of them or ctx ends. It closes pod.
-func joinConnections(ctx context.Context, c *peer.Conn, pod net.Conn, accept func() error) error {
-	defer context.AfterFunc(ctx, func() { pod.Close() })()
-	var back sync.WaitGroup
-	defer back.Wait()
-	defer pod.Close()
-	if err := accept(); err != nil {
-		return err
-	}
-	back.Go(func() { _, _ = io.Copy(c, pod); c.Close() })
-	_, err := io.Copy(pod, c)
-	return err
 }

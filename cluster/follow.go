@@ -13,20 +13,20 @@ import (
 
 // loadCaches opens the caches and starts all that follows them.
 func (w *wiring) loadCaches(ctx context.Context) error {
-	if kv, err := w.Store.Get(ctx, schema.Settings); err == nil {
+	if kv, err := w.Share.KV.Get(ctx, schema.Settings); err == nil {
 		if err := w.cfg.agreedSettings().Check(kv.Value); err != nil {
 			w.stopForFault(err)
 			return err
 		}
 	}
-	v, err := view.Open(ctx, w.Store, &w.Tables)
+	v, err := view.Open(ctx, w.Share.KV, &w.Share.Tables)
 	if err != nil {
 		return err
 	}
 	w.caches.Store(v)
 	close(w.loaded)
 	w.startFollowers(v)
-	if w.parts.WatchOnly && w.waitLocally(ctx, w.Store.Revision()) == nil {
+	if w.parts.WatchOnly && w.waitLocally(ctx, w.replica.Revision()) == nil {
 		w.markReady()
 	}
 	<-ctx.Done()
@@ -44,15 +44,21 @@ func (w *wiring) startFollowers(v *view.View) {
 	if w.DNS != nil {
 		w.keepRunning("resolver", w.resolveForPods)
 	}
-	if !w.parts.WatchOnly {
-		w.keepRunning("keys of Secrets", func(ctx context.Context) error { return w.shareSecretKeys(ctx, v) })
-	}
 	if w.agent != nil {
 		w.keepRunning("pods", w.agent.Follow)
 		w.keepRunning("volumes", w.volumes.Run)
 		w.keepRunning("persistent volumes", w.volumes.RunPersistent)
 		w.keepRunning("configuration", w.followConfiguration)
 		w.keepRunning("files of pods", w.files.Run)
+	}
+	if w.worker != nil {
+		return
+	}
+	if !w.parts.WatchOnly {
+		w.keepRunning("keys of Secrets", func(ctx context.Context) error { return w.shareSecretKeys(ctx, v) })
+	}
+	if w.dispatcher != nil {
+		w.keepRunning("shares of workers", func(ctx context.Context) error { return w.dispatcher.FollowStore(ctx, v.Pods) })
 	}
 	w.keepRunning("barrier", func(ctx context.Context) error { return w.election.Observe(ctx, w.useHub) })
 	if w.mayLead() {
@@ -62,7 +68,7 @@ func (w *wiring) startFollowers(v *view.View) {
 
 // resolveForPods has the pods' queries come to this node once it knows all names. Until then another node answers.
 func (w *wiring) resolveForPods(ctx context.Context) error {
-	if err := w.planes.WaitNames(ctx, w.Store.Revision()); err != nil {
+	if err := w.planes.WaitNames(ctx, w.replica.Revision()); err != nil {
 		return err
 	}
 	if err := w.network.SetResolving(true); err != nil {
@@ -81,7 +87,7 @@ func (w *wiring) useHub(term context.Context, hub leader.Candidate) {
 
 // awaitCaches waits until the caches are loaded.
 func (w *wiring) awaitCaches(ctx context.Context) (*view.View, error) {
-	if w.Store == nil {
+	if w.KV == nil {
 		return nil, ErrNoStore
 	}
 	select {
@@ -100,7 +106,7 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 	if err != nil {
 		return err
 	}
-	waits := []func(context.Context, uint64) error{w.Store.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision}
+	waits := []func(context.Context, uint64) error{w.replica.WaitRevision, v.WaitRevision, w.planes.WaitRevision, w.parts.WaitRevision}
 	if w.agent != nil {
 		waits = append(waits, w.agent.WaitRevision, w.volumes.WaitRevision)
 	}
@@ -122,10 +128,10 @@ func (w *wiring) waitLocally(ctx context.Context, rev raftstore.Revision) error 
 }
 
 func (w *wiring) waitRevision(ctx context.Context, rev raftstore.Revision) error {
-	if w.Store == nil {
+	if w.KV == nil {
 		return ErrNoStore
 	}
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
-	return w.barrier.WaitEverywhere(ctx, rev)
+	return w.barriers.WaitEverywhere(ctx, rev)
 }

@@ -13,11 +13,11 @@ import (
 // a majority. Without a manifest there is nothing to warn of.
 func (w *wiring) writtenGuards(ctx context.Context, p workload.Pod) []string {
 	if p.Origin.Kind != "" {
-		revision, _ := workload.RevisionOf(ctx, w.Store, p)
+		revision, _ := workload.RevisionOn(ctx, w.Share.KV, p)
 		return revision.Guards()
 	}
 	var kept struct{ Object json.RawMessage }
-	kv, err := w.Store.Get(ctx, schema.ObjectKey(w.Pods.Prefix()+p.Key()), raftstore.Local())
+	kv, err := w.Share.KV.Get(ctx, schema.ObjectKey(w.Pods.Prefix()+p.Key()), raftstore.Local())
 	if err != nil || json.Unmarshal(kv.Value, &kept) != nil {
 		return nil
 	}

@@ -78,12 +78,16 @@ func (w *wiring) describeWait() string {
 	switch {
 	case w.ctx.Err() != nil:
 		return context.Cause(w.ctx).Error()
-	case w.Store == nil && !chans.IsClosed(w.ready):
+	case w.KV == nil && !chans.IsClosed(w.ready):
 		return fmt.Sprint("gossip has met no other node: ", w.Members.JoinError())
-	case w.Store == nil:
+	case w.KV == nil:
 		return ""
 	}
-	if waiting := w.Store.Stats().Waiting; waiting != "" {
+	if w.worker != nil {
+		if waiting := w.worker.uplink.DescribeWait(); waiting != "" && w.heartbeat.LeaseEnd().IsZero() {
+			return waiting
+		}
+	} else if waiting := w.Store.Stats().Waiting; waiting != "" {
 		if w.credentials != nil && w.credentials.DescribeWait() != "" {
 			return w.credentials.DescribeWait()
 		}
@@ -117,6 +121,9 @@ func (w *wiring) close() error {
 	if v := w.caches.Load(); v != nil {
 		v.Close()
 	}
+	if w.unlockDir != nil {
+		w.closeErr = errors.Join(w.closeErr, w.unlockDir())
+	}
 	close(w.done)
 	return w.closeErr
 }
@@ -124,7 +131,7 @@ func (w *wiring) close() error {
 func (w *wiring) awaitMajority(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
 	defer cancel()
-	if _, err := w.Store.Get(ctx, w.Nodes.Prefix()+w.name); !errors.Is(err, raftstore.ErrNotFound) {
+	if _, err := w.KV.Get(ctx, w.Nodes.Prefix()+w.name); !errors.Is(err, raftstore.ErrNotFound) {
 		return err
 	}
 	return nil
@@ -134,22 +141,9 @@ func (w *wiring) shutdown(ctx context.Context) error {
 	if w.ctx.Err() != nil {
 		return w.Close()
 	}
-	w.shuttingDown.Store(true)
-	announces := w.Store != nil && !w.parts.WatchOnly
-	if announces { // or each addon would wait for a majority in its turn
-		if err := w.awaitMajority(ctx); err != nil {
-			return errors.Join(fmt.Errorf("cluster: announcing the shutdown: %w", err), w.Close())
-		}
-	}
-	errs := w.shutDownAddons(ctx)
-	if announces {
-		if err := w.heartbeat.AnnounceAbsence(ctx); err != nil {
-			return errors.Join(fmt.Errorf("cluster: announcing the shutdown: %w", err), w.Close())
-		}
-		if w.agent != nil {
-			errs = append(errs, w.agent.Shutdown(ctx))
-		}
-		w.election.Resign(ctx)
+	errs, err := w.stepAside(ctx)
+	if err != nil {
+		return errors.Join(err, w.Close())
 	}
 	w.stoppingParts.Store(true)
 	if w.parts.Gossip != nil {
@@ -159,4 +153,25 @@ func (w *wiring) shutdown(ctx context.Context) error {
 		errs = append(errs, w.Store.Shutdown(ctx))
 	}
 	return errors.Join(append(errs, w.Close())...)
+}
+
+// stepAside does what comes before the node's parts stop. err is set if the cluster has not heard of it.
+func (w *wiring) stepAside(ctx context.Context) (errs []error, err error) {
+	if w.shuttingDown.Store(true); w.KV == nil || w.parts.WatchOnly {
+		return w.shutDownAddons(ctx), nil
+	}
+	if err = w.awaitMajority(ctx); err == nil { // or each addon would wait for a majority in its turn
+		errs = w.shutDownAddons(ctx)
+		err = w.heartbeat.AnnounceAbsence(ctx)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cluster: announcing the shutdown: %w", err)
+	}
+	if w.agent != nil {
+		errs = append(errs, w.agent.Shutdown(ctx))
+	}
+	if w.election != nil {
+		w.election.Resign(ctx)
+	}
+	return errs, nil
 }

@@ -24,8 +24,10 @@ import (
 
 // LocalConfig configures [Local]. The zero value is three nodes that take no pods.
 type LocalConfig struct {
-	// Nodes is how many there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default 3.
+	// Nodes is how many servers there are, 1 to 1,000. They are named n1, n2 and so on; the first three vote. Default 3.
 	Nodes int
+	// Workers is how many there are besides, up to 10,000. They are named w1, w2 and so on, and imply the Token NewCluster. Default: none.
+	Workers int
 	// Node is the Config of every node. Local sets Name, Dir, Listen, Join, BootstrapExpect, Learner and Network in it. Failover
 	// defaults to 5 s here. With the Token NewCluster, all nodes start with one authority.
 	Node Config
@@ -41,11 +43,12 @@ type LocalConfig struct {
 
 // LocalCluster is several nodes in one process. They talk over a network in memory, which can be cut. It is safe for concurrent use.
 type LocalCluster struct {
-	cfg       LocalConfig
-	names     []string
-	temporary bool
-	network   *memnet.Net
-	ports     *memoryPorts
+	cfg         LocalConfig
+	names       []string
+	temporary   bool
+	workerToken string
+	network     *memnet.Net
+	ports       *memoryPorts
 
 	mu    sync.Mutex
 	nodes map[string]*Node
@@ -54,12 +57,17 @@ type LocalCluster struct {
 
 const localPort = 7000
 
-// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready and know their
+// Local opens a cluster in this process, for tests and demonstrations. It returns when all nodes are ready and the servers know their
 // [Node.Leader]; ctx limits only that wait. Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
 func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
 	if cfg.Nodes = cmp.Or(cfg.Nodes, 3); cfg.Nodes < 1 || cfg.Nodes > 1000 {
 		errs.Addf("Nodes", "is %d; must be 1 to 1000", cfg.Nodes)
+	}
+	if cfg.Workers < 0 || cfg.Workers > 10_000 {
+		errs.Addf("Workers", "is %d; must be 0 to 10000", cfg.Workers)
+	} else if cfg.Workers > 0 {
+		cfg.Node.Token = cmp.Or(cfg.Node.Token, NewCluster)
 	}
 	if cfg.Node.PodNetwork.Mode == SharedAddress && !cfg.InMemory {
 		errs.Add("Node.PodNetwork.Mode", "can be SharedAddress only with InMemory, since the nodes have no real addresses")
@@ -74,22 +82,34 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 		}
 	}
 	c.network, c.ports = memnet.New(memnet.Config{Backlog: 1024}), &memoryPorts{real: map[string]string{}}
-	for i := range cfg.Nodes {
-		c.names = append(c.names, fmt.Sprint("n", i+1))
-		c.network.Host(c.names[i]) // in this order, so that each has the same address in every run
-	}
-	if err := c.foundAuthority(); err != nil {
-		return nil, errors.Join(err, c.Close())
-	}
-	for _, name := range c.names {
-		if _, err := c.Start(name); err != nil {
-			return nil, errors.Join(err, c.Close())
-		}
-	}
-	if err := c.awaitNodes(ctx); err != nil {
+	if err := c.openNodes(ctx); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+func (c *LocalCluster) openNodes(ctx context.Context) error {
+	servers := c.addHosts("n", c.cfg.Nodes)
+	err := c.foundAuthority()
+	if err == nil {
+		err = c.startAndAwait(ctx, servers)
+	}
+	if err != nil || c.cfg.Workers == 0 {
+		return err
+	}
+	if c.workerToken, err = c.Node("n1").Credentials.CreateToken(ctx, TokenOptions{Role: WorkerRole}); err != nil {
+		return err
+	}
+	return c.startAndAwait(ctx, c.addHosts("w", c.cfg.Workers))
+}
+
+func (c *LocalCluster) addHosts(prefix string, n int) (names []string) {
+	for i := range n {
+		names = append(names, fmt.Sprint(prefix, i+1))
+		c.network.Host(names[i]) // in this order, so that each has the same address in every run
+	}
+	c.names = append(c.names, names...)
+	return names
 }
 
 // foundAuthority lets the voters start together, which they could not if they had to wait for a token.
@@ -105,7 +125,12 @@ func (c *LocalCluster) foundAuthority() error {
 	return err
 }
 
-func (c *LocalCluster) awaitNodes(ctx context.Context) error {
+func (c *LocalCluster) startAndAwait(ctx context.Context, names []string) error {
+	for _, name := range names {
+		if _, err := c.Start(name); err != nil {
+			return err
+		}
+	}
 	nodes := c.Nodes()
 	willHaveLeader := slices.ContainsFunc(nodes, func(n *Node) bool { return n.wiring.mayLead() })
 	for _, n := range nodes {
@@ -139,7 +164,7 @@ func (c *LocalCluster) Start(name string) (*Node, error) {
 }
 
 func (c *LocalCluster) configureNode(name string, i int) Config {
-	cfg, host, voters := c.cfg.Node, c.network.Host(name), min(len(c.names), 3)
+	cfg, host, voters := c.cfg.Node, c.network.Host(name), min(c.cfg.Nodes, 3)
 	addrOf := func(name string) string { return netip.AddrPortFrom(c.network.Host(name).Addr(), localPort).String() }
 	cfg.Name, cfg.Dir, cfg.Listen, cfg.Network = name, filepath.Join(c.cfg.Dir, name), addrOf(name), host
 	cfg.Join, cfg.BootstrapExpect, cfg.Learner, cfg.Failover = nil, 0, i >= voters, cmp.Or(cfg.Failover, 5*time.Second)
@@ -148,7 +173,9 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 			cfg.Join = append(cfg.Join, addrOf(other))
 		}
 	}
-	if !cfg.Learner {
+	if i >= c.cfg.Nodes {
+		cfg.Token = c.workerToken
+	} else if !cfg.Learner {
 		cfg.BootstrapExpect = voters
 	}
 	if cfg.PodNetwork.Mode = cmp.Or(cfg.PodNetwork.Mode, Loopback); !c.cfg.InMemory {
@@ -180,7 +207,7 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 	return cfg
 }
 
-// Nodes returns the nodes that have not been closed, in the order of their numbers.
+// Nodes returns the nodes that have not been closed, in the order of their numbers, the servers first.
 func (c *LocalCluster) Nodes() (open []*Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -63,7 +63,7 @@ func (w *wiring) logs(ctx context.Context, podKey string, opts LogOptions) (_ io
 		cancel()
 		return io.NopCloser(strings.NewReader("")), nil
 	}
-	node, err := w.Nodes.Get(ctx, pod.Status.Node)
+	node, err := w.Share.Nodes.Get(ctx, pod.Status.Node)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: finding node %s for the log of %s: %w", pod.Status.Node, podKey, err)
 	}
@@ -92,7 +92,7 @@ func (l followedLog) Read(b []byte) (int, error) {
 func (w *wiring) explainEndOfLog(ctx context.Context, followed *workload.Pod) error {
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Failover)
 	defer cancel()
-	row, err := w.Pods.Get(ctx, followed.Key())
+	row, err := w.Share.Pods.Get(ctx, followed.Key())
 	was, is := followed.Status, row.Value.Status
 	switch {
 	case errors.Is(err, raftstore.ErrNotFound):
@@ -109,7 +109,7 @@ func (w *wiring) findPodForLog(ctx context.Context, key string, awaitPlacement b
 	if err != nil {
 		return nil, 0, err
 	}
-	row, err := w.Pods.Get(ctx, key)
+	row, err := w.Share.Pods.Get(ctx, key)
 	pod, rev := &row.Value, row.Revision
 	if err == nil && awaitPlacement {
 		err = v.Pods.WaitRevision(ctx, rev)

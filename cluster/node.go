@@ -15,11 +15,13 @@ import (
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/service"
 	"github.com/clusterparts/clusterparts/service/proxy"
 )
 
-// ErrNoStore is returned by the methods that need a store, on a node whose Parts.Store is left out.
+// ErrNoStore is returned by the methods that need a store, on a node whose Parts.Store is left out, and by those that are
+// only for servers, on a worker.
 var ErrNoStore = schema.ErrNoStore
 
 // Node is one node of a cluster. Its tables say what is wanted, and work on every node. Its parts are there to be used, but
@@ -27,10 +29,16 @@ var ErrNoStore = schema.ErrNoStore
 type Node struct {
 	Tables
 
-	Store     *raftstore.Store
-	Members   *membership.Members
-	Endpoints *service.Tracker // the services with their endpoints
-	Dialer    *proxy.Dialer    // dials services by name, as the node: "web.default:http"
+	// KV is the cluster's store on either kind of node, for table.NewOn and fenced writes. On a server it is Store. On a worker its
+	// calls, and those of the tables, go to a server, and fail with raftstore.ErrDenied beyond what [WorkerRules] permit.
+	KV table.Store
+	// Share is the same, but reads only what the node holds itself.
+	Share Share
+
+	Store     *raftstore.Store    // nil on a worker
+	Members   *membership.Members // nil on a worker
+	Endpoints *service.Tracker    // the services with their endpoints
+	Dialer    *proxy.Dialer       // dials services by name, as the node: "web.default:http"
 	Proxy     *proxy.Proxy
 	Zone      *dns.Zone
 	DNS       *dns.Server
@@ -43,6 +51,14 @@ type Node struct {
 	wiring nodeWiring
 }
 
+// Share reads what a node holds itself. On a server that is everything, and these are the node's own tables. On a worker it is its row,
+// its pods and what they name, and of the network what concerns it, with other nodes and their pods cut down to that. Reads and watches
+// need no server there, and may be stale. Writes go where those of Node.KV go.
+type Share struct {
+	Tables
+	KV table.Store
+}
+
 // nodeWiring is a *wiring. Go compiles each generic type that a program can reach, also through private fields, anew for each edit
 // of that program. It does not look behind an interface.
 type nodeWiring interface {
@@ -52,6 +68,8 @@ type nodeWiring interface {
 	close() error
 	shutdown(context.Context) error
 	leave(context.Context) error
+	demote(context.Context) error
+	setAttributes(func(*membership.Attributes)) error
 	drain(ctx context.Context, name string) error
 	forget(ctx context.Context, name string) error
 	logs(ctx context.Context, podKey string, opts LogOptions) (io.ReadCloser, error)
@@ -73,7 +91,8 @@ type nodeWiring interface {
 //
 // Errors: joined *clusterparts.FieldErrors for the Config, and those of the parts' Open functions. On error nothing stays open.
 func Open(cfg Config) (*Node, error) {
-	err := cfg.defaultAndValidate()
+	isWorker := cfg.isWorker()
+	err := cfg.defaultAndValidate(isWorker)
 	if err == nil {
 		cfg.Dir, err = filepath.Abs(cfg.Dir) // pods have other working directories
 	}
@@ -81,6 +100,9 @@ func Open(cfg Config) (*Node, error) {
 		return nil, err
 	}
 	w := newWiring(cfg)
+	if isWorker {
+		w.worker = &workerParts{ownRequests: make(chan net.Conn)}
+	}
 	if err := w.open(); err != nil {
 		return nil, errors.Join(err, w.close())
 	}
@@ -94,8 +116,12 @@ func (n *Node) Name() string { return n.name }
 // Config returns the node's Config with its defaults, for addons. Its Logger also records events. Do not modify what it points to.
 func (n *Node) Config() Config { return n.wiring.config() }
 
-// Addr returns the address at which other nodes reach this one. Its String goes into their Config.Join.
+// Addr returns the address at which other nodes reach this one. Its String goes into their Config.Join. A worker has
+// the port 0.
 func (n *Node) Addr() netip.AddrPort { return n.addr }
+
+// IsWorker reports whether the node is a worker, which has only its share of the store: see Config.Token.
+func (n *Node) IsWorker() bool { return n.KV != nil && n.Store == nil }
 
 // Done is closed when the node has stopped and closed its parts: after Close, or because of a fault.
 func (n *Node) Done() <-chan struct{} { return n.done }
@@ -105,19 +131,20 @@ func (n *Node) Done() <-chan struct{} { return n.done }
 func (n *Node) WaitReady(ctx context.Context) error { return n.wiring.waitReady(ctx) }
 
 // WaitRevision waits until the names, proxies and policies of all nodes that are Up, and of this one, have reached a revision, such
-// as the one that a Put returned. Errors: ctx's, and why the node stopped.
+// as the one that a Put returned. It does not wait for a worker that has made no progress for 0.8 Failover.
+// Errors: ctx's, and why the node stopped.
 func (n *Node) WaitRevision(ctx context.Context, rev raftstore.Revision) error {
 	return n.wiring.waitRevision(ctx, rev)
 }
 
 // Leader returns the name of the node that schedules and runs the controllers, as far as this one knows, or "". It need not be
-// the leader of the store.
+// the leader of the store. A worker knows none.
 func (n *Node) Leader() string { return n.wiring.leader() }
 
 // Err is nil until Done is closed. Then it matches clusterparts.ErrClosed, or is the fault: that of the store,
 // raftstore.ErrRemoved if the node was forgotten, or a *clusterparts.FieldError for a Config that contradicts the cluster's. For a
 // token that was refused it matches state.ErrTokenExpired, ErrRevoked or ErrUnknownCredential, or state.ErrOtherCluster if no address
-// in Join belongs to its cluster.
+// in Join belongs to its cluster. A worker whose servers were restored from a backup has raftstore.ErrCluster, and can be opened again.
 func (n *Node) Err() error {
 	if !chans.IsClosed(n.done) {
 		return nil

@@ -26,7 +26,7 @@ import (
 )
 
 // Parts are the configurations that Open has derived from Config, for Config.Tune to change. A part whose pointer is nil is left
-// out, and its field of [Node] is nil.
+// out, and its field of [Node] is nil. A worker ignores the store, gossip, Scheduler, SecretKey and Workers, so one Tune serves all nodes.
 type Parts struct {
 	// Store is this node's replica. With neither it nor OwnStore the node only watches the members: it has no tables and no
 	// network parts, and its other methods return ErrNoStore.
@@ -43,6 +43,10 @@ type Parts struct {
 	// WatchOnly makes a node that reads the cluster and serves its names and services, but writes nothing by itself: it is not
 	// among the Nodes, takes no pods and never leads. Set Config.Learner too.
 	WatchOnly bool
+	// Workers is for a server, and Worker for a worker.
+	Workers WorkerRules
+	Worker  WorkerConfig
+
 	// Scheduler places the pods while this node leads. The node fills in the watches, Bind and Evict that are nil. Without it
 	// the application places them with Node.Pods.Bind; leave it out on all nodes then.
 	Scheduler *loop.Config
@@ -89,12 +93,10 @@ func (w *wiring) deriveParts() Parts {
 		Store: &raftstore.Config{
 			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "store"), Join: c.Join, BootstrapExpect: c.BootstrapExpect,
 			Learner: c.Learner, TLS: w.tls, HeartbeatTimeout: w.timings.Heartbeat, Logger: log,
-			Listen: w.port.Addr().String(), Network: w.port.Network(peer.Store),
 		},
 		Gossip: &membership.Config{
 			Name: c.Name, Cluster: c.Cluster, Dir: filepath.Join(c.Dir, "gossip"), Seeds: c.Join, Advertise: c.Advertise,
 			TLS: w.tls, Attributes: c.initialAttributes(), Logger: log,
-			Listen: w.port.Addr().String(), Network: w.port.Network(peer.Gossip),
 		},
 		Scheduler: &loop.Config{Preempt: scheduler.PreemptLower, Workers: 64, Logger: log},
 		Endpoints: &service.TrackerConfig{Logger: log},
@@ -106,6 +108,10 @@ func (w *wiring) deriveParts() Parts {
 		Policy: &netpolicy.TrackerConfig{Logger: log},
 
 		Pressure: &PressureConfig{}, LogFileSize: 10 << 20, LogFiles: 5,
+	}
+	if w.port != nil {
+		p.Store.Listen, p.Store.Network = w.port.Addr().String(), w.port.Network(peer.Store)
+		p.Gossip.Listen, p.Gossip.Network = p.Store.Listen, w.port.Network(peer.Gossip)
 	}
 	if pods.Mode == Namespaces || pods.DNS {
 		p.Forward = &dns.ForwardConfig{ResolvConf: "/etc/resolv.conf", Network: unlessSystem(pods.Network), Logger: log}
@@ -147,7 +153,10 @@ func unlessSystem(network clusterparts.Network) clusterparts.Network {
 func (p *Parts) hasStore() bool { return p.Store != nil || p.OwnStore != nil }
 
 // settle drops the parts that depend on missing ones, and refuses what contradicts Config.
-func (p *Parts) settle(c *Config) error {
+func (p *Parts) settle(c *Config, isWorker bool) error {
+	if isWorker {
+		p.Store, p.OwnStore, p.Gossip, p.OwnGossip, p.Scheduler, p.SecretKey = nil, nil, nil, nil, nil, nil
+	}
 	if p.OwnStore != nil {
 		p.Store = nil
 	}
@@ -157,7 +166,7 @@ func (p *Parts) settle(c *Config) error {
 	if s := p.Store; s != nil && s.DeadAfter >= time.Minute && s.HeartbeatTimeout == timing.For(c.Failover).Heartbeat {
 		s.HeartbeatTimeout = min(s.HeartbeatTimeout, s.DeadAfter/100) // the most that the store allows with it
 	}
-	hasStore := p.hasStore()
+	hasStore := p.hasStore() || isWorker
 	if !hasStore {
 		p.Endpoints, p.Policy = nil, nil
 	}
@@ -179,6 +188,8 @@ func (p *Parts) settle(c *Config) error {
 		errs.Add("Store", "and Gossip are both left out; a node needs one of them")
 	case !hasStore && c.Run != nil:
 		errs.Add("Store", "is left out; Config.Run needs a store")
+	case p.WatchOnly && isWorker:
+		errs.Add("WatchOnly", "is not for a worker")
 	case p.WatchOnly && c.Run != nil:
 		errs.Add("WatchOnly", "excludes Config.Run")
 	case p.WatchOnly && c.PodNetwork.VXLAN.Mode != "":
@@ -199,7 +210,7 @@ func (p *Parts) settle(c *Config) error {
 	if p.LogFiles < 2 || p.LogFiles > 1000 {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)
 	}
-	if p.Scheduler == nil {
+	if p.validateWorkers(&errs); p.Scheduler == nil {
 		return errs.Err()
 	}
 	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {

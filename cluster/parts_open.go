@@ -51,6 +51,9 @@ func (w *wiring) openStore() (err error) {
 		}
 		w.closers = append(w.closers, w.Store.Close)
 	}
+	if w.Store != nil {
+		w.KV, w.Share.KV, w.replica = w.Store, w.Store, w.Store
+	}
 	if w.Store == nil || w.Members == nil {
 		return nil
 	}
@@ -103,8 +106,11 @@ func (w *wiring) isPeer(name string) bool {
 func (w *wiring) openPodNetwork() (err error) {
 	p := &w.parts
 	cfg := podnet.Config{
-		PodNetwork: w.cfg.PodNetwork, Node: w.name, NodeAddr: w.addr.Addr().WithZone(""), NodePort: w.port.Addr().Port(),
-		MachineAddrs: w.machineAddrs, Barrier: w.barrier, ResolvConf: filepath.Join(w.cfg.Dir, "resolv.conf"), Logger: w.log,
+		PodNetwork: w.cfg.PodNetwork, Node: w.name, NodeAddr: w.addr.Addr().WithZone(""),
+		MachineAddrs: w.machineAddrs, Barrier: &w.barriers, ResolvConf: filepath.Join(w.cfg.Dir, "resolv.conf"), Logger: w.log,
+	}
+	if w.port != nil {
+		cfg.NodePort = w.port.Addr().Port()
 	}
 	if p.DNS != nil {
 		cfg.DNSListen, cfg.Origin = p.DNS.Listen, p.Zone.Origin
@@ -147,9 +153,16 @@ func (w *wiring) openServices() (err error) {
 		return nil
 	}
 	dialer := proxy.DialerConfig{Node: w.cfg.Name, Zone: w.cfg.Labels[clusterparts.LabelZone], Admit: w.network.Admit, Network: w.network.ForDialer()}
+	if w.worker != nil {
+		dialer.Fetch = w.worker.uplink.Fetch
+	}
 	var errs [3]error
 	if p.Zone != nil {
-		w.Zone, errs[0] = dns.NewZone(*p.Zone)
+		zone := *p.Zone
+		if zone.Fetch == nil {
+			zone.Fetch = dialer.Fetch
+		}
+		w.Zone, errs[0] = dns.NewZone(zone)
 		dialer.Domain = p.Zone.Origin
 	}
 	w.Endpoints, errs[1] = service.NewTracker(*p.Endpoints)

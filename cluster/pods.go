@@ -50,10 +50,14 @@ func (w *wiring) wirePods() (err error) {
 		MarkProvisioned: w.markProvisioned, Persistent: w.wirePersistentVolumes(dirs),
 	})
 	w.files = w.newPodFiles(dirs)
+	var reports agent.Reports = podReports{w.Pods}
+	if w.worker != nil {
+		reports = w.worker.uplink
+	}
 	w.agent, err = agent.New(agent.Config{
-		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store = w.Store },
+		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store, r.KV, r.Share = w.Store, w.KV, w.Share.KV },
 		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
-		Reports: podReports{w.Pods}, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barrier.WaitSettled,
+		Reports: reports, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barriers.waitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Files: w.files, Volumes: w.volumes.Dirs, Logger: w.log,
 		Guards:     podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
 		RunsImages: slices.ContainsFunc(w.cfg.Addons, runsImages),
@@ -72,13 +76,38 @@ func ownShare[T any](w *wiring, cache func(*view.View) *table.Cache[T], nodeOf f
 			return clusterparts.Map(cache(w.caches.Load()).Watch, func(row T) (T, bool) { return row, nodeOf(row) == w.name })(ctx)
 		},
 		Sync: func(ctx context.Context, atLeast uint64) (uint64, error) {
-			rev := max(atLeast, w.Store.Revision())
+			rev := max(atLeast, w.replica.Revision())
+			if w.worker != nil {
+				rev = max(rev, w.worker.store.Revision())
+			}
+			if err := w.replica.WaitRevision(ctx, rev); err != nil {
+				return 0, err
+			}
 			return rev, cache(w.caches.Load()).WaitRevision(ctx, rev)
 		},
 	}
 }
 
+func (w *wiring) startAgent(prefixes []netip.Prefix) {
+	if w.agent != nil {
+		w.volumes.Start(w.clusterID())
+		w.agent.Start(prefixes)
+	}
+}
+
+// clusterID returns that of the store, which a restore changes.
+func (w *wiring) clusterID() string {
+	if w.worker != nil {
+		return w.worker.uplink.Cluster()
+	}
+	return w.Store.Stats().Cluster
+}
+
+// othersRunPods is a guess on a worker. A pod that has nowhere else to go comes back, and then stays longer.
 func (w *wiring) othersRunPods() bool {
+	if w.worker != nil {
+		return true
+	}
 	for _, row := range w.caches.Load().Nodes.All() {
 		if i := row.Value; i.Name != w.name && i.Status.RunsPods && i.Status.State == Up && !i.ForScheduler().Unschedulable {
 			return true

@@ -37,7 +37,7 @@ type Room struct {
 // wirePressure comes first, since the other parts may need the reserve to open.
 func (w *wiring) wirePressure() error {
 	c := w.parts.Pressure
-	if c == nil || !w.parts.hasStore() {
+	if c == nil || !w.parts.hasStore() && w.worker == nil {
 		return nil
 	}
 	cfg := pressure.Config{

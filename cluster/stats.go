@@ -39,6 +39,10 @@ type Stats struct {
 	Evictions uint64 // of pods from this node, for lack of room
 	Room      *Room  // as last measured; nil without Parts.Pressure
 
+	Workers        int          // that are connected to this server
+	LaggingWorkers int          // of this server's: too slow for pods to wait for them
+	Worker         *WorkerStats // nil on a server. A worker counts only the nodes and pods in its share, and no sets
+
 	// Sets has all sets but Jobs and CronJobs, by their keys in Sets and Manifests, and the application's by their store keys.
 	Sets map[string]SetStats `prom:"label=set"`
 	// Troubles says, for each trouble that a node can find in itself, whether this one has it. Its row has the reasons.
@@ -82,9 +86,15 @@ func (w *wiring) stats() Stats {
 		s.CertificateExpiry = new(*expiry)
 	}
 	if v := w.caches.Load(); v != nil {
-		s.Sets = w.sets.countSets(w.ctx, w.Store, v, w.name)
-		s.Pods, s.Lagging = v.Pods.Len(), w.hub.Lagging()
+		if s.Pods = v.Pods.Len(); w.Store != nil {
+			s.Sets, s.Lagging = w.sets.countSets(w.ctx, w.Store, v, w.name), w.hub.Lagging()
+		}
 		countNodesAndPods(&s, v)
+	}
+	if w.worker != nil {
+		s.Worker = new(WorkerStats(w.worker.uplink.Stats()))
+	} else if w.dispatcher != nil {
+		s.Workers, s.LaggingWorkers = w.dispatcher.Counts()
 	}
 	if w.election != nil {
 		s.Scheduler = statsOf(w.election.SchedulerState(), (*scheduler.State).Stats)
@@ -112,7 +122,7 @@ func (w *wiring) isDraining() bool {
 			return true
 		}
 	}
-	return w.Members != nil && w.Members.Self().Attributes.Draining
+	return w.ownAttributes().Draining
 }
 
 // countNodesAndPods is no method, since each importer would compile the view's caches for its signature.

@@ -25,6 +25,7 @@ var (
 
 	allTroubles = []trouble{
 		diskPressure, memoryPressure, certificateExpiring, certificateInvalid, unauthenticated, servicesUnserved, podsUnreachable, hostMisconfigured,
+		shareUnsaved,
 	}
 )
 

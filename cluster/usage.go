@@ -7,8 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 // Usage is what a pod takes of its node's CPU and memory.
@@ -30,14 +31,14 @@ func (n *Node) Usage(ctx context.Context, prefix string) ([]Usage, error) {
 }
 
 func (w *wiring) podUsage(ctx context.Context, prefix string) ([]Usage, error) {
-	if w.Store == nil {
+	if w.KV == nil {
 		return nil, ErrNoStore
 	}
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
 	v, err := w.awaitCaches(ctx)
 	if err == nil {
-		err = v.Pods.WaitRevision(ctx, w.Store.Revision())
+		err = v.Pods.WaitRevision(ctx, w.replica.Revision())
 	}
 	if err != nil {
 		return nil, err

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/barrier"
 	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
 	"github.com/clusterparts/clusterparts/cluster/internal/dataplane"
+	"github.com/clusterparts/clusterparts/cluster/internal/dispatcher"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
 	"github.com/clusterparts/clusterparts/cluster/internal/keyring"
@@ -33,7 +33,9 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/membership"
 )
 
 // wiring connects the parts of a node and the packages below this one. Those get the functions and values that they need, and never
@@ -59,14 +61,25 @@ type wiring struct {
 	credentials       *credentials.Replica      // nil unless the cluster has an authority of its own
 	certificateExpiry atomic.Pointer[time.Time] // nil without Config.TLS
 
-	// These are nil on a node without a store.
+	attributes atomic.Pointer[membership.Attributes] // unless gossip has them
+	barriers   clusterBarrier
+
+	worker    *workerParts // nil on a server
+	wasWorker string       // the ID of the key that a server has had as a worker
+	unlockDir func() error // nil where the store locks it
+
+	// These are nil on a worker, and on a node without a store.
+	barrier    *barrier.Client
+	hub        *barrier.Hub
+	election   *leader.Election
+	dispatcher *dispatcher.Dispatcher // also without credentials
+
+	// These are nil on a server without a store.
+	replica   heartbeat.Replica
 	peers     *peer.Endpoint
-	barrier   *barrier.Client
-	hub       *barrier.Hub
 	network   *podnet.Network
 	planes    *dataplane.Planes
 	heartbeat *heartbeat.Heartbeat
-	election  *leader.Election
 	podLogs   *podlog.Logs
 	pressure  *pressure.Monitor // also without Parts.Pressure
 	// These are nil without Config.Run.
@@ -92,6 +105,8 @@ func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, timings: timing.For(cfg.Failover), loaded: make(chan struct{}), ready: make(chan struct{})}
 	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
 	w.usage = usageCache{wanted: make(chan []*workload.Pod, 1), answers: map[string]usageAnswer{}, asking: map[string]chan struct{}{}}
+	w.attributes.Store(new(cfg.initialAttributes()))
+	w.barriers.node = w
 	w.meter.turn = make(chan struct{}, 1)
 	w.troubles = troubles{changed: make(chan struct{}, 1), reasons: map[trouble]string{}}
 	w.log, w.markReady = w.events.Logger(cfg.Logger), sync.OnceFunc(func() { close(w.ready) })
@@ -101,6 +116,12 @@ func newWiring(cfg Config) *wiring {
 
 // open starts no loop. What it has opened is in closers, also after an error.
 func (w *wiring) open() (err error) {
+	if w.worker != nil {
+		return w.openWorker()
+	}
+	if err := w.preparePromotion(); err != nil {
+		return err
+	}
 	guard, err := w.openCredentials()
 	if err != nil {
 		return err
@@ -111,12 +132,7 @@ func (w *wiring) open() (err error) {
 	if w.closers = append(w.closers, w.port.Close); guard == nil {
 		w.port.Refuse(peer.Credentials)
 	}
-	if w.parts = w.deriveParts(); w.cfg.Tune != nil {
-		if err := retry.CatchPanic(func() error { w.cfg.Tune(&w.parts); return nil }); err != nil {
-			return fmt.Errorf("cluster: Config.Tune: %w", err)
-		}
-	}
-	if err := cmp.Or(w.parts.settle(&w.cfg), w.checkPartsForCredentials()); err != nil {
+	if err := cmp.Or(w.tuneParts(), w.checkPartsForCredentials()); err != nil {
 		return err
 	}
 	if w.parts.Store == nil {
@@ -127,11 +143,25 @@ func (w *wiring) open() (err error) {
 	}
 	steps := []func() error{w.wirePressure, w.openGossip, w.openStore}
 	if w.parts.hasStore() {
-		steps = append(steps, w.loadSecretKey, w.wireCredentials, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wirePods)
+		steps = append(steps, w.loadSecretKey, w.wireCredentials, w.wireBarrier, w.openPodNetwork, w.openPolicy, w.openServices, w.openDNS, w.wireTables, w.wireElection, w.wireDispatcher, w.wirePods)
 	} else {
 		w.port.Refuse(peer.Requests)
+		w.port.Refuse(peer.Workers)
 	}
-	for _, step := range append(steps, w.openAddons) {
+	return runSteps(append(steps, w.openAddons)...)
+}
+
+func (w *wiring) tuneParts() error {
+	if w.parts = w.deriveParts(); w.cfg.Tune != nil {
+		if err := retry.CatchPanic(func() error { w.cfg.Tune(&w.parts); return nil }); err != nil {
+			return fmt.Errorf("cluster: Config.Tune: %w", err)
+		}
+	}
+	return w.parts.settle(&w.cfg, w.worker != nil)
+}
+
+func runSteps(steps ...func() error) error {
+	for _, step := range steps {
 		if err := step(); err != nil {
 			return err
 		}
@@ -151,14 +181,19 @@ func (w *wiring) wireBarrier() error {
 
 // wireTables connects the tables and what reads and writes them.
 func (w *wiring) wireTables() error {
-	w.Tables = state.NewTables(state.Config{
-		Store: w.Store, Network: w.cfg.PodNetwork, Runtime: new(w.cfg.runtime()), SecretKey: w.parts.SecretKey, Logger: w.log,
-	})
+	tables := state.Config{Store: w.KV, Network: w.cfg.PodNetwork, Runtime: new(w.cfg.runtime()), SecretKey: w.parts.SecretKey, Logger: w.log}
+	w.Tables = state.NewTables(tables)
+	if w.Share.Tables, tables.Store = w.Tables, w.Share.KV; w.worker != nil {
+		w.Share.Tables = state.NewTables(tables)
+	}
 	w.planes = &dataplane.Planes{
 		Node: w.name, Mode: w.cfg.PodNetwork.Mode, Routes: w.network, Endpoints: w.Endpoints, Dialer: w.Dialer, Zone: w.Zone,
 		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events,
 		SeeNode: func(name string, s NodeStatus) {
-			if w.hub.SetNodeUp(name, s.State == Up); name == w.name {
+			if w.hub != nil {
+				w.hub.SetNodeUp(name, s.State == Up && !s.Worker)
+			}
+			if name == w.name {
 				w.heartbeat.ObserveRow(s)
 			}
 		},
@@ -166,34 +201,56 @@ func (w *wiring) wireTables() error {
 	if w.Enforcer != nil {
 		w.planes.PodPrefixes = w.parts.Enforcer.PodPrefixes
 	}
+	w.wireHeartbeat()
+	return nil
+}
+
+func (w *wiring) wireElection() error {
 	w.election = leader.NewElection(leader.Config{
 		Store: w.Store, Self: leader.Candidate{Name: w.name, Addr: w.addr}, Timings: w.timings, Controllers: w.cfg.Controllers,
 		Network: w.cfg.Network, PodNetwork: w.cfg.PodNetwork.Network, Services: w.Services, Usage: w.fetchUsage,
 		Scheduler: w.parts.Scheduler, Quotas: w.Quotas.Watch, Gangs: w.Gangs.Watch, Repeat: w.repeatLoop, Logger: w.log,
 	})
-	w.heartbeat = heartbeat.New(heartbeat.Config{
-		Store: w.Store, Nodes: w.Nodes, Node: w.name, Addr: w.addr, RunsPods: w.cfg.Run != nil, Timings: w.timings,
-		Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, Attributes: w.currentAttributes, Members: w.Members,
-		AttributesChanged: w.troubles.changed, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
-		BeforeJoin: w.prepareToJoin, VXLAN: w.cfg.PodNetwork.VXLAN, Credential: w.credentialID(),
-		SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(),
-		CaughtUp: func(prefixes []netip.Prefix) {
-			if w.agent != nil {
-				w.volumes.Start(w.Store.Stats().Cluster)
-				w.agent.Start(prefixes)
+	return nil
+}
+
+func (w *wiring) wireHeartbeat() {
+	cfg := heartbeat.Config{
+		Registry: w.ownRow(), Renewals: 6, Replica: w.replica, Addr: w.addr, RunsPods: w.cfg.Run != nil, VXLAN: w.cfg.PodNetwork.VXLAN, Timings: w.timings,
+		Attributes: w.currentAttributes, Members: w.Members, AttributesChanged: w.troubles.changed,
+		BeforeJoin: w.prepareToJoin, WaitLocally: w.waitLocally, Ready: w.markReady, Fatal: w.stopForFault, Repeat: w.repeatLoop,
+		CaughtUp: func(s heartbeat.Session) {
+			if !chans.IsClosed(w.ready) {
+				w.barriers.joinedAt.Store(s.Revision)
 			}
-			w.barrier.Reconnect()
+			if w.startAgent(s.Prefixes); w.barrier != nil {
+				w.barrier.Reconnect()
+			}
 		},
 		LeaseChanged: func() {
 			if w.agent != nil {
 				w.agent.ReconsiderAll()
 			}
 		},
-	})
-	return nil
+	}
+	if w.worker != nil { // renewals are all that an idle worker costs its server
+		cfg.Registry, cfg.Renewals = w.worker.uplink, 4
+	}
+	w.heartbeat = heartbeat.New(cfg)
+}
+
+// ownRow is that of a server.
+func (w *wiring) ownRow() *heartbeat.Row {
+	return &heartbeat.Row{
+		Store: w.Store, Nodes: w.Nodes, Node: w.name, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(), Credential: w.credentialID(),
+		Timings: w.timings, Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, WasWorker: w.wasWorker,
+	}
 }
 
 func (w *wiring) prepareToJoin(ctx context.Context) error {
+	if w.worker != nil {
+		return nil
+	}
 	if err := w.settleAuthority(ctx); err != nil {
 		return err
 	}
@@ -201,8 +258,25 @@ func (w *wiring) prepareToJoin(ctx context.Context) error {
 }
 
 func (w *wiring) startLoops() {
-	w.startCredentials()
-	if w.startAddons(); w.cfg.TLS != nil {
+	if w.worker != nil {
+		w.startWorker()
+	} else {
+		w.startServer()
+	}
+	if w.startAddons(); w.KV == nil {
+		return
+	}
+	w.loops.Go(func() { w.fetchUsageForPage(w.ctx) })
+	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
+		w.keepRunning("pressure", w.pressure.Run)
+	}
+	if !w.parts.WatchOnly {
+		w.loops.Go(func() { w.heartbeat.Run(w.ctx) })
+	}
+}
+
+func (w *wiring) startServer() {
+	if w.startCredentials(); w.cfg.TLS != nil {
 		w.checkCertificate()
 		w.loops.Go(func() { w.watchCertificate(w.ctx) })
 	}
@@ -220,21 +294,23 @@ func (w *wiring) startLoops() {
 			return w.Store.Discover(ctx, clusterparts.Map(w.Members.Watch, w.memberAsPeer))
 		})
 	}
-	logs := &podlog.Server{Logs: w.podLogs, Ended: w.hasPlacementEnded, KeepAlive: w.timings.Lease}
-	w.loops.Go(func() {
-		w.peers.Serve(w.ctx, map[string]peer.Handler{
-			barrier.Request: w.hub.Accept, podlog.Request: w.onlyForNodes(logs.Accept), addonRequest: w.onlyForNodes(w.acceptForAddon),
-			podexec.Request: w.onlyForNodes(w.acceptExec), dialRequest: w.onlyForNodes(w.acceptDial), usageRequest: w.onlyForNodes(w.acceptUsage),
-		})
-	})
-	w.loops.Go(func() { w.fetchUsageForPage(w.ctx) })
-	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
-		w.keepRunning("pressure", w.pressure.Run)
+	requests := w.podRequests()
+	if d := w.dispatcher; d != nil {
+		requests[dispatcher.BarrierRequest], requests[dispatcher.RelayRequest] = w.onlyForNodes(d.AcceptBarrier), w.onlyForNodes(d.AcceptRelay)
+		w.loops.Go(func() { d.Serve(w.ctx, w.port.Listener(peer.Workers)) })
 	}
-	if !w.parts.WatchOnly {
-		w.loops.Go(func() { w.heartbeat.Run(w.ctx) })
-	}
+	requests[barrier.Request] = w.hub.Accept
+	w.loops.Go(func() { w.peers.Serve(w.ctx, requests) })
 	w.closeAfter(w.Store.Done(), w.Store.Err)
+}
+
+// podRequests are those that both kinds of node serve.
+func (w *wiring) podRequests() map[string]peer.Handler {
+	logs := &podlog.Server{Logs: w.podLogs, Ended: w.hasPlacementEnded, KeepAlive: w.timings.Lease}
+	return map[string]peer.Handler{
+		podlog.Request: w.onlyForNodes(logs.Accept), addonRequest: w.onlyForNodes(w.acceptForAddon),
+		podexec.Request: w.onlyForNodes(w.acceptExec), dialRequest: w.onlyForNodes(w.acceptDial), usageRequest: w.onlyForNodes(w.acceptUsage),
+	}
 }
 
 func (w *wiring) mayLead() bool { return w.Store != nil && !w.parts.WatchOnly && !w.cfg.Learner }

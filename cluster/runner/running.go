@@ -15,6 +15,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 var (
@@ -41,10 +42,11 @@ type Running struct {
 	// moment: a quarter of Failover later it can run elsewhere. A Run that detaches ignores it.
 	Kill <-chan struct{}
 
-	// Store is the node's store. Write with raftstore.If(r.Fence): that fails once this copy of the pod has been replaced, even
-	// if it has not noticed.
-	Store *raftstore.Store
-	Fence raftstore.Cond
+	// KV is the cluster's store, as cluster.Node.KV. Write with raftstore.If(r.Fence): that fails once this copy of the pod has been
+	// replaced, even if it has not noticed. Share reads what the node holds itself, and Store is its replica, which a worker lacks.
+	KV, Share table.Store
+	Store     *raftstore.Store
+	Fence     raftstore.Cond
 
 	// Dir is a directory for the pod. It stays across restarts, and is removed when the pod leaves the node.
 	Dir string

@@ -6,8 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
+	"path"
+	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -19,6 +21,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
+	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 // Role is what the holder of a token may be.
@@ -54,7 +57,7 @@ type TokenOptions struct {
 	// Role is required.
 	Role Role
 	// Name is the only one that the holder may have: a DNS name in lower case, of at most 63 characters. Required for a client.
-	// Default for a server: any.
+	// Default for a server: any; for a worker: any that no node has, and that no operator has given labels.
 	Name string
 	// TTL is how long the token is good, for any number of uses: 1 s to 10 years. A node needs it only to join, whereas a client is
 	// shut out at its end. Default 24 h.
@@ -67,8 +70,14 @@ const maxTokenTTL = 10 * 365 * 24 * time.Hour
 
 func (o TokenOptions) validate() error {
 	errs := validation.FieldErrors{Object: "TokenOptions"}
-	if o.Role != ServerRole && o.Role != ClientRole {
-		errs.Addf("Role", "is %.40q; must be %q or %q", o.Role, ServerRole, ClientRole)
+	if o.Role != ServerRole && o.Role != WorkerRole && o.Role != ClientRole {
+		errs.Addf("Role", "is %.40q; must be %q, %q or %q", o.Role, ServerRole, WorkerRole, ClientRole)
+	}
+	if o.Node != nil {
+		if o.Role != WorkerRole || !reflect.DeepEqual(*o.Node, NodeInfo{Labels: o.Node.Labels, Taints: o.Node.Taints}) {
+			errs.Add("Node", "is for a worker, and can have only Labels and Taints")
+		}
+		errs.AddErrors("Node.", scheduler.Node{Name: "node", Labels: o.Node.Labels, Taints: o.Node.Taints}.Validate())
 	}
 	switch {
 	case o.Name == "" && o.Role == ClientRole:
@@ -133,8 +142,15 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 		}
 		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
 		g := trust.Grant{Role: t.Role, Name: opts.Name, Token: true, Created: now, Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour))}
-		token = t.Encode()
-		trust.PutGrantTx(tx, t.ID(), g)
+		if token = t.Encode(); opts.Role != WorkerRole {
+			trust.PutGrantTx(tx, t.ID(), g)
+			return nil
+		}
+		forWorkers := trust.WorkerGrant{Grant: g, ID: t.ID()}
+		if opts.Node != nil {
+			forWorkers.Node, _ = json.Marshal(opts.Node) // plain fields
+		}
+		forWorkers.PutTx(tx)
 		return nil
 	}
 	for _, err = c.update(ctx, create); errors.Is(err, errNotFounded); _, err = c.update(ctx, create) {
@@ -155,16 +171,15 @@ func TokenID(token string) string {
 	return t.ID()
 }
 
-// List returns all credentials, the oldest first. A token stays until 30 days after its end, and a node's key for good.
+// List returns all credentials, the oldest first. A token stays until 30 days after its end, and a node's key for good. That of a worker
+// goes when the worker has left, or is forgotten after its lease has ended.
 func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
-	if !isStore(c.store) {
-		return nil, schema.ErrNoStore
+	grants, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys, schema.Grants)
+	if err != nil {
+		return nil, err
 	}
-	for kv, err := range c.store.Range(ctx, raftstore.Range{Prefix: schema.Grants}) {
-		if err != nil {
-			return nil, err
-		}
-		id, g := strings.TrimPrefix(kv.Key, schema.Grants), trust.DecodeGrant(kv.Value)
+	for _, id := range slices.Sorted(maps.Keys(grants)) {
+		g := grants[id]
 		all = append(all, Credential{
 			ID: id, Role: Role(g.Role), Name: g.Name, Token: g.Token, Created: g.Created, Expires: g.Expires, Revoked: g.Revoked, JoinedWith: g.JoinedWith,
 		})
@@ -173,9 +188,43 @@ func (c *Credentials) List(ctx context.Context) (all []Credential, err error) {
 	return all, nil
 }
 
+// readGrants returns those under the prefixes. Of two with one ID, the later counts.
+func (c *Credentials) readGrants(ctx context.Context, prefixes ...string) (trust.Grants, error) {
+	if !isStore(c.store) {
+		return nil, schema.ErrNoStore
+	}
+	grants := trust.Grants{}
+	for _, prefix := range prefixes {
+		for kv, err := range c.store.Range(ctx, raftstore.Range{Prefix: prefix}) {
+			if err != nil {
+				return nil, err
+			}
+			g := trust.WorkerGrant{ID: path.Base(kv.Key)}
+			if json.Unmarshal(kv.Value, &g) != nil {
+				g.Grant = trust.DecodeGrant(kv.Value)
+			}
+			grants[g.ID] = g.Grant
+		}
+	}
+	return grants, nil
+}
+
 // Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have joined with a
-// token stay. Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a node that is not Down or Lost, since the majority may need it.
+// token stay. Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a server that is not Down or Lost, since the majority may need it.
 func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision, error) {
+	rev, err := c.revokeGrant(ctx, id)
+	if !errors.Is(err, ErrUnknownCredential) {
+		return rev, err
+	}
+	ofWorkers, err := c.readGrants(ctx, schema.WorkerTokens, schema.WorkerKeys) // in the transaction, each worker that joins would be a conflict
+	g, known := ofWorkers[id]
+	if !known {
+		return 0, cmp.Or(err, ErrUnknownCredential)
+	}
+	return c.update(ctx, func(tx *raftstore.Tx) error { trust.WorkerGrant{Grant: g, ID: id}.RevokeTx(tx); return nil })
+}
+
+func (c *Credentials) revokeGrant(ctx context.Context, id string) (raftstore.Revision, error) {
 	return c.update(ctx, func(tx *raftstore.Tx) error {
 		if len(id) > 64 {
 			return ErrUnknownCredential
@@ -185,7 +234,7 @@ func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision
 			return err
 		}
 		var node NodeInfo
-		if kv, _ := tx.Get(schema.Nodes + g.Name); json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() {
+		if kv, _ := tx.Get(schema.Nodes + g.Name); json.Unmarshal(kv.Value, &node) == nil && node.Status.Credential == id && node.Status.State.HasLease() && !node.Status.Worker {
 			return fmt.Errorf("%w: %s is %s", ErrNodeInUse, g.Name, node.Status.State)
 		}
 		trust.RevokeTx(tx, trust.Grants{id: g})

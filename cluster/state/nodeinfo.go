@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/manifest"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
@@ -79,6 +80,8 @@ const (
 	ServicesUnserved    = "ServicesUnserved"    // among its Warnings: its proxy does not serve a service, as when another program has the port
 	PodsUnreachable     = "PodsUnreachable"     // among its Warnings: its packets do not get to the pods of a node that is up
 	HostMisconfigured   = "HostMisconfigured"   // among its Warnings: a firewall or a setting of its machine is in the pods' way
+	LabelsRefused       = "LabelsRefused"       // among a worker's Warnings: it has given itself protected labels, which its row lacks
+	ShareUnsaved        = "ShareUnsaved"        // among a worker's Warnings: its share is not written to its disk
 )
 
 // NodeAttributes come from a node's Config, then from its membership.Attributes, and from the troubles that it finds in itself.
@@ -129,11 +132,7 @@ func (i NodeInfo) ForScheduler() scheduler.Node {
 	for _, name := range conditions {
 		taints = append(taints, scheduler.Taint{Key: conditionTaintKey(name), Effect: scheduler.NoSchedule})
 	}
-	for _, t := range taints { // a key and effect may occur only once
-		if !slices.ContainsFunc(n.Taints, func(o scheduler.Taint) bool { return o.Key == t.Key && o.Effect == t.Effect }) {
-			n.Taints = append(n.Taints, t)
-		}
-	}
+	n.Taints = schema.AddTaints(nil, taints)
 	return n
 }
 

@@ -141,12 +141,17 @@ func (t *Secrets) unseal(ring keyring.Ring, key string, row sealedSecret) ([]byt
 
 func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret], error) {
 	key := strings.TrimPrefix(kv.Key, schema.Secrets)
-	var row sealedSecret
+	var row struct {
+		sealedSecret
+		Opened *Secret `json:"opened"` // only in a worker's share
+	}
 	var s Secret
 	var packed []byte
 	err := json.Unmarshal(kv.Value, &row)
-	if err == nil {
-		packed, err = t.unseal(ring, key, row)
+	if err == nil && row.Opened != nil {
+		return table.Row[Secret]{Key: key, Value: *row.Opened, Revision: kv.Mod}, nil
+	} else if err == nil {
+		packed, err = t.unseal(ring, key, row.sealedSecret)
 	}
 	if err == nil {
 		s.Data, err = unpackValues(packed)

@@ -28,6 +28,11 @@ func RevisionOf(ctx context.Context, store *raftstore.Store, p Pod) (Revision, e
 	return readRevision(ctx, store, p.Owner, p.Origin.Template)
 }
 
+// RevisionOn is [RevisionOf] for any store, such as Running.Share, which workers have too.
+func RevisionOn(ctx context.Context, store table.Store, p Pod) (Revision, error) {
+	return readRevision(ctx, store, p.Owner, p.Origin.Template)
+}
+
 // readRevision reads the local replica, where a revision arrives before or with whatever refers to it.
 func readRevision(ctx context.Context, store table.Store, owner, hash string) (r Revision, err error) {
 	kv, err := store.Get(ctx, revisionKey(owner, hash), raftstore.Local())

@@ -16,7 +16,7 @@ var rooms = map[string]string{
 	"internal/keyring": "internal/schema",
 
 	"internal/trust":       "internal/schema internal/keyring",
-	"internal/credentials": "internal/schema internal/keyring internal/trust",
+	"internal/credentials": "state internal/schema internal/keyring internal/trust",
 
 	"runner":            "workload internal/schema",
 	"runner/process":    "workload runner", // only what any other runner can use
@@ -42,9 +42,17 @@ var rooms = map[string]string{
 	"internal/dataplane": "workload state internal/events",
 
 	"internal/view":      "workload state",
-	"internal/heartbeat": "state internal/schema internal/ipam internal/timing",
+	"internal/heartbeat": "state internal/schema internal/ipam internal/timing internal/trust",
 	"internal/leader":    "workload state internal/schema internal/timing internal/view",
 	"internal/page":      "workload state internal/view",
+
+	"internal/link":      "",
+	"internal/feed":      "workload state internal/keyring internal/schema internal/trust",
+	"internal/workerapi": "workload state internal/events internal/feed internal/heartbeat internal/link internal/schema internal/trust",
+	"internal/uplink": "workload state internal/credentials internal/feed internal/heartbeat internal/link internal/peer internal/schema " +
+		"internal/timing internal/trust internal/workerapi",
+	"internal/dispatcher": "workload state internal/agent internal/barrier internal/events internal/feed internal/heartbeat internal/link " +
+		"internal/peer internal/schema internal/timing internal/trust internal/workerapi",
 
 	"internal/relay": "state internal/peer",
 	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",

@@ -40,8 +40,8 @@ type Config struct {
 	Reports Reports
 	// LeaseEnd returns until when the node is sure that its pods are its own, or the zero time if it is not sure now.
 	LeaseEnd func() time.Time
-	// WaitSettled waits until the data planes of all nodes have reached a revision.
-	WaitSettled func(ctx context.Context, rev uint64) error
+	// WaitSettled waits until the data planes that the start or the stop of a pod concerns have reached a revision.
+	WaitSettled func(ctx context.Context, rev uint64, podKey string, stops bool) error
 
 	Network *podnet.Network
 	Dial    clusterparts.Network // where probes connect

@@ -17,7 +17,8 @@ import (
 const (
 	// settledAfter is how long a pod has to run for its evictions and unfit nodes to be forgotten.
 	settledAfter = 10 * time.Minute
-	maxUnfit     = 8
+	// MaxUnfit limits PodStatus.Unfit.
+	MaxUnfit = 8
 )
 
 // attempts is what the worker's own goroutine remembers of the starts of one placement.
@@ -57,7 +58,7 @@ func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Du
 		tried.failingSince = time.Now()
 	}
 	patience, status := cfg.Timings.Failover, w.currentStatus()
-	if slices.Contains(status.Unfit, cfg.Node) || len(status.Unfit) >= maxUnfit {
+	if slices.Contains(status.Unfit, cfg.Node) || len(status.Unfit) >= MaxUnfit {
 		patience = max(patience, settledAfter)
 	}
 	switch left := patience - time.Since(tried.failingSince); {
@@ -67,7 +68,7 @@ func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Du
 		retry.Sleep(ctx, pause)
 	default:
 		w.moveAway(ctx, p, "it does not start on node "+cfg.Node+": "+status.Message, func(s *workload.PodStatus) {
-			if slices.Contains(s.Unfit, cfg.Node) || len(s.Unfit) >= maxUnfit { // a new round
+			if slices.Contains(s.Unfit, cfg.Node) || len(s.Unfit) >= MaxUnfit { // a new round
 				s.Unfit = nil
 			}
 			s.Unfit = append(slices.Clip(s.Unfit), cfg.Node)

@@ -197,7 +197,7 @@ func (s *runSupervisor) beginStop(cause error) {
 // awaitWithdrawal waits until no node sends new connections to a pod whose row says Stop.
 func (w *worker) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
 	row, _ := w.agent.pods.Get(w.key)
-	_ = w.agent.cfg.WaitSettled(ctx, row.Revision) // it fails only when ctx ends
+	_ = w.agent.cfg.WaitSettled(ctx, row.Revision, w.key, true) // it fails only when ctx ends
 	delay := p.StopDelay
 	if len(p.Ports) > 0 && w.currentStatus().Ready {
 		delay = cmp.Or(delay, defaultStopDelay)

@@ -28,8 +28,8 @@ func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 	}
 }
 
-// copyNodeFields copies the fields that a pod's node is the author of.
-func copyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
+// CopyNodeFields copies the fields that a pod's node is the author of.
+func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
 	to.Unenforced, to.Containers = from.Unenforced, from.Containers
 	if to.Ready, to.ReadySince = from.Ready, from.ReadySince; to.Stop == "" { // otherwise the message says why it stops
@@ -52,7 +52,7 @@ func (w *worker) rowLags() bool {
 		return false // its release follows
 	}
 	wanted := stored
-	copyNodeFields(&wanted, w.status)
+	CopyNodeFields(&wanted, w.status)
 	return !reflect.DeepEqual(wanted, stored)
 }
 
@@ -60,7 +60,7 @@ func (w *worker) rowLags() bool {
 func (w *worker) report(ctx context.Context, p *workload.Pod) error {
 	return w.agent.cfg.Reports.Report(ctx, p, func(s *workload.PodStatus) {
 		if status := w.currentStatus(); status.Placement == p.Status.Placement {
-			copyNodeFields(s, status)
+			CopyNodeFields(s, status)
 		}
 	})
 }

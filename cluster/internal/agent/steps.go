@@ -111,7 +111,7 @@ func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err 
 	})
 	rev, err := w.awaitRow(ctx, func(row *workload.Pod) bool { return len(row.Status.Addrs) > 0 })
 	if err == nil {
-		err = w.agent.cfg.WaitSettled(ctx, rev)
+		err = w.agent.cfg.WaitSettled(ctx, rev, w.key, false)
 	}
 	*r = w.describe(&r.Pod) // only now are its claims sure to be known
 	return err

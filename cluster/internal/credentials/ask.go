@@ -37,21 +37,14 @@ type asker struct {
 func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
 	ctx, cancel := context.WithTimeout(ctx, a.patience)
 	defer cancel()
-	own, err := trust.SelfSigned("asker", a.key)
-	if err != nil {
-		return reply, err
-	}
 	raw, err := a.dial(ctx, addr)
 	if err != nil {
 		return reply, err
 	}
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	c := tls.Client(raw, &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{own}, PrivateKey: a.key}},
-		InsecureSkipVerify: true, VerifyConnection: a.verifyServer, // by the authority, and not by a host name
-	})
-	if err = c.Handshake(); err == nil {
+	c, err := a.proveKey(raw)
+	if err == nil {
 		err = json.NewEncoder(c).Encode(a.request)
 	}
 	if err == nil {
@@ -66,6 +59,19 @@ func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
 		return reply, fmt.Errorf("it is no server with credentials: %w", err)
 	}
 	return reply, reply.err()
+}
+
+// proveKey makes the handshake, in which the server proves itself first.
+func (a asker) proveKey(raw net.Conn) (*tls.Conn, error) {
+	own, err := trust.SelfSigned("asker", a.key)
+	if err != nil {
+		return nil, err
+	}
+	c := tls.Client(raw, &tls.Config{
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{own}, PrivateKey: a.key}},
+		InsecureSkipVerify: true, VerifyConnection: a.verifyServer, // by the authority, and not by a host name
+	})
+	return c, c.Handshake()
 }
 
 // verifyServer ignores the clock, which may be what is wrong with this machine. A server's certificate is always new.

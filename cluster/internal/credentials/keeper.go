@@ -64,8 +64,7 @@ func Open(cfg Config) (*Keeper, error) {
 	}
 	k.id = trust.KeyID(trust.PublicKey(k.key))
 	if own, known := grants[k.id]; known && own.Name != cfg.Node {
-		reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token", cfg.Node, own.Name, cfg.Dir)
-		return nil, &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: reason}
+		return nil, errRenamed(cfg, own.Name)
 	}
 	if a != nil {
 		k.authority = a
@@ -74,6 +73,11 @@ func Open(cfg Config) (*Keeper, error) {
 		k.learn(nil, nil)
 	}
 	return k, nil
+}
+
+func errRenamed(cfg Config, joinedAs string) error {
+	reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token", cfg.Node, joinedAs, cfg.Dir)
+	return &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: reason}
 }
 
 // ID returns that of the node's key.

@@ -22,6 +22,13 @@ type request struct {
 	Name    string            `json:"name,omitempty"`
 	Key     ed25519.PublicKey `json:"key,omitempty"`
 	Retire  bool              `json:"retire,omitempty"` // the node has left, and asks that its key be revoked
+
+	Worker    bool   `json:"worker,omitempty"`
+	Signature []byte `json:"signature,omitempty"` // of a worker: signedText with its Key
+}
+
+func (q request) signedText() []byte {
+	return []byte("clusterparts worker " + q.Name + " of " + q.Cluster)
 }
 
 type answer struct {
@@ -31,6 +38,7 @@ type answer struct {
 
 	Server json.RawMessage `json:"server,omitempty"` // for a server: a savedAuthority
 	Client [][]byte        `json:"client,omitempty"` // for a client: its certificate, and the authority's
+	Worker *savedWorker    `json:"worker,omitempty"`
 }
 
 const (

@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/tls"
@@ -36,21 +37,11 @@ func (r Replica) serveConnection(ctx context.Context, raw net.Conn) {
 	defer cancel()
 	defer raw.Close()
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	own, err := r.currentCertificate()
-	if err != nil || own.by == nil {
-		return
-	}
-	generations := slices.Clone(own.by.Lineage[max(0, len(own.by.Lineage)-1-maxGenerations):])
-	slices.Reverse(generations)
-	own.Certificate.Certificate = slices.Concat(own.Certificate.Certificate, generations)
-	c := tls.Server(raw, &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{own.Certificate}, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true,
-	})
 	var q request
-	if receiveLine(c, maxRequestBytes, &q) != nil {
+	c, key, err := r.proveAuthority(raw)
+	if err != nil || receiveLine(c, maxRequestBytes, &q) != nil {
 		return
 	}
-	key, _ := c.ConnectionState().PeerCertificates[0].PublicKey.(ed25519.PublicKey)
 	asking, cancel := context.WithTimeout(ctx, r.cfg.Patience/2) // so that the asker hears why
 	defer cancel()
 	reply, err := r.answerRequest(asking, key, q)
@@ -60,8 +51,30 @@ func (r Replica) serveConnection(ctx context.Context, raw net.Conn) {
 	_ = json.NewEncoder(c).Encode(reply) // the asker tries again
 }
 
+// proveAuthority makes the handshake, and returns the key that the other side has proved.
+func (k *Keeper) proveAuthority(raw net.Conn) (*tls.Conn, ed25519.PublicKey, error) {
+	own, err := k.currentCertificate()
+	if err != nil || own.by == nil {
+		return nil, nil, cmp.Or(err, trust.ErrNoAuthority)
+	}
+	generations := slices.Clone(own.by.Lineage[max(0, len(own.by.Lineage)-1-maxGenerations):])
+	slices.Reverse(generations)
+	own.Certificate.Certificate = slices.Concat(own.Certificate.Certificate, generations)
+	c := tls.Server(raw, &tls.Config{
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{own.Certificate}, ClientAuth: tls.RequireAnyClientCert, SessionTicketsDisabled: true,
+	})
+	if err := c.Handshake(); err != nil {
+		return nil, nil, err
+	}
+	key, _ := c.ConnectionState().PeerCertificates[0].PublicKey.(ed25519.PublicKey)
+	return c, key, nil
+}
+
 // answerRequest needs no majority for a key that it knows, except to admit a new node: those that come back may be what the majority lacks.
 func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q request) (answer, error) {
+	if q.Worker {
+		return r.admitWorker(ctx, trust.KeyID(key), q)
+	}
 	g, err := r.findGrant(ctx, trust.KeyID(key))
 	if err == nil {
 		err = g.Check(time.Now())

@@ -10,30 +10,33 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/membership"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/raftstore/table"
-	"golang.org/x/sync/errgroup"
 )
+
+// Replica is a server's store, or a worker's share of it.
+type Replica interface {
+	WaitReady(context.Context) error
+	Revision() raftstore.Revision
+	WaitRevision(context.Context, raftstore.Revision) error
+}
 
 // Config is what the heartbeat needs of its node.
 type Config struct {
-	Store      *raftstore.Store
-	Nodes      *table.Table[state.NodeInfo]
-	Node       string
-	Addr       netip.AddrPort
-	RunsPods   bool
-	SecretKey  string // its public half
-	Credential string // the ID of its key, or ""
-	Timings    timing.Timings
-	Settings   schema.Agreed
-	Pods       []netip.Prefix // the ranges that the node takes its prefixes from
-	VXLAN      state.VXLAN
+	Registry Registry
+	Replica  Replica
+	Addr     netip.AddrPort
+	RunsPods bool
+	VXLAN    state.VXLAN
+	Timings  timing.Timings
+	Renewals int // how many there are in the life of a lease
+
 	// Attributes returns what the node says of itself. It is asked again when AttributesChanged or Members, which may be nil,
 	// reports a change.
 	Attributes        func() state.NodeAttributes
@@ -45,7 +48,7 @@ type Config struct {
 	// WaitLocally waits until the node's data planes and its agent have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
 	// CaughtUp is called in each session when they have, before the node is called Up, and Ready once they know that it is.
-	CaughtUp func(prefixes []netip.Prefix)
+	CaughtUp func(Session)
 	Ready    func()
 	// LeaseChanged is called when LeaseEnd has become zero, or has ceased to be.
 	LeaseChanged func()
@@ -58,8 +61,7 @@ type Config struct {
 // Heartbeat is safe for concurrent use.
 type Heartbeat struct {
 	cfg      Config
-	sessions context.Context              // ends when there is to be no further one
-	rows     *table.Table[state.NodeInfo] // without Admit
+	sessions context.Context // ends when there is to be no further one
 	stop     context.CancelFunc
 	stopped  chan struct{}
 	away     chan raftstore.LeaseInfo // the lease that takes over from the sessions
@@ -77,7 +79,7 @@ type Heartbeat struct {
 
 // New returns a heartbeat that does nothing until Run is called.
 func New(cfg Config) *Heartbeat {
-	h := &Heartbeat{cfg: cfg, rows: table.New[state.NodeInfo](cfg.Store, schema.Nodes), stopped: make(chan struct{}), away: make(chan raftstore.LeaseInfo, 1)}
+	h := &Heartbeat{cfg: cfg, stopped: make(chan struct{}), away: make(chan raftstore.LeaseInfo, 1)}
 	h.sessions, h.stop = context.WithCancel(context.Background())
 	return h
 }
@@ -149,7 +151,7 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 			h.setUp(false, err)
 		}
 	}()
-	if err := h.cfg.Store.WaitReady(ctx); err != nil {
+	if err := h.cfg.Replica.WaitReady(ctx); err != nil {
 		return err
 	}
 	if !h.prepared {
@@ -159,20 +161,26 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 		h.prepared = true
 	}
 	if h.behind { // with a lease the node would keep pods that it cannot run
-		if err := h.cfg.WaitLocally(ctx, h.cfg.Store.Revision()); err != nil {
+		if err := h.cfg.WaitLocally(ctx, h.cfg.Replica.Revision()); err != nil {
 			return err
 		}
 	}
 	began := time.Now()
-	lease, err := h.cfg.Store.GrantLease(ctx, 0, h.cfg.Timings.Lease)
+	s, err := h.cfg.Registry.Register(ctx, Registration{h.cfg.Addr, h.cfg.RunsPods, h.cfg.VXLAN, h.cfg.Attributes(), h.Session() != 0})
+	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, raftstore.ErrRemoved) {
+		h.cfg.Fatal(err)
+	}
 	if err != nil {
 		return err
 	}
-	h.extendLease(began.Add(lease.TTL))
+	h.mu.Lock()
+	h.session, h.endSession = s.Number, end
+	h.mu.Unlock()
+	h.extendLease(began.Add(s.Lease.Left))
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { return h.renewLease(ctx, lease) })
+	g.Go(func() error { return h.renewLease(ctx, s.Lease) })
 	g.Go(func() error {
-		if err := h.joinCluster(ctx, lease.ID, end); err != nil {
+		if err := h.joinCluster(ctx, s); err != nil {
 			return err
 		}
 		g.Go(func() error { return h.followGossip(ctx) })
@@ -182,49 +190,33 @@ func (h *Heartbeat) runSession(parent context.Context) (err error) {
 }
 
 func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) error {
-	for retry.Sleep(ctx, lease.TTL/6) {
+	for retry.Sleep(ctx, lease.TTL/time.Duration(h.cfg.Renewals)) {
 		began := time.Now()
 		h.mu.Lock()
 		deadline := h.validUntil
 		h.mu.Unlock()
-		attempt, cancel := context.WithDeadline(ctx, deadline)
-		renewed, err := h.cfg.Store.KeepAlive(attempt, lease.ID)
-		cancel()
+		left, err := h.cfg.Registry.Renew(ctx, lease.ID, deadline)
 		if err != nil {
 			return fmt.Errorf("cluster: renewing the node's lease: %w", err)
 		}
-		h.extendLease(began.Add(renewed.Left))
+		if h.extendLease(began.Add(left)); !time.Now().Before(deadline) { // it had lived on, which the node could not know
+			h.cfg.LeaseChanged()
+		}
 	}
 	return nil
 }
 
-// joinCluster registers the node, and calls it Up once it knows all that was decided while it was gone.
-func (h *Heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, end context.CancelCauseFunc) error {
-	var status state.NodeStatus
-	rev, err := h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) (err error) {
-		status, err = h.registerTx(tx, lease)
-		return err
-	})
-	if _, contradicts := errors.AsType[*clusterparts.FieldError](err); contradicts || errors.Is(err, raftstore.ErrVersion) || errors.Is(err, errRowRemoved) {
-		h.cfg.Fatal(err)
-	}
-	if errors.Is(err, errNameTaken) {
-		return errors.Join(err, h.markReplaced(ctx))
-	}
-	if err != nil {
-		return err
-	}
-	h.mu.Lock()
-	h.session, h.endSession = status.Session, end
-	h.mu.Unlock()
+// joinCluster calls the node Up once it knows all that was decided while it was gone.
+func (h *Heartbeat) joinCluster(ctx context.Context, s Session) error {
 	catchUp, cancel := context.WithTimeout(ctx, h.cfg.Timings.Restart)
 	defer cancel()
-	err = h.cfg.WaitLocally(catchUp, rev)
+	err := h.cfg.WaitLocally(catchUp, s.Revision)
 	if h.behind = err != nil && ctx.Err() == nil; err != nil {
 		return fmt.Errorf("cluster: catching up: %w", err)
 	}
-	h.cfg.CaughtUp(status.Prefixes)
-	if rev, err = h.changeStatus(ctx, func(s *state.NodeStatus) { s.State, s.Since = state.Up, time.Now().UTC() }); err != nil {
+	h.cfg.CaughtUp(s)
+	rev, err := h.cfg.Registry.SetUp(ctx, s.Number)
+	if err != nil {
 		return err
 	}
 	h.setUp(true, nil)
@@ -235,7 +227,8 @@ func (h *Heartbeat) joinCluster(ctx context.Context, lease raftstore.LeaseID, en
 	return nil
 }
 
-func (h *Heartbeat) currentSession() uint64 {
+// Session returns the number of the latest, or 0.
+func (h *Heartbeat) Session() uint64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.session
@@ -257,25 +250,15 @@ func (h *Heartbeat) AnnounceAbsence(ctx context.Context) error {
 	h.stop()
 	<-h.stopped
 	began := time.Now()
-	lease, err := h.cfg.Store.GrantLease(ctx, 0, h.cfg.Timings.Restart*6/5)
-	if err != nil {
-		return err
-	}
-	first := false // of several calls at once
-	_, err = h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if _, err := tx.Get(schema.Leases + h.cfg.Node); err != nil {
-			return errSessionOver
-		}
-		return h.changeStatusTx(tx, func(s *state.NodeStatus) {
-			if first = s.State != state.Away; first {
-				s.State, s.Since = state.Away, time.Now().UTC()
-				tx.Put(schema.Leases+h.cfg.Node, nil, raftstore.OnLease(lease.ID))
-			}
-		})
-	})
-	if err == nil && first {
+	lease, err := h.cfg.Registry.SetAway(ctx, h.Session())
+	if err == nil && lease.ID != 0 {
 		h.extendLease(began.Add(lease.TTL))
 		h.away <- lease
 	}
 	return err
+}
+
+// RemoveRow deletes the row of a node that has announced its absence.
+func (h *Heartbeat) RemoveRow(ctx context.Context) error {
+	return h.cfg.Registry.Remove(ctx, h.Session())
 }

@@ -4,58 +4,65 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/ipam"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-func (h *Heartbeat) registerTx(tx *raftstore.Tx, lease raftstore.LeaseID) (state.NodeStatus, error) {
-	name := h.cfg.Node
-	if err := h.cfg.Settings.PutTx(tx); err != nil {
-		return state.NodeStatus{}, err
-	}
-	row, err := h.rows.GetTx(tx, name)
-	if err != nil {
-		if err := h.rows.PutTx(tx, name, state.NodeInfo{Name: name}); err != nil {
-			return state.NodeStatus{}, err
-		}
-	}
-	store := h.cfg.Store.Stats()
-	old, id := row.Value.Status, store.ID
-	if h.currentSession() != 0 && old.ID != id {
-		return old, errRowRemoved
-	}
-	restored := old.Cluster != "" && old.Cluster != store.Cluster                // whoever wrote the row cannot be in this cluster
-	if old.State != "" && old.State != state.Lost && old.ID != id && !restored { // both would run the same pods
-		return old, fmt.Errorf("%w: %s is %s at %v with another directory, and is replaced once it is Lost", errNameTaken, name, old.State, old.Addr)
-	}
-	s := state.NodeStatus{
-		State: state.Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: h.cfg.Timings.Failover, Addr: h.cfg.Addr,
-		Cluster: store.Cluster, RunsPods: h.cfg.RunsPods, NodeAttributes: h.cfg.Attributes(), Prefixes: old.Prefixes,
-		SecretKey: h.cfg.SecretKey, Credential: h.cfg.Credential, VXLAN: h.cfg.VXLAN,
-	}
-	if s.RunsPods || s.VXLAN.Mode != "" || s.Tunnel != "" { // the answers of pods come through the tunnel only to an address among theirs
-		if s.Prefixes, err = ipam.AllocatePrefixes(tx, h.cfg.Pods, h.cfg.Settings.NodeBits, name, old.Prefixes); err != nil {
-			return s, err
-		}
-	}
-	tx.Put(schema.Leases+name, nil, raftstore.OnLease(lease))
-	return s, h.rows.UpdateTx(tx, name, func(i *state.NodeInfo) error { i.Status = s; return nil })
+// Registry keeps a node's row and lease. It is a [Row], or a worker's way to one.
+type Registry interface {
+	// Register begins a session in the state Starting.
+	Register(context.Context, Registration) (Session, error)
+	// Renew returns how long the lease lives from the start of the call. It may give up at validUntil.
+	Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (time.Duration, error)
+	SetUp(ctx context.Context, session uint64) (raftstore.Revision, error)
+	SetAttributes(ctx context.Context, session uint64, a func() state.NodeAttributes) error
+	// SetAway moves the node to a long lease, of which Timings.Restart is left when it closes. That is zero if it was Away before.
+	SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo, error)
+	// Remove deletes the row of a node that is Away.
+	Remove(ctx context.Context, session uint64) error
 }
 
-// markReplaced overrides the eviction pause for the node that had the name, which would otherwise wait for ever for that node.
-func (h *Heartbeat) markReplaced(ctx context.Context) error {
-	_, err := h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if row, _ := h.rows.GetTx(tx, h.cfg.Node); row.Value.Status.State != state.Down || row.Value.Status.Replaced {
-			return nil
-		}
-		return h.rows.UpdateTx(tx, h.cfg.Node, func(i *state.NodeInfo) error { i.Status.Replaced = true; return nil })
-	})
-	return err
+// Registration is what a node says of itself.
+type Registration struct {
+	Addr       netip.AddrPort       `json:"addr"`
+	RunsPods   bool                 `json:"runsPods"`
+	VXLAN      state.VXLAN          `json:"vxlan"`
+	Attributes state.NodeAttributes `json:"attributes"`
+	Rejoins    bool                 `json:"rejoins"` // this node process has had a session before
+}
+
+// Session is the life of one lease.
+type Session struct {
+	Number   uint64              `json:"number"`
+	Lease    raftstore.LeaseInfo `json:"lease"`
+	Prefixes []netip.Prefix      `json:"prefixes"`
+	Revision raftstore.Revision  `json:"revision"`
+}
+
+// Row is the Registry of one node in a server's store. Set the fields before the first call. It is safe for concurrent use.
+type Row struct {
+	Store      *raftstore.Store
+	Nodes      *table.Table[state.NodeInfo]
+	Node       string
+	SecretKey  string // its public half
+	Credential string // the ID of its key, or ""
+	Timings    timing.Timings
+	Settings   schema.Agreed
+	Pods       []netip.Prefix // the ranges that the node takes its prefixes from
+
+	// Server is that of a worker, or "".
+	Server string
+	// WasWorker is the Credential that a server had before its promotion, or "".
+	WasWorker string
 }
 
 var (
@@ -65,69 +72,181 @@ var (
 	errRowRemoved = fmt.Errorf("cluster: the node's row was deleted while it was cut off: %w", raftstore.ErrRemoved)
 )
 
-// changeStatus changes the node's row, provided that the session still lasts.
-func (h *Heartbeat) changeStatus(ctx context.Context, change func(*state.NodeStatus)) (raftstore.Revision, error) {
-	return h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error { return h.changeStatusTx(tx, change) })
+// unguardedRows is Nodes without Admit.
+func (r *Row) unguardedRows() *table.Table[state.NodeInfo] {
+	return table.New[state.NodeInfo](r.Store, schema.Nodes)
 }
 
-func (h *Heartbeat) changeStatusTx(tx *raftstore.Tx, change func(*state.NodeStatus)) error {
-	session := h.currentSession()
-	return h.rows.UpdateTx(tx, h.cfg.Node, func(i *state.NodeInfo) error {
-		if i.Status.Session != session || !i.Status.State.HasLease() {
-			return errSessionOver
-		}
-		change(&i.Status)
-		return nil
+// Register is that of a Registry.
+func (r *Row) Register(ctx context.Context, node Registration) (s Session, err error) {
+	ttl := r.Timings.Lease
+	if r.Server != "" {
+		ttl = r.Timings.WorkerLease()
+	}
+	if s.Lease, err = r.Store.GrantLease(ctx, 0, ttl); err != nil {
+		return s, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Lease.TTL)
+	defer cancel()
+	s.Revision, err = r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		status, err := r.registerTx(tx, node, s.Lease.ID)
+		s.Number, s.Prefixes = status.Session, status.Prefixes
+		return err
 	})
+	if errors.Is(err, errNameTaken) {
+		err = errors.Join(err, r.markReplaced(ctx))
+	}
+	return s, err
 }
 
-// followGossip copies the changes of the node's gossip attributes to its row.
-func (h *Heartbeat) followGossip(ctx context.Context) error {
-	if h.cfg.Members == nil {
+func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.LeaseID) (state.NodeStatus, error) {
+	name, rows, store := r.Node, r.unguardedRows(), r.Store.Stats()
+	id, err := r.admitTx(tx, store.ID)
+	if err != nil {
+		return state.NodeStatus{}, err
+	}
+	row, err := rows.GetTx(tx, name)
+	if err != nil {
+		if err := rows.PutTx(tx, name, state.NodeInfo{Name: name}); err != nil {
+			return state.NodeStatus{}, err
+		}
+	}
+	old := row.Value.Status
+	if node.Rejoins && old.ID != id {
+		return old, errRowRemoved
+	}
+	isSameNode := old.ID == id || old.Worker && old.ID == r.WasWorker           // both are "" after a demotion
+	restored := old.Cluster != "" && old.Cluster != store.Cluster               // whoever wrote the row cannot be in this cluster
+	if old.State != "" && old.State != state.Lost && !isSameNode && !restored { // both would run the same pods
+		return old, fmt.Errorf("%w: %s is %s at %v with another directory, and is replaced once it is Lost", errNameTaken, name, old.State, old.Addr)
+	}
+	s := state.NodeStatus{
+		State: state.Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: r.Timings.Failover, Addr: node.Addr,
+		Cluster: store.Cluster, RunsPods: node.RunsPods, Prefixes: old.Prefixes,
+		SecretKey: r.SecretKey, Credential: r.Credential, VXLAN: node.VXLAN, Worker: r.Server != "",
+	}
+	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" { // the answers of pods come through a tunnel only to an address among theirs
+		if s.Prefixes, err = ipam.AllocatePrefixes(tx, r.Pods, r.Settings.NodeBits, name, old.Prefixes); err != nil {
+			return s, err
+		}
+	}
+	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
+	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error { i.Status = s; return putAttributes(i, node.Attributes) })
+}
+
+// admitTx returns the ID of the node's directory, unless the cluster refuses the node.
+func (r *Row) admitTx(tx *raftstore.Tx, storeID string) (string, error) {
+	if r.Server != "" {
+		_, err := trust.ReadWorkerGrant(tx.Get, schema.WorkerKeys+r.Node, r.Credential)
+		return r.Credential, err
+	}
+	tx.Delete(schema.WorkerKeys + r.Node)
+	return storeID, r.Settings.PutTx(tx)
+}
+
+const maxWorkerTaints = 64
+
+// putAttributes makes a worker's taints the operator's, so that it cannot lift them.
+func putAttributes(i *state.NodeInfo, a state.NodeAttributes) error {
+	if i.Status.NodeAttributes = a; !i.Status.Worker || len(a.Taints) == 0 {
 		return nil
 	}
-	for ev, err := range h.cfg.Members.Watch(ctx) {
-		if err != nil { // the row keeps the last attributes
-			break
-		}
-		if ev.Op == clusterparts.Put && ev.Key == h.cfg.Members.Self().Name {
-			if err := h.WriteAttributes(ctx); err != nil {
-				return err
-			}
-		}
+	if i.Taints, i.Status.Taints = schema.AddTaints(i.Taints, a.Taints), nil; len(i.Taints) > maxWorkerTaints {
+		return &clusterparts.FieldError{Object: "cluster.Config", Path: "Taints", Reason: fmt.Sprintf("would give the worker's row more than %d", maxWorkerTaints)}
 	}
 	return nil
 }
 
-// followAttributes copies their other changes, until ctx ends.
-func (h *Heartbeat) followAttributes(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-h.cfg.AttributesChanged:
-			if err := h.WriteAttributes(ctx); err != nil {
-				return err
-			}
-		}
-	}
-}
-
-// WriteAttributes returns nil once the node's row has its present attributes.
-func (h *Heartbeat) WriteAttributes(ctx context.Context) error {
-	_, err := h.changeStatus(ctx, func(s *state.NodeStatus) { s.NodeAttributes = h.cfg.Attributes() })
+// markReplaced overrides the eviction pause for the node that had the name, which would otherwise wait for ever for that node.
+func (r *Row) markReplaced(ctx context.Context) error {
+	_, err := r.unguardedRows().Update(ctx, r.Node, func(i *state.NodeInfo) error {
+		i.Status.Replaced = i.Status.Replaced || i.Status.State == state.Down
+		return nil
+	})
 	return err
 }
 
-// RemoveRow deletes the row of a node that has announced its absence.
-func (h *Heartbeat) RemoveRow(ctx context.Context) error {
-	name := h.cfg.Node
-	_, err := h.cfg.Store.Update(ctx, func(tx *raftstore.Tx) error {
-		if err := h.changeStatusTx(tx, func(s *state.NodeStatus) { s.State = state.Lost }); err != nil {
+// Renew is that of a Registry.
+func (r *Row) Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (time.Duration, error) {
+	ctx, cancel := context.WithDeadline(ctx, validUntil)
+	defer cancel()
+	renewed, err := r.Store.KeepAlive(ctx, lease)
+	return renewed.Left, err
+}
+
+// changeRow changes the node's row, provided that the session still lasts.
+func (r *Row) changeRow(ctx context.Context, session uint64, change func(*state.NodeInfo) error) (raftstore.Revision, error) {
+	return r.Store.Update(ctx, func(tx *raftstore.Tx) error { return r.changeRowTx(tx, session, change) })
+}
+
+func (r *Row) changeRowTx(tx *raftstore.Tx, session uint64, change func(*state.NodeInfo) error) error {
+	return r.unguardedRows().UpdateTx(tx, r.Node, func(i *state.NodeInfo) error {
+		if s := i.Status; s.Session != session || !s.State.HasLease() || s.Credential != r.Credential {
+			return errSessionOver
+		}
+		return change(i)
+	})
+}
+
+// SetUp is that of a Registry.
+func (r *Row) SetUp(ctx context.Context, session uint64) (raftstore.Revision, error) {
+	return r.changeRow(ctx, session, func(i *state.NodeInfo) error {
+		if i.Status.State == state.Starting { // a worker's call may come twice, or late
+			i.Status.State, i.Status.Since = state.Up, time.Now().UTC()
+		}
+		return nil
+	})
+}
+
+// SetAttributes is that of a Registry.
+func (r *Row) SetAttributes(ctx context.Context, session uint64, a func() state.NodeAttributes) error {
+	_, err := r.changeRow(ctx, session, func(i *state.NodeInfo) error { return putAttributes(i, a()) })
+	return err
+}
+
+// SetAway is that of a Registry.
+func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo, error) {
+	lease, err := r.Store.GrantLease(ctx, 0, r.Timings.Restart*6/5)
+	if err != nil {
+		return lease, err
+	}
+	first := false // of several calls at once
+	_, err = r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if _, err := tx.Get(schema.Leases + r.Node); err != nil {
+			return errSessionOver
+		}
+		return r.changeRowTx(tx, session, func(i *state.NodeInfo) error {
+			if first = i.Status.State != state.Away; first {
+				i.Status.State, i.Status.Since = state.Away, time.Now().UTC()
+				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
+			}
+			return nil
+		})
+	})
+	if err != nil || !first {
+		return raftstore.LeaseInfo{}, err
+	}
+	return lease, nil
+}
+
+// Remove is that of a Registry. A worker's key goes with its row, or it could come back without its taints.
+func (r *Row) Remove(ctx context.Context, session uint64) error {
+	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if err := r.changeRowTx(tx, session, func(i *state.NodeInfo) error { i.Status.State = state.Lost; return nil }); err != nil {
 			return err
 		}
-		tx.Delete(schema.Leases + name)
-		return h.cfg.Nodes.DeleteTx(tx, name)
+		tx.Delete(schema.Leases + r.Node)
+		tx.Delete(schema.WorkerKeys + r.Node)
+		return r.Nodes.DeleteTx(tx, r.Node)
+	})
+	return err
+}
+
+// Demote leaves a server's row, with its pods, to the worker that joins under its name.
+func (r *Row) Demote(ctx context.Context, session uint64) error {
+	_, err := r.changeRow(ctx, session, func(i *state.NodeInfo) error {
+		i.Status.Worker, i.Status.ID, i.Status.SecretKey = true, "", ""
+		return nil
 	})
 	return err
 }

@@ -24,7 +24,7 @@ func ReadTx(tx *raftstore.Tx) (Ring, error) {
 
 // NodesTx returns the public keys of the nodes that have a row, and of those among them that are not Lost.
 func NodesTx(tx *raftstore.Tx) (all, present []string) {
-	for kv := range tx.Range(raftstore.Range{Prefix: schema.Nodes}) {
+	for kv := range schema.ServerRowsTx(tx) {
 		var row struct {
 			Status struct{ State, SecretKey string }
 		}

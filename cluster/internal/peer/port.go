@@ -26,6 +26,7 @@ const (
 	Gossip      Protocol = 0xc7
 	Credentials Protocol = 0xcd
 	Requests    Protocol = 0xce
+	Workers     Protocol = 0xcf
 )
 
 const (
@@ -68,7 +69,7 @@ func Listen(network clusterparts.Network, listen string, guard Guard) (p *Port, 
 			return nil, fmt.Errorf("cluster: listening on %s: %w", listen, err)
 		}
 	}
-	for _, proto := range []Protocol{Store, Gossip, Credentials, Requests} {
+	for _, proto := range []Protocol{Store, Gossip, Credentials, Requests, Workers} {
 		p.listeners[proto] = &protocolListener{addr: p.listener.Addr(), conns: make(chan net.Conn), closed: make(chan struct{})}
 	}
 	p.wg.Go(p.sortConnections)
@@ -260,12 +261,27 @@ func (n protocolNetwork) Unwrap() clusterparts.Network { return n.port.network }
 
 // LookupHost lets the store find all addresses of a name in Join.
 func (n protocolNetwork) LookupHost(ctx context.Context, host string) ([]string, error) {
-	return n.port.LookupHost(ctx, host)
+	return lookUpHost(ctx, n.port.network, host)
 }
 
-// LookupHost returns all addresses of a name, or the name if the port's network cannot tell them.
-func (p *Port) LookupHost(ctx context.Context, host string) ([]string, error) {
-	switch network := p.network.(type) {
+// ResolveAll returns all addresses of the names in a list of host:port. A name that has none stays, since dialling it gives the reason.
+func ResolveAll(ctx context.Context, network clusterparts.Network, hostPorts []string) (addrs []string) {
+	for _, hostPort := range hostPorts {
+		host, port, _ := net.SplitHostPort(hostPort)
+		hosts, err := lookUpHost(ctx, network, host)
+		if err != nil {
+			hosts = []string{host}
+		}
+		for _, host := range hosts {
+			addrs = append(addrs, net.JoinHostPort(host, port))
+		}
+	}
+	return addrs
+}
+
+// lookUpHost returns all addresses of a name, or the name if the network cannot tell them.
+func lookUpHost(ctx context.Context, network clusterparts.Network, host string) ([]string, error) {
+	switch network := network.(type) {
 	case clusterparts.SystemNetwork:
 		return net.DefaultResolver.LookupHost(ctx, host)
 	case interface {

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"net/netip"
 	"slices"
@@ -69,6 +70,20 @@ func (c *Conn) ReceiveLine(v any) error {
 	return json.Unmarshal(line, v)
 }
 
+// Join calls accept and then copies in both directions, until one of them or ctx ends. It closes other.
+func (c *Conn) Join(ctx context.Context, other net.Conn, accept func() error) error {
+	defer context.AfterFunc(ctx, func() { other.Close() })()
+	var back sync.WaitGroup
+	defer back.Wait()
+	defer other.Close()
+	if err := accept(); err != nil {
+		return err
+	}
+	back.Go(func() { _, _ = io.Copy(c, other); c.Close() })
+	_, err := io.Copy(other, c)
+	return err
+}
+
 // Handler returns the function that serves a request, or why it is refused. from is the name of the node that asks.
 type Handler func(from string, args json.RawMessage) (serve func(context.Context, *Conn) error, err error)
 
@@ -79,6 +94,8 @@ type Endpoint struct {
 	TLS           *tls.Config // nil: none
 	DialTimeout   time.Duration
 	Clients       map[string]ClientHandler // by the request's name
+	// Relay leads to a node without a port, and from one to any. Its connections have been authenticated. It may be nil.
+	Relay func(ctx context.Context, to string) (net.Conn, error)
 }
 
 // Serve answers requests with the handlers of their names. When ctx ends it closes their connections, and it returns once the port
@@ -91,11 +108,12 @@ func (e *Endpoint) Serve(ctx context.Context, handlers map[string]Handler) {
 		if err != nil {
 			return
 		}
-		wg.Go(func() { e.serveConnection(ctx, c, handlers) })
+		wg.Go(func() { e.ServeConnection(ctx, c, handlers) })
 	}
 }
 
-func (e *Endpoint) serveConnection(ctx context.Context, raw net.Conn, handlers map[string]Handler) {
+// ServeConnection answers one request, and closes the connection.
+func (e *Endpoint) ServeConnection(ctx context.Context, raw net.Conn, handlers map[string]Handler) {
 	closeRaw := func() { raw.Close() }
 	defer closeRaw()
 	defer context.AfterFunc(ctx, closeRaw)()
@@ -154,6 +172,9 @@ func (e *Endpoint) checkCertificateName(c *Conn, name string) error {
 
 // Dial sends a request to the handler with that name on a node, which may be this one. The connection is closed when ctx ends.
 func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, name string, args any) (*Conn, error) {
+	if e.Relay != nil && addr.Port() == 0 {
+		e = &Endpoint{Cluster: e.Cluster, Node: e.Node, Relay: e.Relay}
+	}
 	raw, err := e.connect(ctx, to, addr)
 	if err != nil {
 		return nil, fmt.Errorf("cluster: connecting to %s: %w", to, err)
@@ -171,7 +192,27 @@ func (e *Endpoint) Dial(ctx context.Context, to string, addr netip.AddrPort, nam
 	return c, nil
 }
 
+// DialWithin is Dial for a connection that lasts until life ends. ctx limits only the dialing.
+func (e *Endpoint) DialWithin(ctx, life context.Context, to string, addr netip.AddrPort, name string, args any) (*Conn, error) {
+	life, end := context.WithCancel(life)
+	stop := context.AfterFunc(ctx, end)
+	c, err := e.Dial(life, to, addr, name, args)
+	if !stop() {
+		err = fmt.Errorf("cluster: connecting to %s: %w", to, context.Cause(ctx))
+	}
+	if err != nil {
+		end()
+		return nil, err
+	}
+	closeRaw := c.close
+	c.close = func() { closeRaw(); end() }
+	return c, nil
+}
+
 func (e *Endpoint) connect(ctx context.Context, to string, addr netip.AddrPort) (net.Conn, error) {
+	if e.Port == nil {
+		return e.Relay(ctx, to)
+	}
 	if to == e.Node { // behind NAT a node may not reach its advertised address
 		client, server := net.Pipe()
 		select {

@@ -22,12 +22,24 @@ const (
 	Settings  = prefix + "settings"
 	Leader    = prefix + "leader" // the name of the election
 	Nodes     = prefix + "nodes/"
-	Leases    = prefix + "leases/"    // by node: an empty key on its lease
+	Leases    = prefix + "leases/"    // by node, on its lease: a worker's server, or nothing
 	Addresses = prefix + "addresses/" // by address, prefix or port: its owner
 	Claims    = prefix + "claims/"    // package workload's
 	Statuses  = prefix + "status/"    // package workload's, by the store key of a set's row
 	Objects   = prefix + "objects/"   // by the store key of a row
 	Abandoned = prefix + "abandoned/" // see AbandonedKey
+
+	// These are of packages workload and state.
+	Pods            = prefix + "pods/"
+	Placements      = prefix + "placements/"
+	Revisions       = prefix + "revisions/"
+	Readings        = prefix + "readings/"
+	Volumes         = prefix + "volumes/"
+	Services        = prefix + "services/"
+	Slices          = prefix + "slices/"
+	Namespaces      = prefix + "namespaces/"
+	Policies        = prefix + "policies/"
+	ClusterPolicies = prefix + "clusterpolicies/"
 
 	// A watch of one of the two shorter prefixes has all below it, and the Keyring sorts before the Secrets.
 	Configuration     = prefix + "config/"
@@ -39,6 +51,11 @@ const (
 	Trust     = prefix + "trust/"
 	Authority = Trust + "authority"
 	Grants    = Trust + "grants/" // by the ID of a key
+
+	// These are many, so they are not among the Grants, of which each server keeps a copy.
+	WorkerKeys   = prefix + "workerkeys/"   // by the worker's name
+	WorkerTokens = prefix + "workertokens/" // by ID
+	HasWorkers   = prefix + "hasworkers"    // empty; it exists once a worker has joined
 )
 
 // AbandonedKey returns the store key of the note that a claim was deleted while its node had no row. That node deletes it if it

@@ -48,7 +48,7 @@ func PutAuthorityTx(tx *raftstore.Tx, a *Authority, writer keyring.PrivateKey, k
 	for node := range kept {
 		nodes = append(nodes, node)
 	}
-	for kv := range tx.Range(raftstore.Range{Prefix: schema.Nodes}) {
+	for kv := range schema.ServerRowsTx(tx) {
 		var row struct{ Status struct{ SecretKey string } }
 		if json.Unmarshal(kv.Value, &row) == nil && grants.HasServer(strings.TrimPrefix(kv.Key, schema.Nodes)) {
 			nodes = append(nodes, row.Status.SecretKey)

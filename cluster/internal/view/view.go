@@ -34,7 +34,7 @@ type anyCache interface {
 }
 
 // Open returns once the tables are loaded. ctx limits only that wait.
-func Open(ctx context.Context, store *raftstore.Store, t *state.Tables) (v *View, err error) {
+func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err error) {
 	v = &View{}
 	if v.Pods, err = t.Pods.OpenCache(ctx); err != nil {
 		return nil, err
@@ -42,7 +42,7 @@ func Open(ctx context.Context, store *raftstore.Store, t *state.Tables) (v *View
 	v.caches = append(v.caches, v.Pods)
 	err = errors.Join(
 		addCache(ctx, v, &v.Claims, t.Claims.Table), addCache(ctx, v, &v.Nodes, t.Nodes), addCache(ctx, v, &v.Services, t.Services),
-		addCache(ctx, v, &v.Volumes, table.New[workload.PersistentVolume](store, t.PersistentVolumes.Prefix())),
+		addCache(ctx, v, &v.Volumes, table.NewOn[workload.PersistentVolume](store, t.PersistentVolumes.Prefix())),
 		addCache(ctx, v, &v.Slices, t.Slices), addCache(ctx, v, &v.Namespaces, t.Namespaces),
 		addCache(ctx, v, &v.Policies, t.Policies), addCache(ctx, v, &v.ClusterPolicies, t.ClusterPolicies))
 	if err != nil {

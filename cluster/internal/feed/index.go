@@ -1,0 +1,321 @@
+// Package feed works out each worker's share of the store on a server, and keeps it on the worker. DESIGN.md has the reasons.
+package feed
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/watch"
+)
+
+type set[T comparable] map[T]struct{}
+
+// sets holds no empty set.
+type sets[T comparable] map[string]set[T]
+
+func (all sets[T]) setMember(name string, v T, isMember bool) {
+	switch s := all[name]; {
+	case isMember && s == nil:
+		all[name] = set[T]{v: {}}
+	case isMember:
+		s[v] = struct{}{}
+	default:
+		if delete(s, v); len(s) == 0 {
+			delete(all, name)
+		}
+	}
+}
+
+// Index knows which rows concern which of a server's workers, at one revision. It is safe for concurrent use.
+type Index struct {
+	cfg      Config
+	reached  watch.Revision
+	progress chan struct{} // asks the store's watch for it
+	ended    chan struct{}
+
+	mu        sync.Mutex
+	revision  uint64
+	policyRev uint64 // of the last change that may have altered what the policies allow between pods that run
+
+	pods       map[string]*pod // those with a node, by namespace/name
+	podsOn     sets[*pod]
+	identities map[string]*identity
+	inhabitant sets[*identity] // by namespace
+	nodes      map[string]*node
+	servers    map[string]netip.AddrPort // those that may have workers
+	authority  []byte
+	serverOf   map[string]string // by worker, while it has a lease
+	workersOf  sets[string]
+
+	// These have store keys.
+	rows      map[string]any // what decides about other rows: see decodeRow
+	services  sets[string]   // and endpoint slices, by namespace
+	policies  sets[string]   // by namespace; those of the cluster under ""
+	storageOn sets[string]   // claims and volumes, by node
+
+	topics         map[topicID]*topic
+	stale          set[*topic]
+	subscriptions  map[string]*Subscription
+	touched        set[*Subscription] // by the changes that are being applied
+	wanting        set[*Subscription] // an update for a later revision
+	behindOnPolicy set[*Subscription]
+}
+
+type pod struct {
+	*workload.Pod
+	identity *identity
+	encoded  []byte // of cutDownPod; nil until a worker needs it
+}
+
+// identity stands for the pods that have the same namespace and labels. Selectors are matched against these, not against pods.
+type identity struct {
+	name, namespace string
+	labels          clusterparts.Labels
+	pods            set[*pod]
+	isNamed         bool   // by a policy,
+	namedAsOf       uint64 // as of this policyRev
+}
+
+type node struct {
+	state.NodeInfo
+	encoded []byte // of cutDownNode
+}
+
+func newIndex(cfg Config) *Index {
+	return &Index{
+		cfg: cfg, progress: make(chan struct{}, 1), ended: make(chan struct{}),
+		pods: map[string]*pod{}, podsOn: sets[*pod]{}, identities: map[string]*identity{}, inhabitant: sets[*identity]{},
+		nodes: map[string]*node{}, servers: map[string]netip.AddrPort{}, serverOf: map[string]string{}, workersOf: sets[string]{},
+		rows: map[string]any{}, services: sets[string]{}, policies: sets[string]{}, storageOn: sets[string]{},
+		topics: map[topicID]*topic{}, stale: set[*topic]{}, subscriptions: map[string]*Subscription{},
+		touched: set[*Subscription]{}, wanting: set[*Subscription]{}, behindOnPolicy: set[*Subscription]{},
+	}
+}
+
+// change has what decodeRow makes of a key's new value, which is nil if it was deleted.
+type change struct {
+	key   string
+	value any
+}
+
+// applyChanges takes the index to a revision, and wakes the subscriptions that have news.
+func (x *Index) applyChanges(changes []change, rev uint64) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.revision = rev
+	for _, c := range changes {
+		x.applyChange(c)
+	}
+	x.refreshStaleTopics()
+	x.wakeTouched(x.policyRev == rev)
+	for s := range x.wanting {
+		x.wakeIfWanted(s)
+	}
+	x.reached.Set(rev)
+}
+
+func (x *Index) applyChange(c change) {
+	table, name := splitKey(c.key)
+	if table == schema.Pods {
+		p, _ := c.value.(*workload.Pod)
+		x.setPod(c.key, name, p)
+		return
+	}
+	x.touchHolders(topicID{oneRow, c.key}, c.key)
+	namespace, _, _ := strings.Cut(name, "/")
+	switch table {
+	case schema.Nodes:
+		i, _ := c.value.(*state.NodeInfo)
+		x.setNode(name, i)
+	case schema.Leases:
+		server, _ := c.value.(string)
+		x.setServerOf(name, server)
+	case schema.Services, schema.Slices:
+		x.replaceRow(c)
+		x.services.setMember(namespace, c.key, c.value != nil)
+		x.markStale(topicID{servicesIn, namespace}, topicID{servicesIn, AllNamespaces})
+	case schema.ClusterPolicies:
+		namespace = ""
+		fallthrough
+	case schema.Policies:
+		x.replaceRow(c)
+		x.policies.setMember(namespace, c.key, c.value != nil)
+		x.markStale(topicID{subjectsOf, c.key}, topicID{kind: allPolicies})
+		x.notePolicyChange(namespace)
+	case schema.Namespaces:
+		if x.replaceRow(c); len(x.policies) > 0 {
+			x.markPoliciesStale(func(*policy) bool { return true })
+			x.notePolicyChange(name)
+		}
+	case schema.Claims, schema.Volumes:
+		x.placeStorage(c.key, false)
+		x.replaceRow(c)
+		x.placeStorage(c.key, true)
+	}
+	switch c.key {
+	case schema.Authority:
+		x.authority, _ = c.value.([]byte)
+		x.touchHolders(topicID{oneRow, ServersKey}, ServersKey)
+	case schema.Keyring: // the server may now open a Secret that it could not
+		for id := range x.topics {
+			if id.kind == oneRow && strings.HasPrefix(id.name, schema.Secrets) {
+				x.touchHolders(id, id.name)
+			}
+		}
+	}
+}
+
+// splitKey cuts "/cluster/pods/a/b" into "/cluster/pods/" and "a/b".
+func splitKey(key string) (table, name string) {
+	_, name, _ = strings.Cut(strings.TrimPrefix(key, workload.Prefix), "/")
+	return key[:len(key)-len(name)], name
+}
+
+func (x *Index) replaceRow(c change) {
+	if x.rows[c.key] = c.value; c.value == nil {
+		delete(x.rows, c.key)
+	}
+	x.markStale(topicID{oneRow, c.key})
+}
+
+func (x *Index) placeStorage(key string, isThere bool) {
+	s, _ := x.rows[key].(storage)
+	for _, node := range s.nodes {
+		x.storageOn.setMember(node, key, isThere)
+		x.markStale(topicID{ownRows, node})
+	}
+}
+
+// notePolicyChange is for a change of which policies select the pods of a namespace, or with "" of any.
+func (x *Index) notePolicyChange(namespace string) {
+	x.policyRev = x.revision
+	identities := maps.Keys(x.inhabitant[namespace])
+	if namespace == "" {
+		identities = maps.Values(x.identities)
+	}
+	for id := range identities {
+		x.markStale(topicID{policiesOf, id.name})
+	}
+}
+
+func (x *Index) markPoliciesStale(isAffected func(*policy) bool) {
+	for key, p := range x.eachPolicy {
+		if x.topics[topicID{oneRow, key}] != nil && isAffected(p) {
+			x.markStale(topicID{oneRow, key}, topicID{subjectsOf, key})
+		}
+	}
+}
+
+func (x *Index) setPod(key, name string, now *workload.Pod) {
+	p, isPlaced := x.pods[name], now != nil && now.Status.Node != ""
+	if p != nil && isPlaced && isSamePlacement(p.Pod, now) { // most changes are of a pod's status
+		was := p.Pod
+		p.Pod = now
+		if x.touchHolders(topicID{ownRows, now.Status.Node}, key); !looksTheSame(was, now) {
+			p.encoded = nil
+			x.touchHolders(topicID{membersOf, p.identity.name}, key)
+		}
+		return
+	}
+	if p != nil {
+		if x.placePod(key, p, false); isPlaced && len(x.policies) > 0 && !maps.Equal(p.Labels, now.Labels) {
+			x.policyRev = x.revision
+		}
+		delete(x.pods, name)
+	}
+	if isPlaced {
+		x.pods[name] = &pod{Pod: now, identity: x.identityOf(now)}
+		x.placePod(key, x.pods[name], true)
+	}
+	if p != nil && len(p.identity.pods) == 0 {
+		delete(x.identities, p.identity.name)
+		x.placeIdentity(p.identity, false)
+	}
+}
+
+// isSamePlacement reports whether two versions of a pod need the same rows. What a placed pod names changes only together with its Stop.
+func isSamePlacement(a, b *workload.Pod) bool {
+	return a.Status.Node == b.Status.Node && a.Status.Placement == b.Status.Placement && a.Finished() == b.Finished() &&
+		(b.Status.Stop == "" || b.Origin.Kind != "") && maps.Equal(a.Labels, b.Labels)
+}
+
+func (x *Index) placePod(key string, p *pod, isThere bool) {
+	node, members := p.Status.Node, topicID{membersOf, p.identity.name}
+	if delete(p.identity.pods, p); isThere {
+		p.identity.pods[p] = struct{}{}
+	}
+	x.podsOn.setMember(node, p, isThere)
+	x.markStale(topicID{ownRows, node}, topicID{ownServices, node}, topicID{ownPolicies, node}, members)
+	if x.touchHolders(topicID{ownRows, node}, key); isOnNetwork(p.Pod) {
+		x.touchHolders(members, key)
+	}
+}
+
+func (x *Index) identityOf(p *workload.Pod) *identity {
+	text := []byte(p.Namespace)
+	for _, key := range slices.Sorted(maps.Keys(p.Labels)) {
+		text = append(append(append(append(text, 0), key...), 0), p.Labels[key]...)
+	}
+	id := x.identities[string(text)]
+	if id == nil {
+		id = &identity{name: string(text), namespace: p.Namespace, labels: p.Labels, pods: set[*pod]{}}
+		x.identities[id.name] = id
+		x.placeIdentity(id, true)
+	}
+	return id
+}
+
+func (x *Index) placeIdentity(id *identity, isThere bool) {
+	if x.inhabitant.setMember(id.namespace, id, isThere); len(x.topics) == 0 { // as while the index is loaded
+		return
+	}
+	if x.topics[topicID{servicesIn, id.namespace}] != nil {
+		for key := range x.services[id.namespace] {
+			if s, ok := x.rows[key].(selector); ok && s.pods.Matches(id.labels) {
+				x.markStale(topicID{oneRow, key})
+			}
+		}
+	}
+	x.markPoliciesStale(func(p *policy) bool { return x.namesIdentity(p, id) })
+}
+
+func (x *Index) setNode(name string, i *state.NodeInfo) {
+	was, now, oldAddr := cmp.Or(x.nodes[name], &node{}), &node{}, x.servers[name]
+	delete(x.nodes, name)
+	if delete(x.servers, name); i != nil {
+		now = &node{*i, cutDownNode(i)}
+		if x.nodes[name] = now; !i.Status.Worker && i.Status.Addr.IsValid() {
+			x.servers[name] = i.Status.Addr
+		}
+	}
+	if !bytes.Equal(was.encoded, now.encoded) {
+		x.touchHolders(topicID{oneNode, name}, schema.Nodes+name)
+		x.touchHolders(topicID{kind: allNodes}, schema.Nodes+name)
+	}
+	if oldAddr != x.servers[name] {
+		x.touchHolders(topicID{oneRow, ServersKey}, ServersKey)
+	}
+}
+
+// Node returns a node's row, or the zero value.
+func (x *Index) Node(name string) state.NodeInfo {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return cmp.Or(x.nodes[name], &node{}).NodeInfo
+}
+
+// Pod returns the pod with that key, or nil unless it has a node.
+func (x *Index) Pod(key string) *workload.Pod {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	return cmp.Or(x.pods[key], &pod{}).Pod
+}

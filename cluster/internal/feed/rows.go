@@ -1,0 +1,169 @@
+package feed
+
+import (
+	"encoding/json"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// rowDecoders have, by table, what the index keeps of a row.
+var rowDecoders = map[string]func([]byte) (any, error){
+	schema.Pods:            decodeRow(func(p *workload.Pod) any { return p }),
+	schema.Nodes:           decodeRow(func(i *state.NodeInfo) any { return i }),
+	schema.Leases:          func(server []byte) (any, error) { return string(server), nil },
+	schema.Services:        decodeRow(readService),
+	schema.Slices:          func([]byte) (any, error) { return struct{}{}, nil },
+	schema.Policies:        decodeRow(readNetworkPolicy),
+	schema.ClusterPolicies: decodeRow(readClusterPolicy),
+	schema.Namespaces:      decodeRow(readNamespace),
+	schema.Claims:          decodeRow(readClaim),
+	schema.Volumes:         decodeRow(readVolume),
+	schema.Trust:           decodeRow(readAuthority),
+}
+
+func decodeRow[T any](read func(*T) any) func([]byte) (any, error) {
+	return func(data []byte) (any, error) {
+		row := new(T)
+		if err := json.Unmarshal(data, row); err != nil {
+			return nil, err
+		}
+		return read(row), nil
+	}
+}
+
+func readService(s *clusterparts.Service) any {
+	pods, err := clusterparts.NewSelector(s.Selector)
+	if err != nil || len(s.Selector) == 0 {
+		return struct{}{}
+	}
+	return selector{namespace: s.Namespace, pods: pods}
+}
+
+func readNamespace(n *clusterparts.Namespace) any {
+	labels := clusterparts.Labels{}
+	maps.Copy(labels, n.Labels)
+	labels[clusterparts.LabelNamespaceName] = n.Name
+	return labels
+}
+
+func readAuthority(a *trust.StoredAuthority) any {
+	_, key, _ := a.Lineage.Current() // without one, workers keep the one that they know
+	return []byte(key)
+}
+
+// storage is a claim or a volume.
+type storage struct {
+	nodes []string // that have its data, or have it attached
+	names []string // store keys
+}
+
+func readClaim(c *workload.Claim) any {
+	if c.Status.Volume != "" {
+		return storage{names: []string{schema.Volumes + c.Status.Volume}}
+	}
+	return storage{nodes: []string{c.Status.Node}}
+}
+
+func readVolume(v *workload.PersistentVolume) any {
+	s := storage{nodes: []string{v.Node}}
+	for _, a := range v.Status.Attachments {
+		s.nodes = append(s.nodes, a.Node)
+	}
+	for use, secret := range v.Secrets {
+		if strings.HasPrefix(use, "node-") {
+			s.names = append(s.names, schema.Secrets+secret)
+		}
+	}
+	return s
+}
+
+// listNamedRows visits the store keys of what a pod needs to run.
+func listNamedRows(p *workload.Pod, visit func(key string)) {
+	visitNames := func(table string, names ...string) {
+		for _, name := range names {
+			if name != "" {
+				visit(table + p.Namespace + "/" + name)
+			}
+		}
+	}
+	visitEnv := func(sources []workload.EnvSource) {
+		for _, from := range sources {
+			visitNames(schema.ConfigMaps, from.ConfigMap)
+			visitNames(schema.Secrets, from.Secret)
+		}
+	}
+	visit(templateKey(p))
+	visitNames(schema.Claims, p.Claims...)
+	visitNames(schema.Secrets, p.PullSecrets...)
+	visitEnv(p.EnvFrom)
+	for _, c := range slices.Concat(p.Init, p.Containers) {
+		visitEnv(c.EnvFrom)
+	}
+	for _, v := range p.Volumes {
+		for _, from := range v.Files {
+			visitNames(schema.ConfigMaps, from.ConfigMap)
+			visitNames(schema.Secrets, from.Secret)
+		}
+	}
+}
+
+// templateKey returns the store key of what a pod was made from: its set's revision, or its own manifest.
+func templateKey(p *workload.Pod) string {
+	if p.Origin.Kind != "" {
+		return schema.Revisions + p.Owner + "|" + p.Origin.Template
+	}
+	return schema.ObjectKey(schema.Pods + p.Key())
+}
+
+func isOnNetwork(p *workload.Pod) bool { return len(p.Status.Addrs) > 0 && !p.Finished() }
+
+// cutDownPod returns what services, names and policies need of another node's pod.
+func cutDownPod(p *workload.Pod) []byte {
+	s := &p.Status
+	data, _ := json.Marshal(&workload.Pod{ // plain fields
+		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Ports: p.Ports, Service: p.Service, HostNetwork: p.HostNetwork,
+		Status: workload.PodStatus{Node: s.Node, Addrs: s.Addrs, Ports: s.Ports, Ready: s.Ready, Stop: s.Stop},
+	})
+	return data
+}
+
+// looksTheSame reports whether other nodes need not hear of a change within one placement.
+func looksTheSame(a, b *workload.Pod) bool {
+	was, now := &a.Status, &b.Status
+	return was.Ready == now.Ready && was.Stop == now.Stop && slices.Equal(was.Addrs, now.Addrs) && slices.Equal(was.Ports, now.Ports)
+}
+
+// cutDownNode returns what routes, services and policies need of another node.
+func cutDownNode(i *state.NodeInfo) []byte {
+	s := &i.Status
+	data, _ := json.Marshal(&state.NodeInfo{Name: i.Name, Labels: i.Labels, Status: state.NodeStatus{ // plain fields
+		State: s.State, Worker: s.Worker, Addr: s.Addr, Prefixes: s.Prefixes, VXLAN: s.VXLAN,
+		NodeAttributes: state.NodeAttributes{Addrs: s.Addrs, Labels: s.Labels, Tunnel: s.Tunnel},
+	}})
+	return data
+}
+
+// ServersKey has [Servers] in each share. The store has no such key.
+const ServersKey = workload.Prefix + "servers"
+
+// Servers is what a worker needs to find a server, and to know it for one.
+type Servers struct {
+	Addrs     []netip.AddrPort `json:"addrs"`
+	Authority []byte           `json:"authority"` // the public key of the latest generation
+}
+
+func (x *Index) encodeServers() []byte {
+	data, _ := json.Marshal(Servers{slices.SortedFunc(maps.Values(x.servers), netip.AddrPort.Compare), x.authority}) // plain fields
+	return data
+}
+
+// lockedSecret stands for a Secret that exists and cannot be read. A pod must not take that for a missing one, which may be optional.
+const lockedSecret = "{}"

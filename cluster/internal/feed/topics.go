@@ -1,0 +1,261 @@
+package feed
+
+import (
+	"cmp"
+	"iter"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
+
+// topic is a set of rows that workers hold as a whole. It may need other topics, and exists only while somebody holds it.
+type topic struct {
+	topicID
+	needs   set[*topic]
+	holders map[*Subscription]int32 // for how many reasons
+}
+
+type topicID struct {
+	kind topicKind
+	name string
+}
+
+type topicKind uint8
+
+// The comments say what a topic's name is.
+const (
+	oneRow      topicKind = iota // a store key
+	ownRows                      // a worker
+	ownServices                  // a worker
+	ownPolicies                  // a worker
+	servicesIn                   // a namespace, or AllNamespaces
+	policiesOf                   // an identity
+	subjectsOf                   // a policy's store key
+	policyPeers                  // an identity; it is membersOf, for those who have to know of a pod before it starts
+	membersOf                    // an identity
+	oneNode                      // a node
+	allNodes
+	allPolicies
+)
+
+// listNeeds and listKeys say what is in a share. Whatever changes their results has to mark the topic stale, or touch its holders.
+func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
+	switch id.kind {
+	case oneRow:
+		x.listNeedsOfRow(id.name, need)
+	case ownRows:
+		needRow := func(key string) { need(oneRow, key) }
+		needRow(schema.Settings)
+		needRow(ServersKey)
+		needRow(schema.Nodes + id.name)
+		for key := range x.storageOn[id.name] {
+			needRow(key)
+		}
+		for p := range x.runningOn(id.name) {
+			listNamedRows(p.Pod, needRow)
+		}
+	case ownServices:
+		for p := range x.runningOn(id.name) {
+			need(servicesIn, p.Namespace)
+		}
+	case ownPolicies:
+		for p := range x.runningOn(id.name) {
+			need(policiesOf, p.identity.name)
+		}
+	case servicesIn:
+		for key := range x.services[id.name] {
+			need(oneRow, key)
+		}
+		if id.name == AllNamespaces {
+			for namespace := range x.services {
+				need(servicesIn, namespace)
+			}
+		}
+	case policiesOf:
+		if subject := x.identities[id.name]; subject != nil {
+			need(oneRow, schema.Namespaces+subject.namespace)
+			x.listPoliciesOf(subject, func(key string) { need(oneRow, key) })
+		}
+	case allPolicies:
+		for key := range x.eachPolicy {
+			need(oneRow, key)
+			need(subjectsOf, key)
+		}
+	case subjectsOf:
+		if p, ok := x.rows[id.name].(*policy); ok {
+			x.listSelected(p.subject, policyPeers, need)
+		}
+	case policyPeers:
+		if peer := x.identities[id.name]; peer != nil {
+			need(membersOf, id.name)
+			need(oneRow, schema.Namespaces+peer.namespace)
+		}
+	case membersOf: // an endpoint has the zone of its node
+		if members := x.identities[id.name]; members != nil && x.cfg.Mode != state.Namespaces {
+			for p := range members.pods {
+				need(oneNode, p.Status.Node)
+			}
+		}
+	}
+}
+
+func (x *Index) listNeedsOfRow(key string, need func(topicKind, string)) {
+	switch row := x.rows[key].(type) {
+	case selector:
+		x.listSelected(row, membersOf, need)
+	case *policy:
+		for _, peer := range row.peers {
+			x.listSelected(peer, policyPeers, need)
+		}
+		if row.namesNodes {
+			need(allNodes, "")
+		}
+	case storage:
+		for _, named := range row.names {
+			need(oneRow, named)
+		}
+	}
+}
+
+func (x *Index) runningOn(node string) iter.Seq[*pod] {
+	return func(yield func(*pod) bool) {
+		for p := range x.podsOn[node] {
+			if !p.Finished() && !yield(p) {
+				return
+			}
+		}
+	}
+}
+
+func (x *Index) listKeys(id topicID, visit func(key string)) {
+	switch id.kind {
+	case oneRow:
+		visit(id.name)
+	case oneNode:
+		visit(schema.Nodes + id.name)
+	case allNodes:
+		for name := range x.nodes {
+			visit(schema.Nodes + name)
+		}
+	case ownRows:
+		for p := range x.podsOn[id.name] {
+			visit(schema.Pods + p.Key())
+		}
+	case membersOf:
+		for p := range cmp.Or(x.identities[id.name], &identity{}).pods {
+			if isOnNetwork(p.Pod) {
+				visit(schema.Pods + p.Key())
+			}
+		}
+	}
+}
+
+// findRow returns what a worker is to have under a key: the row of the store, or one that is cut down, or neither.
+func (x *Index) findRow(s *Subscription, key string) (isStored bool, cutDown []byte) {
+	switch table, name := splitKey(key); {
+	case key == ServersKey:
+		return false, x.encodeServers()
+	case table == schema.Pods:
+		p := x.pods[name]
+		if p == nil || p.Status.Node == s.worker || !isOnNetwork(p.Pod) || !x.isHeld(s, topicID{membersOf, p.identity.name}) {
+			return p != nil && p.Status.Node == s.worker, nil
+		}
+		if p.encoded == nil {
+			p.encoded = cutDownPod(p.Pod)
+		}
+		return false, p.encoded
+	case x.isHeld(s, topicID{oneRow, key}):
+		return true, nil
+	case table == schema.Nodes && x.nodes[name] != nil && (x.isHeld(s, topicID{kind: allNodes}) || x.isHeld(s, topicID{oneNode, name})):
+		return false, x.nodes[name].encoded
+	}
+	return false, nil
+}
+
+func (x *Index) holdersOf(id topicID) map[*Subscription]int32 {
+	if t := x.topics[id]; t != nil {
+		return t.holders
+	}
+	return nil
+}
+
+func (x *Index) isHeld(s *Subscription, id topicID) bool { return x.holdersOf(id)[s] > 0 }
+
+func (x *Index) touchHolders(id topicID, key string) {
+	for s := range x.holdersOf(id) {
+		s.touchKey(key)
+	}
+}
+
+func (x *Index) markStale(ids ...topicID) {
+	for _, id := range ids {
+		if t := x.topics[id]; t != nil {
+			x.stale[t] = struct{}{}
+		}
+	}
+}
+
+// ensureTopic returns a topic that the caller has somebody hold.
+func (x *Index) ensureTopic(id topicID) *topic {
+	t := x.topics[id]
+	if t == nil {
+		t = &topic{topicID: id, holders: map[*Subscription]int32{}}
+		x.topics[id], t.needs = t, x.findNeeds(t)
+	}
+	return t
+}
+
+func (x *Index) findNeeds(t *topic) (needs set[*topic]) {
+	x.listNeeds(t.topicID, func(kind topicKind, name string) {
+		if needs == nil {
+			needs = make(set[*topic], len(t.needs))
+		}
+		needs[x.ensureTopic(topicID{kind, name})] = struct{}{}
+	})
+	return needs
+}
+
+func (x *Index) holdTopic(s *Subscription, t *topic) {
+	if t.holders[s]++; t.holders[s] > 1 {
+		return
+	}
+	x.listKeys(t.topicID, s.touchKey)
+	for needed := range t.needs {
+		x.holdTopic(s, needed)
+	}
+}
+
+func (x *Index) releaseTopic(s *Subscription, t *topic) {
+	if t.holders[s]--; t.holders[s] > 0 {
+		return
+	}
+	x.listKeys(t.topicID, s.touchKey)
+	for needed := range t.needs {
+		x.releaseTopic(s, needed)
+	}
+	if delete(t.holders, s); len(t.holders) == 0 {
+		delete(x.topics, t.topicID)
+		delete(x.stale, t)
+	}
+}
+
+func (x *Index) refreshStaleTopics() {
+	for t := range x.stale {
+		before := t.needs
+		t.needs = x.findNeeds(t)
+		t.forHolders(t.needs, before, x.holdTopic) // first, so that what is needed for another reason now is not sent again
+		t.forHolders(before, t.needs, x.releaseTopic)
+	}
+	x.stale = set[*topic]{} // a map that was once large stays slow to walk
+}
+
+// forHolders calls f for each holder of t with each of the topics that is not among the exceptions.
+func (t *topic) forHolders(topics, exceptions set[*topic], f func(*Subscription, *topic)) {
+	for other := range topics {
+		if _, isException := exceptions[other]; !isException {
+			for s := range t.holders {
+				f(s, other)
+			}
+		}
+	}
+}

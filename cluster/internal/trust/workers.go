@@ -1,0 +1,59 @@
+package trust
+
+import (
+	"encoding/json"
+	"errors"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// WorkerGrant is a row under schema.WorkerTokens or schema.WorkerKeys. A worker has no certificate: its server looks its key up.
+type WorkerGrant struct {
+	Grant
+	ID string `json:"id"`
+	// Node is the row that each worker of a token begins with, without its name.
+	Node json.RawMessage `json:"node,omitempty"`
+}
+
+// Getter reads a key of the store.
+type Getter func(key string) (raftstore.KV, error)
+
+// ReadWorkerGrant returns the row under a store key if it has that ID and is good now. Errors: ErrUnknown, ErrExpired, ErrRevoked,
+// and those of get.
+func ReadWorkerGrant(get Getter, key, id string) (g WorkerGrant, err error) {
+	// A revocation is among the Grants, since those outlast a restore.
+	if kv, err := get(schema.Grants + id); err == nil && DecodeGrant(kv.Value).Revoked {
+		return g, ErrRevoked
+	}
+	kv, err := get(key)
+	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		return g, err
+	} else if json.Unmarshal(kv.Value, &g) != nil || g.ID != id {
+		return g, ErrUnknown
+	}
+	return g, g.Check(time.Now())
+}
+
+// StoreKey returns where the row belongs.
+func (g WorkerGrant) StoreKey() string {
+	if g.Token {
+		return schema.WorkerTokens + g.ID
+	}
+	return schema.WorkerKeys + g.Name
+}
+
+// PutTx stores the row.
+func (g WorkerGrant) PutTx(tx *raftstore.Tx) {
+	data, _ := json.Marshal(g) // plain fields
+	tx.Put(g.StoreKey(), data)
+}
+
+// RevokeTx refuses the token or the key for good.
+func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
+	if _, err := ReadWorkerGrant(tx.Get, g.StoreKey(), g.ID); !errors.Is(err, ErrUnknown) { // otherwise another worker has the name
+		tx.Delete(g.StoreKey())
+	}
+	RevokeTx(tx, Grants{g.ID: g.Grant})
+}

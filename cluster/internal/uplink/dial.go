@@ -1,0 +1,131 @@
+package uplink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/link"
+	"github.com/clusterparts/clusterparts/cluster/internal/peer"
+	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+)
+
+const (
+	maxDialed = 8 // servers whose distance is compared
+	// equallyNear keeps the workers of one network from all choosing the server that happens to be least busy at that moment.
+	equallyNear = 5 * time.Millisecond
+)
+
+func knownServers(share *feed.Share) (s feed.Servers) {
+	share.Decode(feed.ServersKey, &s)
+	return s
+}
+
+// ListServers returns the addresses in join, and those that a share knows.
+func ListServers(ctx context.Context, network clusterparts.Network, join []string, share *feed.Share) []string {
+	addrs := peer.ResolveAll(ctx, network, join)
+	for _, addr := range knownServers(share).Addrs {
+		if !slices.Contains(addrs, addr.String()) {
+			addrs = append(addrs, addr.String())
+		}
+	}
+	return addrs
+}
+
+func (u *Uplink) listServers(ctx context.Context) []string {
+	ctx, cancel := context.WithTimeout(ctx, u.timings.Heartbeat)
+	defer cancel()
+	return ListServers(ctx, u.cfg.Network, u.cfg.Join, u.cfg.Share)
+}
+
+// connectToServer never returns nil: with a refusal the connection has its Welcome.
+func (u *Uplink) connectToServer(ctx context.Context) (*connection, error) {
+	c := &connection{}
+	nearest, err := u.dialNearest(ctx)
+	if err != nil {
+		return c, err
+	}
+	u.shunned[nearest.addr] = true
+	defer context.AfterFunc(ctx, func() { nearest.Close() })()
+	_ = nearest.SetDeadline(time.Now().Add(u.timings.Lease))
+	secure, err := u.greetServer(nearest.Conn, &c.Welcome)
+	if err != nil {
+		nearest.Close()
+		return c, fmt.Errorf("%s: %w", nearest.addr, err)
+	}
+	_ = nearest.SetDeadline(time.Time{})
+	u.shunned = map[string]bool{nearest.addr: true} // for when this connection has failed
+	accept := func(ctx context.Context, name string, s net.Conn) {
+		if name == workerapi.Request {
+			u.cfg.ServeRequest(ctx, s)
+		}
+	}
+	c.Link = link.New(secure, link.Config{Dialer: true, Idle: u.timings.Restart, Accept: accept, MaxStreams: 1024})
+	return c, nil
+}
+
+func (u *Uplink) greetServer(raw net.Conn, welcome *workerapi.Welcome) (secure net.Conn, err error) {
+	if _, err = raw.Write([]byte{byte(peer.Workers)}); err == nil {
+		secure, err = u.cfg.Credentials.Secure(raw)
+	}
+	if err == nil {
+		err = workerapi.Send(secure, u.cfg.Hello)
+	}
+	if err == nil {
+		err = workerapi.Receive(secure, welcome)
+	}
+	if err == nil && welcome.Failure != nil {
+		err = welcome.Failure
+	}
+	return secure, err
+}
+
+type dialed struct {
+	net.Conn
+	addr string
+	err  error
+}
+
+// dialNearest connects to several servers, and keeps one of those that answer about as soon as the first. One that has failed is
+// left out until all have.
+func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
+	all := u.listServers(ctx)
+	addrs := slices.DeleteFunc(slices.Clone(all), func(addr string) bool { return u.shunned[addr] })
+	if len(addrs) == 0 {
+		addrs, u.shunned = all, map[string]bool{}
+	}
+	ctx, cancel := context.WithTimeout(ctx, min(u.timings.Lease/2, 10*time.Second))
+	defer cancel()
+	began, chosen, results := time.Now(), rand.Perm(len(addrs))[:min(len(addrs), maxDialed)], make(chan dialed)
+	for _, i := range chosen {
+		go func() {
+			c, err := u.cfg.Network.DialContext(ctx, "tcp", addrs[i])
+			results <- dialed{c, addrs[i], err}
+		}()
+	}
+	var near []dialed
+	var failures []string
+	for range chosen {
+		if r := <-results; r.err != nil {
+			failures = append(failures, r.err.Error())
+		} else if near = append(near, r); len(near) == 1 {
+			defer time.AfterFunc(time.Since(began)/2+equallyNear, cancel).Stop()
+		}
+	}
+	if len(near) == 0 {
+		clear(u.shunned)
+		return dialed{}, errors.New(strings.Join(failures, "; "))
+	}
+	rand.Shuffle(len(near), func(i, j int) { near[i], near[j] = near[j], near[i] })
+	for _, other := range near[1:] {
+		other.Close()
+	}
+	return near[0], nil
+}

@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/internal/manifest"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+// WorkerConfig is what only a worker has to decide. The zero value works.
+type WorkerConfig struct {
+	// Namespaces names up to 512 whose services the worker always has; "*" stands for all. Default: those of its pods, and those in
+	// which a name has been looked up or dialled. Only these services have their virtual IPs and node ports there.
+	Namespaces []string
+	// KeepSecrets writes the Secrets of its pods to Dir, without encryption. Default: after a restart without a server, the pods that
+	// need one wait.
+	KeepSecrets bool
+}
+
+// WorkerRules say what a server allows its workers. Give all servers the same. The zero value works.
+type WorkerRules struct {
+	// Permissions returns the prefixes of the keys that a worker may read, and also write, through Node.KV and its tables. It gets the
+	// operator's part of the worker's row, for each call and concurrently. Who may write sets or pods can get at all Secrets.
+	// Default: a worker reads single keys of its share, and writes nothing.
+	Permissions func(NodeInfo) (read, write []string)
+	// ProtectedLabels are prefixes of the labels that a worker cannot give itself, such as "example.com/". Those of the domains
+	// kubernetes.io, k8s.io and clusterparts.github.io always are, except those that a kubelet may set.
+	ProtectedLabels []string
+	// ConnectRate is how many connections of workers the server takes in a second: 1 to 1,000,000. Default 500.
+	ConnectRate int
+}
+
+// WorkerStats is what a worker knows of its connection.
+type WorkerStats struct {
+	Server        string // "" while it has none
+	Rows          int    // in its share
+	Connects      uint64
+	ReceivedBytes uint64 // of updates of its share
+}
+
+func workerDir(nodeDir string) string { return filepath.Join(nodeDir, "worker") }
+
+// isWorker goes by the token, and without one by the directory. That of a server stays a server's, whatever the token.
+func (c *Config) isWorker() bool {
+	if token, err := trust.ParseToken(c.Token); err == nil {
+		return token.Role == trust.Worker && !credentials.Exist(credentialsDir(c.Dir))
+	}
+	return credentials.IsWorker(workerDir(c.Dir)) && !credentials.Exist(credentialsDir(c.Dir))
+}
+
+// defaultListen only chooses a worker's address and the default of PodNetwork.Mode.
+func (c *Config) defaultListen(isWorker bool) string {
+	if isWorker && slices.ContainsFunc(c.Join, func(addr string) bool { return !isLoopback(addr) }) {
+		return "0.0.0.0:0"
+	}
+	return "127.0.0.1:0"
+}
+
+func isLoopback(hostPort string) bool {
+	host, _, _ := net.SplitHostPort(hostPort)
+	addr, _ := netip.ParseAddr(host)
+	return host == "localhost" || addr.IsLoopback()
+}
+
+func (c *Config) validateWorker(errs *validation.FieldErrors) {
+	if len(c.Join) == 0 {
+		errs.Add("Join", "is required for a worker")
+	} else if c.BootstrapExpect != 0 {
+		errs.Add("BootstrapExpect", "must be 0 for a worker")
+	}
+	if c.TLS != nil && c.Token == "" {
+		errs.Add("TLS", "is not for a worker, which proves the key that it has joined with")
+	}
+	if _, err := os.Stat(filepath.Join(c.Dir, "store")); err == nil && !credentials.IsWorker(workerDir(c.Dir)) {
+		errs.Add("Token", "is for a worker, and Dir has a server's store: see Node.Demote")
+	}
+}
+
+func (p *Parts) validateWorkers(errs *validation.FieldErrors) {
+	if rate := p.Workers.ConnectRate; rate < 0 || rate > 1_000_000 {
+		errs.Addf("Workers.ConnectRate", "is %d; must be 1 to 1,000,000", rate)
+	}
+	if n := len(p.Worker.Namespaces); n > feed.MaxNamespaces-uplink.MaxAsked {
+		errs.Addf("Worker.Namespaces", "has %d; must have at most %d", n, feed.MaxNamespaces-uplink.MaxAsked)
+		return
+	}
+	for i, name := range p.Worker.Namespaces {
+		if name != feed.AllNamespaces {
+			errs.Check(fmt.Sprintf("Worker.Namespaces[%d]", i), manifest.DNSLabel(name))
+		}
+	}
+}
