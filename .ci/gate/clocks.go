@@ -16,7 +16,7 @@ var (
 	testName = regexp.MustCompile(`^(Test|Fuzz|Example)([^a-z]|$)`)
 
 	// No bubble holds the kernel or another process.
-	outsideBubbles = regexp.MustCompile(`^(nstest\.\w+|netns\.\w+|exec\.Command\w*|net\.(Listen|Dial)(Packet|Timeout|TCP|UDP|Unix)?|httptest\.New\w*Server)$`)
+	outsideBubbles = regexp.MustCompile(`^(nstest\.\w+|sitetest\.\w+|netns\.\w+|exec\.Command\w*|net\.(Listen|Dial)(Packet|Timeout|TCP|UDP|Unix)?|httptest\.New\w*Server)$`)
 
 	// What reads a clock or starts something that does. All that runs in this project is made by a function called Open.
 	usesClock = regexp.MustCompile(`^(time\.(Now|Since|Until|Sleep|After|AfterFunc|Tick|NewTimer|NewTicker)|context\.With(Timeout|Deadline)\w*|` +

@@ -19,6 +19,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/sitetest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/nstest"
@@ -30,7 +31,7 @@ func TestMain(m *testing.M) {
 			os.Exit(child(os.Args[2]))
 		}
 	}
-	nstest.Main(m)
+	sitetest.Main(m, nil)
 }
 
 var (

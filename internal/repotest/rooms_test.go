@@ -78,7 +78,7 @@ func TestRoomsOfClusterImportDownwards(t *testing.T) {
 	const below = module + "/cluster/"
 	for _, p := range golist(t, below+"...") {
 		room, isBelow := strings.CutPrefix(p.ImportPath, below)
-		if first, _, _ := strings.Cut(room, "/"); slices.Contains(addons, first) || "cluster/"+room == benchProgram {
+		if first, _, _ := strings.Cut(room, "/"); slices.Contains(addons, first) || "cluster/"+room == benchProgram || room == "internal/sitetest" {
 			continue
 		}
 		allowed, known := rooms[room]
