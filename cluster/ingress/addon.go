@@ -32,6 +32,8 @@ const (
 
 // Addon returns the addon "ingress". One value may be given to several nodes. The errors of cluster.Open are then joined
 // *clusterparts.FieldErrors for cfg, cluster.ErrNoStore, and that of a port that cannot be bound.
+//
+// On a worker it is idle and binds no port, since a gateway reads all Secrets and services. The servers' gateways reach the pods there.
 func Addon(cfg Config) cluster.Addon {
 	return cluster.Addon{Name: "ingress", Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)
@@ -43,6 +45,9 @@ func Addon(cfg Config) cluster.Addon {
 }
 
 func (a *addon) attachment() cluster.Attachment {
+	if a.node.Store == nil {
+		return cluster.Attachment{Stats: a.stats}
+	}
 	return cluster.Attachment{Run: a.run, WaitRevision: a.waitRevision, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}
 }
 
@@ -76,10 +81,14 @@ func open(cfg Config, n *cluster.Node) (*addon, error) {
 	if err := cfg.complete(own); err != nil {
 		return nil, err
 	}
+	log := own.Logger.With("addon", "ingress")
+	if n.Store == nil && n.KV != nil {
+		log.Info("a worker runs no gateway; those of the servers reach its pods")
+		return &addon{node: n}, nil
+	}
 	if n.Store == nil || n.Endpoints == nil {
 		return nil, fmt.Errorf("ingress: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
-	log := own.Logger.With("addon", "ingress")
 	return &addon{Config: cfg, node: n, endpoints: n.Endpoints.Watch, log: log, ttl: timing.For(own.Failover).Lease}, cfg.tryOut()
 }
 

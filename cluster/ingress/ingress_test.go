@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -41,40 +42,55 @@ func TestARouteIsServedEverywhereAndGoesWithItsOwner(t *testing.T) {
 
 // The gateways hear of each change of endpoints later than the rest of their nodes. They would hide a stopped pod by trying another, so
 // retries count as failures. The network takes no time: a request that is on its way is a matter of StopDelay, not of the barrier.
-func TestRollingUpdateFailsNoRequest(t *testing.T) {
-	simulate(t, ingress.Config{}, func(l *lab) {
-		l.rollOut("0")
-		l.check(l.n.Routes.Put(l.ctx, "default/web", workload.Route{Service: "web"}))
-		l.check(l.n.WaitServing(l.ctx, "Route", "default/web"))
-		l.lateness.Store(int64(100 * time.Millisecond))
-		ctx, stop := context.WithCancel(l.ctx)
-		var wg sync.WaitGroup
-		var mu sync.Mutex
-		answers := map[string]int{}
-		wg.Go(func() {
-			for i := 0; retry.Sleep(ctx, 5*time.Millisecond); i++ {
-				wg.Go(func() {
-					got := l.get(fmt.Sprint("n", 1+i%3), "http://any.test/")
-					mu.Lock()
-					defer mu.Unlock()
-					answers[got]++
-				})
+func TestRollingUpdateFailsNoRequest(t *testing.T) { simulate(t, ingress.Config{}, rollUnderLoad) }
+
+func TestRollingUpdateOnWorkersFailsNoRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		defer time.Sleep(time.Minute) // the timers of raft and memberlist run out
+		run(t, cluster.LocalConfig{InMemory: true, Workers: 2}, ingress.Config{}, func(l *lab) {
+			for _, server := range []string{"n1", "n2", "n3"} {
+				l.check(nil, l.n.Cordon(l.ctx, server))
+			}
+			rollUnderLoad(l)
+			if got := l.get("w1", "http://any.test/"); !strings.Contains(got, "refused") {
+				l.Errorf("a worker answers %s", got)
 			}
 		})
-		l.rollOut("1")
-		l.rollOut("2")
-		time.Sleep(time.Second)
-		stop()
-		if wg.Wait(); len(answers) != 3 || answers["200 0"] == 0 || answers["200 1"] == 0 || answers["200 2"] == 0 {
-			l.Errorf("answers: %v", answers)
-		}
-		for _, n := range l.Nodes() {
-			if retries := l.gateway(n.Name()).Stats().Retries; retries > 0 {
-				l.Errorf("%s has tried again %d times", n.Name(), retries)
-			}
-		}
-		l.Log(answers)
 	})
+}
+
+func rollUnderLoad(l *lab) {
+	l.rollOut("0")
+	l.check(l.n.Routes.Put(l.ctx, "default/web", workload.Route{Service: "web"}))
+	l.check(l.n.WaitServing(l.ctx, "Route", "default/web"))
+	l.lateness.Store(int64(100 * time.Millisecond))
+	ctx, stop := context.WithCancel(l.ctx)
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	answers := map[string]int{}
+	wg.Go(func() {
+		for i := 0; retry.Sleep(ctx, 5*time.Millisecond); i++ {
+			wg.Go(func() {
+				got := l.get(fmt.Sprint("n", 1+i%3), "http://any.test/")
+				mu.Lock()
+				defer mu.Unlock()
+				answers[got]++
+			})
+		}
+	})
+	l.rollOut("1")
+	l.rollOut("2")
+	time.Sleep(time.Second)
+	stop()
+	if wg.Wait(); len(answers) != 3 || answers["200 0"] == 0 || answers["200 1"] == 0 || answers["200 2"] == 0 {
+		l.Errorf("answers: %v", answers)
+	}
+	for _, n := range l.Nodes()[:3] {
+		if retries := l.gateway(n.Name()).Stats().Retries; retries > 0 {
+			l.Errorf("%s has tried again %d times", n.Name(), retries)
+		}
+	}
+	l.Log(answers)
 }
 
 const anIngress = `{apiVersion: networking.k8s.io/v1, kind: Ingress, metadata: {name: %[1]s, annotations: {%[2]s}}, spec: {ingressClassName: %[3]s,

@@ -14,19 +14,22 @@ import (
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/raftstore/client"
 	"github.com/clusterparts/clusterparts/service/announce"
 )
 
-// Addon returns the addon "loadbalancer". One value may be given to several nodes. Those that have it share the addresses, and one of
-// them assigns these and calls the Provider. The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg,
+const addonName = "loadbalancer"
+
+// Addon returns the addon "loadbalancer". One value may be given to several nodes. Those that have it share the addresses, and one
+// server assigns these and calls the Provider. The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg,
 // cluster.ErrNoStore, and those of announce.Open.
 func Addon(cfg Config) cluster.Addon {
-	return cluster.Addon{Name: "loadbalancer", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		a, err := open(cfg, n)
 		if err != nil {
 			return cluster.Attachment{}, err
 		}
-		return cluster.Attachment{Run: a.run, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}, nil
+		return cluster.Attachment{Run: a.run, ServeWorker: a.serveWorker, Shutdown: a.shutdown, Stats: a.stats, Close: a.close}, nil
 	}}
 }
 
@@ -41,37 +44,48 @@ type addon struct {
 	Config
 	node      *cluster.Node
 	log       *slog.Logger
-	ttl       time.Duration       // of leases
-	announcer *announce.Announcer // nil without a Pool, or with the application's Announce
+	ttl       time.Duration                      // of leases
+	announcer atomic.Pointer[announce.Announcer] // nil without a Pool, or with the application's Announce
+	guest     atomic.Pointer[client.Client]      // of a worker, while it offers itself
 
 	leading, announcing duty.Duty
 	leads, leaving      atomic.Bool
 	announced           atomic.Int64
 }
 
-func open(cfg Config, n *cluster.Node) (_ *addon, err error) {
+func open(cfg Config, n *cluster.Node) (*addon, error) {
 	own := n.Config()
 	if err := cfg.validate(own.PodNetwork); err != nil {
 		return nil, err
 	}
-	if n.Store == nil || n.Endpoints == nil {
+	if n.KV == nil || n.Store != nil && n.Endpoints == nil {
 		return nil, fmt.Errorf("loadbalancer: it needs the node's store and endpoints: %w", cluster.ErrNoStore)
 	}
 	a := &addon{Config: cfg, node: n, log: own.Logger.With("addon", "loadbalancer"), ttl: timing.For(own.Failover).Lease}
-	if len(cfg.Pool) > 0 && cfg.Announce == nil {
-		if a.announcer, err = announce.Open(announce.Config{Interfaces: cfg.Interfaces, NetNS: own.PodNetwork.NetNS, Logger: a.log}); err != nil {
-			return nil, err
-		}
-		a.Announce = func(ctx context.Context, addrs []netip.Addr) error {
-			err := a.announcer.Set(ctx, addrs)
-			if _, isAddress := errors.AsType[*clusterparts.FieldError](err); isAddress { // the others are set
-				a.log.Warn("an address cannot be announced", "error", err)
-				return nil
-			}
-			return err
-		}
+	if n.Store == nil {
+		return a, nil
 	}
-	return a, nil
+	return a, a.openAnnouncer()
+}
+
+func (a *addon) openAnnouncer() error {
+	if len(a.Pool) == 0 || a.Announce != nil {
+		return nil
+	}
+	announcer, err := announce.Open(announce.Config{Interfaces: a.Interfaces, NetNS: a.node.Config().PodNetwork.NetNS, Logger: a.log})
+	if err != nil {
+		return err
+	}
+	a.announcer.Store(announcer)
+	a.Announce = func(ctx context.Context, addrs []netip.Addr) error {
+		err := announcer.Set(ctx, addrs)
+		if _, isAddress := errors.AsType[*clusterparts.FieldError](err); isAddress { // the others are set
+			a.log.Warn("an address cannot be announced", "error", err)
+			return nil
+		}
+		return err
+	}
+	return nil
 }
 
 func (a *addon) run(ctx context.Context) error {
@@ -79,13 +93,17 @@ func (a *addon) run(ctx context.Context) error {
 		return err
 	}
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		a.leading.Run(ctx, a.ttl, a.log, "assigning addresses", func(ctx context.Context) error {
-			return duty.Lead(ctx, a.node.Store, election, a.ttl, a.lead)
+	offer := a.announceAsWorker
+	if a.node.Store != nil {
+		offer = func(ctx context.Context) error { return a.announceOwn(ctx, a.node.Store) }
+		wg.Go(func() {
+			a.leading.Run(ctx, a.ttl, a.log, "assigning addresses", func(ctx context.Context) error {
+				return duty.Lead(ctx, a.node.Store, election, a.ttl, a.lead)
+			})
 		})
-	})
+	}
 	if len(a.Pool) > 0 {
-		a.announcing.Run(ctx, a.ttl, a.log, "announcing addresses", a.announceOwn)
+		a.announcing.Run(ctx, a.ttl, a.log, "announcing addresses", offer)
 	}
 	wg.Wait()
 	<-ctx.Done()
@@ -95,23 +113,25 @@ func (a *addon) run(ctx context.Context) error {
 // shutdown goes on announcing until the others have taken over.
 func (a *addon) shutdown(ctx context.Context) error {
 	var err error
-	if len(a.Pool) > 0 {
-		err = a.handOver(ctx)
+	if guest := a.guest.Load(); guest != nil {
+		err = a.handOver(ctx, guest)
+	} else if len(a.Pool) > 0 && a.node.Store != nil {
+		err = a.handOver(ctx, a.node.Store)
 	}
 	return errors.Join(err, a.announcing.End(ctx), a.leading.End(ctx))
 }
 
 func (a *addon) stats() any {
 	s := Stats{Leads: a.leads.Load(), Announced: int(a.announced.Load())}
-	if a.announcer != nil {
-		s.Announcer = a.announcer.Stats()
+	if announcer := a.announcer.Load(); announcer != nil {
+		s.Announcer = announcer.Stats()
 	}
 	return s
 }
 
 func (a *addon) close() error {
-	if a.announcer == nil {
-		return nil
+	if announcer := a.announcer.Load(); announcer != nil {
+		return announcer.Close()
 	}
-	return a.announcer.Close()
+	return nil
 }

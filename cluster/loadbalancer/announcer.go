@@ -12,27 +12,34 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/duty"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
+
+// leasingStore is a server's store, or a worker's client of it.
+type leasingStore interface {
+	table.Store
+	duty.Granter
+}
 
 // announceOwn offers this node as an announcer, and announces what the leader gives it for as long as the offer's lease lives. The leader
 // gives an address to another node only after that, so a node that is cut off is silent by then.
-func (a *addon) announceOwn(ctx context.Context) error {
-	return duty.WithLease(ctx, a.node.Store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
+func (a *addon) announceOwn(ctx context.Context, store leasingStore) error {
+	return duty.WithLease(ctx, store, a.ttl, func(ctx context.Context, lease raftstore.LeaseID) error {
 		if a.leaving.Load() {
 			<-ctx.Done()
 			return nil
 		}
-		if _, err := a.node.Store.Put(ctx, announcerPrefix+a.node.Name(), []byte("{}"), raftstore.OnLease(lease)); err != nil {
+		if _, err := store.Put(ctx, announcerPrefix+a.node.Name(), []byte(offerValue), raftstore.OnLease(lease)); err != nil {
 			return err
 		}
-		err := a.followStatuses(ctx)
+		err := a.followStatuses(ctx, store)
 		ending, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.ttl)
 		defer cancel()
 		return errors.Join(err, a.setAnnounced(ending, nil))
 	})
 }
 
-func (a *addon) followStatuses(ctx context.Context) error {
+func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 	own := map[string][]netip.Addr{} // by service
 	var announced []netip.Addr
 	isFirst := true // the application's Announce may have state from before a crash
@@ -51,7 +58,7 @@ func (a *addon) followStatuses(ctx context.Context) error {
 		return a.setAnnounced(ctx, addrs)
 	}
 	remove := func(key string) error { delete(own, key); return nil } //nolint:unparam // the form that Follow takes
-	return clusterparts.Follow(ctx, sync, clusterparts.In(Statuses(a.node.Store).Watch, func(s Status) error {
+	return clusterparts.Follow(ctx, sync, clusterparts.In(Statuses(store).Watch, func(s Status) error {
 		if s.Node != a.node.Name() {
 			return remove(s.Service)
 		}
@@ -69,11 +76,11 @@ func (a *addon) setAnnounced(ctx context.Context, addrs []netip.Addr) error {
 }
 
 // handOver withdraws this node's offer, and waits until the leader has taken its addresses from it.
-func (a *addon) handOver(ctx context.Context) error {
+func (a *addon) handOver(ctx context.Context, store leasingStore) error {
 	a.leaving.Store(true)
 	ctx, cancel := context.WithTimeout(ctx, 2*a.ttl) // a leader that has just died is replaced by then
 	defer cancel()
-	_, err := a.node.Store.Delete(ctx, announcerPrefix+a.node.Name())
+	_, err := store.Delete(ctx, announcerPrefix+a.node.Name())
 	for err == nil && a.announced.Load() > 0 {
 		if !retry.Sleep(ctx, a.ttl/1000) {
 			err = ctx.Err()

@@ -30,6 +30,11 @@ type Config struct {
 
 	// Provider serves the services of its own class. Default: none.
 	Provider *Provider
+
+	// Workers selects the workers that take traffic from outside, by NodeInfo.Labels and their host name; the labels that a worker gives
+	// itself do not count. Such a worker announces a service, or is given to the Provider, only while it has one of its endpoints. All
+	// servers then need the addon. Default: none; the addon is idle on workers, and the servers pass traffic on to them.
+	Workers *clusterparts.Selector
 }
 
 // Provider is a load balancer outside the cluster. One node at a time calls its functions, and never twice at once for a service. After

@@ -5,15 +5,15 @@ import (
 	"sync"
 
 	"github.com/clusterparts/clusterparts"
-	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/watch"
 )
 
-// localEndpoints knows on which nodes the services with the ExternalPolicy Local have their endpoints.
+// localEndpoints knows on which nodes the services of type LoadBalancer have their endpoints.
 type localEndpoints struct {
-	changed chan<- struct{}
-	synced  watch.Revision
-	nodes   sync.Map // by service: what nodesOf returns
+	followsAll bool // not only those with the ExternalPolicy Local
+	changed    func(service string)
+	synced     watch.Revision
+	nodes      sync.Map // by service: what nodesOf returns
 }
 
 // nodesOf has the nodes with endpoints that serve, and whether one of these is ready.
@@ -26,7 +26,7 @@ func (e *localEndpoints) nodesOf(service string) map[string]bool {
 func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch[clusterparts.Service]) error {
 	remove := func(key string) error { e.nodes.Delete(key); return nil } //nolint:unparam // the form that Follow takes
 	set := func(s clusterparts.Service) error {
-		if s.ExternalPolicy != clusterparts.PolicyLocal {
+		if s.ExternalPolicy != clusterparts.PolicyLocal && (!e.followsAll || s.EffectiveType() != clusterparts.TypeLoadBalancer) {
 			return remove(s.Key())
 		}
 		nodes := map[string]bool{}
@@ -38,7 +38,7 @@ func (e *localEndpoints) follow(ctx context.Context, services clusterparts.Watch
 			}
 		}
 		e.nodes.Store(s.Key(), nodes)
-		chans.Signal(e.changed)
+		e.changed(s.Key())
 		return nil
 	}
 	return clusterparts.Follow(ctx, func(rev uint64) error { e.synced.Set(rev); return nil }, clusterparts.In(services, set, remove))

@@ -71,16 +71,16 @@ func (l *leader) catchUp(ctx context.Context) error {
 	return errors.Join(l.services.WaitRevision(ctx, rev), l.statuses.WaitRevision(ctx, rev), l.nodes.WaitRevision(ctx, rev), l.announcers.WaitRevision(ctx, rev))
 }
 
-func isExcluded(n cluster.NodeInfo) bool {
+func (a *addon) isExcluded(n cluster.NodeInfo) bool {
 	_, excluded := n.AllLabels()[LabelExclude]
-	return excluded
+	return excluded || n.Status.Worker && !a.admitsWorker(n)
 }
 
 // assignFromPools plans anew after each change, and keeps nothing from one plan to the next.
 func (l *leader) assignFromPools(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	changed := make(chan struct{}, 1)
-	endpoints := &localEndpoints{changed: changed}
+	endpoints := &localEndpoints{followsAll: l.Workers != nil, changed: func(string) { chans.Signal(changed) }}
 	g.Go(func() error { return signalChanges(ctx, l.services.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.statuses.Watch, changed) })
 	g.Go(func() error { return signalChanges(ctx, l.nodes.Watch, changed) })
@@ -129,8 +129,10 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 		}
 	}
 	for _, row := range l.announcers.All() {
-		if node, ok := l.nodes.Get(row.Key); ok && !isExcluded(node.Value) {
-			in.announcers = append(in.announcers, row.Key)
+		if node, ok := l.nodes.Get(row.Key); ok && !l.isExcluded(node.Value) {
+			if in.announcers = append(in.announcers, row.Key); !node.Value.Status.Worker {
+				in.servers = append(in.servers, row.Key)
+			}
 		}
 	}
 	for key, s := range in.stored {

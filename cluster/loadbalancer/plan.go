@@ -15,6 +15,7 @@ type planInput struct {
 	services   []clusterparts.Service // of the pools' class
 	stored     map[string]Status
 	announcers []string                             // the nodes that may announce
+	servers    []string                             // those of them that know all services
 	nodesOf    func(service string) map[string]bool // see localEndpoints
 }
 
@@ -47,7 +48,7 @@ func plan(pools *service.LoadBalancers, in planInput) []Status {
 			case isKeeping:
 			case len(able) > 0:
 				place(s, slices.MinFunc(able, func(a, b string) int { return load[a] - load[b] }))
-			case len(in.announcers) > 0:
+			case len(in.announcers) > 0 && in.services[i].ExternalPolicy == clusterparts.PolicyLocal:
 				s.Problem = cmp.Or(s.Problem, "its ExternalPolicy is Local, and no node that can announce it has one of its endpoints")
 			default:
 				s.Problem = cmp.Or(s.Problem, "no node can announce it")
@@ -59,8 +60,8 @@ func plan(pools *service.LoadBalancers, in planInput) []Status {
 
 // ableNodes returns those that would not drop the service's traffic. Endpoints that are ready go before those that are stopping.
 func (in *planInput) ableNodes(s *clusterparts.Service) []string {
-	if s.ExternalPolicy != clusterparts.PolicyLocal {
-		return in.announcers
+	if s.ExternalPolicy != clusterparts.PolicyLocal && len(in.servers) > 0 {
+		return in.servers
 	}
 	var ready, stopping []string
 	nodes := in.nodesOf(s.Key())

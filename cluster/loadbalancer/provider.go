@@ -22,7 +22,8 @@ const providerTimeout = 5 * time.Minute
 // providerTerm is the work for a Provider during one term.
 type providerTerm struct {
 	*leader
-	ensured sync.Map // by service: an ensured
+	ensured   sync.Map       // by service: an ensured
+	endpoints localEndpoints // only with Config.Workers
 }
 
 // ensured is the last call of Provider.Ensure for a service.
@@ -35,8 +36,18 @@ func (l *leader) askProvider(ctx context.Context) error {
 	p := &providerTerm{leader: l}
 	return table.Reconcile(ctx, l.services, p.reconcileService, table.ReconcileConfig{
 		Held: l.held, Workers: 8, MinBackoff: time.Second, MaxBackoff: 5 * time.Minute, Logger: l.log,
-		Also: []func(context.Context, func(string)) error{p.queueProvided},
+		Also: []func(context.Context, func(string)) error{p.queueProvided, p.queueMoved},
 	})
+}
+
+// queueMoved queues the services whose endpoints change, since a worker without any may not know the service.
+func (p *providerTerm) queueMoved(ctx context.Context, due func(string)) error {
+	if p.Workers == nil {
+		<-ctx.Done()
+		return nil
+	}
+	p.endpoints.followsAll, p.endpoints.changed = true, due
+	return p.endpoints.follow(ctx, p.node.Endpoints.Watch)
 }
 
 // queueProvided queues the services that have a balancer, at first and whenever a node changes, and each whose status is gone.
@@ -86,9 +97,15 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 		}
 		s.LoadBalancerIPs = nil
 	}
+	if p.Workers != nil {
+		if err := p.endpoints.synced.Wait(ctx, p.held.Since()); err != nil {
+			return err
+		}
+	}
+	serving := p.endpoints.nodesOf(s.Key())
 	var nodes []clusterparts.Node
 	for _, row := range p.nodes.All() {
-		if row.Value.Status.State.HasLease() && !isExcluded(row.Value) {
+		if _, serves := serving[row.Key]; row.Value.Status.State.HasLease() && (serves || !row.Value.Status.Worker) && !p.isExcluded(row.Value) {
 			nodes = append(nodes, row.Value.ForNetwork())
 		}
 	}

@@ -64,9 +64,14 @@ var (
 	errEnded     = errors.New("its node shuts down")
 )
 
+// Granter is a store, or a client of one.
+type Granter interface {
+	Grant(context.Context, time.Duration) (*raftstore.Lease, error)
+}
+
 // WithLease calls f with a new lease, and a context that ends before that does. Afterwards the lease is revoked, also after
 // [Duty.End], unless the node is closed, which must not wait for a majority: it then runs out.
-func WithLease(ctx context.Context, store *raftstore.Store, ttl time.Duration, f func(context.Context, raftstore.LeaseID) error) error {
+func WithLease(ctx context.Context, store Granter, ttl time.Duration, f func(context.Context, raftstore.LeaseID) error) error {
 	lease, err := store.Grant(ctx, ttl)
 	if err != nil {
 		return err
