@@ -7,22 +7,27 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/internal/ledger"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-// reconcileClaims makes the store and a server's directories of claims and volumes agree, before it first joins.
+// reconcileClaims makes the store and the node's directories of claims and volumes agree, before it first joins.
 func (w *wiring) reconcileClaims(ctx context.Context) error {
 	if w.volumes == nil {
 		return nil
+	}
+	csiDir := filepath.Join(w.cfg.Dir, "csi")
+	if w.worker != nil {
+		return w.volumes.Reconcile(ctx, uplink.Ledger{Uplink: w.worker.uplink}, csiDir)
 	}
 	if kv, err := w.Store.Get(ctx, schema.Settings); err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return err
 	} else if err == nil && w.cfg.agreedSettings().Check(kv.Value) != nil {
 		return nil //nolint:nilerr // joining reports it
 	}
-	return w.volumes.Reconcile(ctx, ledger.Ledger{Store: w.Store, Node: w.name, IsTrusted: true}, filepath.Join(w.cfg.Dir, "csi"))
+	return w.volumes.Reconcile(ctx, ledger.Ledger{Store: w.Store, Node: w.name, IsTrusted: true}, csiDir)
 }
 
 // withdrawDirectories takes a node that is forgotten out of the claims that have a directory on several.

@@ -249,7 +249,7 @@ func (w *wiring) ownRow() *heartbeat.Row {
 
 func (w *wiring) prepareToJoin(ctx context.Context) error {
 	if w.worker != nil {
-		return nil
+		return w.reconcileClaims(ctx)
 	}
 	if err := w.settleAuthority(ctx); err != nil {
 		return err

@@ -146,7 +146,8 @@ func (w *wiring) startWorker() {
 		}
 	})
 	w.loops.Go(w.tendWorker)
-	if saved := w.savedRow().Status; saved.State != "" && w.agent != nil {
+	// A share out of a backup, which the worker has yet to correct, may ask to delete data.
+	if saved := w.savedRow().Status; saved.State != "" && saved.Cluster == w.worker.uplink.Cluster() && w.agent != nil {
 		w.loops.Go(func() { w.startWithoutServers(saved.Prefixes) })
 	}
 }

@@ -48,11 +48,11 @@ var rooms = map[string]string{
 
 	"internal/link":      "",
 	"internal/feed":      "workload state internal/keyring internal/schema internal/trust",
-	"internal/workerapi": "workload state internal/events internal/feed internal/heartbeat internal/link internal/schema internal/trust",
+	"internal/workerapi": "workload state internal/events internal/feed internal/heartbeat internal/link internal/schema internal/trust internal/volume",
 	"internal/uplink": "workload state internal/credentials internal/feed internal/heartbeat internal/link internal/peer internal/schema " +
-		"internal/timing internal/trust internal/workerapi",
+		"internal/timing internal/trust internal/volume internal/workerapi",
 	"internal/dispatcher": "workload state internal/agent internal/barrier internal/events internal/feed internal/heartbeat internal/link " +
-		"internal/peer internal/schema internal/timing internal/trust internal/workerapi",
+		"internal/ledger internal/peer internal/schema internal/timing internal/trust internal/volume internal/workerapi",
 
 	"internal/relay": "state internal/peer",
 	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",

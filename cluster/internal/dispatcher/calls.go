@@ -25,6 +25,8 @@ func newHandlers() workerapi.Handlers[*session] {
 	handleMethod(h, workerapi.Sync, 1, (*session).syncFeed)
 	handleMethod(h, workerapi.Settle, 1, (*session).settleChange)
 	handleMethod(h, workerapi.AddNamespace, 10, (*session).addNamespace)
+	handleMethod(h, workerapi.SurveyStorage, costOfShare, (*session).surveyStorage)
+	handleMethod(h, workerapi.EnterFinding, 10, (*session).enterFinding)
 	return h
 }
 

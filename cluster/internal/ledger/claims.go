@@ -19,6 +19,9 @@ func (l Ledger) listDeleted(ctx context.Context, cluster string) (map[string]uin
 		if err != nil {
 			return nil, err
 		}
+		if !l.IsTrusted && len(deleted) == volume.MaxKeys { // what fits into a reply
+			break
+		}
 		key := kv.Key[len(prefix):]
 		row, err := l.claimRows().Get(ctx, key)
 		if ignoreUnreadable(err) != nil {

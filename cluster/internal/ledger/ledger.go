@@ -17,8 +17,6 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
-const volumePrefix = workload.Prefix + "volumes/"
-
 // Ledger implements volume.Ledger for one node. It is safe for concurrent use.
 type Ledger struct {
 	Store *raftstore.Store
@@ -34,7 +32,7 @@ func (l Ledger) claimRows() *table.Table[workload.Claim] {
 }
 
 func (l Ledger) volumeRows() *table.Table[workload.PersistentVolume] {
-	return table.New[workload.PersistentVolume](l.Store, volumePrefix)
+	return table.New[workload.PersistentVolume](l.Store, schema.Volumes)
 }
 
 // isRowFromBackupTx reports whether the node has yet to join since a restore. In an earlier version's row only the store's ID tells.
@@ -60,7 +58,7 @@ func (l Ledger) Survey(ctx context.Context) (s volume.Survey, err error) {
 	if s.Rivals, err = l.listRivals(ctx); err != nil || !isRestored {
 		return s, err
 	}
-	s.Attached, err = findRows(ctx, l.Store, volumePrefix, `"`+l.Node+`"`, func(v workload.PersistentVolume) bool { return v.Status.Attachment(l.Node) != nil })
+	s.Attached, err = findRows(ctx, l.Store, schema.Volumes, `"`+l.Node+`"`, func(v workload.PersistentVolume) bool { return v.Status.Attachment(l.Node) != nil })
 	return s, err
 }
 

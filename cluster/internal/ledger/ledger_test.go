@@ -25,7 +25,7 @@ func forWorker(t *testing.T, test func(*testing.T, Ledger)) {
 }
 
 const (
-	claimKey, volumeKey = schema.Claims + "default/c", volumePrefix + "v"
+	claimKey, volumeKey = schema.Claims + "default/c", schema.Volumes + "v"
 
 	newClaim = `{"name":"c","status":{"node":"w","new":true}}`
 	local    = `{"size":9,"node":"w","driver":"` + workload.LoopDriver + `","handle":"h","status":{"phase":"Bound"}}`
@@ -75,7 +75,7 @@ var writes = map[string]struct {
 
 func writeOver(key, row string, rev uint64) Write {
 	w := Write{
-		Op: raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: []byte(row)}, If: []raftstore.Cond{{Key: key, Number: rev}},
+		Op: raftstore.Op{Kind: raftstore.PutKey, Key: key, Value: []byte(row)}, In: &raftstore.Txn{If: []raftstore.Cond{{Key: key, Number: rev}}},
 		UsesClaim: func(key string) bool { return key == "default/c" },
 	}
 	if row == "" {
@@ -100,12 +100,16 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 			for _, cond := range []raftstore.Cond{
 				{Key: "k", Number: rev}, {Key: c.key}, {Key: c.key, Number: rev + 1}, {Key: c.key, Number: rev - 1, Is: raftstore.Greater}, {Key: c.key, Number: 1, Field: raftstore.Version},
 			} {
-				if w.If = []raftstore.Cond{cond}; l.CheckWrite(t.Context(), w) == nil {
+				if w.In.If = []raftstore.Cond{cond}; l.CheckWrite(t.Context(), w) == nil {
 					t.Errorf("%s is allowed if %+v", name, cond)
 				}
 			}
 			if err := l.CheckWrite(t.Context(), writeOver(c.key, c.row, rev-1)); err != nil {
 				t.Errorf("%s, over a row that has changed, gets no conflict: %v", name, err)
+			}
+			w = writeOver(c.key, c.row, rev-1)
+			if w.In.Else = []raftstore.Op{w.Op}; l.CheckWrite(t.Context(), w) == nil {
+				t.Errorf("%s is allowed if the row has changed", name)
 			}
 		}
 	})
@@ -155,7 +159,7 @@ func TestWorkerIsBelievedOnlyAfterARestore(t *testing.T) {
 	}
 	forWorker(t, func(t *testing.T, l Ledger) {
 		must(l.Store.Put(t.Context(), volumeKey, []byte(unused)))
-		must(l.Store.Put(t.Context(), volumePrefix+"unmade", []byte(with(unused, `"handle":"h",`, ""))))
+		must(l.Store.Put(t.Context(), schema.Volumes+"unmade", []byte(with(unused, `"handle":"h",`, ""))))
 		for _, cluster := range []string{"", l.Store.Stats().Cluster, "earlier"} {
 			must(l.Store.Put(t.Context(), schema.Nodes+"w", []byte(`{"status":{"cluster":"`+cluster+`"}}`)))
 			for _, f := range findings {

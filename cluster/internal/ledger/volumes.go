@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/volume"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -34,7 +35,7 @@ func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) 
 	if !l.IsTrusted && (!l.isRowFromBackupTx(tx) || !isPlausible(known)) {
 		return "", errNotBelieved
 	}
-	if _, err := tx.Get(volumePrefix + known.Name); errors.Is(err, raftstore.ErrNotFound) {
+	if _, err := tx.Get(schema.Volumes + known.Name); errors.Is(err, raftstore.ErrNotFound) {
 		// A CSI volume could name any disk and any Secret. One without a claim would take the next that fits.
 		if phase := known.Status.Phase; !l.IsTrusted && (known.IsCSI() || known.Status.Claim == "" || phase != workload.VolumeBound && phase != workload.VolumeReleased) {
 			return "", errNotBelieved

@@ -24,8 +24,7 @@ const (
 // Write is one operation of a worker's transaction.
 type Write struct {
 	Op raftstore.Op
-	// If has the conditions that hold whenever Op runs.
-	If []raftstore.Cond
+	In *raftstore.Txn // the innermost one
 	// UsesClaim reports whether a pod that is placed on the worker names a claim.
 	UsesClaim func(key string) bool
 }
@@ -42,12 +41,15 @@ func (l Ledger) CheckWrite(ctx context.Context, w Write) error {
 }
 
 func (l Ledger) judgeWrite(ctx context.Context, w Write) error {
-	key, isManifest := strings.CutPrefix(w.Op.Key, schema.Objects)
-	isClaim, isDeletion := strings.HasPrefix(key, schema.Claims), w.Op.Kind == raftstore.DeleteKey
-	if !isClaim && !strings.HasPrefix(key, volumePrefix) || isManifest && !isDeletion || w.Op.Lease != 0 || w.Op.Keep {
+	if len(w.In.Else) > 0 || w.Op.Kind != raftstore.PutKey && w.Op.Kind != raftstore.DeleteKey { // Else runs without the conditions
 		return errNotOwn
 	}
-	old, isDoomed, err := l.readReplaced(ctx, key, w.If)
+	key, isManifest := strings.CutPrefix(w.Op.Key, schema.Objects)
+	isClaim, isDeletion := strings.HasPrefix(key, schema.Claims), w.Op.Kind == raftstore.DeleteKey
+	if !isClaim && !strings.HasPrefix(key, schema.Volumes) || isManifest && !isDeletion || w.Op.Lease != 0 || w.Op.Keep {
+		return errNotOwn
+	}
+	old, isDoomed, err := l.readReplaced(ctx, key, w.In.If)
 	switch {
 	case err != nil || isDoomed: // the worker gets its conflict, and tries again
 		return err

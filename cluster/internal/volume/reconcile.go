@@ -34,7 +34,7 @@ type Finding struct {
 	Boot   string   `json:"boot,omitempty"` // with Record: the machine's present one
 }
 
-// MaxKeys bounds a Finding.
+// MaxKeys bounds a Finding, and a worker's Survey.Deleted.
 const MaxKeys = 256
 
 // The kinds of findings.
@@ -63,8 +63,8 @@ const (
 )
 
 // Reconcile makes the store and the node's directories of claims and volumes agree, before the node first joins. They differ after a
-// restore, and after the node was forgotten. csiDir has the records of the CSI volumes that are mounted. No directory goes meanwhile:
-// until the node has joined, each claim counts as in use.
+// restore, and after the node was forgotten. csiDir has the records of the CSI volumes that are mounted. No directory that could be
+// adopted goes meanwhile: until the node has joined this cluster, each claim counts as in use.
 func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error {
 	s, err := l.Survey(ctx)
 	if err != nil {
@@ -91,6 +91,9 @@ func (v *Volumes) Reconcile(ctx context.Context, l Ledger, csiDir string) error 
 				return fmt.Errorf("cluster: telling the store of this node's directories: %w", err)
 			}
 		}
+	}
+	if len(s.Deleted) == MaxKeys && len(moved) > 0 { // there may be more
+		return v.Reconcile(ctx, l, csiDir)
 	}
 	return nil
 }
