@@ -4,9 +4,130 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
+	"log"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/credentials"
+	"github.com/clusterparts/clusterparts/cluster/internal/feed"
+	"github.com/clusterparts/clusterparts/cluster/internal/heartbeat"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/internal/timing"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
+	"github.com/clusterparts/clusterparts/cluster/internal/uplink"
+	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-func (w *Workers) openPretended(context.Context, cluster.Config) error { return errors.ErrUnsupported }
+// pretendedWorker has a real connection, share and lease. For each pod it makes the calls that an agent would, and keeps no goroutine
+// and no file.
+type pretendedWorker struct {
+	*Workers
+	uplink *uplink.Uplink
+	share  feed.Share
+}
+
+func (w *Workers) openPretended(ctx context.Context, cfg cluster.Config) error {
+	p, forever, timings := &pretendedWorker{Workers: w}, context.Background(), timing.For(cfg.Failover)
+	token, err1 := trust.ParseToken(cfg.Token)
+	network, err2 := cfg.PodNetwork.Complete()
+	journal, err3 := feed.OpenJournal("", &p.share, false)
+	if err := errors.Join(err1, err2, err3, os.MkdirAll(cfg.Dir, 0o700)); err != nil {
+		return err
+	}
+	key, err := credentials.OpenWorker(credentials.Config{Dir: cfg.Dir, Cluster: "cluster", Node: cfg.Name, Token: &token, Patience: timings.Lease, Logger: cfg.Logger})
+	if err != nil {
+		return err
+	}
+	agreed := schema.Agreed{Version: schema.Version, Mode: string(network.Mode), NodeBits: network.NodeBits, Services: network.Services}
+	p.uplink = uplink.New(uplink.Config{
+		Hello: workerapi.Hello{Name: cfg.Name, Failover: cfg.Failover, Settings: agreed, Pods: network.Pods},
+		Join:  cfg.Join, Network: clusterparts.SystemNetwork{}, Credentials: key, Share: &p.share, Journal: journal,
+		WaitLocally: p.share.WaitRevision, ServeRequest: func(context.Context, net.Conn) {}, Logger: cfg.Logger,
+	})
+	var following sync.Once
+	addr, ready := netip.MustParseAddr("127.0.0.1"), make(chan struct{})
+	attributes := cluster.NodeAttributes{Addrs: []netip.Addr{addr}, Labels: cfg.Labels, Resources: cfg.Resources}
+	go func() { log.Fatal(p.uplink.Run(forever)) }()
+	go heartbeat.New(heartbeat.Config{
+		Registry: p.uplink, Replica: p.uplink, Addr: netip.AddrPortFrom(addr, 0), RunsPods: true, Timings: timings, Renewals: 4,
+		Attributes: func() cluster.NodeAttributes { return attributes }, BeforeJoin: func(context.Context) error { return nil }, WaitLocally: p.uplink.WaitRevision,
+		CaughtUp: func(s heartbeat.Session) { following.Do(func() { go p.followPods(forever, s.Prefixes[0]) }) },
+		Ready:    sync.OnceFunc(func() { close(ready) }), LeaseChanged: func() {}, Fatal: func(err error) { log.Fatal(err) },
+		Repeat: func(ctx context.Context, _ string, loop func(context.Context) error) {
+			retry.Forever(ctx, timings.Lease, loop, func(err error) { log.Print(cfg.Name, ": ", err) })
+		},
+	}).Run(forever)
+	select {
+	case <-ready:
+		return nil
+	case <-ctx.Done():
+		return errors.New(cfg.Name + " is not ready: " + p.uplink.DescribeWait())
+	}
+}
+
+func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
+	const pods = workload.Prefix + "pods/"
+	var holders []string // of the addresses
+	ready := map[string]bool{}
+	for ev, err := range p.share.Watch(ctx, raftstore.Range{Prefix: pods}) {
+		var row struct{ Status workload.PodStatus }
+		if err == nil && ev.Op == clusterparts.Put {
+			err = json.Unmarshal(ev.Value.Value, &row)
+		}
+		switch i := slices.Index(holders, ev.Key); {
+		case err != nil:
+			log.Fatal(err)
+		case ev.Op == clusterparts.Delete && i >= 0:
+			holders[i] = ""
+		case ev.Op == clusterparts.Put && (!row.Status.Ready || row.Status.Stop != ""):
+			if i < 0 {
+				if i = slices.Index(holders, ""); i < 0 {
+					i, holders = len(holders), append(holders, "")
+				}
+				holders[i] = ev.Key
+			}
+			pod, addr := &workload.Pod{Status: row.Status}, prefix.Addr().As4()
+			addr[3] += byte(2 + i)
+			pod.Namespace, pod.Name, _ = strings.Cut(ev.Key[len(pods):], "/")
+			pod.Status.Addrs = []netip.Addr{netip.AddrFrom4(addr)}
+			go func() {
+				for err := p.advancePod(ctx, pod, ev.Revision); err != nil && retry.Sleep(ctx, time.Second); err = p.advancePod(ctx, pod, ev.Revision) {
+					log.Print(err)
+				}
+			}()
+		}
+		before := len(ready)
+		if delete(ready, ev.Key); row.Status.Ready {
+			ready[ev.Key] = true
+		}
+		p.running.Add(int64(len(ready) - before))
+	}
+}
+
+// advancePod takes the one step that follows a version of a pod's row.
+func (p *pretendedWorker) advancePod(ctx context.Context, pod *workload.Pod, rev raftstore.Revision) error {
+	next := workload.PodStatus{Placement: pod.Status.Placement, Addrs: pod.Status.Addrs, Phase: workload.Starting}
+	if stops := pod.Status.Stop != ""; stops || pod.Status.Phase != workload.Pending {
+		if err := p.uplink.Settle(ctx, feed.Change{Revision: rev, Pod: pod.Key(), Stops: stops}); err != nil {
+			return err
+		}
+		if stops {
+			_, err := p.uplink.Release(ctx, pod, "")
+			return err
+		}
+		next.Phase, next.Ready, next.ReadySince = workload.Running, true, time.Now().UTC()
+	}
+	return p.uplink.Report(ctx, pod, func(s *workload.PodStatus) { *s = next })
+}
