@@ -59,6 +59,7 @@ type Network struct {
 	nodes   map[string]knownNode
 	reached map[netip.Prefix]reach // of the nodes that this one probes
 	chosen  bool                   // those are chosen from the present nodes
+	routed  bool                   // and the kernel has the ways to them
 }
 
 // knownNode is what the pod network knows of a node.
@@ -165,6 +166,7 @@ func (n *Network) SetNode(name string, s state.NodeStatus) {
 		delete(n.nodes, name)
 	}
 	sameWay, sameState := old.sameWay(node), old.Up == node.Up
+	n.routed = n.routed && sameWay
 	if n.chosen = n.chosen && sameWay && sameState; n.namespaces != nil && (!sameWay || !sameState && !isOtherWorker) {
 		node.Up = node.Up && !isOtherWorker
 		n.namespaces.setNodeRoutes(name, node)
@@ -188,6 +190,9 @@ func (n *Network) Sync() {
 	if n.namespaces != nil {
 		n.namespaces.syncRoutes()
 	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.routed = true
 }
 
 // Maintain repairs what others change in the kernel, until ctx ends.

@@ -67,7 +67,7 @@ func (n *Network) CheckReach(ctx context.Context) error {
 func (n *Network) takeDueProbes() map[netip.Prefix]netip.AddrPort {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if !n.chosen {
+	if !n.chosen && n.routed { // or a probe would take the default route
 		n.reached, n.chosen = n.chooseProbed(), true
 	}
 	var due []netip.Prefix

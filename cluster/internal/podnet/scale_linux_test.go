@@ -147,6 +147,7 @@ func TestEachNodeProbesFewAndIsProbed(t *testing.T) {
 	for i := range nodes {
 		n.SetNode(fmt.Sprint("n", i), statusOf(i))
 	}
+	n.Sync()
 	for name := range n.nodes {
 		n.cfg.Node, n.reached, n.chosen = name, nil, false
 		for range 5 {
