@@ -42,11 +42,13 @@ type Config struct {
 type Driver struct {
 	// Socket is the path of its Node service. Required.
 	Socket string
-	// ControllerSocket is that of its Controller service. One of the nodes that have it is elected to use it. Default: Socket.
+	// ControllerSocket is that of its Controller service. One of the servers that have it is elected to use it. Default: Socket.
 	ControllerSocket string
 	// PerNode is for a driver whose Controller service knows only its own machine's disks. Each node then makes and deletes its own
-	// volumes, and their pods stay there.
+	// volumes, and their pods stay there. The Controller service of a worker is called by a server that has this Driver too.
 	PerNode bool
+	// Name is the one that the driver must report. A server needs it to control a PerNode driver that runs only on workers. Default: any.
+	Name string
 }
 
 func (c *Config) defaultAndValidate() error {
@@ -60,6 +62,9 @@ func (c *Config) defaultAndValidate() error {
 		} else if slices.ContainsFunc(c.Drivers[:i], func(other Driver) bool { return other.Socket == d.Socket }) {
 			errs.Addf(path, "is %q again; must be unique", d.Socket)
 		}
+		if d.Name != "" && !isDriverName(d.Name) {
+			errs.Addf(fmt.Sprintf("Drivers[%d].Name", i), "is %.80q; must be like disks.example.com", d.Name)
+		}
 	}
 	if c.Timeout = cmp.Or(c.Timeout, 2*time.Minute); c.Timeout < time.Second || c.Timeout > time.Hour {
 		errs.Addf("Timeout", "is %v; must be 1s to 1h", c.Timeout)
@@ -72,28 +77,38 @@ func (c *Config) defaultAndValidate() error {
 	return errs.Err()
 }
 
+func isDriverName(name string) bool {
+	return (workload.PersistentVolume{Name: "a", Size: 1, Driver: name}).Validate() == nil
+}
+
+const addonName = "csi"
+
 // Addon returns the addon "csi". One value may be given to several nodes. While a driver answers, its node has the label
 // workload.LabelCSIDriver with its name. The node also gets the driver's topology as labels, and its limit of volumes as a resource.
 //
-// The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a node without gossip, and cluster.ErrNoStore.
+// The errors of cluster.Open are then joined *clusterparts.FieldErrors for cfg and for a server without gossip, and cluster.ErrNoStore.
 func Addon(cfg Config) cluster.Addon {
-	return cluster.Addon{Name: "csi", Open: func(n *cluster.Node) (cluster.Attachment, error) {
+	return cluster.Addon{Name: addonName, Open: func(n *cluster.Node) (cluster.Attachment, error) {
 		own := n.Config()
 		a := &addon{
 			Config: cfg, node: n, log: own.Logger.With("addon", "csi"), lease: timing.For(own.Failover).Lease,
-			dir: filepath.Join(own.Dir, "csi"), pods: poddir.Root(filepath.Join(own.Dir, "pods")), duties: make([]duty.Duty, len(cfg.Drivers)),
+			dir: filepath.Join(own.Dir, "csi"), pods: poddir.Root(filepath.Join(own.Dir, "pods")), duties: make([]duty.Duty, 2*len(cfg.Drivers)),
 			plugins: map[string]*plugin{}, unmounted: make(chan struct{}, 1),
 		}
 		switch err := a.defaultAndValidate(); {
 		case err != nil:
 			return cluster.Attachment{}, err
-		case n.Store == nil:
+		case n.KV == nil:
 			return cluster.Attachment{}, fmt.Errorf("csi: %w", cluster.ErrNoStore)
-		case n.Members == nil:
+		case n.Store != nil && n.Members == nil:
 			return cluster.Attachment{}, &clusterparts.FieldError{Object: "cluster.Parts", Path: "Gossip", Reason: "is required, since it has the node's labels"}
 		}
 		step := runner.Step{Name: "CSI volumes", Prepare: a.prepare, Undo: a.undo}
-		return cluster.Attachment{Run: a.run, Shutdown: a.shutdown, Steps: []runner.Step{step}}, nil
+		attachment := cluster.Attachment{Run: a.run, Shutdown: a.shutdown, Steps: []runner.Step{step}}
+		if n.Store == nil {
+			attachment.Serve = a.lendSocket
+		}
+		return attachment, nil
 	}}
 }
 
@@ -104,7 +119,7 @@ type addon struct {
 	lease     time.Duration
 	dir       string
 	pods      poddir.Root
-	duties    []duty.Duty // by driver: its Controller service
+	duties    []duty.Duty // two for each driver: its Controller service, and those of the workers
 	unmounted chan struct{}
 
 	locks chans.Locks // by volume
@@ -115,7 +130,7 @@ type addon struct {
 }
 
 func (a *addon) run(ctx context.Context) error {
-	volumes, err := table.OpenCache(ctx, table.New[workload.PersistentVolume](a.node.Store, a.node.PersistentVolumes.Prefix()))
+	volumes, err := table.OpenCache(ctx, table.NewOn[workload.PersistentVolume](a.node.Share.KV, a.node.PersistentVolumes.Prefix()))
 	if err != nil {
 		return err
 	}
@@ -127,8 +142,17 @@ func (a *addon) run(ctx context.Context) error {
 			a.repeatQuietly(ctx, d.Socket, func() error { return a.register(ctx, d) })
 			return nil
 		})
+		if a.node.Store == nil {
+			continue
+		}
+		if d.PerNode {
+			g.Go(func() error {
+				a.duties[2*i+1].Run(ctx, a.lease, a.log, "controlling the volumes of workers", func(ctx context.Context) error { return a.controlWorkers(ctx, d, volumes) })
+				return nil
+			})
+		}
 		g.Go(func() error {
-			a.duties[i].Run(ctx, a.lease, a.log, "controlling volumes", func(ctx context.Context) error { return a.control(ctx, d, volumes) })
+			a.duties[2*i].Run(ctx, a.lease, a.log, "controlling volumes", func(ctx context.Context) error { return a.control(ctx, d, volumes) })
 			return nil
 		})
 	}
@@ -155,8 +179,10 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if err != nil {
 		return err
 	}
-	if p.Driver = d; (workload.PersistentVolume{Name: "a", Size: 1, Driver: p.name}).Validate() != nil {
+	if p.Driver = d; !isDriverName(p.name) {
 		return fmt.Errorf("its name %.80q is invalid", p.name)
+	} else if d.Name != "" && d.Name != p.name {
+		return fmt.Errorf("its name is %s, and Driver.Name %s", p.name, d.Name)
 	}
 	a.mu.Lock()
 	other := a.plugins[p.name]
@@ -166,7 +192,7 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if a.mu.Unlock(); other != nil {
 		return fmt.Errorf("the driver at %s has the name %s too", other.Socket, p.name)
 	}
-	err = a.node.Members.Set(func(own *membership.Attributes) {
+	err = a.node.SetAttributes(func(own *membership.Attributes) {
 		labels := clusterparts.Labels{workload.LabelCSIDriver + p.name: "true"}
 		maps.Copy(labels, own.Labels)
 		maps.Copy(labels, p.topology)
@@ -179,7 +205,7 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if err != nil {
 		return err
 	}
-	defer a.node.Members.Set(func(own *membership.Attributes) { //nolint:errcheck // it fails only when the node is closed
+	defer a.node.SetAttributes(func(own *membership.Attributes) { //nolint:errcheck // it fails only when the node is closed
 		if ctx.Err() == nil {
 			delete(own.Labels, workload.LabelCSIDriver+p.name)
 		}

@@ -3,6 +3,7 @@ package csi
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,6 +23,7 @@ import (
 // controller makes a driver's Controller service do what the rows of its volumes ask for, with one call at a time for each.
 type controller struct {
 	*addon
+	home    string // the node that the driver runs on
 	plugin  *plugin
 	volumes *table.Cache[workload.PersistentVolume]
 	conn    connection
@@ -29,14 +31,14 @@ type controller struct {
 	can     map[spec.ControllerServiceCapability_RPC_Type]bool
 	fence   []raftstore.WriteOption
 
-	rejoining schema.Rejoining
+	rejoining *schema.Rejoining
 
 	hasService, hasTopology, growsOffline bool
 }
 
 // control runs until the driver stops answering, so that another node takes over.
 func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[workload.PersistentVolume]) error {
-	c := &controller{addon: a, volumes: volumes, conn: a.connect(cmp.Or(d.ControllerSocket, d.Socket))}
+	c := &controller{addon: a, home: a.node.Name(), rejoining: new(schema.Rejoining), volumes: volumes, conn: a.connect(cmp.Or(d.ControllerSocket, d.Socket))}
 	for wait := (retry.Backoff{First: 50 * time.Millisecond, Max: a.lease}); ; {
 		name, err := askName(ctx, c.conn)
 		if err != nil && d.ControllerSocket != "" { // of the other socket, register warns
@@ -50,6 +52,9 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		}
 	}
 	if err := c.inspect(ctx); err != nil {
+		if c.hasService && status.Code(err) == codes.Unimplemented { // a driver reports the services of all its instances, and this one only serves its node
+			<-ctx.Done()
+		}
 		return err
 	}
 	g, ctx := errgroup.WithContext(ctx)
@@ -78,9 +83,6 @@ func (c *controller) inspect(ctx context.Context) error {
 	for _, ability := range abilities.GetCapabilities() {
 		c.can[ability.GetRpc().GetType()] = true
 	}
-	if status.Code(err) == codes.Unimplemented { // a driver reports the services of all its instances, and this one only serves its node
-		<-ctx.Done()
-	}
 	return err
 }
 
@@ -92,7 +94,7 @@ func (c *controller) reconcileAll(ctx context.Context, held *raftstore.Held) err
 }
 
 func (c *controller) isOwn(v workload.PersistentVolume) bool {
-	return v.Driver == c.plugin.name && (!c.plugin.PerNode || v.Node == c.node.Name() || v.Node == "" && (v.Handle == "" || len(v.Nodes) > 0))
+	return v.Driver == c.plugin.name && (!c.plugin.PerNode || v.Node == c.home || v.Node == "" && (v.Handle == "" || len(v.Nodes) > 0))
 }
 
 func (c *controller) reconcile(ctx context.Context, name string) (time.Duration, error) {
@@ -158,7 +160,13 @@ func (c *controller) store(ctx context.Context, v workload.PersistentVolume, cha
 	_, err := c.node.PersistentVolumes.Report(ctx, v.Name, func(v *workload.PersistentVolume) error {
 		v.Status.Message = ""
 		change(v)
-		return nil
+		if c.home == c.node.Name() {
+			return nil
+		}
+		if text, _ := json.Marshal(v.Status); len(text) > 64<<10 { // a worker's answer is input
+			return errors.New("the driver's answer is too large")
+		}
+		return v.Validate()
 	}, c.fence...)
 	return ignoreNoRow(err)
 }

@@ -56,8 +56,8 @@ func logRun(ctx context.Context, r cluster.Running) error {
 }
 
 func (a *array) runCluster(inMemory bool, configure func(node string) csi.Config, test func(*lab)) {
-	cfg := cluster.LocalConfig{Nodes: len(nodeNames), InMemory: inMemory, Node: cluster.Config{Run: logRun}, Configure: func(c *cluster.Config) {
-		if c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}; a.storesOnDisk {
+	cfg := cluster.LocalConfig{Nodes: len(a.servers), Workers: len(a.workers), InMemory: inMemory, Node: cluster.Config{Run: logRun}, Configure: func(c *cluster.Config) {
+		if c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}; a.storesOnDisk && slices.Contains(a.servers, c.Name) {
 			c.Tune = func(p *cluster.Parts) { p.Store.FS = nil }
 		}
 	}}
@@ -86,7 +86,7 @@ func simulate(t *testing.T, tune func(*array), test func(*lab)) {
 		if tune != nil {
 			tune(a)
 		}
-		for _, node := range nodeNames {
+		for _, node := range slices.Concat(a.servers, a.workers) {
 			sockets[node] = bufconn.Listen(1 << 14)
 			server := a.newServer(node)
 			go server.Serve(sockets[node])
@@ -102,6 +102,9 @@ func simulate(t *testing.T, tune func(*array), test func(*lab)) {
 			d := csi.Driver{Socket: node, PerNode: a.perNode}
 			if a.controllers != nil && !slices.Contains(a.controllers, node) {
 				d.ControllerSocket = "missing"
+			}
+			if a.onlyOnWorkers && slices.Contains(a.servers, node) {
+				d.Socket, d.Name = "missing", driverName
 			}
 			return csi.Config{Drivers: []csi.Driver{d}, Dial: dial}
 		}, test)
@@ -133,7 +136,7 @@ func (l *lab) volume() workload.PersistentVolume {
 // putDatabase asks for the pod db-0 on one of some nodes.
 func (l *lab) putDatabase(nodes ...string) {
 	l.t.Helper()
-	for _, name := range nodeNames {
+	for _, name := range slices.Concat(l.servers, l.workers) {
 		l.check(l.n.Nodes.Update(l.ctx, name, func(i *cluster.NodeInfo) error { i.Cordoned = !slices.Contains(nodes, name); return nil }))
 	}
 	l.check(l.n.Sets.Put(l.ctx, "default/db", workload.Set{Kind: workload.StatefulSet, Replicas: 1, Claims: []workload.Claim{{Name: "data", Size: 100}}}))
@@ -373,7 +376,8 @@ func TestRestartedNodeKeepsItsMountsAndClearsThem(t *testing.T) {
 func TestInvalidConfig(t *testing.T) {
 	for path, cfg := range map[string]csi.Config{
 		"Drivers": {}, "Drivers[0].Socket": {Drivers: []csi.Driver{{}}}, "Drivers[1].Socket": {Drivers: []csi.Driver{{Socket: "a"}, {Socket: "a"}}},
-		"Timeout": {Drivers: []csi.Driver{{Socket: "a"}}, Timeout: 30},
+		"Drivers[0].Name": {Drivers: []csi.Driver{{Socket: "a", Name: "a/b"}}},
+		"Timeout":         {Drivers: []csi.Driver{{Socket: "a"}}, Timeout: 30},
 	} {
 		_, err := cluster.Open(cluster.Config{Name: "a", Dir: t.TempDir(), Addons: []cluster.Addon{csi.Addon(cfg)}})
 		if field, ok := errors.AsType[*clusterparts.FieldError](err); !ok || field.Path != path {

@@ -32,6 +32,8 @@ type array struct {
 
 	cannotAttach, growsOffline, perNode bool
 	storesOnDisk                        bool // the nodes' stores are, so that they can be restored
+	servers, workers                    []string
+	onlyOnWorkers                       bool // the driver runs
 	expectsInvalidRequests              bool
 	controllers                         []string          // the nodes whose Controller service is used; default: all
 	secret                              string            // if not empty, each call that takes secrets must have it
@@ -56,7 +58,7 @@ type disk struct {
 }
 
 func newArray(t *testing.T) *array {
-	return &array{t: t, dir: t.TempDir(), disks: map[string]*disk{}, mount: os.Symlink, unmount: os.Remove}
+	return &array{t: t, servers: nodeNames, dir: t.TempDir(), disks: map[string]*disk{}, mount: os.Symlink, unmount: os.Remove}
 }
 
 func (a *array) locked(f func()) {

@@ -57,14 +57,14 @@ func (a *addon) withVolume(ctx context.Context, name string, f func(volumeDir) e
 
 func (a *addon) prepare(ctx context.Context, r *runner.Running) error {
 	for _, name := range r.Claims {
-		claim, err := a.node.Claims.Get(ctx, r.Namespace+"/"+name, raftstore.Local())
+		claim, err := a.node.Share.Claims.Get(ctx, r.Namespace+"/"+name, raftstore.Local())
 		if claim.Value.Status.Volume == "" {
 			if ignoreNoRow(err) != nil {
 				return err
 			}
 			continue
 		}
-		row, err := a.node.PersistentVolumes.Get(ctx, claim.Value.Status.Volume, raftstore.Local())
+		row, err := a.node.Share.PersistentVolumes.Get(ctx, claim.Value.Status.Volume, raftstore.Local())
 		if err == nil && row.Value.IsCSI() {
 			err = a.withVolume(ctx, row.Key, func(d volumeDir) error {
 				dirs := map[string]string{name: d.target(r.Key())}
@@ -99,8 +99,11 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	if err != nil {
 		return err
 	}
-	if v, err = a.awaitAttachment(ctx, p, v.Name); err != nil {
-		return err
+	// No other node can have been given a volume of this machine's own, so a worker mounts it after a reboot without its servers.
+	if at := v.Status.Attachment(a.node.Name()); !p.PerNode || !wasMounted || !isUsable(at) || at.Since != before.Attachment().Since {
+		if v, err = a.awaitAttachment(ctx, p, v.Name); err != nil {
+			return err
+		}
 	}
 	at := v.Status.Attachment(a.node.Name())
 	if wasMounted && before.Attachment().Since != at.Since { // it was taken from this node meanwhile
@@ -111,7 +114,11 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 			return errors.New("pods that are yet to stop have it mounted from an earlier attachment")
 		}
 	}
-	record := volume.Record{Cluster: a.node.Store.Stats().Cluster, Boot: bootid.Read(), Volume: v}
+	self, err := a.node.Share.Nodes.Get(ctx, a.node.Name(), raftstore.Local())
+	if err != nil {
+		return err
+	}
+	record := volume.Record{Cluster: self.Value.Status.Cluster, Boot: bootid.Read(), Volume: v}
 	record.Volume.Status.Attachments = []workload.VolumeAttachment{*at}
 	if err := errors.Join(os.MkdirAll(d.user(pod), 0o755), volume.WriteRecord(string(d), record)); err != nil {
 		return err

@@ -131,7 +131,7 @@ func isReadOnly(v workload.PersistentVolume) bool {
 
 func (a *addon) readSecret(ctx context.Context, v workload.PersistentVolume, use string) (values map[string]string, err error) {
 	if key := v.Secrets[use]; key != "" {
-		row, err := a.node.Secrets.Get(ctx, key, raftstore.Local())
+		row, err := a.node.Share.Secrets.Get(ctx, key, raftstore.Local())
 		if err != nil {
 			return nil, fmt.Errorf("reading the Secret %s: %v", key, err) //nolint:errorlint // the volume is not what is missing
 		}

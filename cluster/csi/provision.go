@@ -11,6 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 	spec "github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -102,8 +103,12 @@ func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume
 // findTopologies returns those of the nodes that may have the volume: the one of its first pod, or else all that its class allows.
 func (c *controller) findTopologies(ctx context.Context, v workload.PersistentVolume) (*spec.TopologyRequirement, error) {
 	var all []*spec.Topology
-	for row, err := range c.node.Nodes.All(ctx) {
-		if err != nil {
+	nodes := c.node.Nodes.All(ctx)
+	if v.Node != "" { // there may be thousands
+		nodes = func(yield func(table.Row[cluster.NodeInfo], error) bool) { yield(c.node.Nodes.Get(ctx, v.Node)) }
+	}
+	for row, err := range nodes {
+		if ignoreNoRow(err) != nil {
 			return nil, err
 		}
 		labels, segments := row.Value.AllLabels(), map[string]string{}
@@ -113,7 +118,7 @@ func (c *controller) findTopologies(ctx context.Context, v workload.PersistentVo
 			}
 		}
 		isKnown := slices.ContainsFunc(all, func(t *spec.Topology) bool { return maps.Equal(t.GetSegments(), segments) })
-		if len(segments) > 0 && !isKnown && reaches(row.Value, v) {
+		if err == nil && len(segments) > 0 && !isKnown && reaches(row.Value, v) {
 			all = append(all, &spec.Topology{Segments: segments})
 		}
 	}
@@ -144,15 +149,15 @@ func termsOf(topologies []*spec.Topology) (terms []scheduler.NodeTerm) {
 	return terms
 }
 
-// adopt makes a volume of a PerNode driver this node's, if it may be and no other node is quicker.
+// adopt makes a volume of a PerNode driver that of the driver's node, if it may be and no other node is quicker.
 func (c *controller) adopt(ctx context.Context, v workload.PersistentVolume) (tried bool, err error) {
-	self, err := c.node.Nodes.Get(ctx, c.node.Name())
+	self, err := c.node.Nodes.Get(ctx, c.home)
 	if err != nil || !reaches(self.Value, v) {
 		return false, err
 	}
 	return true, c.store(ctx, v, func(v *workload.PersistentVolume) {
 		if v.Node == "" {
-			v.Node = c.node.Name()
+			v.Node = c.home
 		}
 	})
 }

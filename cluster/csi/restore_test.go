@@ -2,8 +2,10 @@ package csi_test
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,7 +24,7 @@ func (l *lab) backUp() *bytes.Buffer {
 
 // restore opens only n1. What is mounted stays so.
 func (l *lab) restore(backup *bytes.Buffer) {
-	for _, name := range nodeNames {
+	for _, name := range slices.Concat(l.servers, l.workers) {
 		l.check(0, l.Node(name).Close())
 		l.check(0, os.RemoveAll(filepath.Join(l.Node(name).Config().Dir, "store")))
 	}
@@ -37,7 +39,12 @@ func (l *lab) open(names ...string) {
 	for _, name := range names {
 		n, err := l.Start(name)
 		l.check(0, err)
-		l.check(0, n.WaitReady(l.ctx))
+		if err = n.WaitReady(l.ctx); errors.Is(err, raftstore.ErrCluster) && n.Store == nil { // a worker has learnt of the restore
+			<-n.Done()
+			l.open(name)
+			continue
+		}
+		l.check(0, err)
 	}
 }
 
