@@ -92,7 +92,7 @@ func (r *repository) storeBlob(ctx context.Context, blob oci.Descriptor) error {
 		}
 		defer file.Close()
 		d := &download{from: r, blob: blob, file: file, digester: blob.Digest.Algorithm().Digester()}
-		if r.peers != nil {
+		if r.peers != nil && r.peers.Find != nil {
 			var done func(bool)
 			d.peers, done = r.peers.Find(ctx, blobshare.Blob{Host: r.host, Digest: blob.Digest.String()})
 			defer func() { done(dir.fileSize(blobPath(blob.Digest)) >= 0) }()

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 
+	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/storedir"
 )
@@ -18,6 +19,8 @@ var (
 
 // errNoCopy means that a node has no file of a blob, or that no node has.
 var errNoCopy = errors.New("there is no copy")
+
+var errOnWorker = refuse(http.StatusMisdirectedRequest, "UNSUPPORTED", "this node is a worker; use the registry of a server")
 
 // refusal is an error in the terms of the distribution specification.
 type refusal struct {
@@ -37,6 +40,8 @@ func (e *refusal) Unwrap() error {
 		return image.ErrInvalid
 	case http.StatusNotFound:
 		return image.ErrNotFound
+	case http.StatusMisdirectedRequest:
+		return cluster.ErrNoStore
 	}
 	return nil
 }

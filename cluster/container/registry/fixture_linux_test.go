@@ -3,6 +3,7 @@ package registry_test
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
@@ -101,20 +102,30 @@ func (m *member) Write(line []byte) (int, error) {
 }
 
 func newSite(t *testing.T, nodes int, outside http.RoundTripper) *site {
+	return newSiteWithWorkers(t, nodes, 0, outside)
+}
+
+func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTripper) *site {
 	s := &site{t: t, members: map[string]*member{}}
-	for i := range nodes {
+	for i := range nodes + workers {
 		// An image store's layers need extended attributes, which tmpfs has for ordinary users only from Linux 6.6.
 		m := &member{t: t, dir: newDisk(t, "64m"), images: must(image.Open(image.Config{Dir: t.TempDir(), Transport: outside}))}
 		t.Cleanup(func() { m.images.Close() })
-		s.members[fmt.Sprint("n", i+1)] = m
+		if i < nodes {
+			s.members[fmt.Sprint("n", i+1)] = m
+		} else {
+			s.members[fmt.Sprint("w", i+1-nodes)] = m
+		}
 	}
-	s.LocalCluster = must(cluster.Local(t.Context(), cluster.LocalConfig{Nodes: nodes, InMemory: true, Configure: func(c *cluster.Config) {
+	s.LocalCluster = must(cluster.Local(t.Context(), cluster.LocalConfig{Nodes: nodes, Workers: workers, InMemory: true, Configure: func(c *cluster.Config) {
 		m := s.members[c.Name]
 		log := slog.New(slog.NewTextHandler(m, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		m.Registry = must(registry.Open(registry.Config{Dir: m.dir, Logger: log, Images: m.images, MaxBlobBytes: 32 << 20, CollectAfter: 20 * time.Second, Users: []registry.User{
 			{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
 		}}))
-		c.Addons = []cluster.Addon{m.Addon()}
+		if c.Addons = []cluster.Addon{m.Addon()}; workers > 0 {
+			c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
+		}
 	}}))
 	t.Cleanup(func() { check(s.Close()) })
 	return s

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"encoding/json"
 	"maps"
 	"slices"
 
@@ -11,27 +12,69 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
-	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 const wantedCopies = 3
 
-// nodeSet has the cluster's nodes by name.
+// nodeSet has the cluster's servers by name. A worker keeps no blobs.
 type nodeSet map[string]nodeInfo
 
 type nodeInfo struct {
-	state state.NodeState
-	zone  string
+	state    state.NodeState
+	zone     string
+	isWorker bool
 }
 
-// readNodes reads this node's replica, which is as new as the caller's last read.
-func (r *Registry) readNodes(ctx context.Context) (nodeSet, error) {
-	nodes := nodeSet{}
-	for row, err := range r.node.Nodes.All(ctx, raftstore.Local()) {
-		if err != nil {
-			return nil, err
+const serversIndex = "servers"
+
+// serverCache finds the few servers among thousands of nodes. It is opened when it is first needed.
+type serverCache struct {
+	opening chans.Locks
+	rows    any // a *table.Cache[nodeInfo], which each importer would compile again if it could reach it
+}
+
+func (c *serverCache) close() {
+	if rows, isOpen := c.rows.(*table.Cache[nodeInfo]); isOpen {
+		_ = rows.Close() // it never fails
+	}
+}
+
+func (r *Registry) openServerCache(ctx context.Context) error {
+	if r.servers.rows != nil {
+		return nil
+	}
+	nodes := table.New(r.node.Store, r.node.Nodes.Prefix(), table.Index[nodeInfo]{Name: serversIndex, Keys: func(n nodeInfo) []string {
+		if n.isWorker || n.state == "" {
+			return nil
 		}
-		nodes[row.Key] = nodeInfo{row.Value.Status.State, row.Value.AllLabels()[clusterparts.LabelZone]}
+		return []string{serversIndex}
+	}})
+	nodes.Codec.Decode = func(data []byte, n *nodeInfo) error {
+		var row state.NodeInfo
+		err := json.Unmarshal(data, &row)
+		*n = nodeInfo{row.Status.State, row.AllLabels()[clusterparts.LabelZone], row.Status.Worker}
+		return err
+	}
+	rows, err := table.OpenCache(ctx, nodes)
+	if err == nil {
+		r.servers.rows = rows
+	}
+	return err
+}
+
+// readNodes is as new as the caller's last read. It must run within [Registry.call].
+func (r *Registry) readNodes(ctx context.Context) (nodeSet, error) {
+	if err := r.servers.opening.With(ctx, "", func() error { return r.openServerCache(ctx) }); err != nil {
+		return nil, err
+	}
+	rows, nodes := r.servers.rows.(*table.Cache[nodeInfo]), nodeSet{}
+	if err := rows.WaitRevision(ctx, r.node.Store.Revision()); err != nil {
+		return nil, err
+	}
+	for _, row := range rows.By(serversIndex, serversIndex) {
+		nodes[row.Key] = row.Value
 	}
 	return nodes, nil
 }

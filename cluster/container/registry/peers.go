@@ -27,7 +27,13 @@ func (r *Registry) peerHandler() http.Handler {
 	mux.Handle("GET /copies/{digest}", r.handle(r.getCopy))
 	mux.Handle("PUT /copies/{digest}", r.handle(r.putCopy))
 	mux.Handle("GET /layers/{digest}/{host}", r.handle(r.getLayer))
-	return mux
+	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
+		if req.Context().Value(workerKey{}) != nil {
+			r.handle(r.routeForWorker)(w, req)
+		} else {
+			mux.ServeHTTP(w, req)
+		}
+	})
 }
 
 // peers is HTTP over the connections between the nodes' addons. It is its own server's listener.
@@ -45,7 +51,9 @@ func discardedLog() *log.Logger { return log.New(io.Discard, "", 0) }
 func newPeers(node *cluster.Node, handler http.Handler) *peers {
 	p := &peers{node: node, incoming: make(chan net.Conn)}
 	p.life, p.stop = context.WithCancel(context.Background())
-	p.server = &http.Server{Handler: handler, ReadHeaderTimeout: clientTimeout, IdleTimeout: clientTimeout, ErrorLog: discardedLog()}
+	p.server = &http.Server{
+		Handler: handler, ConnContext: noteWorker, MaxHeaderBytes: 64 << 10, ReadHeaderTimeout: clientTimeout, IdleTimeout: clientTimeout, ErrorLog: discardedLog(),
+	}
 	p.transport = &http.Transport{DialContext: p.dial, DisableCompression: true, MaxIdleConnsPerHost: parallelBlobs, IdleConnTimeout: clientTimeout / 2}
 	return p
 }
@@ -115,6 +123,9 @@ func (p *peers) dial(ctx context.Context, _, address string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	defer context.AfterFunc(p.life, cancel)()
+	if p.node.Store == nil {
+		return p.node.DialAddon(ctx, ownServer, addonName)
+	}
 	c, err := p.node.DialAddon(ctx, string(name), addonName)
 	if err != nil || string(name) == p.node.Name() {
 		return c, err

@@ -31,6 +31,7 @@ type Registry struct {
 	dir     directory
 	lock    *os.File
 	uploads uploads
+	servers serverCache
 
 	// These are set before isAttached, and do not change afterwards.
 	node *cluster.Node
@@ -58,7 +59,7 @@ type Stats struct {
 	Bytes     int64  // of those
 	Lacking   int64  // blobs of the cluster that have too few copies
 	Pushes    uint64 // manifests that this node has accepted
-	Denied    uint64 // requests with wrong credentials, or without the right to write
+	Denied    uint64 // requests with wrong credentials, or without the right to what they ask
 	Copied    uint64 // blobs that this node has copied from others
 	Collected uint64 // blobs that this node has deleted
 }
@@ -79,7 +80,8 @@ func Open(config Config) (*Registry, error) {
 	return r, nil
 }
 
-// Addon returns the addon for cluster.Config.Addons of one node, which needs a store. Every node of the cluster must have one.
+// Addon returns the addon for cluster.Config.Addons of one node, which needs a store or is a worker. Every server must have one, and
+// each worker whose pods name [Host]. A worker keeps and serves nothing: its Config.Images pulls those images through its server.
 func (r *Registry) Addon() cluster.Addon { return cluster.Addon{Name: addonName, Open: r.attach} }
 
 func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
@@ -90,8 +92,14 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 		return cluster.Attachment{}, r.Err()
 	case r.isAttached.Load():
 		return cluster.Attachment{}, errors.New("another node has this registry; open one for each")
-	case node.Store == nil:
+	case node.KV == nil:
 		return cluster.Attachment{}, cluster.ErrNoStore
+	case node.Store == nil:
+		r.node, r.peers = node, newPeers(node, nil)
+		if r.isAttached.Store(true); r.cfg.Images != nil {
+			blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{Registry: Host, Transport: serverTransport{r.peers}})
+		}
+		return cluster.Attachment{Stats: func() any { return r.Stats() }, Close: r.Close}, nil
 	}
 	r.node, r.tables, r.peers = node, newTables(node.Store), newPeers(node, r.peerHandler())
 	r.calls.Go(r.peers.serve)
@@ -99,7 +107,9 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 	if r.cfg.Images != nil {
 		blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{Registry: Host, Transport: r.peers.to(node.Name()), Find: r.findSources, Open: r.openLayer})
 	}
-	return cluster.Attachment{Run: r.sweepRegularly, Serve: r.peers.accept, Stats: func() any { return r.Stats() }, Close: r.Close}, nil
+	return cluster.Attachment{
+		Run: r.sweepRegularly, Serve: r.peers.accept, ServeWorker: r.peers.acceptWorker, Stats: func() any { return r.Stats() }, Close: r.Close,
+	}, nil
 }
 
 // Close ends the requests that run, and waits for them. The node calls it; call it yourself if cluster.Open has failed.
@@ -115,6 +125,7 @@ func (r *Registry) Close() error {
 			r.peers.close()
 		}
 		r.calls.Wait()
+		r.servers.close()
 		storedir.Unlock(r.lock)
 		close(r.done)
 	})
@@ -141,6 +152,8 @@ func (r *Registry) call(ctx context.Context, body func(context.Context) error) e
 	err := r.Err()
 	if err == nil && !r.isAttached.Load() {
 		err = ErrNoNode
+	} else if err == nil && r.node.Store == nil {
+		err = errOnWorker
 	}
 	if err == nil {
 		r.calls.Add(1)
@@ -163,7 +176,7 @@ func (r *Registry) call(ctx context.Context, body func(context.Context) error) e
 // before it; the default tag is "latest". Push returns the name with the digest, which stands for this image for good.
 //
 // Errors: *clusterparts.FieldError, image.ErrNotFound, image.ErrTooLarge, image.ErrDiskFull, ErrUnavailable, ErrNoNode,
-// clusterparts.ErrClosed, ctx's and the store's.
+// cluster.ErrNoStore on a worker, clusterparts.ErrClosed, ctx's and the store's.
 func (r *Registry) Push(ctx context.Context, name, to string) (pinned string, err error) {
 	repository, tag, hasTag := strings.Cut(strings.TrimPrefix(to, Host+"/"), ":")
 	if !hasTag {

@@ -38,7 +38,8 @@ func (r *Registry) sweepRegularly(ctx context.Context) error {
 	var swept nodeSet
 	for last := (time.Time{}); retry.Sleep(ctx, min(nodesInterval, interval)); {
 		r.uploads.removeStale(r.cfg.CollectAfter)
-		nodes, err := r.readNodes(ctx)
+		var nodes nodeSet
+		err := r.call(ctx, func(ctx context.Context) (err error) { nodes, err = r.readNodes(ctx); return err })
 		if err == nil && (time.Since(last) >= interval || !maps.Equal(nodes, swept)) {
 			last, swept, err = time.Now(), nodes, r.call(ctx, s.sweep)
 		}

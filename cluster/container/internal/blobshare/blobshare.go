@@ -13,7 +13,7 @@ type Blob struct {
 	Digest string
 }
 
-// Peers connects a store with those of other machines. All fields are required, and calls are concurrent.
+// Peers connects a store with those of other machines. Find and Open may both be nil. Calls are concurrent.
 type Peers struct {
 	// Registry is a host in images' names that is asked through Transport alone: without TLS, mirrors or peers.
 	Registry  string
