@@ -24,7 +24,7 @@ func (s *simulation) expectStarts(after string, want int) {
 }
 
 func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
-	simulate(t, cluster.LocalConfig{Nodes: 4, Configure: workersOnly}, func(s *simulation) {
+	simulate(t, cluster.LocalConfig{Nodes: 4, Configure: learnersOnly}, func(s *simulation) {
 		n := s.Node("n4")
 		putMap := func(key, value string) {
 			must(n.ConfigMaps.Put(s.ctx, key, cluster.ConfigMap{Data: map[string]string{"LEVEL": value}, Labels: map[string]string{"at": time.Now().Format("150405")}}))(t)

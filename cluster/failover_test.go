@@ -62,7 +62,7 @@ func counter(t *testing.T) func(context.Context, cluster.Running) error {
 		last := -1
 		for retry.Sleep(ctx, 300*time.Millisecond) {
 			seen := 0
-			_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			_, err := r.KV.Update(ctx, func(tx *raftstore.Tx) error {
 				kv, _ := tx.Get("/count/" + r.Name)
 				seen, _ = strconv.Atoi(string(kv.Value))
 				tx.Put("/count/"+r.Name, []byte(strconv.Itoa(seen+1)))
@@ -92,10 +92,33 @@ func exclusiveSet(version int) workload.Set {
 // Links have latency, so a cut a moment after an update meets each step of a pod's life. The simulation counts the copies. One unit
 // is ten cuts: scale 5 makes 1,000.
 func TestAtMostOneNeverRunsTwice(t *testing.T) {
+	cutAtEachStep(t, cluster.LocalConfig{}, (*simulation).disturbNode)
+}
+
+// The same on workers, whose server also goes while they are disturbed, or is cut off together with them.
+func TestAtMostOneNeverRunsTwiceOnWorkers(t *testing.T) {
+	cfg := withWorkers(3, cluster.LocalConfig{Node: cluster.Config{Tune: permitWorkers("/count/")}})
+	cutAtEachStep(t, cfg, func(s *simulation, rng *rand.Rand, victim string, limit time.Duration) {
+		switch server := cmp.Or(s.serverOf(victim), "n1"); rng.IntN(4) {
+		case 0:
+			s.disturbNode(rng, server, limit)
+			s.disturbNode(rng, victim, limit)
+		case 1:
+			s.Partition(victim, server)
+			time.Sleep(time.Duration(rng.Int64N(int64(3 * limit))))
+			s.Heal()
+		default:
+			s.disturbNode(rng, victim, limit)
+		}
+	})
+}
+
+func cutAtEachStep(t *testing.T, cfg cluster.LocalConfig, disturb func(*simulation, *rand.Rand, string, time.Duration)) {
 	for seed := range scale.Seeds(t, scale.ForRace(20, 10)) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		limit := []time.Duration{2 * time.Second, 3 * time.Second, 5 * time.Second}[rng.IntN(3)]
-		simulate(t, cluster.LocalConfig{Node: cluster.Config{Failover: limit, Run: counter(t)}}, func(s *simulation) {
+		cfg.Node.Failover, cfg.Node.Run = limit, counter(t)
+		simulate(t, cfg, func(s *simulation) {
 			for _, n := range s.Nodes() {
 				s.SetLatency(n.Name(), time.Duration(1+rng.IntN(5))*time.Millisecond)
 			}
@@ -113,7 +136,7 @@ func TestAtMostOneNeverRunsTwice(t *testing.T) {
 					time.Sleep(limit + time.Duration(rng.IntN(150))*time.Millisecond)
 					victim = cmp.Or(s.pod(s.Node("n1"), "default/room-1").Status.Node, victim)
 				}
-				s.disturbNode(rng, cmp.Or(victim, "n1"), limit)
+				disturb(s, rng, cmp.Or(victim, s.Nodes()[len(s.Nodes())-1].Name()), limit)
 			}
 			s.rollOut(s.Node("n1"), "default/room", set)
 			s.within(time.Minute, "both run", func() bool { return len(s.runs()) == 2 })
@@ -219,15 +242,15 @@ func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
 	})
 }
 
-// workersOnly keeps the pods off the voters.
-func workersOnly(c *cluster.Config) {
+// learnersOnly keeps the pods off the voters.
+func learnersOnly(c *cluster.Config) {
 	if !c.Learner {
 		c.Run = nil
 	}
 }
 
 func TestBrakeHoldsWhileMostNodesAreDown(t *testing.T) {
-	simulate(t, cluster.LocalConfig{Nodes: 7, Configure: workersOnly}, func(s *simulation) {
+	simulate(t, cluster.LocalConfig{Nodes: 7, Configure: learnersOnly}, func(s *simulation) {
 		n := s.Node("n1")
 		s.rollOut(n, "default/web", webSet(4, "1"))
 		s.Partition("n4", "n5", "n6")

@@ -282,7 +282,7 @@ func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
 	cfg := cluster.LocalConfig{Nodes: 4}
 	second := false
 	cfg.Configure = func(c *cluster.Config) {
-		if workersOnly(c); second {
+		if learnersOnly(c); second {
 			c.Tune = func(p *cluster.Parts) { p.Store.Dir += "-second" }
 		}
 	}

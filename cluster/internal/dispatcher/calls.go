@@ -24,9 +24,9 @@ func newHandlers() workerapi.Handlers[*session] {
 	handleMethod(h, workerapi.ReportMetric, 1, (*session).reportPodMetric)
 	handleMethod(h, workerapi.Sync, 1, (*session).syncFeed)
 	handleMethod(h, workerapi.Settle, 1, (*session).settleChange)
-	handleMethod(h, workerapi.AddNamespace, 10, (*session).addNamespace)
 	handleMethod(h, workerapi.SurveyStorage, costOfShare, (*session).surveyStorage)
 	handleMethod(h, workerapi.EnterFinding, 10, (*session).enterFinding)
+	handleMethod(h, workerapi.AddNamespace, 1, (*session).addNamespace)
 	return h
 }
 
@@ -75,6 +75,9 @@ func (s *session) addNamespace(ctx context.Context, name string) (raftstore.Revi
 		return 0, &clusterparts.FieldError{Object: "Namespace", Path: "name", Reason: why}
 	}
 	f, err := s.feed.Await(ctx)
+	if err == nil {
+		_, err = s.awaitIndex(ctx, s.cfg.Store.Revision())
+	}
 	if err != nil {
 		return 0, err
 	}

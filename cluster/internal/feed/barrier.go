@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 )
@@ -89,7 +90,7 @@ func (x *Index) listAwaited(c Change) (all []awaited) {
 }
 
 func (x *Index) holdersOfPod(c Change) map[*Subscription]int32 {
-	switch p := x.pods[c.Pod]; {
+	switch p := x.pods[schema.Pods+c.Pod]; {
 	case p == nil:
 		return nil
 	case c.Stops:
@@ -103,7 +104,7 @@ func (x *Index) holdersOfPod(c Change) map[*Subscription]int32 {
 func (x *Index) DescribePolicies(podKey string) (isNamed bool, changedAt uint64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	p := x.pods[podKey]
+	p := x.pods[schema.Pods+podKey]
 	if p == nil {
 		return false, x.policyRev
 	}

@@ -21,7 +21,7 @@ type Config struct {
 	Server  string
 	Mode    state.NetworkMode
 	Store   *raftstore.Store
-	Pods    *table.Cache[*workload.Pod] // whose values the index shares
+	Pods    *table.Cache[*workload.Pod] // which spares the index decoding them
 	Secrets *state.Secrets
 	// Patience is how long a worker may be behind and still be waited for.
 	Patience time.Duration
@@ -76,7 +76,7 @@ func (x *Index) readChanges(ctx context.Context, written map[string]uint64, rev 
 				return nil, err
 			}
 			if cached, _ := x.cfg.Pods.Get(name); cached.Revision == mod {
-				changes = append(changes, change{key, cached.Value})
+				changes = append(changes, change{key, readPod(cached.Value)})
 				continue
 			}
 		}

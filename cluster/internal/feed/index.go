@@ -6,11 +6,9 @@ import (
 	"cmp"
 	"maps"
 	"net/netip"
-	"slices"
 	"strings"
 	"sync"
 
-	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -46,7 +44,7 @@ type Index struct {
 	revision  uint64
 	policyRev uint64 // of the last change that may have altered what the policies allow between pods that run
 
-	pods       map[string]*pod // those with a node, by namespace/name
+	pods       map[string]*pod // those with a node, by store key
 	podsOn     sets[*pod]
 	identities map[string]*identity
 	inhabitant sets[*identity] // by namespace
@@ -57,7 +55,7 @@ type Index struct {
 	workersOf  sets[string]
 
 	// These have store keys.
-	rows      map[string]any // what decides about other rows: see decodeRow
+	rows      map[string]any // what decides about other rows: see rowDecoders
 	services  sets[string]   // and endpoint slices, by namespace
 	policies  sets[string]   // by namespace; those of the cluster under ""
 	storageOn sets[string]   // claims and volumes, by node
@@ -68,21 +66,6 @@ type Index struct {
 	touched        set[*Subscription] // by the changes that are being applied
 	wanting        set[*Subscription] // an update for a later revision
 	behindOnPolicy set[*Subscription]
-}
-
-type pod struct {
-	*workload.Pod
-	identity *identity
-	encoded  []byte // of cutDownPod; nil until a worker needs it
-}
-
-// identity stands for the pods that have the same namespace and labels. Selectors are matched against these, not against pods.
-type identity struct {
-	name, namespace string
-	labels          clusterparts.Labels
-	pods            set[*pod]
-	isNamed         bool   // by a policy,
-	namedAsOf       uint64 // as of this policyRev
 }
 
 type node struct {
@@ -101,7 +84,7 @@ func newIndex(cfg Config) *Index {
 	}
 }
 
-// change has what decodeRow makes of a key's new value, which is nil if it was deleted.
+// change has what rowDecoders make of a key's new value, which is nil if it was deleted.
 type change struct {
 	key   string
 	value any
@@ -126,8 +109,8 @@ func (x *Index) applyChanges(changes []change, rev uint64) {
 func (x *Index) applyChange(c change) {
 	table, name := splitKey(c.key)
 	if table == schema.Pods {
-		p, _ := c.value.(*workload.Pod)
-		x.setPod(c.key, name, p)
+		p, _ := c.value.(*pod)
+		x.setPod(c.key, p)
 		return
 	}
 	x.touchHolders(topicID{oneRow, c.key}, c.key)
@@ -215,79 +198,6 @@ func (x *Index) markPoliciesStale(isAffected func(*policy) bool) {
 	}
 }
 
-func (x *Index) setPod(key, name string, now *workload.Pod) {
-	p, isPlaced := x.pods[name], now != nil && now.Status.Node != ""
-	if p != nil && isPlaced && isSamePlacement(p.Pod, now) { // most changes are of a pod's status
-		was := p.Pod
-		p.Pod = now
-		if x.touchHolders(topicID{ownRows, now.Status.Node}, key); !looksTheSame(was, now) {
-			p.encoded = nil
-			x.touchHolders(topicID{membersOf, p.identity.name}, key)
-		}
-		return
-	}
-	if p != nil {
-		if x.placePod(key, p, false); isPlaced && len(x.policies) > 0 && !maps.Equal(p.Labels, now.Labels) {
-			x.policyRev = x.revision
-		}
-		delete(x.pods, name)
-	}
-	if isPlaced {
-		x.pods[name] = &pod{Pod: now, identity: x.identityOf(now)}
-		x.placePod(key, x.pods[name], true)
-	}
-	if p != nil && len(p.identity.pods) == 0 {
-		delete(x.identities, p.identity.name)
-		x.placeIdentity(p.identity, false)
-	}
-}
-
-// isSamePlacement reports whether two versions of a pod need the same rows. What a placed pod names changes only together with its Stop.
-func isSamePlacement(a, b *workload.Pod) bool {
-	return a.Status.Node == b.Status.Node && a.Status.Placement == b.Status.Placement && a.Finished() == b.Finished() &&
-		(b.Status.Stop == "" || b.Origin.Kind != "") && maps.Equal(a.Labels, b.Labels)
-}
-
-func (x *Index) placePod(key string, p *pod, isThere bool) {
-	node, members := p.Status.Node, topicID{membersOf, p.identity.name}
-	if delete(p.identity.pods, p); isThere {
-		p.identity.pods[p] = struct{}{}
-	}
-	x.podsOn.setMember(node, p, isThere)
-	x.markStale(topicID{ownRows, node}, topicID{ownServices, node}, topicID{ownPolicies, node}, members)
-	if x.touchHolders(topicID{ownRows, node}, key); isOnNetwork(p.Pod) {
-		x.touchHolders(members, key)
-	}
-}
-
-func (x *Index) identityOf(p *workload.Pod) *identity {
-	text := []byte(p.Namespace)
-	for _, key := range slices.Sorted(maps.Keys(p.Labels)) {
-		text = append(append(append(append(text, 0), key...), 0), p.Labels[key]...)
-	}
-	id := x.identities[string(text)]
-	if id == nil {
-		id = &identity{name: string(text), namespace: p.Namespace, labels: p.Labels, pods: set[*pod]{}}
-		x.identities[id.name] = id
-		x.placeIdentity(id, true)
-	}
-	return id
-}
-
-func (x *Index) placeIdentity(id *identity, isThere bool) {
-	if x.inhabitant.setMember(id.namespace, id, isThere); len(x.topics) == 0 { // as while the index is loaded
-		return
-	}
-	if x.topics[topicID{servicesIn, id.namespace}] != nil {
-		for key := range x.services[id.namespace] {
-			if s, ok := x.rows[key].(selector); ok && s.pods.Matches(id.labels) {
-				x.markStale(topicID{oneRow, key})
-			}
-		}
-	}
-	x.markPoliciesStale(func(p *policy) bool { return x.namesIdentity(p, id) })
-}
-
 func (x *Index) setNode(name string, i *state.NodeInfo) {
 	was, now, oldAddr := cmp.Or(x.nodes[name], &node{}), &node{}, x.servers[name]
 	delete(x.nodes, name)
@@ -311,11 +221,4 @@ func (x *Index) Node(name string) state.NodeInfo {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return cmp.Or(x.nodes[name], &node{}).NodeInfo
-}
-
-// Pod returns the pod with that key, or nil unless it has a node.
-func (x *Index) Pod(key string) *workload.Pod {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return cmp.Or(x.pods[key], &pod{}).Pod
 }

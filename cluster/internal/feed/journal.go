@@ -71,12 +71,14 @@ func (j *Journal) Header() JournalHeader {
 	return j.header
 }
 
-// ChangeHeader has the file written anew with the next update.
+// ChangeHeader writes the file anew, unless the share has had no update.
 func (j *Journal) ChangeHeader(change func(*JournalHeader)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	change(&j.header)
-	j.room = 0
+	if j.room = 0; j.path != "" && j.share.Revision() > 0 {
+		j.writeUpdate(Update{Revision: j.share.Revision()})
+	}
 }
 
 // Apply writes an update and gives it to the share. The latter happens in any case: see Repair.

@@ -16,7 +16,7 @@ import (
 
 // rowDecoders have, by table, what the index keeps of a row.
 var rowDecoders = map[string]func([]byte) (any, error){
-	schema.Pods:            decodeRow(func(p *workload.Pod) any { return p }),
+	schema.Pods:            decodeRow(readPod),
 	schema.Nodes:           decodeRow(func(i *state.NodeInfo) any { return i }),
 	schema.Leases:          func(server []byte) (any, error) { return string(server), nil },
 	schema.Services:        decodeRow(readService),
@@ -83,62 +83,6 @@ func readVolume(v *workload.PersistentVolume) any {
 		}
 	}
 	return s
-}
-
-// listNamedRows visits the store keys of what a pod needs to run.
-func listNamedRows(p *workload.Pod, visit func(key string)) {
-	visitNames := func(table string, names ...string) {
-		for _, name := range names {
-			if name != "" {
-				visit(table + p.Namespace + "/" + name)
-			}
-		}
-	}
-	visitEnv := func(sources []workload.EnvSource) {
-		for _, from := range sources {
-			visitNames(schema.ConfigMaps, from.ConfigMap)
-			visitNames(schema.Secrets, from.Secret)
-		}
-	}
-	visit(templateKey(p))
-	visitNames(schema.Claims, p.Claims...)
-	visitNames(schema.Secrets, p.PullSecrets...)
-	visitEnv(p.EnvFrom)
-	for _, c := range slices.Concat(p.Init, p.Containers) {
-		visitEnv(c.EnvFrom)
-	}
-	for _, v := range p.Volumes {
-		for _, from := range v.Files {
-			visitNames(schema.ConfigMaps, from.ConfigMap)
-			visitNames(schema.Secrets, from.Secret)
-		}
-	}
-}
-
-// templateKey returns the store key of what a pod was made from: its set's revision, or its own manifest.
-func templateKey(p *workload.Pod) string {
-	if p.Origin.Kind != "" {
-		return schema.Revisions + p.Owner + "|" + p.Origin.Template
-	}
-	return schema.ObjectKey(schema.Pods + p.Key())
-}
-
-func isOnNetwork(p *workload.Pod) bool { return len(p.Status.Addrs) > 0 && !p.Finished() }
-
-// cutDownPod returns what services, names and policies need of another node's pod.
-func cutDownPod(p *workload.Pod) []byte {
-	s := &p.Status
-	data, _ := json.Marshal(&workload.Pod{ // plain fields
-		Namespace: p.Namespace, Name: p.Name, Labels: p.Labels, Ports: p.Ports, Service: p.Service, HostNetwork: p.HostNetwork,
-		Status: workload.PodStatus{Node: s.Node, Addrs: s.Addrs, Ports: s.Ports, Ready: s.Ready, Stop: s.Stop},
-	})
-	return data
-}
-
-// looksTheSame reports whether other nodes need not hear of a change within one placement.
-func looksTheSame(a, b *workload.Pod) bool {
-	was, now := &a.Status, &b.Status
-	return was.Ready == now.Ready && was.Stop == now.Stop && slices.Equal(was.Addrs, now.Addrs) && slices.Equal(was.Ports, now.Ports)
 }
 
 // cutDownNode returns what routes, services and policies need of another node.

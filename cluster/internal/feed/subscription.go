@@ -3,11 +3,13 @@ package feed
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/watch"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 // Interest says what a worker has use for, besides its pods and what they name.
@@ -229,19 +231,21 @@ func (f *Feed) Promise(rev uint64) {
 	}
 }
 
-// AddNamespace adds one to [Interest.Namespaces], and reports whether it has any services.
+// AddNamespace adds one to [Interest.Namespaces] if it has any services. Errors: raftstore.ErrDenied beyond a limit.
 func (f *Feed) AddNamespace(name string) (hasServices bool, err error) {
 	x := f.index
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if f.feed != f {
 		return false, errReplaced
-	} else if len(f.roots) >= 2*MaxNamespaces { // a worker keeps to its limit itself
-		return false, errors.New("cluster: the worker has asked for too many namespaces")
+	} else if len(x.services[name]) == 0 {
+		return false, nil
+	} else if len(f.roots) >= 2*MaxNamespaces {
+		return false, fmt.Errorf("%w: the worker has asked for too many namespaces", raftstore.ErrDenied)
 	}
 	f.holdRoot(servicesIn, name)
 	x.wakeTouched(false)
-	return len(x.services[name]) > 0, nil
+	return true, nil
 }
 
 // Holds reports whether the share has the key as the store has it.

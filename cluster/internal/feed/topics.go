@@ -52,11 +52,13 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 			needRow(key)
 		}
 		for p := range x.runningOn(id.name) {
-			listNamedRows(p.Pod, needRow)
+			for _, key := range p.names {
+				needRow(key)
+			}
 		}
 	case ownServices:
 		for p := range x.runningOn(id.name) {
-			need(servicesIn, p.Namespace)
+			need(servicesIn, p.identity.namespace)
 		}
 	case ownPolicies:
 		for p := range x.runningOn(id.name) {
@@ -93,7 +95,7 @@ func (x *Index) listNeeds(id topicID, need func(topicKind, string)) {
 	case membersOf: // an endpoint has the zone of its node
 		if members := x.identities[id.name]; members != nil && x.cfg.Mode != state.Namespaces {
 			for p := range members.pods {
-				need(oneNode, p.Status.Node)
+				need(oneNode, p.node)
 			}
 		}
 	}
@@ -120,7 +122,7 @@ func (x *Index) listNeedsOfRow(key string, need func(topicKind, string)) {
 func (x *Index) runningOn(node string) iter.Seq[*pod] {
 	return func(yield func(*pod) bool) {
 		for p := range x.podsOn[node] {
-			if !p.Finished() && !yield(p) {
+			if !p.finished && !yield(p) {
 				return
 			}
 		}
@@ -139,12 +141,12 @@ func (x *Index) listKeys(id topicID, visit func(key string)) {
 		}
 	case ownRows:
 		for p := range x.podsOn[id.name] {
-			visit(schema.Pods + p.Key())
+			visit(p.key)
 		}
 	case membersOf:
 		for p := range cmp.Or(x.identities[id.name], &identity{}).pods {
-			if isOnNetwork(p.Pod) {
-				visit(schema.Pods + p.Key())
+			if p.isOnNetwork() {
+				visit(p.key)
 			}
 		}
 	}
@@ -156,14 +158,11 @@ func (x *Index) findRow(s *Subscription, key string) (isStored bool, cutDown []b
 	case key == ServersKey:
 		return false, x.encodeServers()
 	case table == schema.Pods:
-		p := x.pods[name]
-		if p == nil || p.Status.Node == s.worker || !isOnNetwork(p.Pod) || !x.isHeld(s, topicID{membersOf, p.identity.name}) {
-			return p != nil && p.Status.Node == s.worker, nil
+		p := x.pods[key]
+		if p == nil || p.node == s.worker || !p.isOnNetwork() || !x.isHeld(s, topicID{membersOf, p.identity.name}) {
+			return p != nil && p.node == s.worker, nil
 		}
-		if p.encoded == nil {
-			p.encoded = cutDownPod(p.Pod)
-		}
-		return false, p.encoded
+		return false, p.cutDown()
 	case x.isHeld(s, topicID{oneRow, key}):
 		return true, nil
 	case table == schema.Nodes && x.nodes[name] != nil && (x.isHeld(s, topicID{kind: allNodes}) || x.isHeld(s, topicID{oneNode, name})):

@@ -2,7 +2,7 @@ package uplink
 
 import (
 	"context"
-	"maps"
+	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -10,65 +10,73 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// MaxAsked limits the namespaces that a worker has fetched. The rest of feed.MaxNamespaces is for those that its Config names.
-const MaxAsked = feed.MaxNamespaces / 2
+const (
+	// MaxFetched limits the namespaces that a worker has fetched. The rest of feed.MaxNamespaces is for those that its Config names.
+	MaxFetched  = feed.MaxNamespaces / 2
+	maxFetching = 256
+	// emptyFor is how long a namespace without services is not asked for again. Any pod can make names up, so those are not kept.
+	emptyFor = time.Second
+)
 
-// scope has the namespaces whose services the worker holds because somebody has looked for one there.
+// scope has the namespaces whose services the worker asks for because somebody has looked for one there. Those that it has got are in
+// the journal's header.
 type scope struct {
-	fetching sync.WaitGroup
+	running sync.WaitGroup
 
 	mu       sync.Mutex
-	asked    map[string]chan struct{} // closed when the data planes have it, and nil from then on
-	prunedAt time.Time
-}
-
-func (s *scope) listAsked() []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Sorted(maps.Keys(s.asked))
+	fetching map[string]chan struct{} // closed when the data planes have it; nil after the uplink's end
 }
 
 func (s *scope) awaitFetches() {
-	s.listAsked() // waits for a call of Fetch that has found the uplink alive
-	s.fetching.Wait()
+	s.mu.Lock()
+	s.fetching = nil
+	s.mu.Unlock()
+	s.running.Wait()
 }
 
 // Fetch is that of the worker's zone and Dialer. Without a server it waits for nothing: "example.com" comes here as the namespace "com".
 func (u *Uplink) Fetch(namespace string) <-chan struct{} {
-	s, configured := &u.scope, u.cfg.Interest.Namespaces
-	if u.current.Get() == nil || slices.Contains(configured, feed.AllNamespaces) || slices.Contains(configured, namespace) {
+	s, configured, c := &u.scope, u.cfg.Interest.Namespaces, u.current.Get()
+	if c == nil || slices.Contains(configured, feed.AllNamespaces) || slices.Contains(configured, namespace) {
 		return nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if fetched, isAsked := s.asked[namespace]; isAsked || u.life.Err() != nil || u.hasServices(namespace) || !u.makeRoomInScope() {
+	if fetched := s.fetching[namespace]; fetched != nil && !chans.IsClosed(fetched) {
 		return fetched
+	} else if fetched != nil || s.fetching == nil || len(s.fetching) >= maxFetching || u.hasServices(namespace) {
+		return nil
 	}
 	fetched := make(chan struct{})
-	s.asked[namespace] = fetched
-	s.fetching.Go(func() {
-		u.fetchNamespace(namespace)
+	s.fetching[namespace] = fetched
+	s.running.Go(func() {
+		u.fetchNamespace(c, namespace)
+		close(fetched)
+		retry.Sleep(u.life, emptyFor)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.asked[namespace] = nil
-		close(fetched)
+		delete(s.fetching, namespace)
 	})
 	return fetched
 }
 
-// fetchNamespace leaves a server that fails at it. The next one gets the namespace with the subscription.
-func (u *Uplink) fetchNamespace(namespace string) {
-	ctx, cancel := context.WithTimeout(u.life, u.timings.Lease)
+// fetchNamespace may fail. The name is then looked up in what the worker has, and asked for again next time.
+func (u *Uplink) fetchNamespace(c *connection, namespace string) {
+	ctx, cancel := context.WithTimeout(u.life, u.timings.Failover/5)
 	defer cancel()
-	asked := u.scope.listAsked()
-	u.cfg.Journal.ChangeHeader(func(h *feed.JournalHeader) { h.Namespaces = asked })
-	if rev, err := u.notePromise(callWithin(ctx, u, 0, workerapi.AddNamespace, namespace)); err == nil {
-		_ = u.cfg.WaitLocally(ctx, rev) // then the name is looked up in what there is
-	} else if c := u.current.Get(); c != nil {
+	rev, err := u.notePromise(workerapi.AddNamespace.Call(ctx, c.Call, namespace))
+	if errors.Is(err, raftstore.ErrDenied) { // the next subscription lacks the oldest
 		c.End(err)
+	} else if rev > 0 {
+		u.cfg.Journal.ChangeHeader(func(h *feed.JournalHeader) {
+			h.Namespaces = append(slices.Clip(h.Namespaces[max(0, len(h.Namespaces)+1-MaxFetched):]), namespace)
+		})
+		_ = u.cfg.WaitLocally(ctx, rev)
 	}
 }
 
@@ -80,14 +88,4 @@ func (u *Uplink) hasServices(namespace string) bool {
 		return err == nil
 	}
 	return false
-}
-
-// makeRoomInScope forgets the namespaces without services, at most once a Failover, since any pod can make names up. It needs the scope's mu.
-func (u *Uplink) makeRoomInScope() bool {
-	s := &u.scope
-	if len(s.asked) >= MaxAsked && time.Since(s.prunedAt) > u.timings.Failover {
-		s.prunedAt = time.Now()
-		maps.DeleteFunc(s.asked, func(namespace string, fetched chan struct{}) bool { return fetched == nil && !u.hasServices(namespace) })
-	}
-	return len(s.asked) < MaxAsked
 }

@@ -79,10 +79,7 @@ func New(cfg Config) *Uplink {
 	u := &Uplink{cfg: cfg, timings: timing.For(cfg.Hello.Failover), slots: make(chan struct{}, 256), shunned: map[string]bool{}}
 	u.cfg.Hello.Version = workerapi.Version
 	u.life, u.end = context.WithCancelCause(context.Background())
-	u.scope.asked = map[string]chan struct{}{}
-	for _, namespace := range cfg.Journal.Header().Namespaces {
-		u.scope.asked[namespace] = nil
-	}
+	u.scope.fetching = map[string]chan struct{}{}
 	return u
 }
 
@@ -168,7 +165,7 @@ func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
 
 func (u *Uplink) followFeed(stream net.Conn, applied *watch.Revision) error {
 	q := workerapi.Subscription{Interest: u.cfg.Interest, Digest: u.cfg.Share.Digest(), Revision: u.Revision()}
-	q.Namespaces = slices.Concat(q.Namespaces, u.scope.listAsked())
+	q.Namespaces = slices.Concat(q.Namespaces, u.cfg.Journal.Header().Namespaces)
 	if err := workerapi.Send(stream, q); err != nil {
 		return err
 	}

@@ -1,0 +1,150 @@
+package cluster_test
+
+import (
+	"bytes"
+	"encoding/base64"
+	"errors"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/scale"
+	"github.com/clusterparts/clusterparts/service/proxy"
+)
+
+func (s *simulation) sessionsOfWorkers() (sessions uint64) {
+	for row, err := range s.Nodes()[0].Nodes.All(s.ctx) {
+		if check(s.t, err); row.Value.Status.Worker && row.Value.Status.State == cluster.Up {
+			sessions += row.Value.Status.Session
+		}
+	}
+	return sessions
+}
+
+func TestWorkersOutliveTheirServers(t *testing.T) {
+	for seed := range scale.Seeds(t, 10) {
+		simulate(t, withWorkers(6, cluster.LocalConfig{}), func(s *simulation) {
+			s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
+			s.rollOut(s.Node("n1"), "default/room", exclusiveSet(0))
+			expectCalm := func(after string, roomStarts int) {
+				t.Helper()
+				time.Sleep(3*failover + time.Duration(seed%uint64(time.Second)))
+				for key, starts := range s.startsByPod() {
+					if starts != 1 && (starts > roomStarts || !strings.Contains(key, "room")) || len(s.runs()) != 8 || s.sessionsOfWorkers() != 6 {
+						t.Fatalf("after %s: starts %v; %d sessions", after, s.startsByPod(), s.sessionsOfWorkers())
+					}
+				}
+			}
+			leader := s.makeOneNodeLeadAll()
+			for _, victim := range []string{s.otherThan(leader).Name(), leader} {
+				check(t, s.Node(victim).Close())
+				expectCalm("the death of "+victim, 1)
+				check(t, must(s.Start(victim))(t).WaitReady(s.ctx))
+			}
+			s.Partition(s.serverOf("w1"))
+			time.Sleep(2 * failover)
+			s.Heal()
+			expectCalm("a cut", 1)
+			for _, name := range siteNodes {
+				check(t, s.Node(name).Close())
+			}
+			if time.Sleep(3 * failover); len(s.runs()) != 6 {
+				t.Errorf("without servers: %v", s.runsByNode())
+			}
+			for _, name := range siteNodes {
+				must(s.Start(name))(t)
+			}
+			expectCalm("the restart of all", 2)
+		})
+	}
+}
+
+func TestPodsOfADeadWorkerRunElsewhereWithinFailover(t *testing.T) {
+	simulate(t, withWorkers(3, cluster.LocalConfig{}), func(s *simulation) {
+		s.rollOut(s.Node("n1"), "default/web", webSet(6, "1"))
+		time.Sleep(2 * failover)
+		s.Partition("w1")
+		s.within(failover, "all pods run elsewhere", func() bool { return s.runsByNode()["w2"]+s.runsByNode()["w3"] == 6 })
+		s.Heal()
+		s.within(failover, "the old copies stop", func() bool { return len(s.runs()) == 6 && s.Node("w1").Stats().Ready })
+	})
+}
+
+func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
+	onlyFirst := func(c *cluster.Config) {
+		if c.Name == "w1" {
+			c.Join = c.Join[:1]
+		}
+	}
+	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: onlyFirst}), func(s *simulation) {
+		s.rollOut(s.Node("n1"), "default/web", webSet(20, "1"))
+		s.SetLatency("n2", 20*time.Millisecond)
+		time.Sleep(time.Second)
+		before := s.Node("w1").Stats().Worker
+		check(t, s.Node("n1").Close())
+		time.Sleep(failover)
+		if now := s.Node("w1").Stats().Worker; now.Server == "" || now.ReceivedBytes-before.ReceivedBytes > 100 {
+			t.Errorf("%+v, and before %+v", now, before)
+		}
+		for range 8 {
+			check(t, s.Node("w1").Close())
+			if s.restart("w1"); s.serverOf("w1") != "n3" {
+				t.Errorf("it takes %s", s.serverOf("w1"))
+			}
+		}
+	})
+}
+
+func TestAWorkerRebootsWithoutServers(t *testing.T) {
+	for _, keepSecrets := range []bool{false, true} {
+		tune := func(p *cluster.Parts) { p.Worker.KeepSecrets = keepSecrets }
+		cfg := withWorkers(2, cluster.LocalConfig{Nodes: 1, Dir: t.TempDir(), Node: cluster.Config{Tune: tune, Failover: 10 * time.Minute}})
+		simulate(t, cfg, func(s *simulation) {
+			n, password := s.Node("n1"), []byte("hunter2-hunter2")
+			must(n.Secrets.Put(s.ctx, "default/db", cluster.Secret{Data: map[string][]byte{"PASSWORD": password}}))(t)
+			must(n.Services.Put(s.ctx, "default/web", webService()))(t)
+			must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
+			for name, p := range map[string]workload.Pod{
+				"web": webSet(1, "").Pod, "friend": {Labels: clusterparts.Labels{"role": "friend"}}, "stranger": {}, "room": {AtMostOne: true},
+				"with-secret": {EnvFrom: []workload.EnvSource{{Secret: "db", Optional: true}}},
+			} {
+				p.StayOnNode = true
+				s.startPod("default/"+name, "w1", p)
+			}
+			s.Partition("w1")
+			time.Sleep(20 * time.Minute)
+			check(t, s.Node("w1").Close())
+			w := must(s.Start("w1"))(t)
+			time.Sleep(20 * time.Minute)
+
+			runs := map[string]cluster.Running{}
+			for _, r := range s.runs() {
+				runs[r.Name] = r
+			}
+			saved := must(os.ReadFile(filepath.Join(cfg.Dir, "w1", "worker", "share")))(t)
+			isOnDisk := bytes.Contains(saved, base64.StdEncoding.AppendEncode(nil, password))
+			if runs["room"].Name != "" || (runs["with-secret"].Name != "") != keepSecrets || isOnDisk != keepSecrets || runs["friend"].Name == "" {
+				t.Fatalf("%v run; the Secret is on disk: %v", slices.Collect(maps.Keys(runs)), isOnDisk)
+			}
+			must(fetchName(s.ctx, runs["friend"].Network, "web.default:http"))(t)
+			if _, err := fetchName(s.ctx, runs["stranger"].Network, "web.default:http"); !errors.Is(err, proxy.ErrDenied) {
+				t.Errorf("the stranger: %v", err)
+			}
+			if len(s.lookUp(w, "web.default.svc.cluster.local.")) != 1 || !strings.Contains(w.Stats().Waiting, "no server") {
+				t.Errorf("it lacks the name, or says %q", w.Stats().Waiting)
+			}
+			s.Heal()
+			s.within(2*time.Minute, "all run, and are ready", func() bool { return w.Stats().Ready && w.Stats().ReadyPods == 5 && len(s.runs()) == 5 })
+			if slices.Max(slices.Collect(maps.Values(s.startsByPod()))) != 2 {
+				t.Errorf("starts: %v", s.startsByPod())
+			}
+		})
+	}
+}
