@@ -3,6 +3,7 @@ package cluster
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -80,7 +81,7 @@ func (w *wiring) openUplink() error {
 		Hello: workerapi.Hello{Name: w.name, Failover: c.Failover, Settings: c.agreedSettings(), Pods: c.PodNetwork.Pods},
 		Join:  c.Join, Network: c.Network, Credentials: key, Share: own.share, Journal: own.journal, WaitLocally: w.waitLocally, Logger: w.log,
 		Interest:     feed.Interest{Services: p.Endpoints != nil, Policies: p.Policy != nil, Namespaces: slices.Clone(p.Worker.Namespaces)},
-		ServeRequest: w.serveRelayed,
+		ServeRequest: w.serveRelayed, CutOff: w.correctReadiness,
 	})
 	own.store = uplink.NewStore(own.uplink)
 	w.KV, w.Share.KV, w.replica = own.store, own.store.ReadingShare(), own.uplink
@@ -178,5 +179,20 @@ func (w *wiring) startWithoutServers(prefixes []netip.Prefix) {
 			w.startAgent(prefixes)
 			return
 		}
+	}
+}
+
+// correctReadiness lets the worker's own services follow the probes of its pods, which no server is there to hear of.
+func (w *wiring) correctReadiness() {
+	u := feed.Update{Revision: w.worker.share.Revision()}
+	if w.agent == nil || u.Revision == 0 || w.agent.WaitRevision(w.ctx, u.Revision) != nil {
+		return
+	}
+	for _, row := range w.agent.ListMisjudged() {
+		data, _ := json.Marshal(row.Value) // it was decoded
+		u.Rows = append(u.Rows, feed.Row{Key: schema.Pods + row.Value.Key(), Value: data, Mod: row.Revision})
+	}
+	if len(u.Rows) > 0 {
+		w.worker.journal.Apply(u)
 	}
 }

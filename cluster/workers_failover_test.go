@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"bytes"
+	"context"
 	"encoding/base64"
 	"errors"
 	"maps"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -147,4 +149,26 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
+	var isWell atomic.Bool
+	probe := func(context.Context, cluster.Running) error {
+		return map[bool]error{false: errors.New("ill")}[isWell.Load()]
+	}
+	simulate(t, withWorkers(1, cluster.LocalConfig{Nodes: 1, Node: cluster.Config{Probe: probe}}), func(s *simulation) {
+		isWell.Store(true)
+		must(s.Node("n1").Services.Put(s.ctx, "default/web", webService()))(t)
+		s.startPod("default/web", "w1", webSet(1, "").Pod)
+		check(t, s.Node("n1").Close())
+		for _, well := range []bool{false, true, false} {
+			isWell.Store(well)
+			s.within(time.Minute, "the service follows", func() bool {
+				_, err := fetchName(s.ctx, s.Node("w1").Dialer, "web.default:http")
+				return (err == nil) == well
+			})
+		}
+		n := s.restart("n1")
+		s.within(failover, "the row follows", func() bool { return s.pod(n, "default/web").Status.Message != "" })
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -88,4 +89,17 @@ func (w *worker) reportStatus() {
 			w.log.Warn("the status of a pod is not stored", "pod", w.key, "error", err)
 		}
 	}
+}
+
+// ListMisjudged returns the pods whose row is wrong about their readiness, with that put right.
+func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
+	for _, w := range a.listWorkers() {
+		row, here := a.pods.Get(w.key)
+		if s := w.currentStatus(); here && row.Value.Status.Placement == s.Placement && row.Value.Status.Ready != s.Ready {
+			p := *row.Value
+			p.Status.Ready = s.Ready
+			pods = append(pods, mirror.Row[workload.Pod]{Value: p, Revision: row.Revision})
+		}
+	}
+	return pods
 }

@@ -2,16 +2,16 @@ package feed
 
 import (
 	"slices"
-	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 )
 
 // UsesClaim reports whether a pod on a node that has not finished names the claim with that key.
 func (x *Index) UsesClaim(node, key string) bool {
-	namespace, name, _ := strings.Cut(key, "/")
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for p := range x.runningOn(node) {
-		if p.Namespace == namespace && slices.Contains(p.Claims, name) {
+		if slices.Contains(p.names, schema.Claims+key) {
 			return true
 		}
 	}

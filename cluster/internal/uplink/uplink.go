@@ -42,6 +42,8 @@ type Config struct {
 	Interest feed.Interest
 	// WaitLocally waits until the node's data planes have reached a revision.
 	WaitLocally func(ctx context.Context, rev uint64) error
+	// CutOff is called after each failure to find a server. It may change the share, which the next server puts right. It may be nil.
+	CutOff func()
 	// ServeRequest gets each stream that a server opens.
 	ServeRequest func(context.Context, net.Conn)
 	Logger       *slog.Logger
@@ -89,11 +91,13 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 	if u.cfg.Credentials.Cluster() == "" {
 		fault = u.presentToken(ctx)
 	}
-	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2, Max: min(u.timings.Lease/3, 30*time.Second)}); fault == nil; {
+	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2, Max: min(u.timings.Lease/3, 10*time.Second)}); fault == nil; {
 		began := time.Now()
 		c, err := u.connectToServer(ctx)
 		if err == nil {
 			err = u.useConnection(ctx, c)
+		} else if u.cfg.CutOff != nil {
+			u.cfg.CutOff()
 		}
 		if fault = u.judgeFailure(ctx, c, err); c.Link != nil && time.Since(began) > u.timings.Lease {
 			pause.Reset()
