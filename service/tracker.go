@@ -286,10 +286,12 @@ func (t *Tracker) SetPod(new clusterparts.Pod) error {
 }
 
 func (t *Tracker) setPodLocked(new clusterparts.Pod) error {
-	if err := t.rejections.Record("Pod "+new.Key(), validateObservedPod(&new)); err != nil {
+	if err := t.rejections.Record("Pod "+new.Namespace+"/"+new.Name, t.validatePod(&new)); err != nil {
 		return err
 	}
-	t.recordUnread("Pod ", new.Key(), new.Unread)
+	if len(new.Unread)+t.unread.Len() > 0 {
+		t.recordUnread("Pod ", new.Key(), new.Unread)
+	}
 	sp := t.ensureNamespace(new.Namespace)
 	p := sp.pods[new.Name]
 	if p != nil && p.isUnchanged(&new) {

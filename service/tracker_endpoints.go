@@ -89,13 +89,8 @@ func sameEndpoint(a, b *clusterparts.Endpoint) bool {
 
 // isUnchanged reports whether new equals p in all fields that the tracker uses.
 func (p *pod) isUnchanged(new *clusterparts.Pod) bool {
-	n := podNames{new.Hostname, new.Subdomain, new.Ports}
-	old := n.isEmpty()
-	if p.names != nil {
-		old = p.names.hostname == n.hostname && p.names.subdomain == n.subdomain && slices.Equal(p.names.ports, n.ports)
-	}
 	addrs, ipv6First := addrsByFamily(new.Addrs)
-	return old && p.nodeName() == new.Node && p.ready == new.Ready && p.terminating == new.Terminating && p.finished == new.Finished &&
+	return p.names.areThoseOf(new) && p.nodeName() == new.Node && p.ready == new.Ready && p.terminating == new.Terminating && p.finished == new.Finished &&
 		p.addrs == addrs && p.ipv6First == ipv6First && p.hasExactLabels(new.Labels)
 }
 
@@ -103,10 +98,24 @@ func (p *pod) isUnchanged(new *clusterparts.Pod) bool {
 func (p *pod) copyFields(new *clusterparts.Pod) {
 	p.addrs, p.ipv6First = addrsByFamily(new.Addrs)
 	p.ready, p.terminating, p.finished = new.Ready, new.Terminating, new.Finished
-	p.names = nil
-	if n := (podNames{new.Hostname, new.Subdomain, slices.Clone(new.Ports)}); !n.isEmpty() {
-		p.names = &n
+	switch last := &p.namespace.lastNames; {
+	case p.names.areThoseOf(new):
+	case (*last).areThoseOf(new):
+		p.names = *last
+	default:
+		if p.names = (&podNames{new.Hostname, new.Subdomain, slices.Clone(new.Ports)}); p.names.isEmpty() {
+			p.names = nil
+		}
+		*last = p.names
 	}
+}
+
+// areThoseOf takes nil for empty.
+func (n *podNames) areThoseOf(p *clusterparts.Pod) bool {
+	if n == nil {
+		n = &podNames{}
+	}
+	return n.hostname == p.Hostname && n.subdomain == p.Subdomain && slices.Equal(n.ports, p.Ports)
 }
 
 func (n *podNames) isEmpty() bool { return n.hostname == "" && n.subdomain == "" && len(n.ports) == 0 }

@@ -22,6 +22,7 @@ type namespace struct {
 	manualByService map[string][]*clusterparts.EndpointSlice // the same by service, sorted by name
 	sliceNames      map[string]struct{}                      // of the slices that the tracker manages
 	adoptable       map[string][]*clusterparts.EndpointSlice // slices of an earlier tracker, by service, until the first Sync
+	lastNames       *podNames                                // for the next replica to share
 }
 
 type labelPair struct{ key, value string }
@@ -65,7 +66,7 @@ type labelRef struct {
 	index int
 }
 
-// podNames holds the fields that only some pods have.
+// podNames holds the fields that only some pods have. It is immutable.
 type podNames struct {
 	hostname, subdomain string
 	ports               []clusterparts.PodPort

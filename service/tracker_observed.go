@@ -25,6 +25,27 @@ func validateObservedPod(p *clusterparts.Pod) error {
 	return nil
 }
 
+// validatePod is validateObservedPod, but does not check again what a replica has in common with others.
+func (t *Tracker) validatePod(p *clusterparts.Pod) error {
+	if sp := t.namespaces[p.Namespace]; sp != nil && sp.lastNames.areThoseOf(p) && sp.havePodsWith(p.Labels) {
+		own := *p
+		if own.Labels, own.Ports = nil, nil; own.Validate() == nil {
+			return nil
+		}
+	}
+	return validateObservedPod(p)
+}
+
+// havePodsWith reports whether each of the labels is that of some pod.
+func (sp *namespace) havePodsWith(labels clusterparts.Labels) bool {
+	for key, value := range labels {
+		if l := sp.labels[labelPair{key, value}]; l == nil || len(l.pods) == 0 {
+			return false
+		}
+	}
+	return true
+}
+
 // validateObservedNode is validateObservedPod for a node.
 func validateObservedNode(n *clusterparts.Node) error {
 	err := n.Validate()
