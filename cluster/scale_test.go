@@ -59,6 +59,23 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 	})
 }
 
+// The leader unloads a set that is idle. Loading it again must write nothing, and must miss no change.
+func TestIdleSetIsLookedAfterAgain(t *testing.T) {
+	simulate(t, cluster.LocalConfig{Nodes: 1}, func(s *simulation) {
+		n := s.Node("n1")
+		s.rollOut(n, "default/web", webSet(3, "1"))
+		time.Sleep(time.Minute)
+		key := s.runs()[0].Key()
+		rev := must(n.Pods.Update(s.ctx, key, func(p *workload.Pod) error { p.Annotations = map[string]string{"a": "b"}; return nil }))(t)
+		time.Sleep(time.Minute)
+		if status := must(workload.Statuses(n.Store).Get(s.ctx, n.Sets.Prefix()+"default/web"))(t); status.Revision > rev {
+			t.Errorf("its status was written: %+v", status)
+		}
+		must(n.Pods.Delete(s.ctx, key))(t)
+		s.within(time.Second, "the pod is replaced", func() bool { return s.startsByPod()[key] == 2 || len(s.startsByPod()) == 4 })
+	})
+}
+
 // BenchmarkChangeOneSet scales one set up and down among many sets, and in a set with many pods. Nothing is scheduled, so it
 // measures the store, the caches and the controllers.
 func BenchmarkChangeOneSet(b *testing.B) {

@@ -68,6 +68,8 @@ func collectGarbage(ctx context.Context, env *Env) error {
 // watchOrphans queues the owner of each row that appears or changes while that owner is gone.
 func watchOrphans[T any](gc *garbageCollector, c *table.Cache[T], describe func(T) dependent) func(context.Context, func(string)) error {
 	return func(ctx context.Context, due func(string)) error {
+		var owned dependent // the last one that was no orphan, as of ownedAt; the pods of a set tend to come together
+		var ownedAt raftstore.Revision
 		for ev, err := range c.Watch(ctx) {
 			if err != nil {
 				return err
@@ -75,9 +77,13 @@ func watchOrphans[T any](gc *garbageCollector, c *table.Cache[T], describe func(
 			if ev.Op != clusterparts.Put {
 				continue
 			}
-			if d := describe(ev.Value); d.owner != "" && d.isOrphaned(gc.Store.Get(ctx, d.owner, raftstore.Local())) {
+			switch d, rev := describe(ev.Value), c.Revision(); {
+			case d.owner == "" || d == owned && ev.Revision <= ownedAt: // a later deletion finds this version in the cache
+			case d.isOrphaned(gc.Store.Get(ctx, d.owner, raftstore.Local())):
 				gc.suspects.Store(d.owner, true)
 				due(d.owner)
+			default:
+				owned, ownedAt = d, rev
 			}
 		}
 		return clusterparts.ErrWatchEnded

@@ -123,9 +123,10 @@ func withoutCounts(s Status) Status {
 }
 
 func sameStatus(a, b Status) bool {
-	if a.State != b.State || a.PodCounts != b.PodCounts {
-		return false
-	}
+	return a.State == b.State && a.PodCounts == b.PodCounts && encodeAlike(a, b)
+}
+
+func encodeAlike(a, b Status) bool {
 	if reflect.DeepEqual(&a, &b) {
 		return true
 	}
@@ -149,7 +150,11 @@ func (c *ownerController) writeStatusTx(tx *raftstore.Tx, m *managedSet, s *Stat
 		}
 		tx.Put(revisionKey(m.owner, newest.Hash), data)
 	}
-	return Statuses(c.Store).PutTx(tx, m.owner, *s)
+	data, err := json.Marshal(s)
+	if err == nil {
+		tx.Put(statusPrefix+m.owner, data)
+	}
+	return err
 }
 
 func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error {

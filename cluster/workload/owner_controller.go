@@ -56,6 +56,7 @@ type managedSet struct {
 	pinned        bool               // a budget keeps one of its pods on a node that is drained
 	followsConfig bool               // it is among rollingOn
 	skewed        bool               // the times of one of its pods were in the future, and reading it again would give other ones
+	plannedAt     time.Time          // of a DaemonSet
 	busyAt        time.Time          // when its row or one of its pods last changed
 
 	status    Status // of the last plan
@@ -200,6 +201,9 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if err := c.followConfig(ctx, m); err != nil {
 		return 0, err
 	}
+	if wait := m.paceDaemonSet(); wait > 0 {
+		return wait, nil
+	}
 	if !c.updatePlanner(m) {
 		return 0, nil
 	}
@@ -242,6 +246,18 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	return retryIfOutdated(after, err)
 }
 
+// paceDaemonSet returns how long the next plan is to wait. Each visits all nodes that are not settled, which may be thousands, and each
+// of those brings more changes.
+func (m *managedSet) paceDaemonSet() (wait time.Duration) {
+	const unpaced, perNode = 100, 20 * time.Microsecond
+	if x := m.planner.daemons; x != nil {
+		if wait = time.Until(m.plannedAt.Add(perNode * time.Duration(x.unsettled.Len()-unpaced))); wait <= 0 {
+			m.plannedAt = time.Now()
+		}
+	}
+	return wait
+}
+
 // A set is unloaded when it has been idle for so long. Loading a pod takes a few microseconds, so that stays below a hundredth of the
 // time, whatever happens.
 const idlePerSet, idlePerPod = 2 * time.Second, time.Millisecond
@@ -252,7 +268,11 @@ func (c *ownerController) unloadIfIdle(m *managedSet) time.Duration {
 	if m.set.Kind == DaemonSet || m.set.DeleteClaimsWithSet || m.followsConfig || m.skewed || m.invalid != nil {
 		return 0
 	}
-	if wait := idlePerSet + idlePerPod*time.Duration(len(m.planner.pods.byName)) - time.Since(m.busyAt); wait > 0 {
+	idle := idlePerSet + idlePerPod*time.Duration(len(m.planner.pods.byName))
+	if m.status.Ready < m.status.Active { // more is about to happen
+		idle += time.Minute
+	}
+	if wait := idle - time.Since(m.busyAt); wait > 0 {
 		return wait
 	}
 	c.mu.Lock()

@@ -258,6 +258,9 @@ func (r *plan) createNamedPod(hash, tag string, number int) *Pod {
 	p.Labels = withEntry(p.Labels, LabelSet, r.ref.Name)
 	p.Origin = Origin{Kind: r.status.Kind, Created: r.in.Created, Template: hash, Number: number}
 	p.Status = PodStatus{Created: r.in.Now}
+	if r.out.Create == nil { // a guess; pods are too large to be copied as the list grows
+		r.out.Create = make([]Pod, 0, 1+min(max(r.status.Replicas-r.status.Active-r.status.Succeeded-1, 0), r.room, 31))
+	}
 	r.out.Create = append(r.out.Create, p)
 	return &r.out.Create[len(r.out.Create)-1]
 }

@@ -39,7 +39,7 @@ func (d *podDecoder) decodePod(data []byte) (unpack func() *Pod, err error) {
 func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	c := jsonCursor{rest: data}
 	namespace, name := c.readQuoted(`{"namespace":`), c.readString(`,"name":`)
-	members, end := c.rest, bytes.LastIndex(c.rest, []byte(`,"origin":{"kind":`))
+	members, end := c.rest, bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
 	if len(namespace) == 0 || end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
 		return nil
 	}

@@ -34,7 +34,7 @@ func (t *Pods) updateStatusTx(tx *raftstore.Tx, key string, change func(s *PodSt
 // cutStatus decodes the status that ends a row, and returns what precedes it. It fails for one with members of a later version.
 func cutStatus(row []byte, s *PodStatus) (head []byte, ok bool) {
 	const name = `,"status":`
-	at := bytes.LastIndex(row, []byte(name+`{"created":`))
+	at := bytes.Index(row, []byte(name+`{"created":`))
 	if at < 0 {
 		return nil, false
 	}

@@ -206,6 +206,17 @@ func (s *PodStatus) noteEndOfReadiness(before PodStatus) {
 // Release does nothing.
 func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
+		errUnusual := errors.New("it takes the whole pod")
+		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
+			if s.Node == "" || s.Placement != p.Status.Placement || s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
+				return errUnusual
+			}
+			s.endPlacementTx(tx, p.Key(), why)
+			return nil
+		})
+		if !errors.Is(err, errUnusual) {
+			return ignoreNotFound(err)
+		}
 		row, err := t.raw.GetTx(tx, p.Key())
 		s := row.Value.Status
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
@@ -220,17 +231,20 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 				stored.Status.Stop = ""
 				return nil
 			}
-			if s.Stop == "" {
-				s.Message = why
-			}
-			tx.Delete(placementPrefix + p.Key())
-			stored.Status = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: s.Message}
-			stored.Status.Evictions, stored.Status.Unfit = s.Evictions, s.Unfit
-			stored.Status.ReadyFor = s.ReadyFor
-			stored.Status.noteEndOfReadiness(s)
+			stored.Status.endPlacementTx(tx, p.Key(), why)
 			return nil
 		})
 	}, opts...)
+}
+
+func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
+	before := *s
+	if s.Stop != "" {
+		why = s.Message
+	}
+	tx.Delete(placementPrefix + key)
+	*s = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: why, Evictions: s.Evictions, Unfit: s.Unfit, ReadyFor: s.ReadyFor}
+	s.noteEndOfReadiness(before)
 }
 
 // The indexes of the cache that [Pods.OpenCache] returns.

@@ -35,6 +35,20 @@ func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
 	return row, e != nil
 }
 
+// GetPacked is [Cache.Get] for a caller that keeps many rows: with Codec.DecodePacked, the function that returns the value takes no
+// memory beyond the cache's.
+func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
+	e := c.core.get(key)
+	if e == nil {
+		return row, false
+	}
+	if row.Value, ok = e.Value.(func() T); !ok {
+		row.Value = func() T { return *e.Value.(*T) }
+	}
+	row.Key, row.Revision = e.Key, e.Revision
+	return row, true
+}
+
 // Len returns the number of rows.
 func (c *Cache[T]) Len() int { return c.core.len() }
 

@@ -117,6 +117,7 @@ func (l *loop) bindPod(ctx context.Context, b binding) {
 	}
 	if err == nil {
 		l.assumed[b.Pod] = assumption{node: b.Node, deadline: now.Add(l.cfg.ConfirmWithin)}
+		l.expireBy(now.Add(l.cfg.ConfirmWithin))
 		l.queue.Done(b.Pod)
 		return
 	}
@@ -136,14 +137,25 @@ func (l *loop) markProvided(claim string) {
 // expireAssumptions drops and returns the placements that were not confirmed in time. Their pods revert to the last observed
 // value. The caller holds mu.
 func (l *loop) expireAssumptions(now time.Time) (expired []scheduler.Placement) {
+	defer func() { l.queue.Event(l.state.Changed()) }()
+	if l.nextExpiry.IsZero() || now.Before(l.nextExpiry) {
+		return nil
+	}
+	l.nextExpiry = time.Time{}
 	for ref, a := range l.assumed {
 		if a.deadline.IsZero() || now.Before(a.deadline) {
+			l.expireBy(a.deadline)
 			continue
 		}
 		delete(l.assumed, ref)
 		expired = append(expired, scheduler.Placement{Pod: ref, Node: a.node})
 		_ = l.storeObservedPod(l.seen[ref], true, false) // this value has been accepted before
 	}
-	l.queue.Event(l.state.Changed())
 	return expired
+}
+
+func (l *loop) expireBy(deadline time.Time) {
+	if !deadline.IsZero() && (l.nextExpiry.IsZero() || deadline.Before(l.nextExpiry)) {
+		l.nextExpiry = deadline
+	}
 }

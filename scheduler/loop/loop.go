@@ -61,6 +61,7 @@ type loop struct {
 	queue        *scheduler.Queue
 	seen         map[scheduler.PodRef]scheduler.Pod       // the last observed value of each pod without a node
 	assumed      map[scheduler.PodRef]assumption          // placements that the Pods watch has not confirmed
+	nextExpiry   time.Time                                // no deadline in assumed is earlier; zero: none has one
 	evictRetryAt map[scheduler.PodRef]time.Time           // when Evict may be called again; zero during a call
 	unprovided   map[string]scheduler.VolumeChoice        // by claim: bindings that Provide has yet to make
 	victims      map[scheduler.PodRef]string              // pods that a plan evicts, with the reason
@@ -208,9 +209,7 @@ func (l *loop) timeUntilNextWork(now time.Time) time.Duration {
 	if at, ok := l.queue.NextWake(now); ok && l.calls < l.cfg.Batch { // otherwise a finishing worker wakes the loop
 		sooner(at)
 	}
-	for _, a := range l.assumed {
-		sooner(a.deadline)
-	}
+	sooner(l.nextExpiry)
 	sooner(l.nextEviction)
 	for _, at := range l.evictRetryAt {
 		if at.After(now) {

@@ -10,8 +10,8 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// policyFeeder passes the changes of the tables to the tracker of policies. It runs beside the feeder, since each of them takes
-// about half of the time that a node needs to load a large cluster.
+// policyFeeder passes the changes of the tables to the tracker of policies. It runs beside the feeder, so that a node
+// loads a large cluster on two cores.
 type policyFeeder struct {
 	*Planes
 

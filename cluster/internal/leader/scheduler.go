@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"iter"
 	"slices"
 	"time"
@@ -46,7 +47,7 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 		return markIfClosed(i), i.Status.RunsPods && i.Status.State.HasLease()
 	})
 	pods := watchPodsLast(v.Pods.Watch, nodes, fillStorage(&cfg, v, env))
-	fillWatch(&cfg.Pods, clusterparts.Map(pods, func(p *workload.Pod) (scheduler.Pod, bool) { return avoidUnfitNodes(p), !p.Finished() }))
+	fillWatch(&cfg.Pods, convertPods(pods))
 	fillWatch(&cfg.Namespaces, v.Namespaces.Watch)
 	fillWatch(&cfg.Budgets, env.Allowances)
 	fillWatch(&cfg.Quotas, e.cfg.Quotas)
@@ -265,4 +266,46 @@ func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, storage awaitI
 			}
 		}
 	}
+}
+
+// convertPods is clusterparts.Map for the watch of a cache, without the changes that mean nothing to the scheduler. Those are most:
+// all that it reads of a placed pod, except the labels, changes only together with Stop.
+func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[scheduler.Pod] {
+	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Pod], error] {
+		return func(yield func(clusterparts.Event[scheduler.Pod], error) bool) {
+			seed, sent := maphash.MakeSeed(), map[string]uint64{}
+			for ev, err := range pods(ctx) {
+				out := clusterparts.Event[scheduler.Pod]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
+				switch before, known := sent[ev.Key]; {
+				case err != nil:
+				case ev.Op == clusterparts.Put && !ev.Value.Finished():
+					now := hashPlacement(seed, ev.Value)
+					if now != 0 && now == before {
+						continue
+					}
+					sent[ev.Key], out.Value = now, avoidUnfitNodes(ev.Value)
+				case ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete:
+					if delete(sent, ev.Key); !known {
+						continue
+					}
+					out.Op = clusterparts.Delete
+				}
+				if !yield(out, err) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// hashPlacement returns 0 for a pod that waits or stops.
+func hashPlacement(seed maphash.Seed, p *workload.Pod) uint64 {
+	if p.Status.Node == "" || p.Status.Stop != "" {
+		return 0
+	}
+	sum := p.Status.Placement + maphash.String(seed, p.Status.Node)
+	for key, value := range p.Labels {
+		sum += maphash.Comparable(seed, [2]string{key, value})
+	}
+	return sum
 }

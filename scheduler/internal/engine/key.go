@@ -2,7 +2,6 @@ package engine
 
 import (
 	"encoding/binary"
-	"maps"
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
@@ -32,7 +31,12 @@ func (b *KeyBuilder) AddInts(n ...int64) {
 // AddLabels appends a map in key order.
 func (b *KeyBuilder) AddLabels(m map[string]string) {
 	b.AddInts(int64(len(m)))
-	for _, k := range slices.Sorted(maps.Keys(m)) {
+	keys := make([]string, 0, 8) // on the stack
+	for k := range m {
+		keys = append(keys, k)
+	}
+	slices.Sort(keys)
+	for _, k := range keys {
 		b.AddStrings(k, m[k])
 	}
 }
