@@ -3,6 +3,7 @@ package cluster_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -86,16 +87,14 @@ func TestWorkerTakesNoStorage(t *testing.T) {
 	})
 }
 
-// restoreUnderWorkers restores n1 while its workers are off, and opens them after a while.
+// restoreUnderWorkers restores n1 while its workers are off, and lets them learn of that, which stops them.
 func (s *simulation) restoreUnderWorkers(backup *bytes.Buffer) *cluster.Node {
 	store := raftstore.Config{Name: "n1", Cluster: "cluster", Dir: filepath.Join(s.Node("n1").Config().Dir, "store")}
 	check(s.t, errors.Join(s.Node("w1").Close(), s.Node("w2").Close(), s.Node("n1").Close(), os.RemoveAll(store.Dir)))
 	must(raftstore.RestoreWith(store, backup, raftstore.RestoreOptions{AdvanceRevision: true}))(s.t)
-	for _, name := range []string{"n1", "w1", "w2"} {
-		if must(s.Start(name))(s.t).WaitReady(s.ctx) != nil { // it had begun with what it knew of the former cluster
-			<-s.Node(name).Done()
-			check(s.t, must(s.Start(name))(s.t).WaitReady(s.ctx))
-		}
+	check(s.t, must(s.Start("n1"))(s.t).WaitReady(s.ctx))
+	for _, name := range []string{"w1", "w2"} {
+		<-must(s.Start(name))(s.t).Done()
 	}
 	return s.Node("n1")
 }
@@ -106,6 +105,8 @@ func TestWorkerBringsItsStorageToARestoredStore(t *testing.T) {
 		must(n.Store.Backup(s.ctx, &backup))(s.t)
 		before := s.storeOn("w2")
 		s.restoreUnderWorkers(&backup)
+		must(s.Start("w1"))(s.t)
+		must(s.Start("w2"))(s.t)
 		after := s.storeOn("")
 		for claim, dir := range before {
 			if after[claim] != dir || !hasEvent(s.Node("w2"), "Warning", claim) {
@@ -130,9 +131,33 @@ func TestRestoreDoesNotReplayADeletionOnAWorker(t *testing.T) {
 		dir := s.storeOn("w1")["data-db-0"]
 		s.SetLatency("n1", 100*time.Millisecond)
 		n = s.restoreUnderWorkers(&backup)
+		must(must(s.Start("w1"))(s.t).Share.Claims.Get(s.ctx, claim))(s.t) // it has the backup's row, and has yet to object
+		s.Partition("w1")
+		check(s.t, s.Node("w1").Close())
+		must(s.Start("w1"))(s.t)
+		time.Sleep(time.Minute)
+		s.Heal()
 		time.Sleep(time.Minute)
 		if _, err := os.Stat(dir); err != nil || must(n.Claims.Get(s.ctx, claim))(s.t).Value.Status.Deleting {
 			s.t.Errorf("the second claim is deleted: %v", err)
+		}
+	})
+}
+
+func TestWorkerSetsAsideWhatWasDeletedWithoutIt(t *testing.T) {
+	withStoringWorkers(t, func(s *simulation, n *cluster.Node) {
+		dir := filepath.Join(s.Node("w1").Config().Dir, "claims")
+		check(s.t, errors.Join(s.Node("w1").Close(), os.MkdirAll(filepath.Join(dir, "default_c399"), 0o755)))
+		must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error {
+			for i := 100; i < 400; i++ { // more than one reply has
+				tx.Put(schema.AbandonedKey("w1", fmt.Sprint("default/c", i)), []byte(n.Store.Stats().Cluster))
+			}
+			return nil
+		}))(s.t)
+		check(s.t, must(s.Start("w1"))(s.t).WaitReady(s.ctx))
+		aside := must(filepath.Glob(filepath.Join(dir, "deleted", "default_c399.*")))(s.t)
+		if notes := must(n.Store.Count(s.ctx, raftstore.Range{Prefix: schema.Abandoned}))(s.t); notes > 0 || len(aside) != 1 {
+			s.t.Errorf("%d notes stay, and %v is set aside", notes, aside)
 		}
 	})
 }
