@@ -9,6 +9,11 @@
 //
 // That is a cluster of one. Further nodes name any other in Config.Join, and [Local] runs several in one process, for tests.
 //
+// # Servers and workers
+//
+// Such a node is a server: it has a replica of the whole store. With a worker's Config.Token it is a worker, which holds only its
+// [Share], has one connection to a server, and may do only what [WorkerRules] allow. Node.KV and Running.KV are the store on both.
+//
 // # Saying what is wanted
 //
 // A [Node] has a table for each kind of object ([Tables]): sets, pods, services, policies and more. Put a row on any node, and the

@@ -188,7 +188,7 @@ func (w *wiring) wireTables() error {
 	}
 	w.planes = &dataplane.Planes{
 		Node: w.name, Mode: w.cfg.PodNetwork.Mode, Routes: w.network, Endpoints: w.Endpoints, Dialer: w.Dialer, Zone: w.Zone,
-		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events,
+		Proxy: w.Proxy, Policy: w.Policy, Enforcer: w.Enforcer, Events: &w.events, IsWorker: w.worker != nil,
 		SeeNode: func(name string, s NodeStatus) {
 			if w.hub != nil {
 				w.hub.SetNodeUp(name, s.State == Up && !s.Worker)

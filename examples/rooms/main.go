@@ -38,9 +38,9 @@ func hostRoom(ctx context.Context, r cluster.Running) error {
 		if err != nil {
 			return err
 		}
-		saved, _ := r.Store.Get(ctx, "/scores/"+r.Name) // after any error, IfRevision takes the room for a new one and checks that
+		saved, _ := r.KV.Get(ctx, "/scores/"+r.Name) // after any error, IfRevision takes the room for a new one and checks that
 		score, _ := strconv.Atoi(string(saved.Value))
-		_, err = r.Store.Put(ctx, "/scores/"+r.Name, []byte(strconv.Itoa(score+1)), raftstore.IfRevision(saved.Mod), raftstore.If(r.Fence))
+		_, err = r.KV.Put(ctx, "/scores/"+r.Name, []byte(strconv.Itoa(score+1)), raftstore.IfRevision(saved.Mod), raftstore.If(r.Fence))
 		if err == nil {
 			fmt.Fprintf(player, "%s on %s: score %d\n", r.Env["MAP"], r.Status.Node, score+1)
 		}

@@ -37,8 +37,9 @@ type Routes interface {
 // Planes are the parts to feed; those that the node lacks are nil. Set the fields before the first call. The methods are safe for
 // concurrent use.
 type Planes struct {
-	Node string
-	Mode state.NetworkMode
+	Node     string
+	IsWorker bool
+	Mode     state.NetworkMode
 
 	Routes      Routes
 	Endpoints   *service.Tracker

@@ -82,6 +82,11 @@ func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 	return inputs
 }
 
+// recordsEventsOf is false on a worker for all but itself: other rows come and go with its share.
+func (f *feeder) recordsEventsOf(node string) bool {
+	return f.synced && (!f.IsWorker || node == f.Node)
+}
+
 func (f *feeder) feedPod(p *workload.Pod) error {
 	key, old := p.Key(), f.rememberPod(p)
 	if p.HostNetwork { // it listens on the machine's ports itself
@@ -89,7 +94,7 @@ func (f *feeder) feedPod(p *workload.Pod) error {
 	} else if len(p.HostPorts) > 0 || old.hasHostPorts {
 		f.Routes.SetPod(key, p)
 	}
-	if f.synced {
+	if f.recordsEventsOf(p.Status.Node) {
 		f.Events.RecordPod(key, old.PodState, p)
 	}
 	switch {
@@ -106,7 +111,7 @@ func (f *feeder) withdrawPod(key string) error {
 		return nil
 	}
 	f.Routes.SetPod(key, nil)
-	if f.synced {
+	if f.recordsEventsOf("") {
 		f.Events.RecordPod(key, events.PodState{}, nil)
 	}
 	return f.deleteNetworkPod(key)
@@ -133,7 +138,7 @@ func (f *feeder) deleteNetworkPod(key string) (err error) {
 }
 
 func (f *feeder) feedNode(i state.NodeInfo) (err error) {
-	if f.synced {
+	if f.recordsEventsOf(i.Name) {
 		f.Events.RecordNode(f.nodes[i.Name], i)
 	}
 	f.nodes[i.Name] = i
@@ -147,7 +152,9 @@ func (f *feeder) feedNode(i state.NodeInfo) (err error) {
 
 func (f *feeder) withdrawNode(name string) (err error) {
 	delete(f.nodes, name)
-	f.Events.Record(state.Event{Object: "node " + name, Reason: "Removed"})
+	if f.recordsEventsOf(name) {
+		f.Events.Record(state.Event{Object: "node " + name, Reason: "Removed"})
+	}
 	f.SeeNode(name, state.NodeStatus{})
 	f.Routes.SetNode(name, state.NodeStatus{})
 	if f.Endpoints != nil {

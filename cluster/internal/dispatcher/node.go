@@ -79,6 +79,8 @@ func (s *session) vetAttributes(a state.NodeAttributes) (state.NodeAttributes, e
 	for _, addr := range a.Addrs {
 		if slices.ContainsFunc(slices.Concat(s.cfg.Network.Pods, s.cfg.Network.Services), func(p netip.Prefix) bool { return p.Contains(addr) }) {
 			errs.Addf("Advertise", "is %v; must not be among the addresses of pods and services", addr)
+		} else if from := s.from.Addr().WithZone(""); addr.IsLoopback() && !from.IsLoopback() || addr.IsLinkLocalUnicast() && addr != from {
+			errs.Addf("Advertise", "is %v, which means something else on other machines", addr) // and they would send its pods' requests there
 		}
 	}
 	var refused []string

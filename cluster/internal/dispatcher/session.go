@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"slices"
 	"strings"
 	"sync"
@@ -32,6 +33,7 @@ import (
 type session struct {
 	*Dispatcher
 	worker string
+	from   netip.AddrPort
 	row    heartbeat.Row
 	link   *link.Link
 	budget *pacer
@@ -133,6 +135,7 @@ func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string)
 		Store: cfg.Store, Nodes: cfg.Tables.Nodes, Node: hello.Name, Credential: keyID, Server: cfg.Server,
 		Timings: timing.For(hello.Failover), Settings: cfg.Settings, Pods: cfg.Network.Pods,
 	}}
+	s.from, _ = netip.ParseAddrPort(c.RemoteAddr().String())
 	s.link = link.New(c, link.Config{Idle: s.row.Timings.Restart, Answer: s.answerCall, MaxCalls: maxCalls, Accept: s.serveStream, MaxStreams: maxStreams})
 	d.mu.Lock()
 	earlier := d.sessions[s.worker]
