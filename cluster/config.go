@@ -54,8 +54,8 @@ type Config struct {
 	// why. A token for a worker makes the node one, and a token for a server promotes a worker.
 	// Default: without TLS no authentication, so whoever reaches Listen can run pods.
 	Token string
-	// TLS does the same with an authority of yours, and excludes Token: see raftstore.Config.TLS and raftstore.LoadTLS. Each node needs
-	// a certificate for its Name.
+	// TLS does the same with an authority of yours, and excludes Token: see raftstore.Config.TLS and raftstore.LoadTLS. Each server needs
+	// a certificate for its Name. The workers of such servers have a token and no TLS; TLS in the place of its token promotes one.
 	TLS *tls.Config
 	// Network is where the node listens and dials. Default: the operating system's.
 	Network clusterparts.Network

@@ -28,7 +28,7 @@ func credentialsDir(nodeDir string) string { return filepath.Join(nodeDir, "cred
 func (c *Config) checkToken(isWorker bool) string {
 	switch {
 	case c.Token != "" && c.TLS != nil:
-		return "excludes TLS"
+		return "excludes TLS; where the servers have TLS they need no token, and workers only a token"
 	case c.Token == "" || c.Token == NewCluster:
 		return ""
 	}
@@ -47,14 +47,13 @@ func configFault(field, reason string) error {
 	return &clusterparts.FieldError{Object: "cluster.Config", Path: field, Reason: reason}
 }
 
-// openCredentials settles the node's TLS. It returns nil unless the cluster has an authority of its own.
+// openCredentials settles the node's TLS. It returns nil unless that comes from the cluster's own authority.
 func (w *wiring) openCredentials() (peer.Guard, error) {
-	c, dir := &w.cfg, credentialsDir(w.cfg.Dir)
-	hasJoined := credentials.Exist(dir)
+	c, cfg := &w.cfg, w.credentialsConfig()
+	hasJoined := credentials.Exist(cfg.Dir)
 	if w.tls = c.TLS; c.TLS != nil || c.Token == "" && !hasJoined {
 		return nil, nil
 	}
-	cfg := credentials.Config{Dir: dir, Cluster: c.Cluster, Node: c.Name, Patience: w.credentialsPatience(), Fatal: w.stopForFault, Logger: w.log}
 	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
 		if cfg.Token = &token; len(c.Join) == 0 {
 			return nil, configFault("Join", "is required with a token")
@@ -70,6 +69,13 @@ func (w *wiring) openCredentials() (peer.Guard, error) {
 	return keeper, nil
 }
 
+func (w *wiring) credentialsConfig() credentials.Config {
+	return credentials.Config{
+		Dir: credentialsDir(w.cfg.Dir), Cluster: w.cfg.Cluster, Node: w.name, OnlyWorkers: w.cfg.TLS != nil,
+		Patience: w.credentialsPatience(), Fatal: w.stopForFault, Logger: w.log,
+	}
+}
+
 func (w *wiring) credentialsPatience() time.Duration {
 	return min(max(w.timings.Lease, 2*time.Second), 10*time.Second)
 }
@@ -83,6 +89,13 @@ func (w *wiring) checkPartsForCredentials() error {
 
 // wireCredentials makes the authority of a first node. One with a store but no credentials has been restored, or has had none so far.
 func (w *wiring) wireCredentials() error {
+	if w.cfg.TLS != nil {
+		keeper, err := credentials.Open(w.credentialsConfig())
+		if err != nil {
+			return err
+		}
+		w.credentials = &credentials.Replica{Keeper: keeper}
+	}
 	c := w.credentials
 	if c == nil {
 		return nil
@@ -108,22 +121,28 @@ func (w *wiring) credentialID() string {
 func (w *wiring) settleAuthority(ctx context.Context) error {
 	if w.credentials != nil {
 		return w.credentials.Publish(ctx)
-	} else if w.tls != nil {
-		return nil
 	}
 	_, err := w.Store.Get(ctx, schema.Authority)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		return nil
 	} else if err == nil {
-		err = configFault("Token", "is required: the cluster has an authority, and the node no credentials")
+		err = configFault("Token", "or TLS is required: the cluster has an authority, and the node no credentials")
 		w.stopForFault(err)
 	}
 	return err
 }
 
+// checkTakesWorkers keeps a server from giving up its place when no token would let it back in.
+func (w *wiring) checkTakesWorkers(ctx context.Context) error {
+	_, err := w.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		return schema.CheckVersions(schema.ReadServersTx(tx, w.Store.Peers()...))
+	})
+	return err
+}
+
 // retireCredentials follows the Close of a node that has left. others are the addresses of the servers that stay.
 func (w *wiring) retireCredentials(ctx context.Context, others []string) (err error) {
-	if w.credentials != nil && w.credentials.HasJoined() && len(others) > 0 {
+	if w.credentialID() != "" && w.credentials.HasJoined() && len(others) > 0 {
 		err = w.credentials.Retire(ctx, w.dialForCredentials, others)
 	}
 	return errors.Join(err, os.RemoveAll(credentialsDir(w.cfg.Dir)), os.RemoveAll(workerDir(w.cfg.Dir)))
@@ -136,13 +155,15 @@ func (w *wiring) dialForCredentials(ctx context.Context, addr string) (net.Conn,
 func (w *wiring) startCredentials() {
 	c := w.credentials
 	if c == nil {
+		w.port.Refuse(peer.Credentials)
 		w.checkExposure()
 		return
 	}
 	w.loops.Go(func() { c.Serve(w.ctx, w.port.Listener(peer.Credentials)) })
-	w.loops.Go(func() { c.AskOthers(w.ctx, w.dialForCredentials, w.otherServers) })
-	w.keepRunning("saving credentials", c.Save)
-	w.keepRunning("expiry of tokens", c.ExpireConnections)
+	if w.keepRunning("saving credentials", c.Save); w.cfg.TLS == nil {
+		w.loops.Go(func() { c.AskOthers(w.ctx, w.dialForCredentials, w.otherServers) })
+		w.keepRunning("expiry of tokens", c.ExpireConnections)
+	}
 	if w.keepRunning("credentials", c.Follow); w.parts.WatchOnly {
 		return
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
-// wireDispatcher lets a server take workers. Only a cluster with an authority of its own has any.
+// wireDispatcher lets a server take workers. A cluster with neither tokens nor TLS has none: its store is open to them anyway.
 func (w *wiring) wireDispatcher() error {
 	if w.credentials == nil {
 		w.port.Refuse(peer.Workers)

@@ -58,7 +58,7 @@ type wiring struct {
 	meter    usageMeter
 
 	tls               *tls.Config               // Config.TLS, or that of the credentials
-	credentials       *credentials.Replica      // nil unless the cluster has an authority of its own
+	credentials       *credentials.Replica      // nil without a store, and with neither tokens nor Config.TLS
 	certificateExpiry atomic.Pointer[time.Time] // nil without Config.TLS
 
 	attributes atomic.Pointer[membership.Attributes] // unless gossip has them
@@ -129,9 +129,7 @@ func (w *wiring) open() (err error) {
 	if w.port, err = peer.Listen(w.cfg.Network, w.cfg.Listen, guard); err != nil {
 		return err
 	}
-	if w.closers = append(w.closers, w.port.Close); guard == nil {
-		w.port.Refuse(peer.Credentials)
-	}
+	w.closers = append(w.closers, w.port.Close)
 	if err := cmp.Or(w.tuneParts(), w.checkPartsForCredentials()); err != nil {
 		return err
 	}
@@ -243,7 +241,7 @@ func (w *wiring) wireHeartbeat() {
 func (w *wiring) ownRow() *heartbeat.Row {
 	return &heartbeat.Row{
 		Store: w.Store, Nodes: w.Nodes, Node: w.name, SecretKey: keyring.FromSeed(w.parts.SecretKey).Public(), Credential: w.credentialID(),
-		Timings: w.timings, Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, WasWorker: w.wasWorker,
+		Timings: w.timings, Settings: w.cfg.agreedSettings(), Pods: w.cfg.PodNetwork.Pods, WasWorker: w.wasWorker, TLS: w.cfg.TLS != nil,
 	}
 }
 

@@ -49,12 +49,12 @@ type WorkerStats struct {
 
 func workerDir(nodeDir string) string { return filepath.Join(nodeDir, "worker") }
 
-// isWorker goes by the token, and without one by the directory. That of a server stays a server's, whatever the token.
+// isWorker goes by the token, and with neither that nor TLS by the directory. That of a server stays a server's, whatever the token.
 func (c *Config) isWorker() bool {
 	if token, err := trust.ParseToken(c.Token); err == nil {
 		return token.Role == trust.Worker && !credentials.Exist(credentialsDir(c.Dir))
 	}
-	return credentials.IsWorker(workerDir(c.Dir)) && !credentials.Exist(credentialsDir(c.Dir))
+	return c.TLS == nil && credentials.IsWorker(workerDir(c.Dir)) && !credentials.Exist(credentialsDir(c.Dir))
 }
 
 // defaultListen only chooses a worker's address and the default of PodNetwork.Mode.
@@ -76,9 +76,6 @@ func (c *Config) validateWorker(errs *validation.FieldErrors) {
 		errs.Add("Join", "is required for a worker")
 	} else if c.BootstrapExpect != 0 {
 		errs.Add("BootstrapExpect", "must be 0 for a worker")
-	}
-	if c.TLS != nil && c.Token == "" {
-		errs.Add("TLS", "is not for a worker, which proves the key that it has joined with")
 	}
 	if _, err := os.Stat(filepath.Join(c.Dir, "store")); err == nil && !credentials.IsWorker(workerDir(c.Dir)) {
 		errs.Add("Token", "is for a worker, and Dir has a server's store: see Node.Demote")

@@ -49,7 +49,7 @@ var (
 	ErrOtherCluster = trust.ErrOtherCluster
 )
 
-// ErrNoAuthority means that the cluster does not use tokens: see cluster.Config.Token.
+// ErrNoAuthority means that the cluster does not use tokens, or with cluster.Config.TLS only those for workers: see cluster.Config.Token.
 var ErrNoAuthority = trust.ErrNoAuthority
 
 // TokenOptions describe a token.
@@ -124,12 +124,18 @@ func (c *Credentials) update(ctx context.Context, f func(*raftstore.Tx) error) (
 var errNotFounded = errors.New("cluster: no node has joined yet")
 
 // CreateToken returns a new token. The cluster keeps only its public half, so it cannot be shown again.
-// Errors: joined *clusterparts.FieldErrors, [ErrNoAuthority].
+// Where the servers have cluster.Config.TLS there are tokens only for workers, and the first one makes the authority.
+//
+// Errors: joined *clusterparts.FieldErrors, [ErrNoAuthority]. For a worker also raftstore.ErrVersion while a server that is not Lost runs
+// a version without workers, and with TLS [ErrSecretLocked] while all servers that have the authority's key are down.
 func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token string, err error) {
 	if err := opts.validate(); err != nil {
 		return "", err
 	}
 	create := func(tx *raftstore.Tx) error {
+		if err := c.prepareForTokenTx(tx, opts.Role); err != nil {
+			return err
+		}
 		_, authority, err := trust.ReadAuthorityTx(tx).Lineage.Current()
 		if err != nil {
 			if _, err := tx.Get(schema.Settings); err != nil {
@@ -160,6 +166,33 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 		return "", err
 	}
 	return token, nil
+}
+
+// prepareForTokenTx refuses a token that no server would accept. Beside TLS it makes an authority if no server has one, as at first or
+// after a restore without any key.
+func (c *Credentials) prepareForTokenTx(tx *raftstore.Tx, role Role) error {
+	servers := schema.ReadServersTx(tx)
+	switch err := schema.CheckVersions(servers); {
+	case !schema.UseTLS(servers) && len(trust.ReadAuthorityTx(tx).Lineage) == 0: // the caller has the error
+		return nil
+	case err != nil && role == WorkerRole:
+		return err
+	case !schema.UseTLS(servers):
+		return nil
+	case role != WorkerRole:
+		return fmt.Errorf("%w; its servers have Config.TLS, so a %s needs a certificate, and only workers get tokens", ErrNoAuthority, role)
+	}
+	if len(trust.ReadAuthorityTx(tx).Holders(servers)) == 0 {
+		a, err := trust.NewAuthority(nil)
+		if err != nil {
+			return err
+		}
+		trust.PutAuthorityTx(tx, a, c.key, nil)
+	}
+	if !slices.ContainsFunc(trust.ReadAuthorityTx(tx).Holders(servers), func(s schema.ServerState) bool { return NodeState(s.State).HasLease() }) {
+		return fmt.Errorf("%w: no running server has that of the authority; start the others, or Forget them to get a new one", ErrSecretLocked)
+	}
+	return nil
 }
 
 // TokenID returns the Credential.ID of a token, or "" if the text is none. The ID is no secret.

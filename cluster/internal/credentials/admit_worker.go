@@ -8,6 +8,7 @@ import (
 	"errors"
 	"maps"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts"
@@ -21,13 +22,28 @@ import (
 )
 
 // SecureWorker makes the server's side of a worker's handshake, and returns the ID of the key that the worker has proved.
-func (k *Keeper) SecureWorker(raw net.Conn) (_ net.Conn, keyID string, _ error) {
-	c, key, err := k.proveAuthority(raw)
-	return c, trust.KeyID(key), err
+// The caller looks it up in the store. After a restore that may not have its revocation back yet, which is an error here.
+func (r Replica) SecureWorker(raw net.Conn) (_ net.Conn, keyID string, _ error) {
+	c, key, err := r.proveAuthority(raw)
+	if keyID = trust.KeyID(key); err == nil && r.isRevoked(keyID) {
+		_, err = r.Store.Get(context.Background(), schema.Grants+keyID, raftstore.Local())
+	}
+	return c, keyID, err
+}
+
+func (k *Keeper) isRevoked(id string) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.grants[id].Revoked
 }
 
 // admitWorker gives a name to a key, if the token is good for that.
 func (r Replica) admitWorker(ctx context.Context, tokenID string, q request) (answer, error) {
+	if _, grants := r.snapshot(); grants[tokenID].Revoked || grants[trust.KeyID(q.Key)].Revoked { // a restored store may not know yet
+		return answer{}, trust.ErrRevoked
+	} else if _, hasOtherRole := grants[tokenID]; hasOtherRole {
+		return answer{}, trust.ErrUnknown
+	}
 	var refusal error
 	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		refusal = r.admitWorkerTx(tx, tokenID, q)
@@ -58,7 +74,7 @@ func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) erro
 	if !ed25519.Verify(q.Key, q.signedText(), q.Signature) {
 		return errors.New("the request is not signed with its key")
 	}
-	if err := r.checkWorkerNameTx(tx, token, q.Name); err != nil {
+	if err := cmp.Or(schema.CheckVersions(schema.ReadServersTx(tx, r.Store.Peers()...)), r.checkWorkerNameTx(tx, token, q.Name)); err != nil {
 		return err
 	}
 	if _, err := tx.Get(schema.HasWorkers); err != nil {
@@ -73,9 +89,10 @@ func (r Replica) checkWorkerNameTx(tx *raftstore.Tx, token trust.WorkerGrant, na
 	_, grants := r.snapshot()
 	row, _ := table.New[state.NodeInfo](r.Store, schema.Nodes).GetTx(tx, name)
 	_, noKey := tx.Get(schema.WorkerKeys + name)
+	isPeer := slices.ContainsFunc(r.Store.Peers(), func(p raftstore.Peer) bool { return p.Name == name }) // one that only watches has no row
 	reason := ""
 	switch i := row.Value; {
-	case !i.Status.Worker && (i.Status.State != "" || grants.HasServer(name)):
+	case !i.Status.Worker && (i.Status.State != "" || isPeer || grants.HasServer(name)):
 		reason = "is that of a server; Demote or Forget that first"
 	case token.Name == "" && (noKey == nil || i.Status.State != "" || len(i.Labels) > 0):
 		reason = "is taken; Forget that node first, or use a token for this Name"

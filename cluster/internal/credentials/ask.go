@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
@@ -95,7 +96,8 @@ func (a asker) verifyServer(s tls.ConnectionState) error {
 // isFinal reports whether a server has proved itself and then refused a token, so that asking again would not help.
 func isFinal(err error) bool {
 	_, mismatch := errors.AsType[*clusterparts.FieldError](err)
-	return mismatch || errors.Is(err, trust.ErrExpired) || errors.Is(err, trust.ErrRevoked) || errors.Is(err, trust.ErrUnknown)
+	_, tooEarly := errors.AsType[schema.EarlierServerError](err)
+	return mismatch || tooEarly || errors.Is(err, trust.ErrExpired) || errors.Is(err, trust.ErrRevoked) || errors.Is(err, trust.ErrUnknown)
 }
 
 // maxAsked is how many servers are asked at once.

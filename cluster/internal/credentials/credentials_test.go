@@ -159,13 +159,16 @@ func FuzzRequest(f *testing.F) {
 	r, key := Replica{Keeper: foundKeeper(f)}, trust.PublicKey(trust.NewKey())
 	r.learn(nil, trust.Grants{trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(24 * time.Hour)}})
 	f.Add(must(json.Marshal(request{Cluster: "cluster", Name: "n1", Key: make([]byte, ed25519.PublicKeySize)})))
+	f.Add([]byte(`{"worker": true}`))
 	f.Fuzz(func(t *testing.T, line []byte) {
 		var q request
 		if json.Unmarshal(line, &q) != nil {
 			return
 		}
 		reply, err := r.answerRequest(t.Context(), key, q)
-		if err != nil || reply.Server != nil {
+		if q.Worker && errors.Is(err, trust.ErrUnknown) {
+			return
+		} else if err != nil || reply.Server != nil {
 			t.Fatal(err, len(reply.Server))
 		}
 		leaf := must(x509.ParseCertificate(reply.Client[0]))

@@ -23,6 +23,8 @@ type Config struct {
 	Cluster, Node string
 	Token         *trust.Token  // used while Dir has no authority
 	Patience      time.Duration // limits one request, and the pause between two
+	// OnlyWorkers is for a server with Config.TLS. It has no key among the grants, and no authority until the store gives it one.
+	OnlyWorkers bool
 	// Fatal gets an error with which the node cannot go on.
 	Fatal  func(error)
 	Logger *slog.Logger
@@ -57,12 +59,11 @@ func Open(cfg Config) (*Keeper, error) {
 	}
 	a, grants, err := loadAuthority(cfg.Dir)
 	if err == nil {
-		k.key, err = loadKey(cfg.Dir)
+		err = k.openKey()
 	}
 	if err != nil {
 		return nil, fmt.Errorf("cluster: reading the node's credentials: %w", err)
 	}
-	k.id = trust.KeyID(trust.PublicKey(k.key))
 	if own, known := grants[k.id]; known && own.Name != cfg.Node {
 		return nil, errRenamed(cfg, own.Name)
 	}
@@ -75,12 +76,21 @@ func Open(cfg Config) (*Keeper, error) {
 	return k, nil
 }
 
+func (k *Keeper) openKey() (err error) {
+	if k.cfg.OnlyWorkers { // those know a server only by the authority
+		k.key = trust.NewKey()
+	} else if k.key, err = loadKey(k.cfg.Dir); err == nil {
+		k.id = trust.KeyID(trust.PublicKey(k.key))
+	}
+	return err
+}
+
 func errRenamed(cfg Config, joinedAs string) error {
 	reason := fmt.Sprintf("is %q, and the node has joined as %q; to rename it, remove %s and give it a token", cfg.Node, joinedAs, cfg.Dir)
 	return &clusterparts.FieldError{Object: "cluster.Config", Path: "Name", Reason: reason}
 }
 
-// ID returns that of the node's key.
+// ID returns that of the node's key, or "" with OnlyWorkers.
 func (k *Keeper) ID() string { return k.id }
 
 // HasJoined reports whether the node has the authority.
@@ -113,7 +123,7 @@ func (k *Keeper) DescribeWait() string {
 	switch {
 	case k.refusal != nil:
 		return "no server has given it credentials: " + k.refusal.Error()
-	case k.authority == nil:
+	case k.authority == nil && !k.cfg.OnlyWorkers:
 		return "it is presenting its token"
 	}
 	return ""
@@ -132,8 +142,10 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 	}
 	now := time.Now()
 	changed = k.grants.Merge(grants, now) || changed
-	changed = k.grants.Merge(trust.Grants{k.id: {Role: trust.Server, Name: k.cfg.Node, Created: now.UTC()}}, now) || changed
-	changed = changed || k.grants[k.id].Revoked // for Save
+	if !k.cfg.OnlyWorkers {
+		changed = k.grants.Merge(trust.Grants{k.id: {Role: trust.Server, Name: k.cfg.Node, Created: now.UTC()}}, now) || changed
+		changed = changed || k.grants[k.id].Revoked // for Save
+	}
 	k.mu.Unlock()
 	if changed {
 		chans.Signal(k.unsaved)
@@ -160,6 +172,9 @@ func (k *Keeper) Save(ctx context.Context) error {
 			continue
 		}
 		a, grants := k.snapshot()
+		if a == nil { // learn signals again when there is one
+			continue
+		}
 		err := saveAuthority(k.cfg.Dir, a, grants)
 		if grants[k.id].Revoked {
 			k.cfg.Fatal(fmt.Errorf("%w: the key of %s: %w", trust.ErrRevoked, k.cfg.Node, raftstore.ErrRemoved))

@@ -11,6 +11,7 @@ import (
 	"net"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 )
 
@@ -32,9 +33,10 @@ func (q request) signedText() []byte {
 }
 
 type answer struct {
-	Refusal string `json:"refusal,omitempty"` // a key of refusals
-	Field   string `json:"field,omitempty"`   // of a Config that the token or the cluster does not allow
-	Detail  string `json:"detail,omitempty"`  // the reason for that, or for any other failure
+	Refusal string                    `json:"refusal,omitempty"` // a key of refusals
+	Field   string                    `json:"field,omitempty"`   // of a Config that the token or the cluster does not allow
+	Detail  string                    `json:"detail,omitempty"`  // the reason for that, or for any other failure
+	Earlier schema.EarlierServerError `json:"earlier,omitempty"`
 
 	Server json.RawMessage `json:"server,omitempty"` // for a server: a savedAuthority
 	Client [][]byte        `json:"client,omitempty"` // for a client: its certificate, and the authority's
@@ -66,6 +68,9 @@ func refuse(err error) answer {
 	if fault, ok := errors.AsType[*clusterparts.FieldError](err); ok {
 		return answer{Field: fault.Path, Detail: fault.Reason}
 	}
+	if server, ok := errors.AsType[schema.EarlierServerError](err); ok {
+		return answer{Earlier: server}
+	}
 	for word, known := range refusals {
 		if errors.Is(err, known) {
 			return answer{Refusal: word}
@@ -78,6 +83,8 @@ func (a answer) err() error {
 	switch {
 	case a.Field != "":
 		return &clusterparts.FieldError{Object: "cluster.Config", Path: a.Field, Reason: a.Detail}
+	case a.Earlier != "":
+		return a.Earlier
 	case refusals[a.Refusal] != nil:
 		return refusals[a.Refusal]
 	case a.Refusal != "" || a.Detail != "":

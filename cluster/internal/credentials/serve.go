@@ -74,6 +74,8 @@ func (k *Keeper) proveAuthority(raw net.Conn) (*tls.Conn, ed25519.PublicKey, err
 func (r Replica) answerRequest(ctx context.Context, key ed25519.PublicKey, q request) (answer, error) {
 	if q.Worker {
 		return r.admitWorker(ctx, trust.KeyID(key), q)
+	} else if r.cfg.OnlyWorkers {
+		return answer{}, &clusterparts.FieldError{Path: "Token", Reason: "is not for a worker; the servers and clients of this cluster need TLS instead"}
 	}
 	g, err := r.findGrant(ctx, trust.KeyID(key))
 	if err == nil {

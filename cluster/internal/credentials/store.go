@@ -24,8 +24,10 @@ type Replica struct {
 // Follow learns what the store has, until ctx ends. It takes a write whole, so that no server hands out a new authority without
 // knowing who was shut out before it.
 func (r Replica) Follow(ctx context.Context) error {
-	if err := r.AwaitJoined(ctx); err != nil {
-		return err
+	if !r.cfg.OnlyWorkers {
+		if err := r.AwaitJoined(ctx); err != nil {
+			return err
+		}
 	}
 	var stored trust.StoredAuthority
 	news, isSynced, isNew := trust.Grants{}, false, true
@@ -58,7 +60,7 @@ func (r Replica) learnStored(stored trust.StoredAuthority, grants trust.Grants) 
 	r.learn(stored.Unlock(r.SecretKey), grants)
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.isBehind = len(stored.Lineage) > len(r.authority.Lineage) && stored.Lineage.Extends(r.authority.Lineage)
+	r.isBehind = r.authority != nil && len(stored.Lineage) > len(r.authority.Lineage) && stored.Lineage.Extends(r.authority.Lineage)
 }
 
 // WaitRevision waits until the node obeys the grants and the authority of a revision that its store has reached.
@@ -74,13 +76,19 @@ func (r Replica) WaitRevision(ctx context.Context, rev uint64) error {
 func (r Replica) Publish(ctx context.Context) error {
 	if err := r.WaitRevision(ctx, 0); err != nil { // the stored authority may be the one to keep
 		return err
+	} else if !r.HasJoined() {
+		return nil
 	}
 	var replaced bool
 	_, err := r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		a, grants := r.snapshot()
 		stored, now := trust.ReadGrantsTx(tx), time.Now()
 		for id, g := range grants {
-			if stored.Lacks(id, g, now) {
+			switch {
+			case !stored.Lacks(id, g, now):
+			case g.Role == trust.Worker && g.Revoked: // its connection ends with its row
+				trust.WorkerGrant{Grant: g, ID: id}.RevokeTx(tx)
+			default:
 				trust.PutGrantTx(tx, id, g)
 			}
 		}
@@ -106,6 +114,9 @@ func (r Replica) publishAuthorityTx(tx *raftstore.Tx, a *trust.Authority) bool {
 	stored := trust.ReadAuthorityTx(tx)
 	isOurs, isLater, isLocked := a.Lineage.Extends(stored.Lineage), stored.Lineage.Extends(a.Lineage), stored.Unlock(r.SecretKey) == nil
 	switch {
+	case r.cfg.OnlyWorkers && isOurs && isLater:
+		stored.ShareTx(tx, a, r.SecretKey)
+	case r.cfg.OnlyWorkers && !isOurs && len(stored.Holders(schema.ReadServersTx(tx))) > 0: // one of those gives this node its copy
 	case isOurs && isLater: // the same
 		if isLocked && r.SecretKey.Public() != "" {
 			trust.PutAuthorityTx(tx, a, r.SecretKey, stored.Copies)
@@ -132,7 +143,12 @@ func (r Replica) KeepPublished(ctx context.Context) error {
 }
 
 // ClaimName revokes the keys of the nodes that had this one's name before. It is called once the name is known to be this node's.
-func (r Replica) ClaimName(ctx context.Context) error { return r.revokeServer(ctx, r.cfg.Node, r.id) }
+func (r Replica) ClaimName(ctx context.Context) error {
+	if r.cfg.OnlyWorkers { // a key from when the cluster used tokens is needed if it goes back to them
+		return nil
+	}
+	return r.revokeServer(ctx, r.cfg.Node, r.id)
+}
 
 // Forget revokes the keys of the named server.
 func (r Replica) Forget(ctx context.Context, name string) error { return r.revokeServer(ctx, name, "") }
@@ -142,6 +158,9 @@ func (r Replica) revokeServer(ctx context.Context, name, keep string) error {
 		keys := trust.ReadGrantsTx(tx)
 		maps.DeleteFunc(keys, func(id string, g trust.Grant) bool { return id == keep || !g.IsServer(name) })
 		trust.RevokeTx(tx, keys)
+		if _, noRow := tx.Get(schema.Nodes + name); noRow != nil {
+			tx.Delete(schema.Servers + name)
+		}
 		return nil
 	})
 	return err

@@ -82,6 +82,9 @@ func (w *Worker) Join(ctx context.Context, dial Dialer, servers func(context.Con
 	q := request{Cluster: w.cfg.Cluster, Name: w.cfg.Node, Key: trust.PublicKey(w.key), Worker: true}
 	q.Signature = ed25519.Sign(w.key, q.signedText())
 	a := asker{dial: dial, patience: w.cfg.Patience, authority: w.cfg.Token.Authority, key: w.cfg.Token.Key, request: q}
+	if known := w.knownAuthority(); known != nil { // that of the token may have been rotated away since
+		a.authority = known
+	}
 	accept := func(reply answer) error {
 		if reply.Worker == nil {
 			return errors.New("it knows nothing of workers")
@@ -114,10 +117,13 @@ func (w *Worker) Remember(authority ed25519.PublicKey, cluster string) error {
 	return nil
 }
 
-// Secure makes the worker's side of a handshake with [Keeper.SecureWorker].
+// Secure makes the worker's side of a handshake with [Replica.SecureWorker].
 func (w *Worker) Secure(raw net.Conn) (net.Conn, error) {
+	return asker{authority: w.knownAuthority(), key: w.key}.proveKey(raw)
+}
+
+func (w *Worker) knownAuthority() ed25519.PublicKey {
 	w.mu.Lock()
-	a := asker{authority: w.saved.Authority, key: w.key}
-	w.mu.Unlock()
-	return a.proveKey(raw)
+	defer w.mu.Unlock()
+	return w.saved.Authority
 }

@@ -63,6 +63,8 @@ type Row struct {
 	Server string
 	// WasWorker is the Credential that a server had before its promotion, or "".
 	WasWorker string
+	// TLS means that a server has Config.TLS.
+	TLS bool
 }
 
 var (
@@ -129,6 +131,11 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		if s.Prefixes, err = ipam.AllocatePrefixes(tx, r.Pods, r.Settings.NodeBits, name, old.Prefixes); err != nil {
 			return s, err
 		}
+	}
+	if !s.Worker && (r.TLS || r.Credential != "") {
+		schema.Server{ID: id, Session: s.Session, TLS: r.TLS, SecretKey: r.SecretKey}.PutTx(tx, name)
+	} else if old.Worker && old.ID == "" { // it was demoted
+		tx.Delete(schema.Servers + name)
 	}
 	tx.Put(schema.Leases+name, []byte(r.Server), raftstore.OnLease(lease))
 	return s, rows.UpdateTx(tx, name, func(i *state.NodeInfo) error { i.Status = s; return putAttributes(i, node.Attributes) })
@@ -237,6 +244,7 @@ func (r *Row) Remove(ctx context.Context, session uint64) error {
 		}
 		tx.Delete(schema.Leases + r.Node)
 		tx.Delete(schema.WorkerKeys + r.Node)
+		tx.Delete(schema.Servers + r.Node)
 		return r.Nodes.DeleteTx(tx, r.Node)
 	})
 	return err

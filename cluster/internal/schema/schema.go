@@ -50,7 +50,8 @@ const (
 
 	Trust     = prefix + "trust/"
 	Authority = Trust + "authority"
-	Grants    = Trust + "grants/" // by the ID of a key
+	Grants    = Trust + "grants/"  // by the ID of a key
+	Servers   = Trust + "servers/" // by name: a Server
 
 	// These are many, so they are not among the Grants, of which each server keeps a copy.
 	WorkerKeys   = prefix + "workerkeys/"   // by the worker's name

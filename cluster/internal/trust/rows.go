@@ -43,8 +43,7 @@ func (s StoredAuthority) Unlock(node keyring.PrivateKey) *Authority {
 // PutAuthorityTx stores an authority with a copy for the writer, for each node that has a row and is not shut out, and for those
 // that kept has.
 func PutAuthorityTx(tx *raftstore.Tx, a *Authority, writer keyring.PrivateKey, kept map[string][]byte) {
-	s := StoredAuthority{Lineage: a.Lineage, Copies: map[string][]byte{}}
-	nodes, grants := []string{writer.Public()}, ReadGrantsTx(tx)
+	nodes, grants := append(secretKeysOfTLS(tx), writer.Public()), ReadGrantsTx(tx)
 	for node := range kept {
 		nodes = append(nodes, node)
 	}
@@ -54,11 +53,27 @@ func PutAuthorityTx(tx *raftstore.Tx, a *Authority, writer keyring.PrivateKey, k
 			nodes = append(nodes, row.Status.SecretKey)
 		}
 	}
+	s := StoredAuthority{Lineage: a.Lineage}
+	s.addCopies(a, nodes)
+	s.putTx(tx)
+}
+
+func (s *StoredAuthority) addCopies(a *Authority, nodes []string) (added bool) {
+	if s.Copies == nil {
+		s.Copies = map[string][]byte{}
+	}
 	for _, node := range nodes {
+		if s.Copies[node] != nil {
+			continue
+		}
 		if sealed, err := keyring.Seal(node, sealPurpose, a.Key.Seed()); err == nil { // a node without a key asks another server
-			s.Copies[node] = sealed
+			s.Copies[node], added = sealed, true
 		}
 	}
+	return added
+}
+
+func (s StoredAuthority) putTx(tx *raftstore.Tx) {
 	data, _ := json.Marshal(s) // plain fields
 	tx.Put(schema.Authority, data)
 }

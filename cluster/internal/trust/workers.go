@@ -52,8 +52,10 @@ func (g WorkerGrant) PutTx(tx *raftstore.Tx) {
 
 // RevokeTx refuses the token or the key for good.
 func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
-	if _, err := ReadWorkerGrant(tx.Get, g.StoreKey(), g.ID); !errors.Is(err, ErrUnknown) { // otherwise another worker has the name
+	var stored WorkerGrant
+	if kv, _ := tx.Get(g.StoreKey()); json.Unmarshal(kv.Value, &stored) == nil && stored.ID == g.ID { // another worker may have the name
 		tx.Delete(g.StoreKey())
 	}
-	RevokeTx(tx, Grants{g.ID: g.Grant})
+	g.Revoked = true
+	PutGrantTx(tx, g.ID, g.Grant)
 }
