@@ -14,7 +14,7 @@ const (
 	root   = "../../.."
 )
 
-var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi"}
+var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard"}
 
 func run(t *testing.T, dir, program string, args ...string) string {
 	t.Helper()
@@ -52,7 +52,7 @@ func TestInstall(t *testing.T) {
 		t.Errorf("etcdkv is not built from a version of the main module:\n%s", info)
 	}
 
-	for _, pkg := range []string{module + "/prom", module + "/cluster/container/image", module + "/cluster/csi"} {
+	for _, pkg := range []string{module + "/prom", module + "/cluster/container/image", module + "/cluster/csi", module + "/cluster/wireguard"} {
 		user := t.TempDir()
 		if err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600); err != nil {
 			t.Fatal(err)
