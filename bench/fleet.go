@@ -10,8 +10,8 @@ import (
 
 // fleetSettings has the sizes of the area fleet. A row appends its own to its description, so a record always says them.
 type fleetSettings struct {
-	workers, middleWorkers, mostPods, peerNodes, peerPods int
-	flags, profiles                                       string // for benchfleet
+	workers, agents, middleWorkers, mostPods, peerNodes, peerPods int
+	flags, profiles                                               string // for benchfleet
 }
 
 var (
@@ -22,6 +22,7 @@ var (
 // defineFleetFlags returns what gives the settings once the flags are parsed.
 func defineFleetFlags() func(quick bool) fleetSettings {
 	workers := flag.Int("fleet-workers", 0, "workers of the largest cluster, each with 30 pods (default 10000, with -quick 1000)")
+	agents := flag.Int("fleet-agents", 0, "the most workers with the real agent, at least 20, if memory is short; the others are pretended (default all)")
 	mostPods := flag.Int("fleet-pods", 0, "pods on one server, 100 a worker (default 1000000, with -quick 100000)")
 	peerNodes := flag.Int("fleet-peer-nodes", 0, "nodes in the comparison with Kubernetes (default 1000, with -quick 100)")
 	peerPods := flag.Int("fleet-peer-pods", 0, "pods in that comparison (default 10 a node)")
@@ -34,6 +35,9 @@ func defineFleetFlags() func(quick bool) fleetSettings {
 		}
 		s.workers, s.mostPods, s.peerNodes = cmp.Or(*workers, s.workers), cmp.Or(*mostPods, s.mostPods), cmp.Or(*peerNodes, s.peerNodes)
 		s.peerPods, s.flags, s.profiles = cmp.Or(*peerPods, 10*s.peerNodes), *flags, *profiles
+		if *agents != 0 {
+			s.agents = max(*agents, 20)
+		}
 		return s
 	}
 }
@@ -53,12 +57,12 @@ func newFleetArea(s fleetSettings) *fleetArea {
 		return fleetRun{fleetSize: size, flags: strings.Fields(s.flags), profiles: s.profiles}
 	}
 	withAgents := func(workers int) fleetRun {
-		return run(fleetSize{Servers: 3, Workers: workers, Pods: 30 * workers, Replicas: 10})
+		return run(fleetSize{Servers: 3, Workers: workers, Pods: 30 * workers, Replicas: 10, Pretended: max(0, workers-cmp.Or(s.agents, workers))})
 	}
 	return &fleetArea{
 		small: withAgents(100), middle: withAgents(s.middleWorkers), large: withAgents(s.workers),
-		crowded:  run(fleetSize{Servers: 1, Workers: s.mostPods / 100, Pods: s.mostPods, Replicas: 100, Pretend: true}),
-		compared: run(fleetSize{Servers: 1, Workers: s.peerNodes, Pods: s.peerPods, Replicas: 10, Pretend: true}),
+		crowded:  run(fleetSize{Servers: 1, Workers: s.mostPods / 100, Pods: s.mostPods, Replicas: 100, Pretended: s.mostPods / 100}),
+		compared: run(fleetSize{Servers: 1, Workers: s.peerNodes, Pods: s.peerPods, Replicas: 10, Pretended: s.peerNodes}),
 	}
 }
 

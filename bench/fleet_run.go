@@ -17,8 +17,8 @@ import (
 // fleetSize is that of a cluster.
 type fleetSize struct {
 	Servers, Workers, Pods int
-	Replicas               int  // pods of each set and its service
-	Pretend                bool // the workers only speak the protocol
+	Replicas               int // pods of each set and its service
+	Pretended              int // the workers that only speak the protocol
 }
 
 func (s fleetSize) String() string {
@@ -26,8 +26,10 @@ func (s fleetSize) String() string {
 	if s.Servers > 1 {
 		servers = fmt.Sprint(s.Servers, " servers")
 	}
-	if s.Pretend {
+	if s.Pretended == s.Workers {
 		workers = "pretended workers"
+	} else if s.Pretended > 0 {
+		workers += " (" + formatThousands(s.Pretended) + " pretended)"
 	}
 	return fmt.Sprintf("%s, %s %s, %s pods, %s services", servers, formatThousands(s.Workers), workers, formatThousands(s.Pods), formatThousands(s.Pods/s.Replicas))
 }
@@ -73,7 +75,7 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 		return err
 	}
 	args := []string{
-		fmt.Sprint("-servers=", r.Servers), fmt.Sprint("-workers=", r.Workers), fmt.Sprint("-pods=", r.Pods), fmt.Sprint("-replicas=", r.Replicas), fmt.Sprint("-pretend=", r.Pretend),
+		fmt.Sprint("-servers=", r.Servers), fmt.Sprint("-workers=", r.Workers), fmt.Sprint("-pods=", r.Pods), fmt.Sprint("-replicas=", r.Replicas), fmt.Sprint("-pretended=", r.Pretended),
 	}
 	if r.profiles != "" {
 		args = append(args, "-profiles="+filepath.Join(r.profiles, fmt.Sprint(r.Workers, "-workers-", r.Pods, "-pods")))

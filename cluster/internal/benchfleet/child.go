@@ -51,6 +51,7 @@ type Opening struct {
 	Name, Dir, Listen, Token string
 	Join                     []string
 	Zone, Kind               string // of a worker
+	Pretend                  bool
 }
 
 var nodeLog = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))
@@ -78,10 +79,22 @@ func (*Process) CPU(_ None, seconds *float64) error {
 // Live returns the bytes of its heap after a collection, and of its stacks.
 func (*Process) Live(_ None, bytes *float64) error {
 	runtime.GC()
-	samples := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/heap/stacks:bytes"}}
-	metrics.Read(samples)
-	*bytes = float64(samples[0].Value.Uint64() + samples[1].Value.Uint64())
+	*bytes = readMetric("/gc/heap/live:bytes") + readMetric(stacksMetric)
 	return nil
+}
+
+// Stacks returns the bytes of those alone, which no heap profile shows.
+func (*Process) Stacks(_ None, bytes *float64) error {
+	*bytes = readMetric(stacksMetric)
+	return nil
+}
+
+const stacksMetric = "/memory/classes/heap/stacks:bytes"
+
+func readMetric(name string) float64 {
+	samples := []metrics.Sample{{Name: name}}
+	metrics.Read(samples)
+	return float64(samples[0].Value.Uint64())
 }
 
 // BeginProfiles starts the profile path.cpu.

@@ -28,7 +28,7 @@ import (
 // Settings are the flags. Each child gets them too.
 type Settings struct {
 	Servers, Workers, Pods, Replicas int
-	Pretend                          bool
+	Pretended                        int
 	PerProcess, Ahead                int
 	Failover, Limit, Patience        time.Duration
 	ServerGC, WorkerGC               int
@@ -60,7 +60,7 @@ func main() {
 	flag.IntVar(&s.Workers, "workers", 100, "40 to 19,000")
 	flag.IntVar(&s.Pods, "pods", 0, "a multiple of -replicas, at most 180 a worker (default 30 a worker)")
 	flag.IntVar(&s.Replicas, "replicas", 10, "pods of each set and its service")
-	flag.BoolVar(&s.Pretend, "pretend", false, "the workers only speak the protocol")
+	flag.IntVar(&s.Pretended, "pretended", 0, "so many of the workers only speak the protocol; the 20 with data planes are the last to")
 	flag.IntVar(&s.PerProcess, "per-process", 2500, "the most workers in one process")
 	flag.IntVar(&s.Ahead, "ahead", 5000, "the most pods that are put and do not run yet")
 	flag.DurationVar(&s.Failover, "failover", 30*time.Second, "Config.Failover")

@@ -152,6 +152,7 @@ func newPod(app string) workload.Pod {
 	return workload.Pod{
 		Labels: clusterparts.Labels{"app": app}, Command: []string{"/bin/web", "-port", "8080"},
 		Ports: []clusterparts.PodPort{{Name: "http", Port: 8080}}, Requests: map[string]int64{"cpu": podCPU, "memory": podMemory},
+		Readiness: &workload.Probe{Period: time.Hour}, // all workers share the machine's cores
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -30,6 +31,7 @@ func (f *fleet) joinWorkers(ctx context.Context) (figures, error) {
 	for _, h := range f.hosts {
 		for i := 0; i < h.workers && limited.Err() == nil; i++ {
 			o := Opening{Settings: f.Settings, Name: workerName(h.child, i), Dir: f.workerDir, Join: f.addrs, Token: token, Kind: h.kind, Zone: fmt.Sprint("zone", i%3)}
+			o.Pretend = f.alive >= f.Workers-f.Pretended
 			g.Go(func() error {
 				_, err := ask[None](limited, h.child, "Workers.Open", o)
 				return err
@@ -57,6 +59,8 @@ func (f *fleet) measureMemory(ctx context.Context, got figures) error {
 		}
 	}
 	got["bareWorkerBytes"] = (f.sum(ctx, "Process.Live", f.hostsOf(doomed)) - f.emptyHost) / float64(f.Workers/10)
+	got["bareWorkerStackBytes"] = f.sum(ctx, "Process.Stacks", f.hostsOf(doomed)) / float64(f.Workers/10)
+	got["serverStackBytes"] = slices.Max(f.read(ctx, "Process.Stacks", f.servers))
 	got["serversResidentBytes"], got["workersResidentBytes"] = sumResident(f.servers), sumResident(f.hostsOf(""))
 	return nil
 }
@@ -87,18 +91,26 @@ func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 	return got, err
 }
 
-// putSets stops early at the limit of time, and while there is still memory for the next steps.
+// putSets keeps only as many pods in flight as have started in the last two seconds. The workers of a process share one run queue, in
+// which the renewals of their leases would otherwise wait behind all of them. It stops early at the limit of time, and while there is
+// still memory for the next steps.
 func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
-	batch := max(1, f.Ahead/f.Replicas/5)
-	for from, began := 0, time.Now(); from < count && (churn || time.Since(began) < f.Limit && availableMemory() > 1.5e9); from += batch {
-		sets := Sets{From: from, To: min(from+batch, count), Churn: churn}
-		pods := (sets.To - from) * f.Replicas
+	type sample struct {
+		at      time.Time
+		running int
+	}
+	var recent []sample
+	sets := Sets{Churn: churn}
+	for began := time.Now(); sets.From < count && (churn || time.Since(began) < f.Limit && availableMemory() > 1.5e9); sets.From = sets.To {
 		err := f.await(ctx, func() error {
 			running := f.countRunning(ctx)
-			progress := fmt.Sprintf("%d of %d pods run", running, f.Pods)
-			if f.showProgress(ctx, progress); f.podsPut+pods-running > f.Ahead {
+			recent = append(slices.DeleteFunc(recent, func(s sample) bool { return time.Since(s.at) > 2*time.Second }), sample{time.Now(), running})
+			window := min(max(running-recent[0].running, 500, 2*f.Replicas), f.Ahead)
+			room, progress := window-(f.podsPut-running), fmt.Sprintf("%d of %d pods run", running, f.Pods)
+			if f.showProgress(ctx, progress); room < max(f.Replicas, window/10) {
 				return errors.New(progress)
 			}
+			sets.To = min(sets.From+room/f.Replicas, count)
 			return nil
 		})
 		if err == nil {
@@ -107,7 +119,7 @@ func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 		if err != nil {
 			return err
 		}
-		f.podsPut += pods
+		f.podsPut += (sets.To - sets.From) * f.Replicas
 	}
 	return nil
 }

@@ -36,11 +36,18 @@ func (w *Workers) Open(o Opening, _ *None) error {
 	if o.Pretend {
 		return w.openPretended(ctx, cfg)
 	}
-	cfg.Run, cfg.Probe = w.runPod, func(context.Context, cluster.Running) error { return nil }
+	cfg.Run = func(ctx context.Context, _ cluster.Running) error {
+		w.running.Add(1)
+		defer w.running.Add(-1)
+		<-ctx.Done()
+		return nil
+	}
+	cfg.Probe = func(context.Context, cluster.Running) error { return nil }
 	cfg.Tune = func(p *cluster.Parts) {
 		if p.Pressure = nil; o.Kind == plain || o.Kind == doomed {
 			p.Endpoints, p.Policy = nil, nil
 		}
+		p.Proxy.Network = freePortNetwork{}
 	}
 	if o.Kind == sampled {
 		cfg.Network, cfg.PodNetwork.Network = countingNetwork{received: &w.received}, clusterparts.SystemNetwork{}
@@ -50,13 +57,6 @@ func (w *Workers) Open(o Opening, _ *None) error {
 		return err
 	}
 	return n.WaitReady(ctx)
-}
-
-func (w *Workers) runPod(ctx context.Context, _ cluster.Running) error {
-	w.running.Add(1)
-	defer w.running.Add(-1)
-	<-ctx.Done()
-	return nil
 }
 
 // Running returns the number of pods.
@@ -69,6 +69,14 @@ func (w *Workers) Running(_ None, pods *float64) error {
 func (w *Workers) Received(_ None, bytes *float64) error {
 	*bytes = float64(w.received.Load())
 	return nil
+}
+
+// freePortNetwork gives each proxy sockets of its own. On one machine they would contend for the virtual IPs.
+type freePortNetwork struct{ clusterparts.SystemNetwork }
+
+func (n freePortNetwork) Listen(ctx context.Context, network, address string) (net.Listener, error) {
+	host, _, _ := net.SplitHostPort(address)
+	return n.SystemNetwork.Listen(ctx, network, net.JoinHostPort(host, "0"))
 }
 
 type countingNetwork struct {
