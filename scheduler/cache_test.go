@@ -165,11 +165,14 @@ func TestReusedSlotBreaksTiesByName(t *testing.T) {
 	goes("b")
 }
 
-// A preference that every node meets changes no choice, but has each pod planned by the tree of its class.
+// A preference that no node meets changes no choice, but has each pod planned by the tree of its class.
 func TestSoftSpreadAgreesWithTree(t *testing.T) {
-	anyNode := []PreferredNodes{{Weight: 1, Term: NodeTerm{Labels: []clusterparts.Requirement{{Key: "none", Operator: clusterparts.OpDoesNotExist}}}}}
+	noNode := []PreferredNodes{{Weight: 1, Term: NodeTerm{Labels: []clusterparts.Requirement{{Key: "none", Operator: clusterparts.OpExists}}}}}
+	cfg := Config{Profiles: map[string]Objective{"least": LeastAllocated, "dot": DotProduct}}
 	for seed := range scale.Seeds(t, 1) {
-		r, index, tree := rand.New(rand.NewSource(int64(seed))), newTestState(t), newTestState(t)
+		r := rand.New(rand.NewSource(int64(seed)))
+		index, _ := New(cfg)
+		tree, _ := New(cfg)
 		for i := range 1500 {
 			name, gone := fmt.Sprint("n", r.Intn(150)), fmt.Sprint("d/", r.Intn(i+1))
 			n := Node{Name: name, Allocatable: Resources{"cpu": int64(1000 << r.Intn(3))}, Unschedulable: r.Intn(9) == 0}
@@ -178,12 +181,16 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 			} else if r.Intn(9) > 0 {
 				n.Labels = clusterparts.Labels{"host": name}
 			}
-			p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))}, Requests: Resources{"cpu": int64(r.Intn(400))}}
+			p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))}, Requests: Resources{"cpu": int64(100 * r.Intn(4))}}
+			if p.Profile = pickRandom(r, "", "least", "dot"); r.Intn(9) == 0 {
+				n.Taints = []Taint{{Key: "k", Effect: PreferNoSchedule}}
+			}
 			same, err := clusterparts.NewSelector(p.Labels)
 			must(t, err)
 			p.Spread = []Spread{{MaxSkew: 1, TopologyKey: "host", Selector: same, Soft: true}}
 			place := func(s *State, prefer []PreferredNodes) string {
 				p.PreferNodes = prefer
+				must(t, s.DeleteNode(fmt.Sprint("n", i%500)))
 				must(t, s.SetNode(n))
 				must(t, s.DeletePod(gone))
 				must(t, s.SetPod(p))
@@ -192,7 +199,7 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 				must(t, err)
 				return fmt.Sprint(plan.Bind)
 			}
-			if got, want := place(index, nil), place(tree, anyNode); got != want {
+			if got, want := place(index, nil), place(tree, noNode); got != want {
 				t.Fatalf("%s, want %s", got, want)
 			}
 		}

@@ -156,34 +156,3 @@ func (e *Engine) searchIndex(tmpl Template) int32 {
 func (e *Engine) isOpenTo(sp *Spec, n *Node) bool {
 	return e.staticResult(sp, n.slot)&PassesStatic != 0 && !n.cordoned && n.plannedVictims == 0 && n.firstPortConflict(sp) < 0
 }
-
-// searchUncrowded serves a pod whose only constraint is a soft spread over nodes. A node without a pod that the spread counts has no
-// penalty, so the first feasible one is the best, and a small workload needs no class. It returns -1 if it cannot tell cheaply.
-func (e *Engine) searchUncrowded(tmpl Template) int32 {
-	sp, spread := tmpl.Spec, &tmpl.Spec.constraints[0]
-	if len(sp.constraints) > 1 || spread.counter == nil || e.packing != nil || !e.isPerNode(spread.topology) ||
-		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0 {
-		return -1
-	}
-	patience := blockSize + len(e.slots)/64
-	for _, b := range e.updatedIndex().blocks {
-		if !b.mayFit(sp) {
-			continue
-		}
-		for _, i := range b.slots {
-			if !e.fitsResourcesAndVolumes(sp, int(i)) {
-				continue
-			}
-			if n := e.slots[i]; n.podCountOf(spread.counter.id) == 0 && n.domains[spread.topology] >= 0 && e.isOpenTo(sp, n) {
-				return i
-			}
-			if patience--; patience == 0 {
-				return -1
-			}
-		}
-		if b.maxIsStale {
-			e.recomputeBlockMax(b)
-		}
-	}
-	return -1
-}

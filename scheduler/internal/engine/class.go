@@ -92,7 +92,7 @@ func (e *Engine) evictOldestClass() {
 
 // classKey identifies the equivalence class of a template.
 func (e *Engine) classKey(tmpl Template) string {
-	if len(tmpl.Spec.constraints) == 0 && e.antiAffinityTerms == 0 {
+	if len(tmpl.Spec.constraints) == 0 && e.antiAffinityTerms == 0 || tmpl.Spec.onlyRequests {
 		return tmpl.Spec.FitKey
 	}
 	ls := tmpl.Labels
@@ -325,6 +325,9 @@ func (e *Engine) filterAndScore(c *equivalenceClass, i int) int64 {
 	n := e.slots[i]
 	if n == nil {
 		return infeasible
+	}
+	if c.Spec.onlyRequests {
+		c.penalty[i] = 0
 	}
 	if c.penalty[i] == penaltyUnknown {
 		c.penalty[i] = penaltyRejected

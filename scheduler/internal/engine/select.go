@@ -23,19 +23,22 @@ const (
 // SelectNode returns the best feasible node, or nil, and the device for the pod's share.
 func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
 	e.refreshDerivedState()
-	if cmp.Or(tmpl.Spec.Objective, e.opts.Objective) != BestFit || e.softTaintedNodes > 0 || tmpl.Spec.HasPreferences {
-		return e.selectFromClass(tmpl)
+	if tmpl.Spec.OnlyNode != "" && e.packing == nil { // there is nothing to score
+		defer e.TrimChangeLog()
+		return e.nodeAndDevice(e.searchIndex(tmpl), tmpl.Spec)
 	}
-	key, now := e.classKey(tmpl), e.logEnd()
 	if tmpl.Spec.HasSoftSpread {
-		if c := e.classes[key]; c == nil || now-c.cursor > fewChanges {
+		if c := e.classes[e.classKey(tmpl)]; c == nil || e.logEnd()-c.cursor > fewChanges {
 			if i := e.searchUncrowded(tmpl); i >= 0 {
-				e.TrimChangeLog()
 				return e.nodeAndDevice(i, tmpl.Spec)
 			}
 		}
 		return e.selectFromClass(tmpl)
 	}
+	if cmp.Or(tmpl.Spec.Objective, e.opts.Objective) != BestFit || e.softTaintedNodes > 0 || tmpl.Spec.HasPreferences {
+		return e.selectFromClass(tmpl)
+	}
+	key, now := e.classKey(tmpl), e.logEnd()
 	a := e.streaks[key]
 	if a.length++; now-a.logPosition > fewChanges {
 		a.length = 0

@@ -33,6 +33,7 @@ type Spec struct {
 	staticCache   *staticCache
 	refs          int  // pods that use it
 	released      bool // its last pod was removed
+	onlyRequests  bool // it is no pod's, has no labels, and passes all other filters
 	constraints   []podConstraint
 	ownerCounters []*podCounter // one for each of its required anti-affinity terms
 }

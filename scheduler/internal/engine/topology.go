@@ -60,7 +60,7 @@ func (e *Engine) buildDomainCounts(c *topologyState, size int) {
 	for _, b := range c.Spec.constraints {
 		c.counts = append(c.counts, domainCounts{podConstraint: b, selfMatch: e.matchesSelf(&b, c.Labels)})
 	}
-	if e.antiAffinityTerms > 0 {
+	if e.antiAffinityTerms > 0 && !c.Spec.onlyRequests {
 		for _, o := range e.matchingAntiAffinity(c.Labels) {
 			c.counts = append(c.counts, domainCounts{podConstraint: podConstraint{kind: existingAntiAffinity, counter: o, topology: o.topology, topologyKey: o.topologyKey}})
 		}

@@ -1,0 +1,73 @@
+package engine
+
+import "cmp"
+
+// searchUncrowded serves a pod whose only constraint is a soft spread over nodes. A node without a pod that the spread counts has no
+// penalty, so the first feasible one in the objective's order is the best, and a small workload needs no class. It returns -1 if it
+// cannot tell cheaply.
+func (e *Engine) searchUncrowded(tmpl Template) (found int32) {
+	sp, spread, objective := tmpl.Spec, &tmpl.Spec.constraints[0], cmp.Or(tmpl.Spec.Objective, e.opts.Objective)
+	if len(sp.constraints) > 1 || spread.counter == nil || e.packing != nil || objective == CustomScore || !e.isPerNode(spread.topology) ||
+		e.antiAffinityTerms > 0 && len(e.matchingAntiAffinity(tmpl.Labels)) > 0 {
+		return -1
+	}
+	found, patience := -1, blockSize+len(e.slots)/64
+	visit := func(i int32) (more bool) {
+		if n := e.slots[i]; n.podCountOf(spread.counter.id) == 0 && n.domains[spread.topology] >= 0 &&
+			e.fitsResourcesAndVolumes(sp, int(i)) && e.isOpenTo(sp, n) && n.Static.StaticPenalty(sp) == 0 {
+			found = i
+		}
+		patience--
+		return found < 0 && patience > 0
+	}
+	if objective == BestFit {
+		e.walkIndex(sp, visit)
+	} else {
+		e.walkTreeOfRequests(sp, visit)
+	}
+	e.TrimChangeLog()
+	return found
+}
+
+// walkIndex visits the slots that have room, the fullest first.
+func (e *Engine) walkIndex(sp *Spec, visit func(int32) (more bool)) {
+	for _, b := range e.updatedIndex().blocks {
+		if !b.mayFit(sp) {
+			continue
+		}
+		for _, i := range b.slots {
+			if e.fitsResourcesAndVolumes(sp, int(i)) && !visit(i) {
+				return
+			}
+		}
+		if b.maxIsStale {
+			e.recomputeBlockMax(b)
+		}
+	}
+}
+
+// walkTreeOfRequests visits the slots that have room, the best first, by a class that all pods with these requests share.
+func (e *Engine) walkTreeOfRequests(sp *Spec, visit func(int32) (more bool)) {
+	key := make(KeyBuilder, 0, 64)
+	key.AddInts(-1) // no other FitKey begins so
+	key.AddStrings(sp.Objective)
+	for _, r := range sp.Requests {
+		key.AddInts(int64(r.Resource), r.Amount)
+	}
+	c := e.classFor(Template{Spec: &Spec{FitKey: string(key), Requests: sp.Requests, Objective: sp.Objective, onlyRequests: true}})
+	x := &c.cells[0]
+	setLeaf := func(slot, to int32) {
+		j := x.size + int(slot)
+		for x.tree[j] = to; j > 1; j >>= 1 {
+			x.tree[j>>1] = e.betterSlot(c, x.tree[j&^1], x.tree[j|1])
+		}
+	}
+	var passed []int32
+	for i := x.tree[1]; i >= 0 && visit(i); i = x.tree[1] {
+		passed = append(passed, i)
+		setLeaf(i, -1)
+	}
+	for _, i := range passed {
+		setLeaf(i, i)
+	}
+}
