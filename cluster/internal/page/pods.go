@@ -10,6 +10,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 type pagePod struct {
@@ -64,8 +65,18 @@ func summarizePodState(s *workload.PodStatus) string {
 }
 
 type listedPod struct {
-	*workload.Pod
-	key, state string
+	*workload.Pod // nil after packPods, if there is unpack
+	unpack        func() *workload.Pod
+	key, state    string
+}
+
+// packPods lets go of the whole pods, since the list stays until the next request.
+func packPods(pods []listedPod) {
+	for i := range pods {
+		if p := &pods[i]; p.unpack != nil {
+			p.Pod = nil
+		}
+	}
 }
 
 // listPods returns all pods by the urgency of their states, and then by key.
@@ -74,7 +85,11 @@ func listPods(v *view.View) []listedPod {
 	for _, row := range v.Pods.All() {
 		state := summarizePodState(&row.Value.Status)
 		i := slices.Index(shownPodStates[:], state)
-		byState[i] = append(byState[i], listedPod{row.Value, row.Key, state})
+		p := listedPod{Pod: row.Value, key: row.Key, state: state}
+		if packed, _ := table.GetPacked(v.Pods, row.Key); packed.Revision == row.Revision {
+			p.unpack = packed.Value
+		}
+		byState[i] = append(byState[i], p)
 	}
 	return slices.Concat(byState[:]...)
 }
@@ -84,7 +99,9 @@ func (n *sources) describePods(all []listedPod, filter string) pageList[pagePod]
 	words := strings.Fields(strings.ToLower(filter))
 	var shown []*workload.Pod
 	for _, p := range all {
-		list.States[p.state]++
+		if list.States[p.state]++; p.Pod == nil && (len(words) > 0 || len(list.Items) < maxShownPods) {
+			p.Pod = p.unpack()
+		}
 		switch {
 		case slices.ContainsFunc(words, func(word string) bool { return !p.matchesWord(word) }):
 		case len(list.Items) == maxShownPods:

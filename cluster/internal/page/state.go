@@ -177,6 +177,7 @@ func (c *stateCache) collectState(n *sources, v *view.View) {
 		s.Sets, s.Services = n.describeSets(), n.describeServices(v)
 	}
 	s.Nodes = n.describeNodes(v, peers, c.pods)
+	packPods(c.pods)
 	c.state = s
 }
 
