@@ -12,9 +12,10 @@ import (
 
 // clusterBarrier waits for servers and workers, on either kind of node.
 type clusterBarrier struct {
-	node       *wiring
-	everywhere watch.Revision
-	joinedAt   atomic.Uint64 // a revision at which the node had its prefixes
+	node        *wiring
+	everywhere  watch.Revision
+	joinedAt    atomic.Uint64 // a revision at which the node had its prefixes
+	isAdvancing atomic.Bool
 }
 
 func (b *clusterBarrier) hasWorkers() bool {
@@ -30,8 +31,20 @@ func (b *clusterBarrier) Everywhere() uint64 {
 	return rev
 }
 
-// WaitEverywhere waits until this node and all that are up have reached a revision.
+// WaitEverywhere is for the address that has been free for longest. The others follow in the background, or each start would need a
+// round of all workers.
 func (b *clusterBarrier) WaitEverywhere(ctx context.Context, rev uint64) error {
+	if w := b.node; b.hasWorkers() && !b.isAdvancing.Swap(true) {
+		w.loops.Go(func() {
+			defer b.isAdvancing.Store(false)
+			_ = b.waitForAll(w.ctx, w.replica.Revision()) // otherwise the next start tries
+		})
+	}
+	return b.waitForAll(ctx, rev)
+}
+
+// waitForAll waits until this node and all that are up have reached a revision.
+func (b *clusterBarrier) waitForAll(ctx context.Context, rev uint64) error {
 	err := b.waitForServers(ctx, rev, (*barrier.Client).WaitEverywhere)
 	if err == nil {
 		err = b.waitForRest(ctx, feed.Change{Revision: rev})
@@ -52,7 +65,7 @@ func (b *clusterBarrier) waitSettled(ctx context.Context, rev uint64, podKey str
 	limited, cancel := context.WithTimeout(ctx, w.cfg.Failover)
 	defer cancel()
 	if joined := b.joinedAt.Load(); w.cfg.PodNetwork.Mode == Namespaces && joined > b.Everywhere() { // the others need their routes to it
-		err = b.WaitEverywhere(limited, joined)
+		err = b.waitForAll(limited, joined)
 		b.joinedAt.Store(0)
 	}
 	if cmp.Or(err, b.waitForRest(limited, feed.Change{Revision: rev, Pod: podKey, Stops: stops})) != nil && ctx.Err() == nil {

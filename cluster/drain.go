@@ -143,7 +143,7 @@ func (w *wiring) forget(ctx context.Context, name string) error {
 	return nil
 }
 
-// shutOutWorker takes a worker's key, and waits for the end of its lease, which its pods with AtMostOne rely on.
+// shutOutWorker takes a worker's key and its pods' traffic, and waits for the end of its lease, which its pods with AtMostOne rely on.
 func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 	if w.Store == nil {
 		return ErrNoStore
@@ -155,11 +155,19 @@ func (w *wiring) shutOutWorker(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	return w.awaitNode(ctx, name, rev, func(_ *view.View, i NodeInfo) (string, error) {
-		if i.Status.Worker && i.Status.State.HasLease() {
-			return "it is shut out, and its lease has yet to end", nil
+	return w.awaitNode(ctx, name, rev, func(v *view.View, i NodeInfo) (string, error) {
+		if !i.Status.Worker || !i.Status.State.HasLease() {
+			return "", nil
 		}
-		return "", nil
+		if !i.Cordoned { // what fails here is tried again in a moment
+			_ = w.Cordon(ctx, name)
+		}
+		for _, row := range v.Pods.By(workload.ByNode, name) {
+			if row.Value.Status.Ready {
+				_, _ = w.Pods.Report(ctx, row.Value, func(s *workload.PodStatus) { s.Ready, s.Message = false, "node "+name+" is shut out" })
+			}
+		}
+		return "it is shut out, and its lease has yet to end", nil
 	})
 }
 

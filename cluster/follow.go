@@ -133,5 +133,5 @@ func (w *wiring) waitRevision(ctx context.Context, rev raftstore.Revision) error
 	}
 	ctx, cancel := w.untilStopped(ctx)
 	defer cancel()
-	return w.barriers.WaitEverywhere(ctx, rev)
+	return w.barriers.waitForAll(ctx, rev)
 }

@@ -131,10 +131,9 @@ func (c *usageCache) lookUp(pods []*workload.Pod) (all []Usage) {
 func (w *wiring) askForUsage(ctx context.Context, node string) map[string]Usage {
 	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
 	defer cancel()
-	if v := w.caches.Load(); v != nil {
-		if row, _ := v.Nodes.Get(node); row.Value.Status.State != Up {
-			return nil
-		}
+	v := w.caches.Load() // from which the callers have their pods
+	if row, _ := v.Nodes.Get(node); row.Value.Status.State != Up {
+		return nil
 	}
 	pods := map[string]Usage{}
 	c, err := w.dialNode(ctx, node, usageRequest, struct{}{})
@@ -142,13 +141,15 @@ func (w *wiring) askForUsage(ctx context.Context, node string) map[string]Usage 
 		defer c.Close()
 		defer context.AfterFunc(ctx, func() { c.Close() })()
 	}
-	for err == nil && len(pods) < maxMeasuredPods {
+	for lines := 0; err == nil && lines < maxMeasuredPods; lines++ {
 		var u Usage
 		if err = c.ReceiveLine(&u); u.Pod == "" {
 			break
 		}
-		u.Node = node
-		pods[u.Pod] = u
+		if row, known := v.Pods.Get(u.Pod); known && row.Value.Status.Node == node { // a worker may say anything
+			u.Node, u.CPU, u.Memory = node, min(max(u.CPU, 0), 1<<24), min(max(u.Memory, 0), 1<<48)
+			pods[u.Pod] = u
+		}
 	}
 	if err != nil {
 		w.log.Debug("a node has not told the usage of its pods", "node", node, "error", err)

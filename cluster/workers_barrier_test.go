@@ -99,24 +99,28 @@ func TestRollingUpdateLosesNoRequestOfAWorker(t *testing.T) {
 	})
 }
 
-func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
-	var isStalled atomic.Bool
-	stall := func(c *cluster.Config) {
+// stallDataPlane stops that of the node whose name is in stalled.
+func stallDataPlane(stalled *atomic.Value) func(*cluster.Config) {
+	return func(c *cluster.Config) {
 		c.Tune = func(p *cluster.Parts) {
 			p.WaitRevision = func(ctx context.Context, _ uint64) error {
-				for c.Name == "w1" && isStalled.Load() && retry.Sleep(ctx, time.Second) {
+				for stalled.Load() == c.Name && retry.Sleep(ctx, time.Second) {
 				}
 				return ctx.Err()
 			}
 		}
 	}
-	simulate(t, withWorkers(2, cluster.LocalConfig{Configure: stall}), func(s *simulation) {
+}
+
+func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
+	var stalled atomic.Value
+	simulate(t, withWorkers(2, cluster.LocalConfig{Configure: stallDataPlane(&stalled)}), func(s *simulation) {
 		n, friend := s.Node("n1"), workload.Pod{Labels: clusterparts.Labels{"role": "friend"}}
 		must(n.Policies.Put(s.ctx, "default/web", onlyFriends(t)))(t)
 		must(n.Services.Put(s.ctx, "default/plain", clusterparts.Service{Selector: clusterparts.Labels{"app": "plain"}, Ports: webService().Ports}))(t)
 		s.startPod("default/web", "w1", webSet(1, "").Pod)
 		time.Sleep(time.Second)
-		isStalled.Store(true)
+		stalled.Store("w1")
 		must(n.Pods.Put(s.ctx, "default/friend", pinnedTo("w2", friend)))(t)
 		s.startPod("default/in-its-service", "w2", workload.Pod{Labels: clusterparts.Labels{"app": "plain"}})
 		s.startPod("other/p", "w2", workload.Pod{})
@@ -128,6 +132,36 @@ func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
 		s.startPod("default/second-friend", "w2", friend)
 		if server := s.Node(s.serverOf("w1")); server.Stats().LaggingWorkers != 1 {
 			t.Errorf("%+v", server.Stats())
+		}
+	})
+}
+
+func TestAStalledWorkerHoldsNoAddressThatWasFreedBefore(t *testing.T) {
+	var stalled atomic.Value
+	cfg := cluster.LocalConfig{Nodes: 1, Configure: stallDataPlane(&stalled), Node: cluster.Config{PodNetwork: cluster.PodNetwork{NodeBits: 3}}}
+	simulate(t, withWorkers(2, cfg), func(s *simulation) {
+		for i := range 9 {
+			if i == 5 {
+				stalled.Store("w1")
+				check(t, s.Node("n1").Cordon(s.ctx, "w1"))
+			}
+			must(s.Node("n1").Pods.Delete(s.ctx, s.startPod(fmt.Sprint("default/p", i), "w2", workload.Pod{}).Key()))(t)
+			time.Sleep(100 * time.Millisecond)
+		}
+	})
+}
+
+func TestTheWorkersOfADeadServerAreGivenUp(t *testing.T) {
+	patient := func(c *cluster.Config) {
+		if c.Name == "w1" {
+			c.Failover = 5 * time.Minute
+		}
+	}
+	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: patient}), func(s *simulation) {
+		n, began := s.otherThan(s.serverOf("w1")), time.Now()
+		s.Partition("w1", s.serverOf("w1"))
+		if check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t))); time.Since(began) > 2*failover {
+			t.Errorf("it has taken %v", time.Since(began))
 		}
 	})
 }

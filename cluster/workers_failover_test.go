@@ -16,6 +16,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/scale"
 	"github.com/clusterparts/clusterparts/service/proxy"
@@ -170,5 +171,40 @@ func TestTheServicesOfAWorkerWithoutServersFollowItsProbes(t *testing.T) {
 		}
 		n := s.restart("n1")
 		s.within(failover, "the row follows", func() bool { return s.pod(n, "default/web").Status.Message != "" })
+	})
+}
+
+func TestAWorkerLeavesAServerThatDoesNotGetUp(t *testing.T) {
+	var stalled atomic.Value
+	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: stallDataPlane(&stalled)}), func(s *simulation) {
+		first := s.serverOf("w1")
+		sick := s.otherThan(first).Name()
+		check(t, s.Node(sick).Close())
+		stalled.Store(sick)
+		must(s.Start(sick))(t)
+		third := s.otherThan(first, sick)
+		s.SetLatency(third.Name(), 20*time.Millisecond)
+		time.Sleep(failover)
+		check(t, s.Node(first).Shutdown(s.ctx))
+		s.within(failover, "it takes the nearest", func() bool { return s.serverOf("w1") == sick })
+		must(third.Pods.Put(s.ctx, "default/p", workload.Pod{}))(t)
+		s.within(3*failover, "its pod runs", func() bool { return len(s.runs()) == 1 })
+	})
+}
+
+func TestAForgottenWorkerLosesItsTrafficAndItsToken(t *testing.T) {
+	atTokenSite(t, func(s *tokenSite) {
+		n := s.open("n1", cluster.NewCluster)
+		token, _ := s.createToken(n, cluster.TokenOptions{Role: cluster.WorkerRole, Name: "w1"})
+		w := s.open("w1", token, "n1")
+		must(n.Pods.Put(s.ctx, "default/p", pinnedTo("w1", workload.Pod{})))(t)
+		s.within(time.Second, "it is ready", func() bool { return s.pod(n, "default/p").Status.Ready })
+		if err := n.Forget(s.limited(failover/10), "w1"); err == nil || s.pod(n, "default/p").Status.Ready {
+			t.Errorf("while it has its lease: %v, %+v", err, s.pod(n, "default/p").Status)
+		}
+		check(t, n.Forget(s.ctx, "w1"))
+		<-w.Done()
+		s.remove("w1")
+		s.expectStop(s.start(s.config("w1", token, "n1")), state.ErrUnknownCredential)
 	})
 }

@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/json"
@@ -12,6 +13,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -33,9 +35,10 @@ import (
 // rogue has the key of w1, and speaks the protocol by hand. Each of w1 and w2 has a pod of its name, with a Secret and a claim.
 type rogue struct {
 	*simulation
-	key   *credentials.Worker
-	link  *link.Link
-	share feed.Share
+	key    *credentials.Worker
+	link   *link.Link
+	share  feed.Share
+	answer atomic.Value // a string, for each request of a server
 }
 
 func withRogue(t *testing.T, test func(*rogue)) {
@@ -54,7 +57,7 @@ func withRogue(t *testing.T, test func(*rogue)) {
 		time.Sleep(time.Second)
 		check(t, s.Node("w1").Close())
 		r := &rogue{simulation: s, key: must(credentials.OpenWorker(credentials.Config{Dir: filepath.Join(s.Node("w1").Config().Dir, "worker"), Node: "w1"}))(t)}
-		r.link = link.New(must(r.connectAs("w1"))(t), link.Config{Dialer: true, Idle: time.Hour})
+		r.link = link.New(must(r.connectAs("w1"))(t), link.Config{Dialer: true, Idle: time.Hour, Accept: r.answerRequest, MaxStreams: 9})
 		go r.link.Run(s.ctx)
 		stream := r.link.Open(workerapi.Feed)
 		check(t, workerapi.Send(stream, workerapi.Subscription{Interest: feed.Interest{Services: true, Policies: true, Namespaces: []string{"*", "", "../config"}}}))
@@ -83,6 +86,16 @@ func withRogue(t *testing.T, test func(*rogue)) {
 	})
 }
 
+func (r *rogue) answerRequest(_ context.Context, _ string, c net.Conn) {
+	bufio.NewReader(c).ReadString('\n')
+	fmt.Fprint(c, "{}\n", r.answer.Load())
+	time.Sleep(time.Millisecond)
+}
+
+func (r *rogue) placementOf(key string) string {
+	return fmt.Sprint(r.pod(r.Node("n1"), key).Status.Placement)
+}
+
 func (r *rogue) dial(proto peer.Protocol) net.Conn {
 	return must(peer.Dial(r.ctx, r.Node("w1").Config().Network, proto, r.Node("n1").Addr().String()))(r.t)
 }
@@ -102,7 +115,7 @@ func (r *rogue) readOthersRows() map[string]raftstore.Revision {
 	rows := map[string]raftstore.Revision{}
 	for kv, err := range r.Node("n1").Store.Range(r.ctx, raftstore.Range{}) {
 		isItsPrefix := strings.HasPrefix(kv.Key, schema.Addresses) && bytes.Contains(kv.Value, []byte(`"w1"`))
-		if check(r.t, err); !strings.HasSuffix(kv.Key, "/w1") && !isItsPrefix {
+		if check(r.t, err); !strings.HasSuffix(kv.Key, "/w1") && !strings.Contains(kv.Key, "/on-w1/") && !isItsPrefix {
 			rows[kv.Key] = kv.Mod
 		}
 	}
@@ -181,14 +194,22 @@ func TestARogueWorkerIsNobodyElse(t *testing.T) {
 		_, err := workerapi.Report.Call(r.ctx, r.link.Call, workerapi.Placement{Pod: "default/w1", Status: own})
 		expectField(t, err, "Addrs")
 
+		own.Addrs, own.Message = nil, strings.Repeat("x", 10_000)
+		_, err = workerapi.Report.Call(r.ctx, r.link.Call, workerapi.Placement{Pod: "default/w1", Status: own})
+		expectField(t, err, "Message")
+
 		go workerapi.Settle.Call(r.ctx, r.link.Call, feed.Change{Revision: math.MaxUint64}) // which must not reach the servers' rounds
 		began, attributes := time.Now(), state.NodeAttributes{Addrs: []netip.Addr{r.Node("w1").Addr().Addr()}}
-		for range 100 {
+		for i := range 60 {
+			attributes.Resources = map[string]int64{fmt.Sprint("example.com/r", i): 1}
 			must(workerapi.Register.Call(r.ctx, r.link.Call, heartbeat.Registration{Addr: n.Addr(), RunsPods: true, Attributes: attributes}))(t)
 		}
-		if s := r.nodeStatus(n, "w1"); !s.Worker || s.Addr != r.Node("w1").Addr() || time.Since(began) < 5*time.Second {
-			t.Errorf("100 sessions take %v, and leave %+v", time.Since(began), s)
+		if s := r.nodeStatus(n, "w1"); !s.Worker || s.Addr != r.Node("w1").Addr() || time.Since(began) < time.Minute {
+			t.Errorf("60 sessions take %v, and leave %+v", time.Since(began), s)
 		}
+		attributes.Resources = map[string]int64{"a": 1, "b": 1, "c": 1, "d": 1, "e": 1}
+		_, err = workerapi.SetAttributes.Call(r.ctx, r.link.Call, workerapi.Session{Attributes: attributes})
+		expectField(t, err, "Resources")
 		r.startPod("default/friend", "w2", workload.Pod{Labels: clusterparts.Labels{"role": "friend"}})
 		must(n.Pods.Delete(r.ctx, "default/friend"))(t)
 		time.Sleep(time.Second)
@@ -196,6 +217,7 @@ func TestARogueWorkerIsNobodyElse(t *testing.T) {
 }
 
 // Each line is a call: its method as a letter from A on, and its arguments, in which $1 and $2 stand for the placements of the two pods.
+// $3 and $4 name the pods of a job and of an autoscaled set on w1, and begin their status.
 func FuzzCallsOfAWorker(f *testing.F) {
 	f.Add(`B{"runsPods":true,"attributes":{"addrs":["192.0.2.1"],"resources":{"cpu":9223372036854775807},"labels":{"a":"b"},"conditions":{"":""}}}
 C1
@@ -210,11 +232,23 @@ N{"pod":"default/w1","status":{"placement":$1},"text":"load","value":-1}
 U99999
 V{"revision":1,"pod":"default/w1","stops":true}
 W"default"`)
+	f.Add(`K{$3,"phase":"Failed","exit":{"code":-1,"time":"9999-01-01T00:00:00Z"}}}
+K{$4,"phase":"Running","ready":true,"restarts":999999,"unfit":["w1"]}}
+N{$4},"text":"load","value":1e308}
+L{$4}}`)
 	f.Fuzz(func(t *testing.T, calls string) {
 		withRogue(t, func(r *rogue) {
-			placement := func(key string) string { return fmt.Sprint(r.pod(r.Node("n1"), key).Status.Placement) }
-			lines := strings.SplitN(strings.NewReplacer("$1", placement("default/w1"), "$2", placement("default/w2")).Replace(calls), "\n", 100)
-			for _, line := range lines {
+			putSet := func(key string, set workload.Set) string {
+				set.Pod = pinnedTo("w1", set.Pod)
+				must(r.Node("n1").Sets.Put(r.ctx, key, set))(t)
+				time.Sleep(time.Second)
+				key = must(r.Node("n1").Sets.Pods(r.ctx, key))(t)[0].Key()
+				return `"pod":"` + key + `","status":{"placement":` + r.placementOf(key)
+			}
+			scaled := workload.Set{Replicas: 1, Autoscale: &workload.Autoscale{Min: 1, Max: 3, Targets: []workload.Target{{Metric: "load", PerPod: 1}}}}
+			names := strings.NewReplacer("$1", r.placementOf("default/w1"), "$2", r.placementOf("default/w2"),
+				"$3", putSet("on-w1/job", workload.Set{Kind: workload.Job, Retries: 2}), "$4", putSet("on-w1/scaled", scaled))
+			for _, line := range strings.SplitN(names.Replace(calls), "\n", 100) {
 				request := []byte(line + " ")
 				request[0] -= 'A'
 				ctx, cancel := context.WithTimeout(r.ctx, time.Second)
@@ -223,10 +257,38 @@ W"default"`)
 					t.Fatalf("%q: %v", line, err)
 				}
 			}
+			time.Sleep(20 * time.Second)
 			for _, e := range r.Node("n1").Events() {
 				if strings.Contains(fmt.Sprint(e), "panic") || strings.Contains(fmt.Sprint(e), "loop failed") {
 					t.Error(e)
 				}
+			}
+		})
+	})
+}
+
+// Whatever a worker answers, the calls of a server return, and tell nothing of other nodes' pods.
+func FuzzAnswersOfAWorker(f *testing.F) {
+	f.Add(`{"pod":"default/w2","placement":$2,"cpu":5}` + "\n" + `{"pod":"default/w1","placement":$1,"cpu":-5}` + "\n{}\n")
+	f.Add(`{"bytes":-1}` + "\n" + `{"bytes":9223372036854775807}` + "\nabc")
+	f.Add("\x01\xff\xff\xff\xff")
+	f.Fuzz(func(t *testing.T, answer string) {
+		withRogue(t, func(r *rogue) {
+			n := r.Node("n1")
+			r.answer.Store(strings.NewReplacer("$1", r.placementOf("default/w1"), "$2", r.placementOf("default/w2")).Replace(answer))
+			for _, u := range must(n.Usage(r.ctx, ""))(t) {
+				if u.Pod != "default/w1" || u.CPU < 0 || u.Memory < 0 {
+					t.Errorf("%+v", u)
+				}
+			}
+			log := must(n.Logs(r.ctx, "default/w1", cluster.LogOptions{}))(t)
+			if got, _ := io.ReadAll(log); len(got) > 2*len(answer) {
+				t.Errorf("the log has %d bytes", len(got))
+			}
+			log.Close()
+			n.Exec(r.ctx, "default/w1", cluster.ExecOptions{Command: []string{"true"}})
+			if c, err := n.DialPod(r.ctx, "default/w1", 8080); err == nil {
+				c.Close()
 			}
 		})
 	})

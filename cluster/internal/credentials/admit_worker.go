@@ -124,11 +124,10 @@ func (r Replica) describeWorkerTx(tx *raftstore.Tx, token trust.WorkerGrant, nam
 func (r Replica) ForgetWorker(ctx context.Context, name string) (raftstore.Revision, error) {
 	return r.Store.Update(ctx, func(tx *raftstore.Tx) error {
 		var key trust.WorkerGrant
-		kv, noKey := tx.Get(schema.WorkerKeys + name)
+		kv, _ := tx.Get(schema.WorkerKeys + name)
+		trust.DropWorkerTx(tx, name)
 		if _, noLease := tx.Get(schema.Leases + name); noLease == nil && json.Unmarshal(kv.Value, &key) == nil {
 			key.RevokeTx(tx)
-		} else if noKey == nil {
-			tx.Delete(kv.Key)
 		}
 		return nil
 	})

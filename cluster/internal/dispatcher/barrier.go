@@ -27,7 +27,7 @@ func (s *session) settleChange(ctx context.Context, c feed.Change) (none workera
 	}
 	switch p := x.Pod(c.Pod); {
 	case c.Pod == "":
-		if err = s.budget.takeTokens(ctx, costOfNodeRow); err == nil {
+		if err = s.budget.takeTokens(ctx, costOfRound); err == nil {
 			err = s.cfg.Barrier.WaitEverywhere(ctx, c.Revision)
 		}
 	case p == nil || p.Status.Node != s.worker || s.concernsNobody(x, c):

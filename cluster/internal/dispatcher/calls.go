@@ -12,11 +12,11 @@ import (
 // newHandlers returns all that a worker can call.
 func newHandlers() workerapi.Handlers[*session] {
 	h := workerapi.Handlers[*session]{}
-	handleMethod(h, workerapi.Register, costOfNodeRow, (*session).registerNode)
+	handleMethod(h, workerapi.Register, 1, (*session).registerNode)
 	handleMethod(h, workerapi.Renew, 0, (*session).renewLease)
 	handleMethod(h, workerapi.SetUp, 1, (*session).setNodeUp)
-	handleMethod(h, workerapi.SetAttributes, costOfNodeRow, (*session).setNodeAttributes)
-	handleMethod(h, workerapi.SetAway, costOfNodeRow, (*session).setNodeAway)
+	handleMethod(h, workerapi.SetAttributes, 1, (*session).setNodeAttributes)
+	handleMethod(h, workerapi.SetAway, 1, (*session).setNodeAway)
 	handleMethod(h, workerapi.Remove, 1, (*session).removeNode)
 	handleMethod(h, workerapi.Report, 1, (*session).reportPod)
 	handleMethod(h, workerapi.Release, 1, (*session).releasePod)
@@ -37,7 +37,7 @@ func handleMethod[Args, Result any](h workerapi.Handlers[*session], m workerapi.
 	h[byte(m)] = func(s *session, ctx context.Context, args []byte) (any, error) {
 		budget := s.budget
 		if cost == 0 {
-			budget = s.reads
+			budget = s.upkeep
 		}
 		if err := budget.takeTokens(ctx, max(cost, 1)+len(args)/bytesPerToken); err != nil {
 			return nil, err

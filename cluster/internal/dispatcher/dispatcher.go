@@ -67,13 +67,13 @@ type Dispatcher struct {
 
 	mu       sync.Mutex
 	sessions map[string]*session
-	budgets  map[string]*pacer // of writes, by worker; a new connection brings no new one
+	accounts map[string]*account
 }
 
 // New returns a dispatcher that serves until ctx ends.
 func New(ctx context.Context, cfg Config) *Dispatcher {
 	return &Dispatcher{
-		cfg: cfg, handlers: newHandlers(), sessions: map[string]*session{}, budgets: map[string]*pacer{},
+		cfg: cfg, handlers: newHandlers(), sessions: map[string]*session{}, accounts: map[string]*account{},
 		handshakes:   pacer{interval: time.Second / time.Duration(cfg.ConnectRate), burst: time.Second / 10, patience: cfg.Timings.Lease / 2},
 		otherServers: serverLinks{life: ctx, peers: cfg.Peers, idle: 2 * cfg.Timings.Failover, links: map[string]*link.Link{}},
 	}
@@ -128,7 +128,7 @@ func (d *Dispatcher) followKeys(ctx context.Context) error {
 		d.mu.Lock()
 		s := d.sessions[name]
 		if ev.Op == clusterparts.Delete {
-			delete(d.budgets, name)
+			delete(d.accounts, name)
 		}
 		if d.mu.Unlock(); s != nil {
 			_ = s.checkKey(ctx) // it ends the session

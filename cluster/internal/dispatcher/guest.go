@@ -26,9 +26,9 @@ func (s *session) serveGuest(ctx context.Context, c net.Conn) {
 // guestCheck decides about one transaction.
 type guestCheck struct {
 	*session
-	share   *feed.Feed
-	granted raftstore.Permissions
-	cost    int
+	share       *feed.Feed
+	granted     raftstore.Permissions
+	cost, reads int
 }
 
 func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error) {
@@ -47,7 +47,7 @@ func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error
 	if err == nil {
 		err = g.checkTxn(ctx, &t)
 	}
-	for s.budget.takeTokens(ctx, max(g.cost, 1)) != nil { // an error would be a denial
+	for s.budget.takeTokens(ctx, max(g.cost+g.reads/readsPerToken, 1)) != nil { // an error would be a denial
 		if !retry.Sleep(ctx, s.budget.patience) {
 			return ctx.Err()
 		}
@@ -56,7 +56,9 @@ func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error
 }
 
 func (g *guestCheck) checkTxn(ctx context.Context, t *raftstore.Txn) error {
+	g.reads += len(t.If) + len(t.Then) + len(t.Else)
 	for _, c := range t.If {
+		g.cost += len(c.Bytes) / bytesPerToken
 		// The fence of a pod that has left must fail as a conflict. It tells nothing but a number.
 		if c.Range == nil && strings.HasPrefix(c.Key, schema.Placements) {
 			continue
@@ -80,6 +82,8 @@ func (g *guestCheck) checkOp(ctx context.Context, t *raftstore.Txn, op raftstore
 	case op.Kind == raftstore.Nested && op.Txn != nil:
 		return g.checkTxn(ctx, op.Txn)
 	case op.Kind == raftstore.GetKey && isOneKey && g.share.Holds(op.Key):
+		kv, _ := g.cfg.Store.Get(ctx, op.Key, raftstore.Local())
+		g.reads += len(kv.Value) / bytesPerToken
 		return nil
 	case op.Kind != raftstore.GetKey:
 		g.cost += 1 + len(op.Value)/bytesPerToken

@@ -1,6 +1,7 @@
 package dispatcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -21,7 +22,7 @@ import (
 )
 
 func (s *session) registerNode(ctx context.Context, r heartbeat.Registration) (began heartbeat.Session, err error) {
-	if r.Attributes, err = s.vetAttributes(r.Attributes); err != nil {
+	if r.Attributes, err = s.vetAttributes(ctx, r.Attributes); err != nil {
 		return began, err
 	}
 	if _, err := (state.PodNetwork{Mode: s.cfg.Network.Mode, VXLAN: r.VXLAN}).Complete(); err != nil {
@@ -42,6 +43,7 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 		return 0, raftstore.ErrNoLease
 	}
 	renewed, err := s.cfg.Store.KeepAlive(ctx, kv.Lease)
+	s.dismissIfUnserved()
 	isOverdue := time.Since(s.began) > s.cfg.Timings.Failover // or barriers would wait for its former server for ever
 	if err == nil && len(kv.Value) > 0 && string(kv.Value) != s.cfg.Server && (s.hasCaughtUp.Load() || isOverdue) {
 		_, _ = s.signLease(ctx, false) // the next renewal tries again
@@ -49,12 +51,21 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 	return renewed.Left, err
 }
 
+// dismissIfUnserved sends the worker to another server if this one has long done nothing for it but renew its lease.
+func (s *session) dismissIfUnserved() {
+	if age := time.Since(s.began); s.feed.Get() != nil && s.cfg.IsUp() {
+		s.servedFor.Store(int64(age))
+	} else if age-time.Duration(s.servedFor.Load()) > s.cfg.Timings.Failover {
+		s.link.End(errors.New("the server is not Up"))
+	}
+}
+
 func (s *session) setNodeUp(ctx context.Context, q workerapi.Session) (raftstore.Revision, error) {
 	return s.promiseRevision(s.row.SetUp(ctx, q.Number))
 }
 
 func (s *session) setNodeAttributes(ctx context.Context, q workerapi.Session) (none workerapi.None, _ error) {
-	a, err := s.vetAttributes(q.Attributes)
+	a, err := s.vetAttributes(ctx, q.Attributes)
 	if err != nil {
 		return none, err
 	}
@@ -62,6 +73,9 @@ func (s *session) setNodeAttributes(ctx context.Context, q workerapi.Session) (n
 }
 
 func (s *session) setNodeAway(ctx context.Context, q workerapi.Session) (raftstore.LeaseInfo, error) {
+	if err := s.rowWrites.takeTokens(ctx, 1); err != nil {
+		return raftstore.LeaseInfo{}, err
+	}
 	return s.row.SetAway(ctx, q.Number)
 }
 
@@ -71,10 +85,12 @@ func (s *session) removeNode(ctx context.Context, q workerapi.Session) (none wor
 
 // vetAttributes returns what the worker's row is to say. A protected label is left out with a warning, and not refused: a new rule
 // would otherwise stop the workers that it is about.
-func (s *session) vetAttributes(a state.NodeAttributes) (state.NodeAttributes, error) {
+func (s *session) vetAttributes(ctx context.Context, a state.NodeAttributes) (state.NodeAttributes, error) {
 	errs := validation.FieldErrors{Object: "cluster.Config"}
-	if err := workerapi.CheckAttributes(a); err != nil {
+	if err := cmp.Or(workerapi.CheckAttributes(a), s.rowWrites.takeTokens(ctx, 1)); err != nil {
 		return a, err
+	} else if !s.noteResources(a.Resources) {
+		errs.Addf("Resources", "must have at most %d names, with those that the worker has had before", maxResources)
 	}
 	for _, addr := range a.Addrs {
 		if slices.ContainsFunc(slices.Concat(s.cfg.Network.Pods, s.cfg.Network.Services), func(p netip.Prefix) bool { return p.Contains(addr) }) {

@@ -1,10 +1,10 @@
 package dispatcher
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"net/netip"
 	"slices"
 	"strings"
@@ -12,6 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/agent"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/feed"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -52,7 +53,10 @@ func (s *session) reportPod(ctx context.Context, q workerapi.Placement) (raftsto
 	return s.writePlacement(ctx, q, func(p *workload.Pod) (raftstore.Revision, error) {
 		x, err := s.index.Await(ctx)
 		if err == nil {
-			err = checkPodStatus(p, &q.Status, x.Node(s.worker).Status, s.cfg.Network.Mode)
+			err = checkPodStatus(p, &q.Status, s.describeOwnNode(x), s.cfg.Network.Mode)
+		}
+		if err == nil { // JSON may take six bytes for one
+			err = s.budget.takeTokens(ctx, 6*countTextBytes(&q.Status)/bytesPerToken)
 		}
 		if err != nil {
 			return 0, err
@@ -63,6 +67,29 @@ func (s *session) reportPod(ctx context.Context, q workerapi.Placement) (raftsto
 			}
 		})
 	})
+}
+
+// describeOwnNode leaves out the addresses of servers that the worker does not come from. Its pods would lead to any port there.
+func (s *session) describeOwnNode(x *feed.Index) state.NodeStatus {
+	node, from := x.Node(s.worker).Status, s.from.Addr()
+	if !from.IsLoopback() && !x.IsServerAddr(from) {
+		node.Addrs = slices.DeleteFunc(slices.Clone(node.Addrs), x.IsServerAddr)
+	}
+	return node
+}
+
+const maxTextBytes = 6 << 10 // in a status, for the pod and for each container
+
+func countTextBytes(s *workload.PodStatus) int {
+	count := func(message string, exit *workload.Exit) int {
+		exit = cmp.Or(exit, &workload.Exit{})
+		return len(message) + len(exit.Message) + len(exit.Reason)
+	}
+	n := count(s.Message, s.Exit) + len(strings.Join(s.Unenforced, `","`))
+	for _, c := range s.Containers {
+		n += len(c.Name) + count(c.Message, c.Exit)
+	}
+	return n
 }
 
 // checkPodStatus refuses what no agent reports. Above all a pod cannot have another's address, by which it would get that one's place
@@ -85,11 +112,14 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 	if len(s.Ports) > len(p.Ports) || len(s.Containers) > 1+len(p.Init)+len(p.Containers) {
 		errs.Add("Ports", "and Containers must be those of the pod")
 	}
-	if min(s.Restarts, s.Evictions) < 0 || max(s.Restarts, s.Evictions) > math.MaxInt32 {
+	if min(s.Restarts, s.Evictions) < 0 || max(s.Restarts-p.Status.Restarts, s.Evictions-p.Status.Evictions) > 1<<24 { // the next node goes on counting
 		errs.Add("Restarts", "and Evictions must be counts")
 	}
 	if len(s.Unfit) > agent.MaxUnfit || slices.ContainsFunc(s.Unfit, func(name string) bool { return name != p.Status.Node && !slices.Contains(p.Status.Unfit, name) }) {
 		errs.Add("Unfit", "can gain only the node's own name")
+	}
+	if countTextBytes(s) > maxTextBytes*(1+len(s.Containers)) {
+		errs.Add("Message", "and the other texts are too long")
 	}
 	if s.Ready && !node.State.HasLease() {
 		errs.Add("Ready", "needs a node that has its lease")

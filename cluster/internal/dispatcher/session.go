@@ -32,17 +32,17 @@ import (
 // session is one connection of a worker.
 type session struct {
 	*Dispatcher
+	*account
 	worker string
 	from   netip.AddrPort
 	row    heartbeat.Row
 	link   *link.Link
-	budget *pacer
-	reads  *pacer // of the calls that write nothing
 	began  time.Time
 	feed   chans.Latest[*feed.Feed]
 
 	promised                watch.Revision // by the results of calls
 	subscribed, hasCaughtUp atomic.Bool
+	servedFor               atomic.Int64 // from began until the server was last found Up and feeding it
 	guests                  atomic.Int32
 }
 
@@ -94,8 +94,8 @@ func (d *Dispatcher) checkHello(ctx context.Context, hello workerapi.Hello, keyI
 		return err
 	}
 	errs := validation.FieldErrors{Object: "cluster.Config"}
-	if hello.Failover < 2*time.Second || hello.Failover > time.Hour {
-		errs.Addf("Failover", "is %v; must be 2s to 1h", hello.Failover)
+	if most := max(d.cfg.Timings.Failover, 5*time.Minute); hello.Failover < 2*time.Second || hello.Failover > most { // Forget waits for it
+		errs.Addf("Failover", "is %v; must be 2s to %v for a worker of these servers", hello.Failover, most)
 	}
 	if !slices.Equal(hello.Pods, d.cfg.Network.Pods) {
 		errs.Addf("PodNetwork.Pods", "is %v; the server %s has %v", hello.Pods, d.cfg.Server, d.cfg.Network.Pods)
@@ -131,7 +131,7 @@ func (s *session) checkKey(ctx context.Context) error {
 // newSession ends the worker's earlier one.
 func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string) *session {
 	cfg := &d.cfg
-	s := &session{Dispatcher: d, worker: hello.Name, began: time.Now(), reads: newBudget(cfg.Timings), row: heartbeat.Row{
+	s := &session{Dispatcher: d, worker: hello.Name, began: time.Now(), row: heartbeat.Row{
 		Store: cfg.Store, Nodes: cfg.Tables.Nodes, Node: hello.Name, Credential: keyID, Server: cfg.Server,
 		Timings: timing.For(hello.Failover), Settings: cfg.Settings, Pods: cfg.Network.Pods,
 	}}
@@ -139,8 +139,8 @@ func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string)
 	s.link = link.New(c, link.Config{Idle: s.row.Timings.Restart, Answer: s.answerCall, MaxCalls: maxCalls, Accept: s.serveStream, MaxStreams: maxStreams})
 	d.mu.Lock()
 	earlier := d.sessions[s.worker]
-	s.budget = cmp.Or(d.budgets[s.worker], newBudget(cfg.Timings))
-	d.sessions[s.worker], d.budgets[s.worker] = s, s.budget
+	s.account = cmp.Or(d.accounts[s.worker], newAccount(cfg.Timings))
+	d.sessions[s.worker], d.accounts[s.worker] = s, s.account
 	if d.mu.Unlock(); earlier != nil {
 		earlier.link.End(errors.New("the worker has connected again"))
 	}
@@ -162,7 +162,7 @@ func (s *session) serveStream(ctx context.Context, name string, c net.Conn) {
 	case name == workerapi.Store:
 		s.serveGuest(ctx, c)
 	case isAddon:
-		serve, err := s.cfg.FindAddon(addon), s.reads.takeTokens(ctx, 1)
+		serve, err := s.cfg.FindAddon(addon), s.budget.takeTokens(ctx, 1)
 		if serve == nil {
 			err = fmt.Errorf("%w: %s has no addon %.40q that serves workers", raftstore.ErrDenied, s.cfg.Server, addon)
 		}
@@ -213,7 +213,9 @@ func (s *session) subscribeWorker(ctx context.Context, c net.Conn) (*feed.Feed, 
 	if err != nil {
 		return nil, err
 	}
-	return x.Subscribe(s.worker, q.Interest, q.Digest), nil
+	f := x.Subscribe(s.worker, q.Interest, q.Digest)
+	_ = s.budget.takeTokens(ctx, f.Unsent()/100) // its next calls pay for a large share
+	return f, nil
 }
 
 func (d *Dispatcher) awaitIndex(ctx context.Context, rev uint64) (*feed.Index, error) {
@@ -232,7 +234,7 @@ func (s *session) receiveProgress(ctx context.Context, c net.Conn, f *feed.Feed)
 		if f.Confirm(binary.BigEndian.Uint64(number)); !s.hasCaughtUp.Swap(true) {
 			_, _ = s.signLease(ctx, false) // each renewal tries again
 		}
-		if err := s.reads.takeTokens(ctx, 1); err != nil {
+		if err := s.upkeep.takeTokens(ctx, 1); err != nil {
 			return err
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
@@ -70,7 +69,7 @@ func (x *Index) listAwaited(c Change) (all []awaited) {
 		} else if s.isUnknown {
 			touchedAt = s.touchedAt
 		}
-		if reached, _ := s.reached.Get(); reached < min(touchedAt, c.Revision) {
+		if reached, _ := s.reached.Get(); reached < min(touchedAt, c.Revision) && s.behindFrom <= c.Revision {
 			all = append(all, awaited{s, min(touchedAt, c.Revision), s.behindSince.Add(x.cfg.Patience)})
 		}
 	}
@@ -118,23 +117,27 @@ func (x *Index) DescribePolicies(podKey string) (isNamed bool, changedAt uint64)
 }
 
 // Servers returns the names of those that have workers, or may get some at any moment.
-func (x *Index) Servers() []string {
+func (x *Index) Servers() (names []string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	names := slices.Collect(maps.Keys(x.workersOf))
 	for name := range x.servers {
-		if x.nodes[name].Status.State == state.Up && x.workersOf[name] == nil {
+		if x.nodes[name].Status.State == state.Up || x.hasWorkersToAwait(name) {
 			names = append(names, name)
 		}
 	}
 	return names
 }
 
-// HasWorkers reports whether any worker's lease names the server.
+// HasWorkers reports whether any worker's lease names the server, unless that has been gone for so long that they count as lagging.
 func (x *Index) HasWorkers(server string) bool {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	return x.workersOf[server] != nil
+	return x.hasWorkersToAwait(server)
+}
+
+func (x *Index) hasWorkersToAwait(server string) bool {
+	n := x.nodes[server]
+	return x.workersOf[server] != nil && n != nil && (n.Status.State == state.Up || n.Status.State == state.Starting || time.Since(n.since) < x.cfg.Patience)
 }
 
 // Lagging returns how many of this server's workers are too far behind to be waited for.

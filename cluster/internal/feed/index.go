@@ -6,8 +6,10 @@ import (
 	"cmp"
 	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -70,7 +72,8 @@ type Index struct {
 
 type node struct {
 	state.NodeInfo
-	encoded []byte // of cutDownNode
+	encoded []byte    // of cutDownNode
+	since   time.Time // when it last had its lease, or else was first seen
 }
 
 func newIndex(cfg Config) *Index {
@@ -202,7 +205,9 @@ func (x *Index) setNode(name string, i *state.NodeInfo) {
 	was, now, oldAddr := cmp.Or(x.nodes[name], &node{}), &node{}, x.servers[name]
 	delete(x.nodes, name)
 	if delete(x.servers, name); i != nil {
-		now = &node{*i, cutDownNode(i)}
+		if now = (&node{*i, cutDownNode(i), was.since}); was.Status.State.HasLease() || was.since.IsZero() {
+			now.since = time.Now()
+		}
 		if x.nodes[name] = now; !i.Status.Worker && i.Status.Addr.IsValid() {
 			x.servers[name] = i.Status.Addr
 		}
@@ -221,4 +226,16 @@ func (x *Index) Node(name string) state.NodeInfo {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	return cmp.Or(x.nodes[name], &node{}).NodeInfo
+}
+
+// IsServerAddr reports whether a server's machine has that address.
+func (x *Index) IsServerAddr(addr netip.Addr) bool {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for name := range x.servers {
+		if slices.Contains(x.nodes[name].Status.Addrs, addr) {
+			return true
+		}
+	}
+	return false
 }

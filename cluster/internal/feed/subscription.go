@@ -39,6 +39,7 @@ type Subscription struct {
 	touchedAt   uint64    // the revision of the last change of its share,
 	policyAt    uint64    // and of the last that came with a change of policies
 	isUnknown   bool      // it was this server's before the index began, so any change may concern it
+	behindFrom  uint64    // it lacks no change before this revision
 	behindSince time.Time // when it last made progress; zero unless it has something to confirm
 }
 
@@ -81,6 +82,7 @@ func (x *Index) Subscribe(worker string, interest Interest, known Digest) *Feed 
 		s.holdRoot(servicesIn, namespace)
 	}
 	x.wakeTouched(false)
+	s.behindFrom = 0
 	return s.feed
 }
 
@@ -113,9 +115,10 @@ func (s *Subscription) touchKey(key string) {
 }
 
 func (x *Index) wakeTouched(byPolicy bool) {
+	before, _ := x.reached.Get() // the changes may be of any revision since
 	for s := range x.touched {
 		if s.touchedAt = x.revision; s.behindSince.IsZero() {
-			s.behindSince = time.Now()
+			s.behindSince, s.behindFrom = time.Now(), before+1
 		}
 		if byPolicy {
 			s.policyAt, x.behindOnPolicy[s] = x.revision, struct{}{}
@@ -246,6 +249,13 @@ func (f *Feed) AddNamespace(name string) (hasServices bool, err error) {
 	f.holdRoot(servicesIn, name)
 	x.wakeTouched(false)
 	return true, nil
+}
+
+// Unsent returns the number of rows that the next update has to look at.
+func (f *Feed) Unsent() int {
+	f.index.mu.Lock()
+	defer f.index.mu.Unlock()
+	return len(f.dirty)
 }
 
 // Holds reports whether the share has the key as the store has it.

@@ -243,7 +243,7 @@ func (r *Row) Remove(ctx context.Context, session uint64) error {
 			return err
 		}
 		tx.Delete(schema.Leases + r.Node)
-		tx.Delete(schema.WorkerKeys + r.Node)
+		trust.DropWorkerTx(tx, r.Node)
 		tx.Delete(schema.Servers + r.Node)
 		return r.Nodes.DeleteTx(tx, r.Node)
 	})

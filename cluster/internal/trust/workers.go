@@ -59,3 +59,15 @@ func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
 	g.Revoked = true
 	PutGrantTx(tx, g.ID, g.Grant)
 }
+
+// DropWorkerTx deletes a worker's key. A token for its name goes with it, or it could come back without what an operator has put in its row.
+func DropWorkerTx(tx *raftstore.Tx, name string) {
+	kv, err := tx.Get(schema.WorkerKeys + name)
+	if err != nil {
+		return
+	}
+	tx.Delete(kv.Key)
+	if token, _ := tx.Get(schema.WorkerTokens + DecodeGrant(kv.Value).JoinedWith); DecodeGrant(token.Value).Name != "" {
+		tx.Delete(token.Key)
+	}
+}

@@ -1,6 +1,7 @@
 package uplink
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -39,15 +40,32 @@ func (u *Uplink) repeatCall(ctx context.Context, patience time.Duration, call fu
 		if err != nil {
 			return err
 		}
-		stop := func() bool { return false }
-		if patience > 0 {
-			stop = time.AfterFunc(patience, func() { c.End(errSilent) }).Stop
-		}
-		err = call(c)
-		if stop(); !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) && !errors.Is(err, workerapi.ErrUnavailable) {
+		if err = c.callOrLeave(patience, call); !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) && !errors.Is(err, workerapi.ErrUnavailable) {
 			return err
 		}
 	}
+}
+
+// callOrLeave stays with a server whose updates keep coming, for up to three times the patience. That one has a majority, and is only
+// busy, or the worker is: new connections would make it worse.
+func (c *connection) callOrLeave(patience time.Duration, call func(*connection) error) error {
+	if patience == 0 {
+		return call(c)
+	}
+	answered, answer := context.WithCancel(context.Background())
+	defer answer()
+	defer time.AfterFunc(patience, func() {
+		for limit := time.Now().Add(2 * patience); ; {
+			left := min(patience-time.Since(*cmp.Or(c.fedAt.Load(), new(time.Time))), time.Until(limit))
+			if left <= 0 {
+				c.End(errSilent)
+			}
+			if left <= 0 || !retry.Sleep(answered, left) {
+				return
+			}
+		}
+	}).Stop()
+	return call(c)
 }
 
 var errSilent = errors.New("the server does not answer, or has no majority")

@@ -71,6 +71,7 @@ type Uplink struct {
 type connection struct {
 	*link.Link
 	workerapi.Welcome
+	fedAt atomic.Pointer[time.Time]
 }
 
 // ErrRestored ends a worker whose revisions mean nothing to its servers. Its journal has to go.
@@ -130,7 +131,10 @@ func (u *Uplink) judgeFailure(ctx context.Context, c *connection, err error) err
 		return u.presentToken(ctx)
 	case errors.Is(err, trust.ErrUnknown), errors.Is(err, trust.ErrRevoked):
 		return fmt.Errorf("%w: the key of %s: %w", trust.ErrRevoked, u.cfg.Hello.Name, raftstore.ErrRemoved)
-	case errors.Is(err, ErrRestored), errors.Is(err, raftstore.ErrVersion), errors.As(err, new(*clusterparts.FieldError)):
+	case errors.Is(err, ErrRestored):
+		return err
+	case u.connects.Load() > 0: // another server has taken it as it is
+	case errors.Is(err, raftstore.ErrVersion), errors.As(err, new(*clusterparts.FieldError)):
 		return err
 	}
 	u.noteFailure(err)
@@ -160,14 +164,14 @@ func (u *Uplink) useConnection(ctx context.Context, c *connection) error {
 	defer wg.Wait()
 	defer cancel()
 	stream := c.Open(workerapi.Feed)
-	wg.Go(func() { c.End(u.followFeed(stream, &applied)) })
+	wg.Go(func() { c.End(u.followFeed(c, stream, &applied)) })
 	wg.Go(func() { c.End(u.confirmProgress(ctx, stream, &applied)) })
 	u.current.Set(c)
 	defer u.current.Set(nil)
 	return fmt.Errorf("%s: %w", c.Server, c.Run(ctx))
 }
 
-func (u *Uplink) followFeed(stream net.Conn, applied *watch.Revision) error {
+func (u *Uplink) followFeed(c *connection, stream net.Conn, applied *watch.Revision) error {
 	q := workerapi.Subscription{Interest: u.cfg.Interest, Digest: u.cfg.Share.Digest(), Revision: u.Revision()}
 	q.Namespaces = slices.Concat(q.Namespaces, u.cfg.Journal.Header().Namespaces)
 	if err := workerapi.Send(stream, q); err != nil {
@@ -178,6 +182,7 @@ func (u *Uplink) followFeed(stream net.Conn, applied *watch.Revision) error {
 		if err != nil {
 			return err
 		}
+		c.fedAt.Store(new(time.Now()))
 		u.received.Add(uint64(size))
 		u.cfg.Journal.Apply(update)
 		if isFirst || slices.ContainsFunc(update.Rows, func(r feed.Row) bool { return r.Key == feed.ServersKey }) {

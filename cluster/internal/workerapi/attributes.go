@@ -12,6 +12,7 @@ import (
 
 const (
 	maxAttributeBytes = 32 << 10
+	maxLabelBytes     = 8 << 10 // they go to all nodes
 	maxTunnelBytes    = 512
 )
 
@@ -21,6 +22,9 @@ func CheckAttributes(a state.NodeAttributes) error {
 	if data, _ := json.Marshal(a); len(data) > maxAttributeBytes || len(a.Tunnel) > maxTunnelBytes {
 		errs.Addf("Labels", "and the node's other attributes have %d bytes; they must have at most %d, and its tunnel %d", len(data), maxAttributeBytes, maxTunnelBytes)
 		return errs.Err()
+	}
+	if data, _ := json.Marshal(a.Labels); len(data) > maxLabelBytes {
+		errs.Addf("Labels", "have %d bytes; must have at most %d", len(data), maxLabelBytes)
 	}
 	isUnusable := func(a netip.Addr) bool {
 		return !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || a.Is4In6() || a.Zone() != ""
