@@ -1,0 +1,103 @@
+package upgradetest
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+var servers, workers = []string{"n1", "n2", "n3"}, []string{"w1", "w2"}
+
+func TestAClusterWithTLSIsUpgradedAndTakesWorkers(t *testing.T) {
+	s := newSite(t, 1)
+	s.certifyServers()
+	s.foundCluster("d18717c")
+	s.upgradeServers("the server n3 has last run a version without workers")
+	s.addWorkers()
+}
+
+func TestAPlainClusterIsUpgradedGetsAnAuthorityAndTakesWorkers(t *testing.T) {
+	s := newSite(t, 2)
+	s.foundCluster("d18717c")
+	s.upgradeServers("no authority")
+
+	// These are the steps of docs/tokens.md.
+	s.killNodes(servers...)
+	s.startNode("n1", "current", config{"Token": "new"})
+	const file = "/credentials/authority.json"
+	s.await("n1 has an authority", func() bool { return s.readFile("n1"+file) != "" })
+	for _, name := range servers[1:] {
+		s.writeFile(name+file, []byte(s.readFile("n1"+file)))
+		s.startNode(name, "current", nil)
+	}
+	s.awaitReady(servers...)
+	s.addWorkers()
+}
+
+func TestAClusterWithTokensIsUpgradedAndTakesWorkers(t *testing.T) {
+	s := newSite(t, 3)
+	s.startNode("n1", "5bb15836", config{"Token": "new", "Join": nil})
+	s.awaitReady("n1")
+	for _, name := range servers[1:] {
+		s.startNode(name, "5bb15836", config{"Token": s.mustCall("n1", "token?server")})
+	}
+	s.awaitReady(servers...)
+	s.upgradeServers("the server n3 has last run a version without workers")
+	s.addWorkers()
+}
+
+func (s *site) foundCluster(version string) {
+	for _, name := range servers {
+		s.startNode(name, version, config{"BootstrapExpect": len(servers)})
+	}
+	s.awaitReady(servers...)
+}
+
+// upgradeServers expects that refusal of workers while the last server is still to be upgraded.
+func (s *site) upgradeServers(refusal string) {
+	s.await("three nodes vote", func() bool { return s.mustCall("n1", "voters") == "3" })
+	s.mustCall("n1", "scale?6")
+	s.startLoad()
+	for _, name := range servers {
+		if s.expectPods(6, servers); name == "n3" {
+			s.mustCall("n3", "touch?n1") // it drops the fields that it does not know
+			if _, err := s.call("n1", "token?worker"); err == nil || !strings.Contains(err.Error(), refusal) {
+				s.t.Errorf("a worker's token before the last upgrade: %v", err)
+			}
+		}
+		s.shutDownNode(name)
+		s.awaitLoad()
+		s.startNode(name, "current", nil)
+		s.awaitReady(name)
+	}
+	s.expectPods(6, servers)
+}
+
+func (s *site) addWorkers() {
+	token := s.mustCall("n2", "token?worker")
+	for _, name := range workers {
+		s.startNode(name, "current", config{"Token": token})
+	}
+	s.awaitReady(workers...)
+	s.mustCall("n3", "scale?15")
+	s.expectPods(15, slices.Concat(servers, workers))
+	s.expectNothingLost()
+}
+
+// expectPods checks that so many have ever started, some on each node, and that each of those processes answers through each node.
+func (s *site) expectPods(count int, nodes []string) {
+	s.t.Helper()
+	s.awaitLoad()
+	starts := slices.Collect(strings.Lines(s.readFile("starts")))
+	for _, node := range nodes {
+		if len(starts) != count || !slices.ContainsFunc(starts, func(line string) bool { return strings.HasPrefix(line, node+" ") }) {
+			s.t.Fatalf("these pods have started: %q; want %d, some on %s", starts, count, node)
+		}
+		silent := slices.Clone(starts)
+		s.await("all pods answer through "+node, func() bool {
+			answer := s.mustCall(node, "request")
+			silent = slices.DeleteFunc(silent, func(line string) bool { return line == answer })
+			return len(silent) == 0
+		})
+	}
+}
