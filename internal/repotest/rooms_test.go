@@ -57,7 +57,8 @@ var rooms = map[string]string{
 	"internal/relay": "state internal/peer",
 	"remote":         "state internal/credentials internal/trust internal/peer internal/podexec internal/podlog internal/relay",
 
-	"kerneltest": "",
+	"kerneltest":           "",
+	"internal/upgradetest": "",
 }
 
 // addons are the folders of cluster that stand above it, and import it.
