@@ -148,7 +148,8 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	watching, stopWatching := context.WithCancel(ctx)
 	ended, unhealthy := make(chan error, 1), make(chan error, 2)
 	beside.Go(func() { c.watch(watching, &beside, r, run, unhealthy) })
-	beside.Go(func() { ended <- callRunner(ctx, g.run, r) })
+	_, call := bindRunner(g.run, r)
+	beside.Go(func() { ended <- call(ctx) })
 	var failure error
 	var grace <-chan time.Time
 	failed := unhealthy // nil once it stops
@@ -233,7 +234,7 @@ func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 	if !c.Sidecar {
 		c.markUp()
 	}
-	p := &prober{r: r, run: run, changeStatus: c.changeStatus, afterStartup: c.markUp, fallback: g.worker.agent.cfg.Probe}
+	p := &prober{r: new(r), run: run, changeStatus: c.changeStatus, afterStartup: c.markUp, fallback: g.worker.agent.cfg.Probe}
 	if p.r.Init, p.r.Containers = g.r.Init, g.r.Containers; c.Name != g.r.MainName() { // the node's probe leaves out their ports
 		p.fallback = func(context.Context, runner.Running) error { return nil }
 	}

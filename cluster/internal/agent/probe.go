@@ -24,7 +24,7 @@ const (
 
 // prober runs the probes of one run.
 type prober struct {
-	r            runner.Running
+	r            *runner.Running
 	run          *podrun.Run
 	changeStatus func(func(*workload.PodStatus))
 	fallback     func(context.Context, runner.Running) error // of a probe that names no check
@@ -35,7 +35,7 @@ type prober struct {
 }
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
-func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r runner.Running, run *podrun.Run, unhealthy chan<- error) {
+func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy chan<- error) {
 	p := &prober{r: r, run: run, fallback: w.agent.cfg.Probe, afterStartup: func() {}, began: time.Now()}
 	p.changeStatus = func(change func(*workload.PodStatus)) {
 		w.changeStatus(func(s *workload.PodStatus) {
@@ -99,8 +99,11 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy chan<-
 	p.followReadiness(ctx, readiness)
 }
 
+// check is not inlined, so that its copy of the Running is not on the stack between two checks.
+//
+//go:noinline
 func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
-	return p.run.Probe(ctx, p.r, probe, p.fallback)
+	return p.run.Probe(ctx, *p.r, probe, p.fallback)
 }
 
 func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*time.Second) }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podlog"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -22,12 +23,21 @@ import (
 // defaultStopDelay covers the connections that were sent to a pod just before it left its services, and are still on their way.
 const defaultStopDelay = 100 * time.Millisecond
 
-// runSupervisor watches one call of Config.Run.
+// runSupervisor watches one call of Config.Run. A pod keeps three goroutines, whose stacks are most of what it costs its node. So this has
+// what their frames would.
 type runSupervisor struct {
 	*worker
-	placed   *workload.Pod
-	stop     context.CancelCauseFunc
-	kill     func()
+	placed  *workload.Pod
+	current *podrun.Run
+	output  *podlog.Handle
+
+	ctx              context.Context // that of the call
+	stop             context.CancelCauseFunc
+	kill, withdraw   func()
+	beside           sync.WaitGroup
+	ended, unhealthy chan error
+	withdrawn        chan struct{}
+
 	stopping bool
 	grace    <-chan time.Time
 	failure  error // the probe that the pod was stopped for
@@ -35,53 +45,59 @@ type runSupervisor struct {
 
 // runPod calls Config.Run once. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped it.
 // If the runner refuses the pod for a guard, the pod has not run, and the error says why.
-func (w *worker) runPod(p *workload.Pod, r runner.Running) (exit *workload.Exit, refusal error) {
-	ctx, stop := context.WithCancelCause(context.Background())
+func (w *worker) runPod(p *workload.Pod, r *runner.Running) (exit *workload.Exit, refusal error) {
+	s := w.beginRun(p, r)
+	return s.endRun(s.supervise())
+}
+
+func (w *worker) beginRun(p *workload.Pod, prepared *runner.Running) *runSupervisor {
 	kill := make(chan struct{})
-	s := &runSupervisor{worker: w, placed: p, stop: stop, kill: sync.OnceFunc(func() { close(kill) })}
+	s := &runSupervisor{
+		worker: w, placed: p, output: w.agent.cfg.Logs.Writer(p), kill: sync.OnceFunc(func() { close(kill) }),
+		ended: make(chan error, 1), unhealthy: make(chan error, 1), withdrawn: make(chan struct{}, 1),
+	}
+	s.ctx, s.stop = context.WithCancelCause(context.Background())
+	r, call := bindRunner(w.agent.cfg.Run, *prepared)
 	r.Kill = kill
-	log := w.agent.cfg.Logs.Writer(p)
-	run := w.agent.runs.Begin(ctx, &r, log)
+	run := w.agent.runs.Begin(s.ctx, r, s.output)
 	run.OnEnforces = w.reportUnenforced
 	run.OnWaits = func(why string) { w.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
+	s.current = run
 	w.setRun(run)
 
-	var beside sync.WaitGroup
-	watching, stopWatching := context.WithCancel(ctx)
-	probing, stopProbing := context.WithCancel(watching)
-	defer stopProbing()
+	probing, stopProbing := context.WithCancel(s.ctx)
 	w.offerGroup(run, stopProbing)
-	ended, unhealthy, withdrawn := make(chan error, 1), make(chan error, 1), make(chan struct{}, 1)
-	withdraw := sync.OnceFunc(func() {
-		beside.Go(func() { w.awaitWithdrawal(watching, p); withdrawn <- struct{}{} })
+	s.withdraw = sync.OnceFunc(func() {
+		s.beside.Go(func() { w.awaitWithdrawal(s.ctx, p); s.withdrawn <- struct{}{} })
 	})
 	if w.judgePlacement(p) != keepRunning { // only a leftover is to be stopped, so Run must not start one
 		s.beginStop(context.Canceled)
-		s.obeyVerdict(withdraw)
+		s.obeyVerdict()
 	}
-	call, dirs := w.agent.callRun, w.agent.cfg.Dirs
-	if p.AtMostOne && s.stopping && dirs.HasStopped(w.key) { // its replacement may run, and a function need not look at its context
-		call = func(context.Context, runner.Running) error { return nil }
+	if dirs := w.agent.cfg.Dirs; p.AtMostOne && s.stopping && dirs.HasStopped(w.key) { // its replacement may run, and a function need not look at its context
+		call = func(context.Context) error { return nil }
 	} else if p.AtMostOne {
 		dirs.MarkStopped(w.key, false)
 	}
-	beside.Go(func() {
-		w.probePod(probing, &beside, r, run, unhealthy) // from here, so that Run loses none of its head start
-		ended <- call(ctx, r)
+	s.beside.Go(func() {
+		w.probePod(probing, &s.beside, r, run, s.unhealthy) // from here, so that Run loses none of its head start
+		s.ended <- call(s.ctx)
 	})
-	err := s.supervise(ended, unhealthy, withdrawn, withdraw)
+	return s
+}
 
-	closing := errors.Is(context.Cause(ctx), runner.ErrNodeClosed)
-	stopWatching()
-	stop(nil)
+// endRun takes Run's result, and returns that of runPod.
+func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
+	w, closing := s.worker, errors.Is(context.Cause(s.ctx), runner.ErrNodeClosed)
+	s.stop(nil)
 	s.kill()
-	if beside.Wait(); w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
-		log.MarkEndOfRun()
+	if s.beside.Wait(); w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
+		s.output.MarkEndOfRun()
 	}
-	run.End()
+	s.current.End()
 	w.setRun(nil)
-	if p.AtMostOne {
-		dirs.MarkStopped(w.key, true)
+	if s.placed.AtMostOne {
+		w.agent.cfg.Dirs.MarkStopped(w.key, true)
 	}
 	if w.mayRun = closing && errors.Is(err, runner.ErrDetached); s.stopping && s.failure == nil {
 		if !w.mayRun {
@@ -111,19 +127,18 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	}
 }
 
-func (a *Agent) callRun(ctx context.Context, r runner.Running) error {
-	return callRunner(ctx, a.cfg.Run, r)
-}
-
-// callRunner turns a panic into an error. The stack goes to the pod's log.
-func callRunner(ctx context.Context, run func(context.Context, runner.Running) error, r runner.Running) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v", p)
-			fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
-		}
-	}()
-	return run(ctx, r)
+// bindRunner returns a copy of r, and the call of a runner with that. Any other way would keep two more copies on the stack. A panic
+// becomes an error, and its stack goes to the pod's log.
+func bindRunner(run func(context.Context, runner.Running) error, r runner.Running) (*runner.Running, func(context.Context) error) {
+	return &r, func(ctx context.Context) (err error) {
+		defer func() {
+			if p := recover(); p != nil {
+				err = fmt.Errorf("panic: %v", p)
+				fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
+			}
+		}()
+		return run(ctx, r)
+	}
 }
 
 func (w *worker) setRun(run *podrun.Run) {
@@ -136,17 +151,17 @@ func (w *worker) setRun(run *podrun.Run) {
 }
 
 // supervise returns Run's result. Until then it stops the pod when the row, the lease, a probe or the node's end says so.
-func (s *runSupervisor) supervise(ended, unhealthy <-chan error, withdrawn <-chan struct{}, withdraw func()) error {
+func (s *runSupervisor) supervise() error {
 	detach, closed := s.agent.ctx.Done(), s.agent.open.Done()
 	for {
 		select {
-		case err := <-ended:
+		case err := <-s.ended:
 			return err
 		case <-s.changed:
-			s.obeyVerdict(withdraw)
-		case <-withdrawn:
+			s.obeyVerdict()
+		case <-s.withdrawn:
 			s.beginStop(context.Canceled)
-		case failure := <-unhealthy:
+		case failure := <-s.unhealthy:
 			if !s.stopping {
 				s.failure = failure
 				s.changeStatus(func(status *workload.PodStatus) {
@@ -167,7 +182,7 @@ func (s *runSupervisor) supervise(ended, unhealthy <-chan error, withdrawn <-cha
 	}
 }
 
-func (s *runSupervisor) obeyVerdict(withdraw func()) {
+func (s *runSupervisor) obeyVerdict() {
 	switch v := s.judgePlacement(s.placed); {
 	case s.mustDieNow(s.placed):
 		s.beginStop(context.Canceled)
@@ -175,7 +190,7 @@ func (s *runSupervisor) obeyVerdict(withdraw func()) {
 	case v == stopMoved:
 		s.beginStop(context.Canceled)
 	case v == stopInOrder:
-		withdraw()
+		s.withdraw()
 	}
 }
 

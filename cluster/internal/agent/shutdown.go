@@ -7,10 +7,11 @@ import (
 	"slices"
 	"sync"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
-	"golang.org/x/sync/errgroup"
 )
 
 // Close ends all runs at once, and waits for them.
@@ -141,11 +142,11 @@ func (a *Agent) killDetached() map[string]*workload.Pod {
 			continue
 		}
 		wg.Go(func() {
-			r := a.describe(*p)
+			r, call := bindRunner(a.cfg.Run, a.describe(*p))
 			r.Resumed, r.Kill = true, ctx.Done()
-			run := a.runs.Begin(ctx, &r, a.cfg.Logs.Writer(p))
+			run := a.runs.Begin(ctx, r, a.cfg.Logs.Writer(p))
 			newWorker(a, p.Key(), p).offerGroup(run, func() {})
-			_ = a.callRun(ctx, r) // it can only say how the pod ended
+			_ = call(ctx) // it can only say how the pod ended
 			run.End()
 			a.cfg.Files.Release(p)
 		})

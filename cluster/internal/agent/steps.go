@@ -47,14 +47,14 @@ func ownSteps() []step {
 }
 
 // prepare takes all steps, and returns what the runner is to get.
-func (w *worker) prepare(ctx context.Context, p *workload.Pod) (runner.Running, error) {
-	r := w.describe(p)
+func (w *worker) prepare(ctx context.Context, p *workload.Pod) (*runner.Running, error) {
+	r := new(w.describe(p))
 	w.undoneBefore, w.attempts.run = whenStopped, nil
 	for _, s := range w.agent.steps {
 		if s.prepare == nil {
 			continue
 		}
-		if err := cmp.Or(s.prepare(w, ctx, &r), ctx.Err()); err != nil {
+		if err := cmp.Or(s.prepare(w, ctx, r), ctx.Err()); err != nil {
 			return r, err
 		}
 	}

@@ -183,7 +183,7 @@ func (w *worker) followPlacement(p *workload.Pod) {
 		case v == stopMoved:
 			w.clearPlacement(p)
 			return
-		case p.Finished() || w.record != nil && w.record.Finished():
+		case w.hasFinished(p):
 			w.finishPlacement(p)
 			return
 		case v == stopInOrder:
@@ -214,6 +214,13 @@ func (w *worker) followPlacement(p *workload.Pod) {
 	}
 }
 
+// hasFinished is not inlined, since Finished copies the pod onto a stack that stays.
+//
+//go:noinline
+func (w *worker) hasFinished(p *workload.Pod) bool {
+	return p.Finished() || w.record != nil && w.record.Finished()
+}
+
 // attemptRun prepares the pod and runs it once. It reports whether to back off before the next attempt.
 func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool) {
 	r, err := w.prepare(ctx, p)
@@ -231,9 +238,11 @@ func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool)
 		w.reportRefusal(refusal)
 		return true
 	}
-	if exit == nil {
-		return false
-	}
+	return exit != nil && w.noteExit(p, exit)
+}
+
+// noteExit reports whether the pod is to be restarted.
+func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 	phase := workload.Running
 	switch {
 	case exit.Code == 0 && (p.Restart == workload.Never || p.Restart == workload.OnFailure):
@@ -289,7 +298,7 @@ func (w *worker) stopLeftover(p *workload.Pod) {
 	if err := w.connect(context.Background(), &r); err != nil {
 		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
 	}
-	_, _ = w.runPod(p, r) // it starts nothing
+	_, _ = w.runPod(p, &r) // it starts nothing
 }
 
 // finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.

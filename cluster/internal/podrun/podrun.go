@@ -65,10 +65,10 @@ type Run struct {
 	measure      func() runner.Usage
 }
 
-// Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run takes over the log.
+// Begin sets the Agent, Logger and Log of r, for a call of the runner with ctx. The run keeps r, and takes over the log.
 func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle) *Run {
 	run := &Run{
-		node: n, ctx: ctx, running: new(*r), key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
+		node: n, ctx: ctx, running: r, key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
 		listens: make(chan struct{}, 1), held: make(chan struct{}), started: make(chan struct{}), closing: make(chan struct{}),
 	}
 	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {
