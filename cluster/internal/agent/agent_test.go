@@ -76,7 +76,7 @@ func startAgent(t *testing.T, f *feed, reports agent.Reports) (a *agent.Agent, d
 			<-ctx.Done()
 			return nil
 		},
-		Pods: mirror.Source[*workload.Pod]{Watch: f.pods.Watch, Sync: f.sync}, Reports: reports, WaitSettled: f.WaitEverywhere,
+		Pods: mirror.Source[*workload.Pod]{Watch: f.pods.Watch, Sync: f.sync}, Reports: reports, WaitSettled: func(ctx context.Context, rev uint64, _ string, _ bool) error { return f.WaitEverywhere(ctx, rev) },
 		LeaseEnd: func() time.Time { return time.Now().Add(time.Second) }, Volumes: func(*workload.Pod) map[string]string { return nil },
 		WriteConditions: func(context.Context) error { return nil },
 		Network:         network, Dirs: dirs, Logs: &podlog.Logs{Root: dirs}, Logger: slog.New(slog.DiscardHandler),
