@@ -71,13 +71,13 @@ var fleetPanels = []fleetPanel{
 	{"a worker receives during churn, B/s", "cost", "receivedBytesPerSecond", 1},
 }
 
-// drawFleetPlot draws the clusters with real agents, against their workers on a logarithmic axis.
+// drawFleetPlot draws the full clusters with real agents, against their workers on a logarithmic axis.
 func drawFleetPlot(points []fleetPoint) string {
 	const columns, panelHeight = 3, axisHeight + 60
 	var b strings.Builder
 	drawLegendEntry(&b, 0, "3 servers and 30 pods a worker, by the number of workers")
 	for _, p := range slices.Backward(points) {
-		if p.Pretended > 0 && p.Pretended < p.Workers {
+		if p.Pretended > 0 && p.Pretended < p.Workers && p.Pods == 30*p.Workers {
 			fmt.Fprintf(&b, `<text x="%d" y="20">%s of the %s are pretended</text>`+"\n", plotLeft+2*panelWidth, formatThousands(p.Pretended), formatThousands(p.Workers))
 			break
 		}
@@ -91,7 +91,7 @@ func drawFleetPlot(points []fleetPoint) string {
 func (p fleetPanel) draw(b *strings.Builder, left, top int, points []fleetPoint) {
 	byWorkers, most, fewest, widest := map[int]float64{}, 1e-3, 100.0, 10_000.0
 	for _, point := range points {
-		if figure, known := point.Steps[p.step][p.name]; known && point.Pretended < point.Workers {
+		if figure, known := point.Steps[p.step][p.name]; known && point.Pretended < point.Workers && point.Pods == 30*point.Workers {
 			byWorkers[point.Workers], most = figure*p.scale, max(most, figure*p.scale)
 			fewest, widest = min(fewest, float64(point.Workers)), max(widest, float64(point.Workers))
 		}

@@ -85,9 +85,7 @@ func (f *fleet) fillWithPods(ctx context.Context) (figures, error) {
 	got["workersCPUMillisPerPod"] = 1000 * (f.sum(ctx, "Process.CPU", f.hostsOf("")) - workersBefore) / pods
 	down, err := f.countDown(ctx, 0)
 	err = errors.Join(err, f.measureMemory(ctx, got))
-	if got["down"], got["serverBytesPerPod"] = float64(down), got["serverBytes"]/pods; f.podsPut < f.Pods {
-		err = errors.Join(err, fmt.Errorf("only %d of %d pods were started, in %.0f s", f.podsPut, f.Pods, seconds))
-	}
+	got["down"], got["serverBytesPerPod"], got["podsLeftOut"] = float64(down), got["serverBytes"]/pods, float64(f.Pods-f.podsPut)
 	return got, err
 }
 
