@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log"
 	"strings"
 	"sync/atomic"
@@ -58,12 +57,8 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 	if err := k.createNodesAndNamespaces(ctx, size, fail); err != nil {
 		return nil, err
 	}
-	events, err := k.call(ctx, "GET", "api/v1/pods?watch=1&resourceVersion=0&timeoutSeconds=3600&fieldSelector=spec.nodeName!=,status.phase=Pending", "")
-	if err != nil {
-		return nil, err
-	}
 	var ready atomic.Int64
-	go func() { fail(k.pretendToRunPods(ctx, events, &ready, fail)) }()
+	go func() { fail(k.pretendToRunPods(ctx, &ready, fail)) }()
 	retry.Sleep(ctx, settleDelay)
 	took, cpu, err := m.timeWork(func() error {
 		go func() {
@@ -151,33 +146,48 @@ func (k *kubernetes) createSets(ctx context.Context, size fleetSize) error {
 	})
 }
 
-// pretendToRunPods makes each pod ready that a watch of the placed and pending ones adds. It never holds the watch up, which
-// kube-apiserver would end.
-func (k *kubernetes) pretendToRunPods(ctx context.Context, events io.ReadCloser, ready *atomic.Int64, fail func(error)) error {
-	defer events.Close()
-	slots := make(chan struct{}, 64)
-	for decoder, i := json.NewDecoder(events), 1; ; i++ {
-		var event struct {
-			Type   string
-			Object struct {
-				Metadata struct{ Namespace, Name string }
-			}
+// pretendToRunPods makes each pod ready that has been placed.
+func (k *kubernetes) pretendToRunPods(ctx context.Context, ready *atomic.Int64, fail func(error)) (err error) {
+	slots, seen := make(chan struct{}, 64), map[string]bool{}
+	run := func(path string) {
+		if seen[path] {
+			return
 		}
-		if err := decoder.Decode(&event); err != nil {
-			return fmt.Errorf("watching pods: %w", err)
-		}
-		if event.Type != "ADDED" {
-			continue
-		}
-		pod, addr := event.Object.Metadata, fmt.Sprintf("10.%d.%d.%d", 128+i>>16, byte(i>>8), byte(i))
+		seen[path] = true
+		addr := fmt.Sprintf("10.%d.%d.%d", 128+len(seen)>>16, byte(len(seen)>>8), byte(len(seen)))
 		go func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			if _, err := k.fetch(ctx, "PATCH", "api/v1/namespaces/"+pod.Namespace+"/pods/"+pod.Name+"/status", fmt.Sprintf(kubeReadyStatus, addr)); err != nil {
+			if _, err := k.fetch(ctx, "PATCH", path+"/status", fmt.Sprintf(kubeReadyStatus, addr)); err != nil {
 				fail(err)
 				return
 			}
 			ready.Add(1)
 		}()
 	}
+	for err == nil { // kube-apiserver ends a watch that falls behind
+		err = k.watchPlacedPods(ctx, run)
+	}
+	return err
+}
+
+// watchPlacedPods tells the path of each pod that has a node and is pending. It returns nil when the watch ends.
+func (k *kubernetes) watchPlacedPods(ctx context.Context, found func(path string)) error {
+	events, err := k.call(ctx, "GET", "api/v1/pods?watch=1&resourceVersion=0&fieldSelector=spec.nodeName!=,status.phase=Pending", "")
+	if err != nil {
+		return err
+	}
+	defer events.Close()
+	var event struct {
+		Type   string
+		Object struct {
+			Metadata struct{ Namespace, Name string }
+		}
+	}
+	for decoder := json.NewDecoder(events); decoder.Decode(&event) == nil; {
+		if pod := event.Object.Metadata; event.Type == "ADDED" {
+			found("api/v1/namespaces/" + pod.Namespace + "/pods/" + pod.Name)
+		}
+	}
+	return nil
 }
