@@ -431,12 +431,17 @@ func TestPermissionsHoldForTheNameInAClientsToken(t *testing.T) {
 		tune := cfg.Tune
 		cfg.Tune = func(p *cluster.Parts) {
 			tune(p)
-			p.Store.Permissions = raftstore.Permissions{{Name: "n1", Write: []string{""}}, {Name: "ci", Write: []string{"/probe"}, ClientOnly: true}}
+			p.Store.Permissions = raftstore.Permissions{{Name: "n1", Write: []string{""}}, {
+				Name: "ci", Read: []string{"/cluster/nodes/"}, Write: []string{"/probe", "/cluster/config/"}, ClientOnly: true,
+			}}
 		}
 		token, _ := s.createToken(s.start(cfg), cluster.TokenOptions{Role: cluster.ClientRole, Name: "ci"})
 		ci := must(s.openClient(token, "n1"))(t)
 		if _, err := ci.Credentials.CreateToken(s.soon(), cluster.TokenOptions{Role: cluster.ServerRole}); !s.canWrite(ci.Store) || !errors.Is(err, raftstore.ErrDenied) {
 			t.Errorf("making a token: %v", err)
+		}
+		for _, key := range []string{"default/first", "default/second"} { // which needs no key of workers
+			must(ci.Secrets.Put(s.soon(), key, cluster.Secret{}))(t)
 		}
 	})
 }

@@ -101,18 +101,14 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 
 // ensureKey makes a new key unless somebody is known to have the current one. After a restore nobody may.
 func (t *Secrets) ensureKey(tx *raftstore.Tx, ring *keyring.Ring) error {
-	copies, own := ring.Current().Copies, t.key.Public()
-	if copies[own] != nil {
-		return nil
-	}
-	if _, present := keyring.NodesTx(tx); own == "" && slices.ContainsFunc(present, func(node string) bool { return copies[node] != nil }) {
+	if own := t.key.Public(); ring.Current().Copies[own] != nil || own == "" && ring.IsHeldTx(tx) {
 		return nil
 	}
 	return t.addKey(tx, ring)
 }
 
 func (t *Secrets) addKey(tx *raftstore.Tx, ring *keyring.Ring) error {
-	nodes, _ := keyring.NodesTx(tx)
+	nodes := ring.NodesTx(tx, t.key)
 	if err := ring.Add(append(nodes, t.key.Public())); err != nil {
 		return err
 	}

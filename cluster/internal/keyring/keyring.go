@@ -64,6 +64,8 @@ func (k PrivateKey) Open(purpose string, sealed []byte) ([]byte, error) {
 // Ring is the value under schema.Keyring. New Secrets are encrypted with its last key.
 type Ring struct {
 	Keys []Key `json:"keys"`
+	// Nodes are likely to have copies. They spare a client the rows of all workers. Earlier versions drop them.
+	Nodes []string `json:"nodes,omitempty"`
 }
 
 // Key is a key of the cluster.

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -22,26 +23,45 @@ func ReadTx(tx *raftstore.Tx) (Ring, error) {
 	return Decode(kv.Value)
 }
 
-// NodesTx returns the public keys of the nodes that have a row, and of those among them that are not Lost.
-func NodesTx(tx *raftstore.Tx) (all, present []string) {
-	for kv := range schema.ServerRowsTx(tx) {
-		var row struct {
-			Status struct{ State, SecretKey string }
-		}
-		if json.Unmarshal(kv.Value, &row) != nil || row.Status.SecretKey == "" {
-			continue
-		}
-		if all = append(all, row.Status.SecretKey); row.Status.State != "Lost" {
-			present = append(present, row.Status.SecretKey)
+type nodeRow struct {
+	Status struct{ State, SecretKey string }
+}
+
+// NodesTx returns the public keys of the nodes that have a row, and notes their names in the ring. A client, whose key is zero, reads
+// only the rows, since its permissions may allow no more.
+func (r *Ring) NodesTx(tx *raftstore.Tx, own PrivateKey) (keys []string) {
+	rows := tx.Range(raftstore.Range{Prefix: schema.Nodes})
+	if r.Nodes = nil; own.Public() != "" {
+		rows = schema.ServerRowsTx(tx)
+	}
+	for kv := range rows {
+		var row nodeRow
+		if json.Unmarshal(kv.Value, &row) == nil && row.Status.SecretKey != "" {
+			keys, r.Nodes = append(keys, row.Status.SecretKey), append(r.Nodes, kv.Key[len(schema.Nodes):])
 		}
 	}
-	return all, present
+	return keys
+}
+
+// IsHeldTx reports whether a node that is not Lost has the current key.
+func (r Ring) IsHeldTx(tx *raftstore.Tx) bool {
+	holds := func(name string) bool {
+		var row nodeRow
+		kv, _ := tx.Get(schema.Nodes + name)
+		return json.Unmarshal(kv.Value, &row) == nil && row.Status.State != "Lost" && r.Current().Copies[row.Status.SecretKey] != nil
+	}
+	if slices.ContainsFunc(r.Nodes, holds) {
+		return true
+	}
+	r.NodesTx(tx, PrivateKey{})
+	return slices.ContainsFunc(r.Nodes, holds)
 }
 
 // ShareTx gives all nodes a copy of the keys that this one can open.
 func ShareTx(tx *raftstore.Tx, node PrivateKey) error {
 	ring, err := ReadTx(tx)
-	if all, _ := NodesTx(tx); err == nil && ring.Share(node, all) {
+	before := ring.Nodes
+	if all := ring.NodesTx(tx, node); err == nil && (ring.Share(node, all) || !slices.Equal(before, ring.Nodes)) {
 		tx.Put(schema.Keyring, ring.Encode())
 	}
 	return err
