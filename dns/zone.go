@@ -97,8 +97,8 @@ type Zone struct {
 
 	// Queries read these fields without a lock. Writers hold mu.
 	services      *hashTable[serviceRecord] // by name.namespace
-	namespaces    *hashTable[int]           // reference counts from services, pods and SetNamespace
-	pods          *hashTable[int]           // by 10-1-2-3.namespace: number of pods with the address, which may be a node's
+	namespaces    countTable                // reference counts from services, pods and SetNamespace
+	pods          countTable                // by 10-1-2-3.namespace: number of pods with the address, which may be a node's
 	static        *hashTable[staticNode]    // names with static records, and their ancestors
 	staticCount   atomic.Int32              // number of names with static records
 	wildcardCount atomic.Int32              // number of those that begin with "*."
@@ -142,7 +142,7 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 	errs := validation.FieldErrors{Object: "dns.ZoneConfig"}
 	z := &Zone{
 		origin: canonicalName(cfg.Origin), ttl: uint32(cfg.TTL / time.Second), prefixes: cfg.Reverse, podNames: cfg.Pods,
-		services: newHashTable[serviceRecord](), namespaces: newHashTable[int](), pods: newHashTable[int](), static: newHashTable[staticNode](),
+		services: newHashTable[serviceRecord](), namespaces: newCountTable(), pods: newCountTable(), static: newHashTable[staticNode](),
 		owners: newReverseIndex(), declared: map[string]bool{}, podAddrs: map[string][]netip.Addr{},
 		fallThrough: cfg.ReverseFallthrough, log: cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler)), fetch: cfg.Fetch,
 	}
