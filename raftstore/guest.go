@@ -187,10 +187,10 @@ func (c *clientCall) lookUpGuestLeases(ctx context.Context, ids []int64) (isMiss
 func (c *clientCall) grantToGuest(ctx context.Context, asked LeaseInfo) (LeaseInfo, error) {
 	owner, granting, owned := c.guest.leaseOwner(), &c.store.leases.guestsGranting, 0
 	if c.guest.Leases > 0 {
-		if _, isBusy := granting.LoadOrStore(owner, nil); isBusy {
+		if granting.TryLock(owner) != nil {
 			return LeaseInfo{}, errElsewhere // the client asks again
 		}
-		defer granting.Delete(owner)
+		defer granting.Unlock(owner)
 		v, err := c.store.reads.linearizableView(ctx)
 		if err != nil {
 			return LeaseInfo{}, err

@@ -3,9 +3,9 @@ package raftstore
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
+	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/raftstore/internal/lease"
 	"github.com/clusterparts/clusterparts/raftstore/internal/mvcc"
 	"github.com/clusterparts/clusterparts/raftstore/internal/proposals"
@@ -23,7 +23,7 @@ type leaseManager struct {
 	router    lease.Router
 	expiryDue wakeup // for runExpiryLoop
 
-	guestsGranting sync.Map // the owners for which grantToGuest runs
+	guestsGranting chans.Locks // the owners for which grantToGuest runs
 }
 
 func newLeaseManager(n *raftNode, queue *proposals.Queue, reads *readIndexer) *leaseManager {
