@@ -200,22 +200,23 @@ type inputState struct {
 	del    func(key string) error
 	busy   atomic.Bool
 
-	snapshotID uint64                  // number of the latest snapshot
-	inSnapshot bool                    // a snapshot is being received
-	delivered  map[string]deliveredKey // by the watch's key
-	owner      map[string]string       // from a value's Key to the watch's key that carries it
-	stale      map[string]bool         // Keys that the part still has but the watch no longer carries
+	snapshotID uint32              // number of the latest snapshot
+	inSnapshot bool                // a snapshot is being received
+	delivered  map[string]delivery // by the watch's key
+	stale      map[string]bool     // Keys that the part still has but the watch no longer carries
+	// A value's Key is nearly always the watch's key. These have the others.
+	carried map[string]string // from the watch's key to its value's Key
+	owner   map[string]string // from a value's Key to the watch's key that carries it
 }
 
-// deliveredKey records which value a key of the watch carries.
-type deliveredKey struct {
-	key        string // the value's Key
-	snapshotID uint64 // the last snapshot that contained it
+type delivery struct {
+	snapshotID uint32 // the last snapshot that contained it
+	ownsItsKey bool   // its value has the same Key, and no other key of the watch has brought that Key since
 }
 
 //go:noinline
 func newInputState(del func(key string) error) *inputState {
-	return &inputState{del: del, delivered: map[string]deliveredKey{}, owner: map[string]string{}, stale: map[string]bool{}}
+	return &inputState{del: del, delivered: map[string]delivery{}, carried: map[string]string{}, owner: map[string]string{}, stale: map[string]bool{}}
 }
 
 func (in *inputState) tryAcquire() bool { return in.busy.CompareAndSwap(false, true) }
@@ -262,14 +263,20 @@ func (in *inputState) deliverEvent(ctx context.Context, f *follower, i int, ev E
 
 func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 	key := in.source.valueKey()
-	if old, had := in.delivered[ev.Key]; had && old.key != key {
+	old, isOther := in.carried[ev.Key]
+	if isOther && old != key || !isOther && key != ev.Key && in.delivered[ev.Key] != (delivery{}) {
 		in.forgetKey(ev.Key)
 		if err := in.deleteStaleIf(allSynced); err != nil {
 			return err
 		}
 	}
-	in.delivered[ev.Key] = deliveredKey{key, in.snapshotID}
-	in.owner[key] = ev.Key
+	in.delivered[ev.Key] = delivery{in.snapshotID, key == ev.Key}
+	if delete(in.owner, key); key != ev.Key {
+		in.carried[ev.Key], in.owner[key] = key, ev.Key
+		if d := in.delivered[key]; d.ownsItsKey {
+			in.delivered[key] = delivery{snapshotID: d.snapshotID}
+		}
+	}
 	delete(in.stale, key)
 	if err := in.source.setValue(); err != nil && !onlyFieldErrors(err) {
 		return fmt.Errorf("setting %q: %w", key, err)
@@ -279,12 +286,14 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 
 // forgetKey forgets a key of the watch. Its value becomes stale, unless another key of the watch now carries it.
 func (in *inputState) forgetKey(key string) {
-	h, had := in.delivered[key]
-	delete(in.delivered, key)
-	if had && in.owner[h.key] == key {
-		delete(in.owner, h.key)
-		in.stale[h.key] = true
+	if carried, isOther := in.carried[key]; isOther && in.owner[carried] == key {
+		delete(in.owner, carried)
+		in.stale[carried] = true
+	} else if in.delivered[key].ownsItsKey {
+		in.stale[key] = true
 	}
+	delete(in.delivered, key)
+	delete(in.carried, key)
 }
 
 func (in *inputState) deleteStaleIf(allSynced bool) error {
