@@ -63,8 +63,7 @@ func (r *fleetRun) figure(ctx context.Context, step, name string) (float64, erro
 	} else if !known {
 		return 0, cmp.Or(r.err, fmt.Errorf("the step %s has no figure %s", step, name))
 	}
-	// The other figures of a cluster that is not full stand, with its real size.
-	if fill := r.results["fill"].Figures; fill["podsLeftOut"] > 0 && (step == "cost" || step == "fill" && name == "seconds") {
+	if fill := r.results["fill"].Figures; fill["podsLeftOut"] > 0 {
 		return 0, fmt.Errorf("time or memory ran out after %s pods and %.0f s", formatThousands(r.Pods), fill["seconds"])
 	}
 	return figure, nil

@@ -76,12 +76,24 @@ func (f *fleet) killServers(ctx context.Context, choose func(leader *child) []*c
 		return nil, err
 	}
 	got := figures{"secondsToLeader": time.Since(began).Seconds()}
-	for led := time.Now(); time.Since(led) < f.Failover && retry.Sleep(ctx, time.Second); { // each lease that is to end has ended then
+	for led := time.Now(); time.Since(led) < f.Failover*2/3 && retry.Sleep(ctx, time.Second); { // each lease that is to end has ended then
 		f.showProgress(ctx, "watching")
 	}
-	err = errors.Join(f.settle(ctx), f.countHarm(ctx, before.Store.Revision, got))
+	err = f.awaitLeases(ctx) // a worker without one stays Up for a while
+	got["secondsToLeases"] = time.Since(began).Seconds()
+	err = errors.Join(err, f.settle(ctx), f.countHarm(ctx, before.Store.Revision, got))
 	got["harmed"] = got["down"] + got["moved"]
 	return got, err
+}
+
+// awaitLeases waits until each worker has a lease that names a server that lives.
+func (f *fleet) awaitLeases(ctx context.Context) error {
+	return f.await(ctx, func() error {
+		if served := int(f.sum(ctx, "Server.CountLeases", f.liveServers())); served != f.alive {
+			return fmt.Errorf("%d of %d workers have a lease and a server", served, f.alive)
+		}
+		return nil
+	})
 }
 
 func (f *fleet) countHarm(ctx context.Context, after raftstore.Revision, got figures) error {
@@ -101,6 +113,7 @@ func (f *fleet) killWorkers(ctx context.Context) (figures, error) {
 	if err != nil {
 		return nil, err
 	}
+	retry.Sleep(ctx, f.Failover/2) // with a lease, that outlasts the leader's patience after the step before
 	dead := f.hostsOf(doomed)
 	defer killAll(dead)
 	got := figures{"pods": f.sum(ctx, "Workers.Running", dead), "limitSeconds": 2 * f.Failover.Seconds()}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -114,6 +115,18 @@ func (s *Server) Status(after raftstore.Revision, status *Status) error {
 	return nil
 }
 
+// CountLeases returns how many name this server.
+func (s *Server) CountLeases(_ None, n *float64) error {
+	for kv, err := range s.node.Store.Range(context.Background(), raftstore.Range{Prefix: schema.Leases}, raftstore.Local()) {
+		if err != nil {
+			return err
+		} else if string(kv.Value) == s.node.Name() {
+			*n++
+		}
+	}
+	return nil
+}
+
 // Census counts the pods' rows.
 type Census struct{ Pods, Ready, Moved int }
 
@@ -123,8 +136,11 @@ func (s *Server) CountPods(after raftstore.Revision, c *Census) error {
 	if env == nil {
 		return errors.New("it does not lead")
 	}
-	for _, row := range env.PodCache.All() {
-		status := &row.Value.Status
+	for ev, err := range env.PodCache.Watch(context.Background()) { // All would unpack them all at once
+		if ev.Op != clusterparts.Put {
+			return err
+		}
+		status := &ev.Value.Status
 		if c.Pods++; status.Ready {
 			c.Ready++
 		}

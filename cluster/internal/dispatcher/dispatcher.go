@@ -58,6 +58,7 @@ type Config struct {
 // Dispatcher is safe for concurrent use.
 type Dispatcher struct {
 	cfg             Config
+	opened          time.Time
 	handlers        workerapi.Handlers[*session]
 	handshakes      pacer
 	index           chans.Latest[*feed.Index]
@@ -73,7 +74,7 @@ type Dispatcher struct {
 // New returns a dispatcher that serves until ctx ends.
 func New(ctx context.Context, cfg Config) *Dispatcher {
 	return &Dispatcher{
-		cfg: cfg, handlers: newHandlers(), sessions: map[string]*session{}, accounts: map[string]*account{},
+		cfg: cfg, opened: time.Now(), handlers: newHandlers(), sessions: map[string]*session{}, accounts: map[string]*account{},
 		handshakes:   pacer{interval: time.Second / time.Duration(cfg.ConnectRate), burst: time.Second / 10, patience: cfg.Timings.Lease / 2},
 		otherServers: serverLinks{life: ctx, peers: cfg.Peers, idle: 2 * cfg.Timings.Failover, links: map[string]*link.Link{}},
 	}

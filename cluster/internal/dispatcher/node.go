@@ -17,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/workerapi"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/internal/validation"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -42,6 +43,8 @@ func (s *session) renewLease(ctx context.Context, lease raftstore.LeaseID) (time
 	if errors.Is(err, raftstore.ErrNotFound) || err == nil && kv.Lease != lease {
 		return 0, raftstore.ErrNoLease
 	}
+	tick := s.row.Timings.Heartbeat / 10 // the renewals of one tick share a round of the store's
+	retry.Sleep(ctx, tick-time.Since(s.opened)%tick)
 	renewed, err := s.cfg.Store.KeepAlive(ctx, kv.Lease)
 	s.dismissIfUnserved()
 	isOverdue := time.Since(s.began) > s.cfg.Timings.Failover // or barriers would wait for its former server for ever
