@@ -243,7 +243,9 @@ func (c *Credentials) readGrants(ctx context.Context, prefixes ...string) (trust
 }
 
 // Revoke refuses the credential with that ID for good, and ends the connections that were made with it. Nodes that have joined with a
-// token stay. Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a server that is not Down or Lost, since the majority may need it.
+// token stay. With a worker's key go the Tunnel and VXLAN of its status, so a client must be allowed to write that node's row.
+//
+// Errors: [ErrUnknownCredential]; [ErrNodeInUse] for the key of a server that is not Down or Lost, since the majority may need it.
 func (c *Credentials) Revoke(ctx context.Context, id string) (raftstore.Revision, error) {
 	rev, err := c.revokeGrant(ctx, id)
 	if !errors.Is(err, ErrUnknownCredential) {

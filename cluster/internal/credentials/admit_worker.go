@@ -126,6 +126,7 @@ func (r Replica) ForgetWorker(ctx context.Context, name string) (raftstore.Revis
 		var key trust.WorkerGrant
 		kv, _ := tx.Get(schema.WorkerKeys + name)
 		trust.DropWorkerTx(tx, name)
+		trust.CloseTunnelsTx(tx, name)
 		if _, noLease := tx.Get(schema.Leases + name); noLease == nil && json.Unmarshal(kv.Value, &key) == nil {
 			key.RevokeTx(tx)
 		}

@@ -55,6 +55,9 @@ func (g WorkerGrant) RevokeTx(tx *raftstore.Tx) {
 	var stored WorkerGrant
 	if kv, _ := tx.Get(g.StoreKey()); json.Unmarshal(kv.Value, &stored) == nil && stored.ID == g.ID { // another worker may have the name
 		tx.Delete(g.StoreKey())
+		if !g.Token {
+			CloseTunnelsTx(tx, g.Name)
+		}
 	}
 	g.Revoked = true
 	PutGrantTx(tx, g.ID, g.Grant)
@@ -70,4 +73,21 @@ func DropWorkerTx(tx *raftstore.Tx, name string) {
 	if token, _ := tx.Get(schema.WorkerTokens + DecodeGrant(kv.Value).JoinedWith); DecodeGrant(token.Value).Name != "" {
 		tx.Delete(token.Key)
 	}
+}
+
+// CloseTunnelsTx takes from a worker's row what makes the other nodes accept its packets through a tunnel.
+func CloseTunnelsTx(tx *raftstore.Tx, name string) {
+	var row, status map[string]json.RawMessage // package state, which has the type, imports this one
+	kv, _ := tx.Get(schema.Nodes + name)
+	if json.Unmarshal(kv.Value, &row) != nil || json.Unmarshal(row["status"], &status) != nil {
+		return
+	}
+	if string(status["worker"]) != "true" || status["tunnel"] == nil && status["vxlan"] == nil {
+		return
+	}
+	delete(status, "tunnel")
+	delete(status, "vxlan")
+	row["status"], _ = json.Marshal(status) // it was JSON
+	data, _ := json.Marshal(row)
+	tx.Put(kv.Key, data)
 }
