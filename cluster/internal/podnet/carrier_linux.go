@@ -11,6 +11,8 @@ import (
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
 )
 
+var errNoCarrierRules = errors.New("the rules that keep the packets of pods in the tunnel are not written")
+
 func carriedNode(name string, node knownNode) CarriedNode {
 	return CarriedNode{name, node.Worker, node.Up, node.Addrs, node.Prefixes, node.Announcement}
 }

@@ -69,6 +69,9 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 	}
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
+	if p.carrier.exists() && !p.hasRules {
+		return nil, errors.Join(errNoCarrierRules, ns.Close())
+	}
 	if err := p.connectPod(attachedPod{ns, addrs}); err != nil {
 		return nil, errors.Join(err, ns.Close())
 	}
