@@ -9,8 +9,10 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/trust"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 const maxCalls = 16
@@ -103,12 +105,16 @@ func (l *leader) serverAddrs() (addrs []string) {
 // deleteMachine looks again before each step that cannot be undone: the call may have waited for its turn, and the node can get a pod
 // until it is forgotten. The next plan takes such a machine back.
 func (l *leader) deleteMachine(ctx context.Context, m machine) error {
-	if err := l.revokeTokens(ctx, m.Tokens); err != nil {
+	if err := l.deleteTokens(ctx, m.Tokens); err != nil {
 		return err
 	}
 	forget := func() error {
 		ctx, cancel := context.WithTimeout(ctx, l.Timeout+l.node.Config().Failover)
 		defer cancel()
+		// Forget would revoke the key of a worker that has its lease, and that row would stay for good.
+		if _, err := l.env.Store.Update(ctx, func(tx *raftstore.Tx) error { trust.DropWorkerTx(tx, m.name); return nil }, l.env.Fenced()); err != nil {
+			return err
+		}
 		return l.node.Forget(ctx, m.name)
 	}
 	destroy := func() error {

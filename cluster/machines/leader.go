@@ -12,7 +12,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
-	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
 	"github.com/clusterparts/clusterparts/raftstore"
@@ -30,6 +30,8 @@ type leader struct {
 	claims  *table.Cache[workload.Claim]
 	volumes *table.Cache[workload.PersistentVolume]
 	history map[string]*history // by machine
+
+	clusterID string // the store's, which a restore changes
 
 	calls sync.WaitGroup
 	slots chan struct{}
@@ -64,7 +66,7 @@ const byNode = "node"
 
 func (a *addon) lead(ctx context.Context, env *workload.Env) (err error) {
 	l := &leader{
-		addon: a, env: env, records: table.New[record](env.Store, recordPrefix),
+		addon: a, env: env, records: table.New[record](env.Store, recordPrefix), clusterID: a.node.Store.Stats().Cluster,
 		slots: make(chan struct{}, maxCalls), busy: map[string]bool{}, pauses: map[string]pause{},
 	}
 	if l.nodes, err = table.OpenCache(ctx, a.node.Nodes); err != nil {
@@ -203,11 +205,14 @@ func (l *leader) observeNode(m *machine) {
 			m.pods = append(m.pods, p)
 		}
 	}
+	if id := m.node.Status.Cluster; id != "" && id != l.clusterID { // not back since a restore: it may have data that the backup lacks
+		m.hasData = true
+	}
 }
 
 // applyTransition does nothing if the node's row has changed since the plan.
 func (l *leader) applyTransition(ctx context.Context, t transition) error {
-	if err := l.revokeTokens(ctx, t.Tokens); err != nil {
+	if err := l.deleteTokens(ctx, t.Tokens); err != nil {
 		return err
 	}
 	_, err := l.env.Store.Update(ctx, func(tx *raftstore.Tx) error {
@@ -243,9 +248,10 @@ func (l *leader) updateRecord(ctx context.Context, name string, change func(*rec
 	return err
 }
 
-func (l *leader) revokeTokens(ctx context.Context, ids []string) error {
+// deleteTokens does not revoke them, which would leave a row for each machine.
+func (l *leader) deleteTokens(ctx context.Context, ids []string) error {
 	for _, id := range ids {
-		if _, err := l.node.Credentials.Revoke(ctx, id); err != nil && !errors.Is(err, state.ErrUnknownCredential) {
+		if _, err := l.env.Store.Delete(ctx, schema.WorkerTokens+id, l.env.Fenced()); err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			return err
 		}
 	}

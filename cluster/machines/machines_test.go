@@ -17,10 +17,12 @@ import (
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/machines"
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest/disk"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
@@ -221,7 +223,7 @@ func TestMachinesFollowThePods(t *testing.T) {
 		}
 		credentials, _ := c.node.Credentials.List(c.Context())
 		for _, cred := range credentials {
-			if cred.Role == cluster.WorkerRole && cred.Token != cred.Revoked {
+			if cred.Role == cluster.WorkerRole && (cred.Token || cred.Revoked) {
 				c.Errorf("after the join: %+v", cred)
 			}
 		}
@@ -231,6 +233,10 @@ func TestMachinesFollowThePods(t *testing.T) {
 		c.awaitSize(0, 0)
 		if c.awaitOnlyWorkers(); !slices.Equal(c.calls(), []int{1, 1, 1}) {
 			c.Errorf("calls of Create: %v", c.calls())
+		}
+		credentials, err := c.node.Credentials.List(c.Context())
+		if err != nil || slices.ContainsFunc(credentials, func(cred state.Credential) bool { return cred.Role == cluster.WorkerRole }) {
+			c.Errorf("after the deletion: %+v, %v", credentials, err)
 		}
 		c.await("no record is left", func() bool {
 			for range c.node.Store.Range(c.Context(), raftstore.Range{Prefix: workload.Prefix + "machines/"}) {
@@ -331,5 +337,52 @@ func TestDataAndOthersNodesStay(t *testing.T) {
 		c.check(c.node.PersistentVolumes.Delete(ctx, "disk"))
 		c.await("only the other is left", func() bool { return slices.Equal(c.existing(), []string{"cheap-lookalike"}) })
 		c.awaitOnlyWorkers()
+	})
+}
+
+func TestMachineStaysUntilItIsBackFromARestore(t *testing.T) {
+	simulate(t, func(c *cloud) {
+		c.scale(1)
+		c.awaitSize(1, 1)
+		name, rows := c.workers()[0], table.New[cluster.NodeInfo](c.node.Store, c.node.Nodes.Prefix())
+		c.powerOff(name)
+		c.check(rows.Update(c.Context(), name, func(i *cluster.NodeInfo) error { i.Status.Cluster = "earlier"; return nil }))
+		c.scale(0)
+		if time.Sleep(2 * timeout); !slices.Contains(c.existing(), name) {
+			c.Fatal("it was deleted")
+		}
+		c.check(nil, c.node.Forget(c.Context(), name))
+		c.awaitSize(0, 0)
+	})
+}
+
+func TestWorkerLosesItsTunnelsWithItsKey(t *testing.T) {
+	simulate(t, func(c *cloud) {
+		c.scale(6)
+		c.awaitSize(6, 2)
+		names, rows := c.workers(), table.New[cluster.NodeInfo](c.node.Store, c.node.Nodes.Prefix())
+		credentials, err := c.node.Credentials.List(c.Context())
+		c.check(nil, err)
+		for _, key := range credentials {
+			if key.Role != cluster.WorkerRole || key.Token {
+				continue
+			}
+			c.check(rows.Update(c.Context(), key.Name, func(i *cluster.NodeInfo) error { i.Status.Tunnel, i.Status.VXLAN.Port = "key", 1; return nil }))
+			if key.Name == names[0] {
+				c.check(c.node.Credentials.Revoke(c.Context(), key.ID))
+			} else {
+				ctx, cancel := context.WithTimeout(c.Context(), 200*time.Millisecond)
+				_ = c.node.Forget(ctx, key.Name) // the lease lasts longer
+				cancel()
+			}
+			if row, err := rows.Get(c.Context(), key.Name); err != nil || row.Value.Status.Tunnel != "" || row.Value.Status.VXLAN.Port != 0 {
+				c.Errorf("%+v, %v", row.Value.Status, err)
+			}
+		}
+		c.scale(0)
+		for _, name := range names { // with both down, evictions are paused
+			c.check(nil, c.node.Forget(c.Context(), name))
+		}
+		c.awaitSize(0, 0)
 	})
 }

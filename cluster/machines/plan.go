@@ -31,7 +31,7 @@ const (
 type record struct {
 	Group     string   `json:"group"`
 	Phase     phase    `json:"phase"`
-	Tokens    []string `json:"tokens,omitempty"` // the IDs of those to revoke
+	Tokens    []string `json:"tokens,omitempty"` // the IDs of those to delete
 	WasListed bool     `json:"wasListed,omitempty"`
 }
 
@@ -56,7 +56,7 @@ func (m *machine) isKept() bool {
 }
 
 func (m *machine) isInUse() bool {
-	return m.hasData || m.node.Status.State.HasLease() && (len(m.pods) > 0 || !m.node.Status.Worker)
+	return m.isKept() || m.node.Status.State.HasLease() && (len(m.pods) > 0 || !m.node.Status.Worker)
 }
 
 // isGone trusts a lease over a list, and no single list.
@@ -64,10 +64,15 @@ func (m *machine) isGone(timeout time.Duration) bool {
 	return m.missed >= 2 && (m.WasListed || m.inPhaseFor >= timeout) && !m.node.Status.State.HasLease()
 }
 
+// isAvailable is false for a node that an operator has set aside.
+func (m *machine) isAvailable() bool {
+	n := &m.node
+	return m.Phase == joined && !m.isKept() && n.Status.State == cluster.Up && !n.Cordoned && !n.Status.Cordoned && !n.IsDraining()
+}
+
 // isIdle is false for a node that an operator has cordoned, and for pods that would lose their work.
 func (m *machine) isIdle(below float64) bool {
-	n := &m.node
-	if m.Phase != joined || m.isKept() || n.Status.State != cluster.Up || n.Cordoned || n.Status.Cordoned || n.IsDraining() {
+	if !m.isAvailable() {
 		return false
 	}
 	requests := map[string]float64{scheduler.ResourcePods: float64(len(m.pods))}
@@ -79,7 +84,7 @@ func (m *machine) isIdle(below float64) bool {
 			requests[resource] += float64(amount)
 		}
 	}
-	for resource, offered := range n.Status.Resources {
+	for resource, offered := range m.node.Status.Resources {
 		if amount := requests[resource]; amount > 0 && amount >= below*float64(offered) {
 			return false
 		}
@@ -118,7 +123,7 @@ const (
 
 func (p planner) makePlan() (plan, error) {
 	p.add, p.existing, p.serving = map[string]int{}, map[string]int{}, map[string]int{}
-	var coming []machine
+	var coming, empty []machine
 	for _, m := range p.machines {
 		next, why := p.nextPhase(&m)
 		if next != m.Phase {
@@ -127,6 +132,9 @@ func (p planner) makePlan() (plan, error) {
 		if next != dropped && next != deleted {
 			p.existing[m.Group]++
 		}
+		if m.isAvailable() && len(m.pods) == 0 {
+			empty = append(empty, m)
+		}
 		if m.Phase == requested || m.Phase == created { // also one that has just failed, so that its group is paused first
 			coming = append(coming, m)
 			p.serving[m.Group]++
@@ -134,7 +142,8 @@ func (p planner) makePlan() (plan, error) {
 			p.serving[m.Group]++
 		}
 	}
-	err := p.planAdditions(coming)
+	// An empty machine counts as still coming: if a taint or a condition keeps a pod off it, the next would be no better.
+	err := p.planAdditions(slices.Concat(coming, empty))
 	if err == nil && len(coming)+len(p.add) == 0 { // a gang leaves its first machines empty until the last has come
 		p.planDrains()
 	}
@@ -155,6 +164,9 @@ func (p *planner) nextPhase(m *machine) (next phase, why string) {
 		case p.isSchedulable(m), m.hasData, len(m.pods) > 0:
 			return joined, "it has joined"
 		case m.Phase == created && (isLate || m.isGone(p.Timeout)):
+			if m.isKept() {
+				return joined, "it is to be kept"
+			}
 			return deleting, "it has not joined"
 		}
 	case joined, draining:
@@ -213,7 +225,7 @@ func (p *planner) expectNode(g Group) cluster.NodeInfo {
 	n.Status.Labels = clusterparts.Labels{"kubernetes.io/os": runtime.GOOS, "kubernetes.io/arch": runtime.GOARCH}
 	for _, m := range p.machines {
 		if s := m.node.Status; m.Group == g.Name && s.State == cluster.Up && s.RunsPods {
-			n.Status.Resources, n.Status.Labels, n.Status.Taints = s.Resources, s.Labels, s.Taints
+			n.Status.Resources, n.Status.Labels = s.Resources, s.Labels
 			break
 		}
 	}
@@ -237,15 +249,16 @@ func (p *planner) planAdditions(coming []machine) error {
 	if len(p.add) > 0 || len(shapes) == 0 || p.fork == nil || p.fork.Stats().Pending == 0 { // those for Min may do for the pods too
 		return nil
 	}
+	fork := p.fork.Fork() // drains must see the machines as they are
 	for _, m := range coming {
 		if n, known := expected[m.Group]; known {
 			n.Name = m.name
-			if err := p.fork.SetNode(n.ForScheduler()); err != nil {
+			if err := fork.SetNode(n.ForScheduler()); err != nil {
 				return err
 			}
 		}
 	}
-	additions, err := p.fork.Provision(shapes, nil)
+	additions, err := fork.Provision(shapes, nil)
 	for _, a := range additions {
 		p.add[a.Shape] = a.Count
 	}

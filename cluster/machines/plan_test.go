@@ -67,6 +67,9 @@ func TestPlan(t *testing.T) {
 	late := func(m *machine) { m.inPhaseFor = time.Hour }
 	unlisted := func(m *machine) { m.WasListed, m.missed = true, 2 }
 	hasData := func(m *machine) { m.hasData = true }
+	kept := func(m *machine) { m.node.Labels = clusterparts.Labels{LabelKeep: ""} }
+	tainted := func(m *machine) { m.node.Taints = []scheduler.Taint{{Key: "gpu", Effect: scheduler.NoSchedule}} }
+	full := func(m *machine) { m.node.Status.Conditions = map[string]string{"DiskPressure": "full"} }
 	coming, down := newMachine("a", created, ""), newMachine("a", joined, cluster.Down)
 	type all = []machine
 	for _, tt := range []struct {
@@ -82,6 +85,9 @@ func TestPlan(t *testing.T) {
 		{"those on their way count", 5, all{coming, newMachine("b", created, cluster.Starting)}, nil, "small+1"},
 		{"also while the scheduler lags", 2, all{newMachine("a", created, cluster.Up)}, func(p *planner) { p.fork.DeleteNode("a") }, ""},
 		{"a real machine corrects the template", 4, all{up("a", 1000)}, func(p *planner) { p.Groups[0].Resources = cpu(9000) }, "small+2"},
+		{"one that takes no pod brings no more", 1, all{with(up("a"), tainted)}, nil, "a:Draining"},
+		{"nor does one with a condition", 1, all{with(up("a"), full)}, nil, "a:Draining"},
+		{"a cordoned one does not count", 1, all{with(up("a"), func(m *machine) { m.node.Cordoned = true })}, nil, "small+1"},
 		{"Min, without a scheduler", 0, all{coming}, func(p *planner) { p.Groups[0].Min, p.fork = 3, nil }, "small+2"},
 
 		{"it joins", 0, all{newMachine("a", created, cluster.Up)}, nil, "a:Joined"},
@@ -102,6 +108,8 @@ func TestPlan(t *testing.T) {
 		{"a Job stays", 0, all{with(up("a", 100), func(m *machine) { m.pods[0].Origin.Kind = workload.Job }), up("b", 500)}, nil, ""},
 		{"data stays", 0, all{with(up("a"), hasData)}, nil, ""},
 		{"the label keeps it", 0, all{with(up("a"), func(m *machine) { m.node.Labels = clusterparts.Labels{LabelKeep: ""} })}, nil, ""},
+		{"also at the last moment", 0, all{with(newMachine("a", deleting, cluster.Up), kept)}, nil, "a:Joined"},
+		{"also if it is late", 0, all{with(with(newMachine("a", created, cluster.Starting), late), kept)}, nil, "a:Joined"},
 		{"a cordon keeps it", 0, all{with(up("a"), func(m *machine) { m.node.Cordoned = true })}, nil, ""},
 		{"it is drained", 0, all{newMachine("a", draining, cluster.Up)}, nil, "a:Deleting"},
 		{"data arrives during the drain", 0, all{with(newMachine("a", draining, cluster.Up), hasData)}, nil, "a:Joined"},
