@@ -163,11 +163,17 @@ func (w *workersController) findHome(ctx context.Context, v workload.PersistentV
 		if err != nil {
 			return home, err
 		}
-		if s := row.Value.Status; s.Worker && s.State == cluster.Up && reaches(row.Value, v) {
+		if isOpenWorker(row.Value) && reaches(row.Value, v) {
 			if candidates++; rand.N(candidates) == 0 {
 				home = row.Value
 			}
 		}
 	}
 	return home, nil
+}
+
+// isOpenWorker is false for one that is tainted or cordoned: it may be less trusted, and would get the provisioner's Secret.
+func isOpenWorker(i cluster.NodeInfo) bool {
+	n := i.ForScheduler()
+	return i.Status.Worker && i.Status.State == cluster.Up && !n.Unschedulable && len(n.Taints) == 0
 }
