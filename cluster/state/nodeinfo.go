@@ -20,7 +20,7 @@ type NodeInfo struct {
 	Name     string              `json:"name"`
 	Labels   clusterparts.Labels `json:"labels,omitempty"`   // besides the node's own, and before them
 	Taints   []scheduler.Taint   `json:"taints,omitempty"`   // besides the node's own
-	Cordoned bool                `json:"cordoned,omitempty"` // it gets no new pods, except those of DaemonSets
+	Cordoned bool                `json:"cordoned,omitempty"` // it gets no new pods, except those of DaemonSets and those with StayOnNode
 	Draining bool                `json:"draining,omitempty"` // as Cordoned, and its pods move away within their budgets
 
 	// Status is written by the cluster. Put and Update keep it as it is.
@@ -36,7 +36,7 @@ const (
 	Up       NodeState = "Up"
 	Away     NodeState = "Away" // it has called Shutdown, and is expected back; its pods stay ready
 	Down     NodeState = "Down" // its lease has ended: its pods are not ready, and will be evicted
-	Lost     NodeState = "Lost" // its pods have been evicted, except those of DaemonSets
+	Lost     NodeState = "Lost" // its pods have been evicted, except those of DaemonSets and those with StayOnNode
 )
 
 // HasLease reports whether the node's lease lives, so that its pods are its own.
@@ -47,7 +47,7 @@ type NodeStatus struct {
 	State   NodeState `json:"state,omitempty"` // empty: it has never joined
 	Since   time.Time `json:"since,omitzero"`
 	Message string    `json:"message,omitempty"` // what holds up its drain or the eviction of its pods
-	Braked  bool      `json:"braked,omitempty"`  // it is Down, but keeps its pods because most nodes are
+	Braked  bool      `json:"braked,omitempty"`  // it is Down, but keeps its pods because most nodes are, or for a worker most of its zone
 	// Replaced means that it is Down, and that a node with another directory waits for its name. Its pods are evicted even if most
 	// nodes are down.
 	Replaced bool `json:"replaced,omitempty"`

@@ -19,7 +19,8 @@ type census struct {
 	nodes     map[string]countedNode
 	total     tally
 	zones     map[string]tally
-	disturbed time.Time // when workers last had a reason to look for a server
+	outages   map[string]time.Time // by zone: since when most of it is down
+	disturbed time.Time            // when workers last had a reason to look for a server
 }
 
 type countedNode struct {
@@ -27,6 +28,7 @@ type countedNode struct {
 	state    state.NodeState
 	session  uint64
 	runsPods bool
+	isWorker bool
 }
 
 // tally counts the nodes that run pods and are not Lost.
@@ -42,7 +44,7 @@ func (t tally) with(n countedNode, sign int) tally {
 }
 
 func newCensus() *census {
-	return &census{nodes: map[string]countedNode{}, zones: map[string]tally{}, disturbed: time.Now()}
+	return &census{nodes: map[string]countedNode{}, zones: map[string]tally{}, outages: map[string]time.Time{}, disturbed: time.Now()}
 }
 
 // follow takes the watch of a cache, which sends no Reset.
@@ -63,7 +65,7 @@ func (c *census) follow(ctx context.Context, nodes clusterparts.Watch[state.Node
 // countNode takes a zero row for one that is gone.
 func (c *census) countNode(name string, i *state.NodeInfo) {
 	s := &i.Status
-	n := countedNode{i.AllLabels()[clusterparts.LabelZone], s.State, s.Session, s.RunsPods}
+	n := countedNode{i.AllLabels()[clusterparts.LabelZone], s.State, s.Session, s.RunsPods, s.Worker}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.nodes[name]
@@ -73,6 +75,8 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 	c.total = c.total.with(old, -1).with(n, 1)
 	c.countInZone(old, -1)
 	c.countInZone(n, 1)
+	c.noteOutage(old.zone)
+	c.noteOutage(n.zone)
 	stopped, restarted := n.state != old.state && (n.state == state.Away || n.state == state.Down), n.session > old.session
 	if !s.Worker && old.state != "" && (stopped || restarted) {
 		c.disturbed = time.Now()
@@ -82,6 +86,14 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 func (c *census) countInZone(n countedNode, sign int) {
 	if c.zones[n.zone] = c.zones[n.zone].with(n, sign); n.zone == "" || c.zones[n.zone].all == 0 {
 		delete(c.zones, n.zone)
+	}
+}
+
+func (c *census) noteOutage(zone string) {
+	if t := c.zones[zone]; t.down < 3 || 2*t.down <= t.all {
+		delete(c.outages, zone)
+	} else if c.outages[zone].IsZero() {
+		c.outages[zone] = time.Now()
 	}
 }
 
@@ -97,19 +109,23 @@ func (c *census) lastDisturbance() time.Time {
 	return c.disturbed
 }
 
+// maxZoneBrake bounds, in Failovers, how long a survivor can keep the pods of a dead zone from moving.
+const maxZoneBrake = 10
+
 // checkBrake returns why the pods of a node are not to be evicted, or "". If most nodes are gone at once, the fault is more likely in
-// the network around the store's voters, and the few nodes that are left could not take all pods anyway. The same goes for most
-// of a zone. But to outlive a whole zone is what zones are for, so its pods move.
-func (c *census) checkBrake(node string) string {
+// the network around the store's voters, and the few nodes that are left could not take all pods anyway. The same goes, for a while,
+// for the workers in a zone of which most is gone. But to outlive a whole zone is what zones are for, so its pods move.
+func (c *census) checkBrake(node string, failover time.Duration) string {
 	const format = "%d of the %d nodes that run pods%s are down at once; Drain or Forget those that are really gone"
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if t := c.total; t.down >= 2 && 2*t.down > t.all {
 		return fmt.Sprintf(format, t.down, t.all, "")
 	}
-	zone := c.nodes[node].zone
-	if t := c.zones[zone]; t.down >= 3 && 2*t.down > t.all && t.down < t.all {
-		return fmt.Sprintf(format, t.down, t.all, " in zone "+zone)
+	n := c.nodes[node]
+	since, isOut := c.outages[n.zone]
+	if t := c.zones[n.zone]; n.isWorker && isOut && t.down < t.all && time.Since(since) < maxZoneBrake*failover {
+		return fmt.Sprintf(format, t.down, t.all, " in zone "+n.zone)
 	}
 	return ""
 }

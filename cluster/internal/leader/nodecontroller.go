@@ -233,7 +233,7 @@ func (r *nodeReconciler) awaitLoss(ctx context.Context, row table.Row[state.Node
 		if err := r.awaitCensus(ctx, row); err != nil {
 			return 0, err
 		}
-		brake = r.census.checkBrake(name)
+		brake = r.census.checkBrake(name, r.failover)
 	}
 	d := r.noteDowntime(row, func(d *downtime) {
 		if d.since.IsZero() || s.Braked { // once the brake opens, the last nodes get time to come back too

@@ -117,11 +117,12 @@ func TestBrakeCountsByZone(t *testing.T) {
 			each := func(f func(name, zone string, fate rune)) {
 				for z, nodes := range strings.Fields(zones) {
 					for i, fate := range nodes {
-						f(fmt.Sprintf("n%d-%d", z, i), fmt.Sprint("z", z), fate)
+						f(fmt.Sprintf("w%d-%d", z, i), fmt.Sprint("z", z), fate)
 					}
 				}
 			}
 			each(func(name, zone string, _ rune) { p.join(name, "1", zone) })
+			time.Sleep(failover) // the grace after an election
 			each(func(name, _ string, fate rune) {
 				if time.Sleep(100 * time.Millisecond); fate != 'u' {
 					p.endLease(name)
@@ -135,6 +136,27 @@ func TestBrakeCountsByZone(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestBrakeOfAZoneHoldsOnlyWorkersAndEnds(t *testing.T) {
+	pretend(t, func(p *pretended) {
+		for i := range 5 {
+			p.join(fmt.Sprint("w", i), "1", "a")
+			p.join(fmt.Sprint("n", i), "1", "b")
+		}
+		p.join("s", "1", "a")
+		time.Sleep(failover)
+		for _, name := range []string{"w0", "w1", "w2", "w3", "s"} {
+			p.endLease(name)
+			time.Sleep(100 * time.Millisecond)
+		}
+		if time.Sleep(9 * failover); !p.status("w0").Braked || p.status("s").State != state.Lost {
+			p.Errorf("the worker: %+v; the server: %+v", p.status("w0"), p.status("s"))
+		}
+		if time.Sleep(2 * failover); p.status("w0").State != state.Lost {
+			p.Errorf("in the end: %+v", p.status("w0"))
+		}
+	})
 }
 
 func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
