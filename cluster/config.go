@@ -82,7 +82,8 @@ type Config struct {
 	PodNetwork PodNetwork
 
 	// Failover is the time within which the pods of a node that has died or is cut off are started elsewhere. Heartbeats and
-	// leases follow from it. A short one mistakes a stalled machine for a dead one. 2 s to 1 h, the same on all nodes. Default 30 s.
+	// leases follow from it. A short one mistakes a stalled machine for a dead one. 2 s to 1 h, the same on all servers. A worker
+	// may have another, of up to 5 min or theirs. Default 30 s.
 	Failover time.Duration
 	// Controllers run on the node that leads, besides the built-in ones. Give all nodes that are not learners the same.
 	Controllers []workload.Controller

@@ -88,3 +88,37 @@ func ExampleParts() {
 	// task 1
 	// Complete <nil> true
 }
+
+// A server takes a worker, which runs the pod. Each would be a program on a machine of its own.
+func Example_workers() {
+	ctx := context.Background()
+	dir, _ := os.MkdirTemp("", "example")
+	defer os.RemoveAll(dir)
+	server, err := cluster.Open(cluster.Config{Name: "n1", Dir: dir + "/n1", Token: cluster.NewCluster})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer server.Close()
+	token, err := server.Credentials.CreateToken(ctx, cluster.TokenOptions{Role: cluster.WorkerRole})
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	run := func(_ context.Context, r cluster.Running) error {
+		fmt.Println("it runs on", r.Status.Node)
+		return nil
+	}
+	worker, err := cluster.Open(cluster.Config{Name: "w1", Dir: dir + "/w1", Join: []string{server.Addr().String()}, Token: token, Run: run})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer worker.Close()
+
+	if _, err = server.Sets.Put(ctx, "default/hello", workload.Set{Kind: workload.Job}); err == nil {
+		_, err = server.Sets.Wait(ctx, "default/hello")
+	}
+	fmt.Println(err)
+	// Output:
+	// it runs on w1
+	// <nil>
+}

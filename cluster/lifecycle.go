@@ -114,6 +114,9 @@ func (w *wiring) close() error {
 	if w.agent != nil { // first, since the last thing that a pod does may need the parts
 		w.agent.Close()
 	}
+	if w.worker != nil && errors.Is(w.cause(), raftstore.ErrRemoved) { // its pods run elsewhere, and no later Open would hear of that
+		w.closeErr = w.clearPods()
+	}
 	for _, closePart := range slices.Backward(w.closers) {
 		w.closeErr = errors.Join(w.closeErr, closePart())
 	}
@@ -131,7 +134,10 @@ func (w *wiring) close() error {
 func (w *wiring) awaitMajority(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*w.timings.Lease)
 	defer cancel()
-	if _, err := w.KV.Get(ctx, w.Nodes.Prefix()+w.name); !errors.Is(err, raftstore.ErrNotFound) {
+	if w.worker != nil {
+		return w.worker.uplink.WaitServer(ctx)
+	}
+	if _, err := w.Store.Get(ctx, w.Nodes.Prefix()+w.name); !errors.Is(err, raftstore.ErrNotFound) {
 		return err
 	}
 	return nil

@@ -76,6 +76,8 @@ func (w *wiring) openUplink() error {
 	}
 	if err != nil {
 		return err
+	} else if own.journal.WasCutShort {
+		w.log.Warn("the worker's share is damaged; until it has a server it goes by the part before that", "file", w.journalPath(), "rows", own.share.Len())
 	}
 	own.uplink = uplink.New(uplink.Config{
 		Hello: workerapi.Hello{Name: w.name, Failover: c.Failover, Settings: c.agreedSettings(), Pods: c.PodNetwork.Pods},

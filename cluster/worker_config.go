@@ -78,7 +78,7 @@ func (c *Config) validateWorker(errs *validation.FieldErrors) {
 		errs.Add("BootstrapExpect", "must be 0 for a worker")
 	}
 	if _, err := os.Stat(filepath.Join(c.Dir, "store")); err == nil && !credentials.IsWorker(workerDir(c.Dir)) {
-		errs.Add("Token", "is for a worker, and Dir has a server's store: see Node.Demote")
+		errs.Add("Token", "is for a worker, and Dir has a server's store: Demote that server, or remove Dir/store if it is in no cluster")
 	}
 }
 

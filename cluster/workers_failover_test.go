@@ -136,6 +136,9 @@ func TestAWorkerRebootsWithoutServers(t *testing.T) {
 			if runs["room"].Name != "" || (runs["with-secret"].Name != "") != keepSecrets || isOnDisk != keepSecrets || runs["friend"].Name == "" {
 				t.Fatalf("%v run; the Secret is on disk: %v", slices.Collect(maps.Keys(runs)), isOnDisk)
 			}
+			if why := must(w.Share.Pods.Get(s.ctx, "default/with-secret"))(t).Value.Status.Message; strings.Contains(why, "waits for") == keepSecrets {
+				t.Errorf("the pod with the Secret says %q", why)
+			}
 			must(fetchName(s.ctx, runs["friend"].Network, "web.default:http"))(t)
 			if _, err := fetchName(s.ctx, runs["stranger"].Network, "web.default:http"); !errors.Is(err, proxy.ErrDenied) {
 				t.Errorf("the stranger: %v", err)
@@ -196,7 +199,9 @@ func TestAForgottenWorkerLosesItsTrafficAndItsToken(t *testing.T) {
 	atTokenSite(t, func(s *tokenSite) {
 		n := s.open("n1", cluster.NewCluster)
 		token, _ := s.createToken(n, cluster.TokenOptions{Role: cluster.WorkerRole, Name: "w1"})
-		w := s.open("w1", token, "n1")
+		cfg, runtime := s.config("w1", token, "n1"), &containers{}
+		cfg.Run = runtime.Run
+		w := s.start(cfg)
 		must(n.Pods.Put(s.ctx, "default/p", pinnedTo("w1", workload.Pod{})))(t)
 		s.within(time.Second, "it is ready", func() bool { return s.pod(n, "default/p").Status.Ready })
 		if err := n.Forget(s.limited(failover/10), "w1"); err == nil || s.pod(n, "default/p").Status.Ready {
@@ -204,6 +209,13 @@ func TestAForgottenWorkerLosesItsTrafficAndItsToken(t *testing.T) {
 		}
 		check(t, n.Forget(s.ctx, "w1"))
 		<-w.Done()
+		if alive, _ := runtime.counts(); alive > 0 {
+			t.Error("its pod runs on")
+		}
+		s.remove("w1", "worker", "node.key")
+		if _, err := cluster.Open(cfg); err == nil || !strings.Contains(err.Error(), "lost the key") {
+			t.Errorf("without its key: %v", err)
+		}
 		s.remove("w1")
 		s.expectStop(s.start(s.config("w1", token, "n1")), state.ErrUnknownCredential)
 	})

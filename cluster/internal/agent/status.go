@@ -91,13 +91,13 @@ func (w *worker) reportStatus() {
 	}
 }
 
-// ListMisjudged returns the pods whose row is wrong about their readiness, with that put right.
+// ListMisjudged returns the pods whose row is wrong about their readiness or its reason, with that put right.
 func (a *Agent) ListMisjudged() (pods []mirror.Row[workload.Pod]) {
 	for _, w := range a.listWorkers() {
 		row, here := a.pods.Get(w.key)
-		if s := w.currentStatus(); here && row.Value.Status.Placement == s.Placement && row.Value.Status.Ready != s.Ready {
+		if s := w.currentStatus(); here && row.Value.Status.Placement == s.Placement && (row.Value.Status.Ready != s.Ready || row.Value.Status.Message != s.Message) {
 			p := *row.Value
-			p.Status.Ready = s.Ready
+			p.Status.Ready, p.Status.Message = s.Ready, s.Message
 			pods = append(pods, mirror.Row[workload.Pod]{Value: p, Revision: row.Revision})
 		}
 	}

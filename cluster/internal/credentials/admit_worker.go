@@ -53,7 +53,7 @@ func (r Replica) admitWorker(ctx context.Context, tokenID string, q request) (an
 		return answer{}, cmp.Or(refusal, errNoMajority)
 	}
 	a, _ := r.snapshot()
-	return answer{Worker: &savedWorker{fileVersion, q.Name, trust.PublicKey(a.Key), r.Store.Stats().Cluster}}, nil
+	return answer{Worker: &savedWorker{Authority: trust.PublicKey(a.Key), Cluster: r.Store.Stats().Cluster}}, nil
 }
 
 func (r Replica) admitWorkerTx(tx *raftstore.Tx, tokenID string, q request) error {

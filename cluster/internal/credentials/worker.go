@@ -1,6 +1,7 @@
 package credentials
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
@@ -23,8 +24,9 @@ const workerFile = "joined.json"
 type savedWorker struct {
 	Version   int               `json:"version"`
 	Name      string            `json:"name"`
-	Authority ed25519.PublicKey `json:"authority"` // the latest generation that it knows
-	Cluster   string            `json:"cluster"`   // the ID of the last store that knew its key
+	Authority ed25519.PublicKey `json:"authority"`     // the latest generation that it knows
+	Cluster   string            `json:"cluster"`       // the ID of the last store that knew its key
+	Key       string            `json:"key,omitempty"` // its ID
 }
 
 // Worker has a worker's key, and knows its servers by their authority. It is safe for concurrent use.
@@ -39,6 +41,9 @@ type Worker struct {
 // IsWorker reports whether a node may have joined as a worker with that directory.
 func IsWorker(dir string) bool {
 	_, err := os.Lstat(filepath.Join(dir, workerFile))
+	if errors.Is(err, fs.ErrPermission) {
+		_, err = os.Lstat(dir)
+	}
 	return err == nil
 }
 
@@ -46,7 +51,7 @@ func IsWorker(dir string) bool {
 func OpenWorker(cfg Config) (_ *Worker, err error) {
 	w, path := &Worker{cfg: cfg}, filepath.Join(cfg.Dir, workerFile)
 	if w.key, err = loadKey(cfg.Dir); err != nil {
-		return nil, fmt.Errorf("cluster: reading the node's credentials: %w", err)
+		return nil, fmt.Errorf("cluster: reading the worker's key; if it is lost, remove %s and give the node a token for its name: %w", cfg.Dir, err)
 	}
 	data, err := os.ReadFile(path)
 	if err == nil {
@@ -58,6 +63,8 @@ func OpenWorker(cfg Config) (_ *Worker, err error) {
 		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", path, w.saved.Version, fileVersion, raftstore.ErrVersion)
 	case err != nil || len(w.saved.Authority) != ed25519.PublicKeySize:
 		return nil, errors.Join(fmt.Errorf("cluster: %s cannot be read; remove it, and give the node a token", path), err)
+	case cmp.Or(w.saved.Key, w.ID()) != w.ID():
+		return nil, fmt.Errorf("cluster: the worker has lost the key that it joined with; remove %s, and give the node a token for its name", cfg.Dir)
 	case w.saved.Name != cfg.Node:
 		return nil, errRenamed(cfg, w.saved.Name)
 	}
@@ -108,7 +115,7 @@ func (w *Worker) Remember(authority ed25519.PublicKey, cluster string) error {
 	if len(authority) != ed25519.PublicKeySize || authority.Equal(w.saved.Authority) && cluster == w.saved.Cluster {
 		return nil
 	}
-	next := savedWorker{fileVersion, w.cfg.Node, authority, cluster}
+	next := savedWorker{fileVersion, w.cfg.Node, authority, cluster, w.ID()}
 	data, _ := json.Marshal(next) // plain fields
 	if err := keyring.WriteSynced(filepath.Join(w.cfg.Dir, workerFile), data); err != nil {
 		return fmt.Errorf("cluster: saving the node's credentials: %w", err)

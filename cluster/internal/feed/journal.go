@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"slices"
@@ -20,6 +21,9 @@ import (
 // it is applied, so after a crash of the program the file knows of all that the node has done. After one of the machine it ends at an
 // earlier update. It is safe for concurrent use.
 type Journal struct {
+	// WasCutShort means that the file ended within an update, or was damaged from there on.
+	WasCutShort bool
+
 	path        string
 	share       *Share
 	keepSecrets bool
@@ -56,11 +60,15 @@ func OpenJournal(path string, share *Share, keepSecrets bool) (*Journal, error) 
 		return nil, fmt.Errorf("cluster: %s has format version %d, and this program reads %d: %w", path, j.header.Version, journalVersion, raftstore.ErrVersion)
 	}
 	for err == nil {
+		if _, end := r.Peek(1); errors.Is(end, io.EOF) {
+			return j, nil
+		}
 		var u Update
 		if u, _, err = ReadUpdate(r); err == nil {
 			share.Apply(u)
 		}
 	}
+	j.WasCutShort = true
 	return j, nil
 }
 

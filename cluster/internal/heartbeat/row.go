@@ -187,6 +187,11 @@ func (r *Row) changeRow(ctx context.Context, session uint64, change func(*state.
 }
 
 func (r *Row) changeRowTx(tx *raftstore.Tx, session uint64, change func(*state.NodeInfo) error) error {
+	if r.Server != "" { // a call that was on its way must not undo a revocation
+		if _, err := trust.ReadWorkerGrant(tx.Get, schema.WorkerKeys+r.Node, r.Credential); err != nil {
+			return err
+		}
+	}
 	return r.unguardedRows().UpdateTx(tx, r.Node, func(i *state.NodeInfo) error {
 		if s := i.Status; s.Session != session || !s.State.HasLease() || s.Credential != r.Credential {
 			return errSessionOver

@@ -29,7 +29,7 @@ func NewStore(u *Uplink) *Store {
 	s := &Store{uplink: u}
 	s.client = sync.OnceValue(func() *client.Client {
 		c, _ := client.Open(client.Config{ // each field is valid
-			Servers: []string{"127.0.0.1:1"}, OnlyServers: true, Network: storeNetwork{uplink: u}, Timeout: min(u.timings.Lease, time.Minute),
+			Servers: []string{"server-of-worker:1"}, OnlyServers: true, Network: storeNetwork{uplink: u}, Timeout: min(u.timings.Lease, time.Minute),
 		})
 		s.opened.Store(c)
 		return c

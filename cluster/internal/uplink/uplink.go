@@ -128,7 +128,10 @@ func (u *Uplink) judgeFailure(ctx context.Context, c *connection, err error) err
 	case ctx.Err() != nil:
 		return nil
 	case errors.Is(err, trust.ErrUnknown) && c.Cluster != u.cfg.Credentials.Cluster(): // it has joined after the backup
-		return u.presentToken(ctx)
+		if err := u.presentToken(ctx); err != nil {
+			return fmt.Errorf("%w; the backup lacks this worker, so it needs a new token for its name: %w", ErrRestored, err)
+		}
+		return nil
 	case errors.Is(err, trust.ErrUnknown), errors.Is(err, trust.ErrRevoked):
 		return fmt.Errorf("%w: the key of %s: %w", trust.ErrRevoked, u.cfg.Hello.Name, raftstore.ErrRemoved)
 	case errors.Is(err, ErrRestored):
@@ -187,7 +190,7 @@ func (u *Uplink) followFeed(c *connection, stream net.Conn, applied *watch.Revis
 		u.cfg.Journal.Apply(update)
 		if isFirst || slices.ContainsFunc(update.Rows, func(r feed.Row) bool { return r.Key == feed.ServersKey }) {
 			if err := u.cfg.Credentials.Remember(knownServers(u.cfg.Share).Authority, u.Cluster()); err != nil {
-				u.cfg.Logger.Warn("the worker still trusts an earlier authority", "error", err)
+				u.cfg.Logger.Warn("the worker has not saved what it knows of its servers", "error", err)
 			}
 		}
 		u.fed.Set(update.Revision)
@@ -212,6 +215,14 @@ func (u *Uplink) confirmProgress(ctx context.Context, stream net.Conn, applied *
 
 // Cluster returns the ID of the servers' store, or "" if the worker has never had a server.
 func (u *Uplink) Cluster() string { return u.cfg.Journal.Header().Cluster }
+
+// WaitServer waits until the worker has one. The error says why it has none.
+func (u *Uplink) WaitServer(ctx context.Context) error {
+	if _, err := u.awaitConnection(ctx); err != nil {
+		return fmt.Errorf("%s: %w", u.DescribeWait(), err)
+	}
+	return nil
+}
 
 // WaitReady waits for the first update from a server.
 func (u *Uplink) WaitReady(ctx context.Context) error { return u.fed.Wait(ctx, 0) }
