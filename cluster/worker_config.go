@@ -35,7 +35,7 @@ type WorkerRules struct {
 	// ProtectedLabels are prefixes of the labels that a worker cannot give itself, such as "example.com/". Those of the domains
 	// kubernetes.io, k8s.io and clusterparts.github.io always are, except those that a kubelet may set.
 	ProtectedLabels []string
-	// ConnectRate is how many connections of workers the server takes in a second: 1 to 1,000,000. Default 500.
+	// ConnectRate is how many connections of workers the server takes in a second at most: 1 to 1,000,000. Default 500.
 	ConnectRate int
 }
 

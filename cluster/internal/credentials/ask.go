@@ -64,12 +64,12 @@ func (a asker) ask(ctx context.Context, addr string) (reply answer, err error) {
 
 // proveKey makes the handshake, in which the server proves itself first.
 func (a asker) proveKey(raw net.Conn) (*tls.Conn, error) {
-	own, err := trust.SelfSigned("asker", a.key)
-	if err != nil {
-		return nil, err
+	signOwn := func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // only now: a busy server turns many away
+		own, err := trust.SelfSigned("asker", a.key)
+		return &tls.Certificate{Certificate: [][]byte{own}, PrivateKey: a.key}, err
 	}
 	c := tls.Client(raw, &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{{Certificate: [][]byte{own}, PrivateKey: a.key}},
+		MinVersion: tls.VersionTLS13, GetClientCertificate: signOwn,
 		InsecureSkipVerify: true, VerifyConnection: a.verifyServer, // by the authority, and not by a host name
 	})
 	return c, c.Handshake()

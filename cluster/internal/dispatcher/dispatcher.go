@@ -61,6 +61,7 @@ type Dispatcher struct {
 	opened          time.Time
 	handlers        workerapi.Handlers[*session]
 	handshakes      pacer
+	entrance        turnstile
 	index           chans.Latest[*feed.Index]
 	policiesSettled watch.Revision // all nodes have the policies of that revision
 	hasWorkers      atomic.Bool
@@ -73,9 +74,15 @@ type Dispatcher struct {
 
 // New returns a dispatcher that serves until ctx ends.
 func New(ctx context.Context, cfg Config) *Dispatcher {
+	awaitRound := func(ctx context.Context) {
+		ctx, cancel := context.WithTimeout(ctx, cfg.Timings.Heartbeat)
+		defer cancel()
+		_, _ = cfg.Store.Get(ctx, schema.Settings) // without a majority a few get in, and are told so
+	}
 	return &Dispatcher{
 		cfg: cfg, opened: time.Now(), handlers: newHandlers(), sessions: map[string]*session{}, accounts: map[string]*account{},
-		handshakes:   pacer{interval: time.Second / time.Duration(cfg.ConnectRate), burst: time.Second / 10, patience: cfg.Timings.Lease / 2},
+		handshakes:   pacer{interval: time.Second / time.Duration(cfg.ConnectRate), burst: time.Second / 10, patience: cfg.Timings.Lease / 4},
+		entrance:     turnstile{awaitRound: awaitRound, patience: cfg.Timings.Lease / 2, turn: make(chan struct{}, 1)},
 		otherServers: serverLinks{life: ctx, peers: cfg.Peers, idle: 2 * cfg.Timings.Failover, links: map[string]*link.Link{}},
 	}
 }

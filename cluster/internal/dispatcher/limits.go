@@ -37,6 +37,32 @@ func (p *pacer) takeTokens(ctx context.Context, n int) error {
 	return nil
 }
 
+// turnstile lets connections through in batches, with a round of the store's between them. A fixed rate is too much for a server that is
+// short of CPU: the handshakes would hold up its election, for lack of which yet more workers would connect anew. It is safe for
+// concurrent use.
+type turnstile struct {
+	awaitRound func(context.Context)
+	patience   time.Duration
+
+	turn   chan struct{} // with room for one
+	passed int
+}
+
+const handshakesPerRound = 32
+
+func (t *turnstile) awaitTurn(ctx context.Context) error {
+	select {
+	case t.turn <- struct{}{}:
+		defer func() { <-t.turn }()
+	case <-time.After(t.patience):
+		return errTooMany
+	}
+	if t.passed++; t.passed%handshakesPerRound == 0 {
+		t.awaitRound(ctx)
+	}
+	return nil
+}
+
 // What a worker may make its server do, in tokens. One is a write of up to 4 KiB.
 const (
 	tokensPerSecond = 500

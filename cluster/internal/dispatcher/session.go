@@ -55,7 +55,9 @@ const (
 
 func (d *Dispatcher) serveWorker(ctx context.Context, raw net.Conn) error {
 	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	if err := d.handshakes.takeTokens(ctx, 1); err != nil {
+	if err := d.entrance.awaitTurn(ctx); err != nil {
+		return err
+	} else if err := d.handshakes.takeTokens(ctx, 1); err != nil {
 		return err
 	}
 	_ = raw.SetDeadline(time.Now().Add(greetingTimeout))

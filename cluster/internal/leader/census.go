@@ -103,6 +103,16 @@ func (c *census) noteDisturbance() {
 	c.disturbed = time.Now()
 }
 
+// noteReturn is for a worker that has a lease again. While those come, more may be in the queue, so a grace that has not ended yet lasts
+// for at least half its length more.
+func (c *census) noteReturn(grace time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if age := time.Since(c.disturbed); age < grace {
+		c.disturbed = time.Now().Add(-min(age, grace/2))
+	}
+}
+
 func (c *census) lastDisturbance() time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/timing"
@@ -16,7 +18,6 @@ import (
 	"github.com/clusterparts/clusterparts/internal/sorting"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
-	"golang.org/x/sync/errgroup"
 )
 
 // nodeController notices nodes whose lease has ended, takes their pods away, and drains nodes. It runs on the leader.
@@ -50,7 +51,7 @@ type downtime struct {
 
 const drainRetry = 250 * time.Millisecond
 
-// maxGraces bounds, in Failovers, how long a server that restarts again and again can hide the death of a worker.
+// maxGraces bounds, in Failovers, how long a node that restarts again and again can hide the death of a worker.
 const maxGraces = 3
 
 func (c *nodeController) Run(ctx context.Context, env *workload.Env) error {
@@ -205,6 +206,9 @@ func (r *nodeReconciler) endDowntime(ctx context.Context, row table.Row[state.No
 	r.mu.Lock()
 	d, was := r.down[row.Key]
 	r.mu.Unlock()
+	if !d.missed.IsZero() {
+		r.census.noteReturn(r.failover)
+	}
 	if s := &row.Value.Status; was && s.ID != d.id && s.Cluster == d.cluster { // a restore changes both
 		err = r.eachPodOn(row.Key, func(p *workload.Pod) (err error) {
 			if p.StayOnNode && LeavesOnDrain(p) && p.Status.Placement < d.lastSeen {

@@ -182,5 +182,14 @@ func TestWorkersGetTimeToFindAnotherServer(t *testing.T) {
 		expectGrace("a server's death", failover, func() {})
 		p.join("s", "1", "")
 		expectGrace("restarts without end", maxGraces*failover, func() { p.join("s", "1", "") })
+		bringBackAnother := func() {
+			p.endLease("w2")
+			time.Sleep(100 * time.Millisecond)
+			p.join("w2", "1", "")
+		}
+		p.join("w2", "1", "")
+		p.join("s", "1", "")
+		expectGrace("a restart, while others come back", maxGraces*failover, bringBackAnother)
+		expectGrace("nothing, while others come back", 0, bringBackAnother)
 	})
 }
