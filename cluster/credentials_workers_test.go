@@ -398,8 +398,8 @@ func TestWorkersAfterARestore(t *testing.T) {
 			s.expectNewPodOn(name, "n1")
 		}
 		s.expectStop(s.nodes["later-token"], state.ErrUnknownCredential)
-		s.expectStop(s.start(s.config("later-token", s.workerToken(""), "n1")), raftstore.ErrCluster)
-		s.open("later-token", "", "n1")
+		s.open("later-token", s.workerToken(""), "n1")
+		s.expectNewPodOn("later-token", "n1")
 	})
 }
 
