@@ -77,14 +77,14 @@ func (*Process) CPU(_ None, seconds *float64) error {
 }
 
 // Live returns the bytes of its heap after a collection, and of its stacks.
-func (*Process) Live(_ None, bytes *float64) error {
+func (*Process) Live(_ None, bytes *float64) error { //nolint:unparam // net/rpc needs the error
 	runtime.GC()
 	*bytes = readMetric("/gc/heap/live:bytes") + readMetric(stacksMetric)
 	return nil
 }
 
 // Stacks returns the bytes of those alone, which no heap profile shows.
-func (*Process) Stacks(_ None, bytes *float64) error {
+func (*Process) Stacks(_ None, bytes *float64) error { //nolint:unparam // net/rpc needs the error
 	*bytes = readMetric(stacksMetric)
 	return nil
 }

@@ -60,13 +60,13 @@ func (w *Workers) Open(o Opening, _ *None) error {
 }
 
 // Running returns the number of pods.
-func (w *Workers) Running(_ None, pods *float64) error {
+func (w *Workers) Running(_ None, pods *float64) error { //nolint:unparam // net/rpc needs the error
 	*pods = float64(w.running.Load())
 	return nil
 }
 
 // Received returns the bytes that sampled workers have read from their servers, with those of TLS.
-func (w *Workers) Received(_ None, bytes *float64) error {
+func (w *Workers) Received(_ None, bytes *float64) error { //nolint:unparam // net/rpc needs the error
 	*bytes = float64(w.received.Load())
 	return nil
 }

@@ -116,7 +116,8 @@ func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 		if r := <-results; r.err != nil {
 			failures = append(failures, r.err.Error())
 		} else if near = append(near, r); len(near) == 1 {
-			defer time.AfterFunc(time.Since(began)/2+equallyNear, cancel).Stop()
+			others := time.AfterFunc(time.Since(began)/2+equallyNear, cancel)
+			defer others.Stop()
 		}
 	}
 	if len(near) == 0 {
