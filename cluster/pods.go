@@ -55,7 +55,7 @@ func (w *wiring) wirePods() (err error) {
 		reports = w.worker.uplink
 	}
 	w.agent, err = agent.New(agent.Config{
-		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store, r.KV, r.Share = w.Store, w.KV, w.Share.KV },
+		Node: w.name, Timings: w.timings, Run: w.cfg.Run, Probe: w.cfg.Probe, Describe: func(r *Running) { r.Store, r.KV, r.LocalKV = w.Store, w.KV, w.Share.KV },
 		Pods:    ownShare(w, func(v *view.View) *table.Cache[*workload.Pod] { return v.Pods }, func(p *workload.Pod) string { return p.Status.Node }),
 		Reports: reports, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barriers.waitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Files: w.files, Volumes: w.volumes.Dirs, Logger: w.log,

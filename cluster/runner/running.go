@@ -43,10 +43,10 @@ type Running struct {
 	Kill <-chan struct{}
 
 	// KV is the cluster's store, as cluster.Node.KV. Write with raftstore.If(r.Fence): that fails once this copy of the pod has been
-	// replaced, even if it has not noticed. Share reads what the node holds itself, and Store is its replica, which a worker lacks.
-	KV, Share table.Store
-	Store     *raftstore.Store
-	Fence     raftstore.Cond
+	// replaced, even if it has not noticed. LocalKV reads what the node holds itself, and Store is its replica, which a worker lacks.
+	KV, LocalKV table.Store
+	Store       *raftstore.Store
+	Fence       raftstore.Cond
 
 	// Dir is a directory for the pod. It stays across restarts, and is removed when the pod leaves the node.
 	Dir string

@@ -18,7 +18,7 @@ const maxServiceVariables = 1000
 // ServiceVariables returns a new map with the variables by which a process finds the services of its namespace without DNS, as in
 // Kubernetes: <NAME>_SERVICE_HOST is the first virtual IP, <NAME>_SERVICE_PORT the first port, and <NAME>_SERVICE_PORT_<PORT> each
 // named one. It has the services that exist now, in the order of their names, until there are about 1,000 variables. A service without
-// a virtual IP, or whose name begins with a digit, is left out. The map is empty without a Store or a Share, or if ctx or the store has ended.
+// a virtual IP, or whose name begins with a digit, is left out. The map is empty without a Store or a LocalKV, or if ctx or the store has ended.
 func (r Running) ServiceVariables(ctx context.Context) map[string]string {
 	env := map[string]string{}
 	for s := range r.services(ctx) {
@@ -43,7 +43,7 @@ func (r Running) ServiceVariables(ctx context.Context) map[string]string {
 }
 
 // ServiceHosts returns lines of /etc/hosts for a pod without [Running.DNS]: the virtual IPs of the services that its namespace has now,
-// under the names that DNS has for them in cluster.local. It is empty without a Store or a Share, or if ctx or the store has ended.
+// under the names that DNS has for them in cluster.local. It is empty without a Store or a LocalKV, or if ctx or the store has ended.
 func (r Running) ServiceHosts(ctx context.Context) (lines []byte) {
 	for s := range r.services(ctx) {
 		for _, vip := range s.VIPs {
@@ -56,7 +56,7 @@ func (r Running) ServiceHosts(ctx context.Context) (lines []byte) {
 // services yields those of the pod's namespace that have a virtual IP.
 func (r Running) services(ctx context.Context) iter.Seq[clusterparts.Service] {
 	return func(yield func(clusterparts.Service) bool) {
-		share := r.Share
+		share := r.LocalKV
 		if r.Store != nil {
 			share = r.Store
 		} else if share == nil {

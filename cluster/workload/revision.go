@@ -28,7 +28,7 @@ func RevisionOf(ctx context.Context, store *raftstore.Store, p Pod) (Revision, e
 	return readRevision(ctx, store, p.Owner, p.Origin.Template)
 }
 
-// RevisionOn is [RevisionOf] for any store, such as Running.Share, which workers have too.
+// RevisionOn is [RevisionOf] for any store, such as Running.LocalKV, which workers have too.
 func RevisionOn(ctx context.Context, store table.Store, p Pod) (Revision, error) {
 	return readRevision(ctx, store, p.Owner, p.Origin.Template)
 }
