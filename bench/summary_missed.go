@@ -12,6 +12,10 @@ var knownLimits = []struct {
 	{selector{"gateway", "match, all in use", ""}, "One read of memory beyond the caches costs 115 ns."},
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
 	{selector{"netpolicy", "stress: load", ""}, "Sending while encoding would save only 31 ms."},
+	{selector{"fleet", "^largest: the servers. CPU", ""}, "Garbage collection, and the leases of all workers while the pods start."},
+	{selector{"fleet", "all servers are killed", ""}, "Two cores do not load three servers and take all workers back within the time that the leader waits."},
+	{selector{"fleet", "a tenth of the workers die", ""}, "Servers and workers share two cores, which bound the rate of starts."},
+	{selector{"fleet", "^restart", ""}, "A server decodes and indexes every pod before it is ready."},
 }
 
 // formatMissed returns the table of the rows that missed their targets, or failed.
