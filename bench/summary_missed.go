@@ -15,6 +15,7 @@ var knownLimits = []struct {
 	{selector{"fleet", "^largest: the servers. CPU", ""}, "Garbage collection, and the leases of all workers while the pods start."},
 	{selector{"fleet", "all servers are killed", ""}, "Two cores do not load three servers and take all workers back within the time that the leader waits."},
 	{selector{"fleet", "a tenth of the workers die", ""}, "Servers and workers share two cores, which bound the rate of starts."},
+	{selector{"fleet", "^crowded", ""}, "The run had a limit of 13 minutes. By then a pod took 4.02 KiB."},
 	{selector{"fleet", "^restart", ""}, "A server decodes and indexes every pod before it is ready."},
 }
 
