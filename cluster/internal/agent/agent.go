@@ -178,7 +178,8 @@ func (a *Agent) reconsiderPod(key string) {
 		w = newWorker(a, key, a.records[key])
 		a.workers[key] = w
 		delete(a.records, key)
-		a.wg.Go(w.work)
+		a.wg.Add(1)
+		go w.work()
 	}
 	a.mu.Unlock()
 	if row, here := a.pods.Get(key); here && len(row.Value.Volumes) > 0 {

@@ -1,9 +1,11 @@
 package agent_test
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -105,6 +107,25 @@ func TestAgentRunsAPodFromAWatchAlone(t *testing.T) {
 		synctest.Wait()
 		if s := f.pod.Status; running.Load() || s.Node != "" || dirs.Count() != 0 {
 			t.Errorf("it is deleted, and has the status %+v", s)
+		}
+	})
+}
+
+func TestRunningPodHasOnlyTheGoroutineOfItsRunner(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &feed{pod: workload.Pod{Namespace: "default", Name: "p"}}
+		f.pod.Liveness = &workload.Probe{}
+		startAgent(t, f, f)
+		count := func() int {
+			synctest.Wait()
+			stacks := make([]byte, 1<<20)
+			return bytes.Count(stacks[:runtime.Stack(stacks, true)], []byte("synctest bubble"))
+		}
+		before := count()
+		f.Report(t.Context(), nil, func(s *workload.PodStatus) { s.Node, s.Placement = "w1", 1 })
+		time.Sleep(time.Minute)
+		if got := count() - before; got != 1 || !f.pod.Status.Ready {
+			t.Errorf("it has %d goroutines and the status %+v", got, f.pod.Status)
 		}
 	})
 }

@@ -126,7 +126,7 @@ func (c *container) describe() (r runner.Running, err error) {
 	return r, err
 }
 
-// runOnce calls the runner, with the results of worker.runPod.
+// runOnce calls the runner, with the results of runSupervisor.endRun.
 func (c *container) runOnce() (*workload.Exit, error) {
 	g, a := c.group, c.group.worker.agent
 	r, err := c.describe()
@@ -148,7 +148,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	watching, stopWatching := context.WithCancel(ctx)
 	ended, unhealthy := make(chan error, 1), make(chan error, 2)
 	beside.Go(func() { c.watch(watching, &beside, r, run, unhealthy) })
-	_, call := bindRunner(g.run, r)
+	call := bindRunner(g.run, &r)
 	beside.Go(func() { ended <- call(ctx) })
 	var failure error
 	var grace <-chan time.Time
@@ -238,7 +238,7 @@ func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 	if p.r.Init, p.r.Containers = g.r.Init, g.r.Containers; c.Name != g.r.MainName() { // the node's probe leaves out their ports
 		p.fallback = func(context.Context, runner.Running) error { return nil }
 	}
-	p.probe(ctx, wg, unhealthy)
+	p.probe(ctx, wg, func(err error) { unhealthy <- err })
 }
 
 func runHook(ctx context.Context, r runner.Running, run *podrun.Run, h *workload.Hook) error {

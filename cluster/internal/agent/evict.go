@@ -70,7 +70,7 @@ func (a *Agent) EvictForRoom(ctx context.Context, p *workload.Pod, why string) {
 	e := &eviction{placement: p.Status.Placement, freed: make(chan struct{})}
 	e.why, e.markFreed = "node "+a.cfg.Node+" is short of room, and "+why, sync.OnceFunc(func() { close(e.freed) })
 	w.mu.Lock()
-	current := w.pod == p
+	current := w.pod != nil && w.pod.Status.Placement == p.Status.Placement
 	if current {
 		w.eviction.Store(e)
 	}

@@ -26,6 +26,7 @@ type attempts struct {
 	run          *podrun.Run // of the last one; nil if a step has failed
 	failingSince time.Time   // zero if the last one started the pod
 	settle       *time.Timer
+	backoff      retry.Backoff
 }
 
 // moveAway asks for the pod to be rescheduled, with a note in its status. It returns when ctx ends, which the answer brings about.

@@ -22,6 +22,8 @@ const (
 	imageHeadStart = 3 * time.Second
 )
 
+var defaultProbe workload.Probe
+
 // prober runs the probes of one run.
 type prober struct {
 	r            *runner.Running
@@ -35,7 +37,7 @@ type prober struct {
 }
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
-func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy chan<- error) {
+func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy func(error)) {
 	p := &prober{r: r, run: run, fallback: w.agent.cfg.Probe, afterStartup: func() {}, began: time.Now()}
 	p.changeStatus = func(change func(*workload.PodStatus)) {
 		w.changeStatus(func(s *workload.PodStatus) {
@@ -64,9 +66,9 @@ func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Run
 	})
 }
 
-// probe returns when ctx ends, or the startup probe has failed.
-func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy chan<- error) {
-	r, readiness := p.r, cmp.Or(p.r.Readiness, &workload.Probe{})
+// probe leaves the periodic checks to wg. They go on until ctx ends.
+func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(error)) {
+	r, readiness := p.r, cmp.Or(p.r.Readiness, &defaultProbe)
 	if p.began.IsZero() {
 		p.began = time.Now()
 	}
@@ -84,26 +86,19 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy chan<-
 	if r.Startup != nil && !p.serving {
 		if err := p.awaitStartup(ctx); err != nil {
 			if ctx.Err() == nil {
-				unhealthy <- fmt.Errorf("its startup probe failed: %w", err)
+				unhealthy(fmt.Errorf("its startup probe failed: %w", err))
 			}
 			return
 		}
 	}
 	if p.afterStartup(); r.Liveness != nil {
-		wg.Go(func() {
-			if err := p.awaitDeath(ctx); ctx.Err() == nil {
-				unhealthy <- fmt.Errorf("its liveness probe failed: %w", err)
-			}
-		})
+		wg.Go(func() { p.followLiveness(ctx, wg, unhealthy) })
 	}
-	p.followReadiness(ctx, readiness)
+	p.followReadiness(ctx, wg, readiness)
 }
 
-// check is not inlined, so that its copy of the Running is not on the stack between two checks.
-//
-//go:noinline
 func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
-	return p.run.Probe(ctx, *p.r, probe, p.fallback)
+	return p.run.Probe(ctx, p.r, probe, p.fallback)
 }
 
 func probePeriod(p *workload.Probe) time.Duration { return cmp.Or(p.Period, 10*time.Second) }
@@ -145,57 +140,78 @@ func (p *prober) awaitStartup(ctx context.Context) error {
 	}
 }
 
-func (p *prober) awaitDeath(ctx context.Context) (err error) {
-	probe := p.r.Liveness
-	// Without a Delay the first check comes after one period, for the process has only just been started.
-	if !p.awaitDelay(ctx, probe) || probe.Delay == 0 && !retry.Sleep(ctx, probePeriod(probe)) {
-		return nil
-	}
-	for failures := 0; ; {
-		if err = p.check(ctx, probe); err == nil {
-			failures = 0
-		} else if failures++; failures >= probeFailures(probe) {
-			return err
-		}
-		if !retry.Sleep(ctx, probePeriod(probe)) {
-			return nil
-		}
-	}
-}
-
-func (p *prober) followReadiness(ctx context.Context, probe *workload.Probe) {
+func (p *prober) followLiveness(ctx context.Context, wg *sync.WaitGroup, unhealthy func(error)) {
+	probe, failures := p.r.Liveness, 0
 	if !p.awaitDelay(ctx, probe) {
 		return
 	}
-	from, ready, passed := time.Now(), p.serving, p.serving
-	for streak := 0; ; { // of results that contradict ready
-		lateHold := p.run.Held()
-		if p.serving || chans.IsClosed(lateHold) {
-			lateHold = nil
-		}
-		err := p.check(ctx, probe)
-		if ctx.Err() != nil {
-			return
-		}
-		needed := cmp.Or(probe.Successes, 1)
-		if ready {
-			needed = probeFailures(probe)
-		}
-		if streak++; ready == (err == nil) {
-			streak = 0
-		} else if streak >= needed {
-			ready, streak = !ready, 0
-		}
-		passed = passed || err == nil
-		p.reportReadiness(ready, err, time.Since(from))
-		if passed && !sleepUnless(ctx, probePeriod(probe), lateHold) || !passed && !p.pauseWhileStarting(ctx, probe, from) {
-			return
-		}
-		if lateHold != nil && p.run.IsStarting() { // the head start was too short, so the checks have passed before there was a pod
-			ready, passed, streak = false, false, 0
-			p.reportReadiness(false, nil, 0)
-		}
+	var first time.Duration
+	if probe.Delay == 0 { // the process has only just been started
+		first = probePeriod(probe)
 	}
+	newRepeater(ctx, wg, func(loop *repeater) {
+		if err := p.check(ctx, probe); err == nil {
+			failures = 0
+		} else if failures++; failures >= probeFailures(probe) && ctx.Err() == nil {
+			unhealthy(fmt.Errorf("its liveness probe failed: %w", err))
+			loop.end()
+			return
+		}
+		loop.pause(probePeriod(probe), nil)
+	}).pause(first, nil)
+}
+
+// readinessChecks is what a readiness probe remembers between two checks.
+type readinessChecks struct {
+	probe         *workload.Probe
+	from          time.Time
+	ready, passed bool
+	streak        int             // of results that contradict ready
+	lateHold      <-chan struct{} // nil if the probes had been held before the last check, or that does not matter
+}
+
+func (p *prober) followReadiness(ctx context.Context, wg *sync.WaitGroup, probe *workload.Probe) {
+	if !p.awaitDelay(ctx, probe) {
+		return
+	}
+	c := &readinessChecks{probe: probe, from: time.Now(), ready: p.serving, passed: p.serving}
+	round := func(loop *repeater) {
+		p.checkReadiness(ctx, c)
+		for !c.passed && p.pauseWhileStarting(ctx, probe, c.from) {
+			p.checkReadiness(ctx, c)
+		}
+		loop.pause(probePeriod(probe), c.lateHold)
+	}
+	loop := newRepeater(ctx, wg, round)
+	if !p.serving {
+		p.run.OnHold(loop.hurry)
+	}
+	round(loop)
+}
+
+func (p *prober) checkReadiness(ctx context.Context, c *readinessChecks) {
+	if c.lateHold != nil && p.run.IsStarting() { // the head start was too short, so the checks have passed before there was a pod
+		c.ready, c.passed, c.streak = false, false, 0
+		p.reportReadiness(false, nil, 0)
+	}
+	if c.lateHold = p.run.Held(); p.serving || chans.IsClosed(c.lateHold) {
+		c.lateHold = nil
+	}
+	err := p.check(ctx, c.probe)
+	if ctx.Err() != nil {
+		return
+	}
+	needed := cmp.Or(c.probe.Successes, 1)
+	if c.ready {
+		needed = probeFailures(c.probe)
+	}
+	if c.streak++; c.ready == (err == nil) {
+		c.streak = 0
+	} else if c.streak >= needed {
+		c.ready, c.streak = !c.ready, 0
+	}
+	c.passed = c.passed || err == nil
+	p.reportReadiness(c.ready, err, time.Since(c.from))
 }
 
 // reportReadiness gives the reason only once, and only when the pod has had a moment to start: each message is a write.

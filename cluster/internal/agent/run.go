@@ -23,53 +23,49 @@ import (
 // defaultStopDelay covers the connections that were sent to a pod just before it left its services, and are still on their way.
 const defaultStopDelay = 100 * time.Millisecond
 
-// runSupervisor watches one call of Config.Run. A pod keeps three goroutines, whose stacks are most of what it costs its node. So this has
-// what their frames would.
+// runSupervisor watches one call of Config.Run. It has no goroutine until it is woken.
 type runSupervisor struct {
 	*worker
 	placed  *workload.Pod
 	current *podrun.Run
 	output  *podlog.Handle
+	woken   sync.Once
+	then    func(exit *workload.Exit, refusal error)
 
 	ctx              context.Context // that of the call
 	stop             context.CancelCauseFunc
-	kill, withdraw   func()
+	killed           chan struct{}
 	beside           sync.WaitGroup
 	ended, unhealthy chan error
-	withdrawn        chan struct{}
+	withdrawn        chan struct{} // nil until the withdrawal begins
 
 	stopping bool
 	grace    <-chan time.Time
 	failure  error // the probe that the pod was stopped for
 }
 
-// runPod calls Config.Run once. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped it.
-// If the runner refuses the pod for a guard, the pod has not run, and the error says why.
-func (w *worker) runPod(p *workload.Pod, r *runner.Running) (exit *workload.Exit, refusal error) {
-	s := w.beginRun(p, r)
-	return s.endRun(s.supervise())
-}
-
-func (w *worker) beginRun(p *workload.Pod, prepared *runner.Running) *runSupervisor {
-	kill := make(chan struct{})
+// beginRun calls Config.Run once, and passes the results of endRun to then, in another goroutine. The caller has to wake the
+// supervisor when the verdict changes or the agent stops.
+func (w *worker) beginRun(p *workload.Pod, r *runner.Running, then func(exit *workload.Exit, refusal error)) *runSupervisor {
 	s := &runSupervisor{
-		worker: w, placed: p, output: w.agent.cfg.Logs.Writer(p), kill: sync.OnceFunc(func() { close(kill) }),
-		ended: make(chan error, 1), unhealthy: make(chan error, 1), withdrawn: make(chan struct{}, 1),
+		worker: w, placed: p, output: w.agent.cfg.Logs.Writer(p), then: then,
+		killed: make(chan struct{}), ended: make(chan error, 1), unhealthy: make(chan error, 1),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
-	r, call := bindRunner(w.agent.cfg.Run, *prepared)
-	r.Kill = kill
+	call := bindRunner(w.agent.cfg.Run, r)
+	r.Kill = s.killed
 	run := w.agent.runs.Begin(s.ctx, r, s.output)
 	run.OnEnforces = w.reportUnenforced
 	run.OnWaits = func(why string) { w.changeStatus(func(s *workload.PodStatus) { s.Message = events.Shorten(why) }) }
 	s.current = run
 	w.setRun(run)
 
-	probing, stopProbing := context.WithCancel(s.ctx)
-	w.offerGroup(run, stopProbing)
-	s.withdraw = sync.OnceFunc(func() {
-		s.beside.Go(func() { w.awaitWithdrawal(s.ctx, p); s.withdrawn <- struct{}{} })
-	})
+	probing := s.ctx
+	if needsGroup(run.Pod()) {
+		ctx, stopProbing := context.WithCancel(s.ctx)
+		probing = ctx
+		w.offerGroup(run, stopProbing)
+	}
 	if w.judgePlacement(p) != keepRunning { // only a leftover is to be stopped, so Run must not start one
 		s.beginStop(context.Canceled)
 		s.obeyVerdict()
@@ -79,14 +75,44 @@ func (w *worker) beginRun(p *workload.Pod, prepared *runner.Running) *runSupervi
 	} else if p.AtMostOne {
 		dirs.MarkStopped(w.key, false)
 	}
+	stopping := s.stopping
 	s.beside.Go(func() {
-		w.probePod(probing, &s.beside, r, run, s.unhealthy) // from here, so that Run loses none of its head start
+		w.probePod(probing, &s.beside, r, run, s.reportUnhealthy) // from here, so that Run loses none of its head start
 		s.ended <- call(s.ctx)
+		s.wake()
 	})
+	if stopping {
+		s.wake()
+	}
 	return s
 }
 
-// endRun takes Run's result, and returns that of runPod.
+func (s *runSupervisor) wake() {
+	s.woken.Do(func() {
+		go func() { s.then(s.endRun(s.supervise())) }()
+	})
+}
+
+func (s *runSupervisor) reportUnhealthy(failure error) {
+	s.unhealthy <- failure
+	s.wake()
+}
+
+func (s *runSupervisor) kill() {
+	if !chans.IsClosed(s.killed) {
+		close(s.killed)
+	}
+}
+
+func (s *runSupervisor) withdraw() {
+	if s.withdrawn == nil {
+		s.withdrawn = make(chan struct{}, 1)
+		s.beside.Go(func() { s.awaitWithdrawal(s.ctx, s.placed); s.withdrawn <- struct{}{} })
+	}
+}
+
+// endRun takes Run's result. It returns how the pod ended by itself or for a failed probe, and nil if the node stopped it.
+// If the runner refuses the pod for a guard, the pod has not run, and the error says why.
 func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	w, closing := s.worker, errors.Is(context.Cause(s.ctx), runner.ErrNodeClosed)
 	s.stop(nil)
@@ -127,17 +153,17 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	}
 }
 
-// bindRunner returns a copy of r, and the call of a runner with that. Any other way would keep two more copies on the stack. A panic
+// bindRunner returns the call of a runner with r. Any other way would keep two more copies on the stack. A panic
 // becomes an error, and its stack goes to the pod's log.
-func bindRunner(run func(context.Context, runner.Running) error, r runner.Running) (*runner.Running, func(context.Context) error) {
-	return &r, func(ctx context.Context) (err error) {
+func bindRunner(run func(context.Context, runner.Running) error, r *runner.Running) func(context.Context) error {
+	return func(ctx context.Context) (err error) {
 		defer func() {
 			if p := recover(); p != nil {
 				err = fmt.Errorf("panic: %v", p)
 				fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
 			}
 		}()
-		return run(ctx, r)
+		return run(ctx, *r)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"reflect"
+	"slices"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/mirror"
@@ -48,13 +49,19 @@ func (w *worker) rowLags() bool {
 	if !here || row.Value.Status.Placement != w.pod.Status.Placement || row.Value.Finished() {
 		return false
 	}
-	stored := row.Value.Status
+	stored := &row.Value.Status
 	if stored.Stop != "" && w.status.Phase != workload.Succeeded && w.status.Phase != workload.Failed {
 		return false // its release follows
 	}
-	wanted := stored
-	CopyNodeFields(&wanted, w.status)
-	return !reflect.DeepEqual(wanted, stored)
+	return !hasNodeFields(stored, &w.status)
+}
+
+// hasNodeFields reports whether CopyNodeFields would change nothing. It is asked after each probe, so it avoids garbage.
+func hasNodeFields(to, from *workload.PodStatus) bool {
+	return to.Phase == from.Phase && to.Ready == from.Ready && to.ReadySince.Equal(from.ReadySince) &&
+		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts && to.Evictions == from.Evictions &&
+		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) && slices.Equal(to.Unfit, from.Unfit) &&
+		slices.Equal(to.Ports, from.Ports) && reflect.DeepEqual(to.Exit, from.Exit) && reflect.DeepEqual(to.Containers, from.Containers)
 }
 
 // report stores what the node knows when the row is read. What it knew before could undo a write that has overtaken this one.

@@ -48,7 +48,7 @@ func ownSteps() []step {
 
 // prepare takes all steps, and returns what the runner is to get.
 func (w *worker) prepare(ctx context.Context, p *workload.Pod) (*runner.Running, error) {
-	r := new(w.describe(p))
+	r := w.describe(p)
 	w.undoneBefore, w.attempts.run = whenStopped, nil
 	for _, s := range w.agent.steps {
 		if s.prepare == nil {
@@ -73,24 +73,24 @@ func (w *worker) undo(p *workload.Pod, now undoTime) bool {
 }
 
 // describe returns the part of a Running that follows from the pod alone.
-func (a *Agent) describe(p workload.Pod) runner.Running {
-	r := runner.Running{
-		Pod: p, Fence: p.PlacementFence(), Dir: a.cfg.Dirs.Work(p.Key()), StateDir: a.cfg.Dirs.Of(p.Key()), Volumes: a.cfg.Volumes(&p),
+func (a *Agent) describe(p *workload.Pod) *runner.Running {
+	r := &runner.Running{
+		Pod: *p, Fence: p.PlacementFence(), Dir: a.cfg.Dirs.Work(p.Key()), StateDir: a.cfg.Dirs.Of(p.Key()),
 		Network: a.cfg.Network.Sockets(p.Status.Addrs, nil), Lease: a.cfg.Timings.Lease, Logger: a.cfg.Logger,
 	}
-	r.PodStateDir = r.StateDir
-	a.cfg.Describe(&r)
+	r.PodStateDir, r.Volumes = r.StateDir, a.cfg.Volumes(&r.Pod)
+	a.cfg.Describe(r)
 	return r
 }
 
 // describe has the labels of the pod's row as it is now, and the status as the node knows it.
-func (w *worker) describe(p *workload.Pod) runner.Running {
+func (w *worker) describe(p *workload.Pod) *runner.Running {
 	current := *p
 	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
 		current.Labels, current.Annotations = row.Value.Labels, row.Value.Annotations
 	}
 	current.Status = w.currentStatus()
-	r := w.agent.describe(current)
+	r := w.agent.describe(&current)
 	r.Resumed = w.mayRun
 	return r
 }
@@ -113,7 +113,7 @@ func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err 
 	if err == nil {
 		err = w.agent.cfg.WaitSettled(ctx, rev, w.key, false)
 	}
-	*r = w.describe(&r.Pod) // only now are its claims sure to be known
+	*r = *w.describe(&r.Pod) // only now are its claims sure to be known
 	return err
 }
 

@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/internal/podrun"
+	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/netns"
@@ -18,6 +20,9 @@ import (
 
 // worker takes the pods that have one key through their lives on this node, one placement after the other. What it is to do
 // follows from the pod's row and the node's lease each time it looks, so no event can be missed.
+//
+// Its own goroutine ends when the pod runs, since its stack would be a large part of what a pod costs the node. When there is
+// something to do again, another one takes its place: see attemptRun.
 type worker struct {
 	agent   *Agent
 	log     *slog.Logger
@@ -100,6 +105,11 @@ func (w *worker) reconsider() {
 // whileVerdict returns a context that ends when the verdict on p is another one, or the agent stops.
 func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(w.agent.ctx)
+	w.cancelAtOtherVerdict(p, v, cancel)
+	return ctx, cancel
+}
+
+func (w *worker) cancelAtOtherVerdict(p *workload.Pod, v verdict, cancel func()) {
 	check := func() {
 		if w.judgePlacement(p) != v {
 			cancel()
@@ -109,7 +119,6 @@ func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, cont
 	w.interrupt = check
 	w.mu.Unlock()
 	check()
-	return ctx, cancel
 }
 
 // currentPod returns the pod that may run under this worker, or nil.
@@ -147,7 +156,6 @@ func (w *worker) hasWork() bool {
 }
 
 func (w *worker) work() {
-	defer close(w.done)
 	for !w.agent.retireWorker(w) {
 		row, here := w.agent.pods.Get(w.key)
 		switch {
@@ -156,7 +164,9 @@ func (w *worker) work() {
 			w.clearPlacement(w.record)
 		case here:
 			w.beginPlacement(row.Value)
-			w.followPlacement(row.Value)
+			if w.followPlacement(row.Value) {
+				return
+			}
 		}
 		w.beginPlacement(nil)
 	}
@@ -164,6 +174,8 @@ func (w *worker) work() {
 		w.agent.cfg.Files.Release(w.record)
 	}
 	w.closeLink()
+	close(w.done)
+	w.agent.wg.Done()
 }
 
 func (w *worker) beginPlacement(p *workload.Pod) {
@@ -172,26 +184,27 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 	w.forgetEviction()
 	w.attempts = attempts{}
 	if w.pod, w.leftover, w.interrupt = p, nil, nil; p != nil {
-		w.status, w.undoneBefore = p.Status, whenStopped
+		w.status, w.undoneBefore, w.attempts.backoff = p.Status, whenStopped, restartBackoff(p)
 	}
 }
 
 // followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the agent stops.
-func (w *worker) followPlacement(p *workload.Pod) {
-	for backoff := restartBackoff(p); w.agent.ctx.Err() == nil; {
+// If it reports that it has handed over, the caller is no longer the worker's own goroutine.
+func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
+	for w.agent.ctx.Err() == nil {
 		switch v := w.judgePlacement(p); {
 		case v == stopMoved:
 			w.clearPlacement(p)
-			return
+			return false
 		case w.hasFinished(p):
 			w.finishPlacement(p)
-			return
+			return false
 		case v == stopInOrder:
 			if w.stopLeftover(p); w.recordFailure() {
 				continue
 			}
 			w.releasePlacement(p)
-			return
+			return false
 		case v == evicted:
 			w.obeyEviction(p)
 			continue
@@ -202,27 +215,21 @@ func (w *worker) followPlacement(p *workload.Pod) {
 			cancel()
 			continue
 		}
-		ctx, cancel := w.whileVerdict(p, keepRunning)
-		began := time.Now()
-		if w.attemptRun(ctx, p) {
-			if time.Since(began) > forgetRestartsAfter {
-				backoff.Reset()
-			}
-			w.pauseOrMove(ctx, p, backoff.Next())
+		if w.attemptRun(p) {
+			return true
 		}
-		cancel()
 	}
+	return false
 }
 
-// hasFinished is not inlined, since Finished copies the pod onto a stack that stays.
-//
-//go:noinline
 func (w *worker) hasFinished(p *workload.Pod) bool {
 	return p.Finished() || w.record != nil && w.record.Finished()
 }
 
-// attemptRun prepares the pod and runs it once. It reports whether to back off before the next attempt.
-func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool) {
+// attemptRun prepares the pod and starts it, or backs off if it cannot. Its result is that of followPlacement.
+func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
+	ctx, cancel := w.whileVerdict(p, keepRunning)
+	began, isFirst := time.Now(), w.record == nil
 	r, err := w.prepare(ctx, p)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -231,14 +238,47 @@ func (w *worker) attemptRun(ctx context.Context, p *workload.Pod) (backOff bool)
 				s.Ready, s.Message = false, events.Shorten("it cannot start: "+err.Error())
 			})
 		}
-		return true
+		w.backOff(ctx, p, began)
+		cancel()
+		return false
 	}
-	exit, refusal := w.runPod(p, r)
-	if refusal != nil {
-		w.reportRefusal(refusal)
-		return true
+	if isFirst {
+		p = w.keepOneCopy(r)
+		w.cancelAtOtherVerdict(p, keepRunning, cancel)
 	}
-	return exit != nil && w.noteExit(p, exit)
+	s := w.beginRun(p, r, func(exit *workload.Exit, refusal error) {
+		if refusal != nil {
+			w.reportRefusal(refusal)
+		}
+		if refusal != nil || exit != nil && w.noteExit(p, exit) {
+			w.backOff(ctx, p, began)
+		}
+		if cancel(); !w.followPlacement(p) {
+			w.beginPlacement(nil)
+			w.work()
+		}
+	})
+	context.AfterFunc(ctx, s.wake)
+	return true
+}
+
+// keepOneCopy lets a new record stand for the placement, and returns it. It is the runner's copy too, unless a step has changed that.
+// Each copy takes nearly 2 kB, and none is modified from here on.
+func (w *worker) keepOneCopy(r *runner.Running) *workload.Pod {
+	if reflect.DeepEqual(w.record, &r.Pod) {
+		w.record = &r.Pod
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.pod = w.record
+	return w.pod
+}
+
+func (w *worker) backOff(ctx context.Context, p *workload.Pod, attemptBegan time.Time) {
+	if time.Since(attemptBegan) > forgetRestartsAfter {
+		w.attempts.backoff.Reset()
+	}
+	w.pauseOrMove(ctx, p, w.attempts.backoff.Next())
 }
 
 // noteExit reports whether the pod is to be restarted.
@@ -295,10 +335,12 @@ func (w *worker) stopLeftover(p *workload.Pod) {
 		cancel()
 	}
 	r := w.describe(p)
-	if err := w.connect(context.Background(), &r); err != nil {
+	if err := w.connect(context.Background(), r); err != nil {
 		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
 	}
-	_, _ = w.runPod(p, &r) // it starts nothing
+	stopped := make(chan struct{})
+	w.beginRun(p, r, func(*workload.Exit, error) { close(stopped) }).wake() // it starts nothing
+	<-stopped
 }
 
 // finishPlacement reports a pod that will not run again. Its directory, with the log, stays until its row goes.

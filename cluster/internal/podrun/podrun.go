@@ -62,6 +62,7 @@ type Run struct {
 	rotating     bool
 	waiting      bool
 	exec, attach runner.ExecFunc
+	onHold       func()
 	measure      func() runner.Usage
 }
 
@@ -126,8 +127,17 @@ func (r *Run) HoldProbes() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !chans.IsClosed(r.held) {
-		close(r.held)
+		if close(r.held); r.onHold != nil {
+			r.onHold()
+		}
 	}
+}
+
+// OnHold sets what is called when Held is closed, unless it is already. That must not call the run.
+func (r *Run) OnHold(f func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.onHold = f
 }
 
 // Held is closed once the runner has called HoldProbes.

@@ -16,7 +16,7 @@ import (
 )
 
 // Probe makes one check of a probe. fallback is that of a probe that names none.
-func (r *Run) Probe(ctx context.Context, pod runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error) error {
+func (r *Run) Probe(ctx context.Context, pod *runner.Running, p *workload.Probe, fallback func(context.Context, runner.Running) error) error {
 	if r.IsStarting() && !r.AwaitStart(ctx) {
 		return ctx.Err()
 	}
@@ -26,7 +26,7 @@ func (r *Run) Probe(ctx context.Context, pod runner.Running, p *workload.Probe, 
 	case p.TCP || p.HTTP != "":
 		return pod.Check(ctx, *p)
 	case len(p.Command) == 0:
-		return retry.CatchPanic(func() error { return fallback(ctx, pod) })
+		return retry.CatchPanic(func() error { return fallback(ctx, *pod) })
 	}
 	r.AwaitStart(ctx)
 	r.mu.Lock()

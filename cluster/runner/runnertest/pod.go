@@ -169,7 +169,7 @@ func (c *call) closeNode() error {
 }
 
 func (c *call) probe(ctx context.Context, probe workload.Probe) error {
-	return c.agent.Probe(ctx, c.running, &probe, runner.ProbeTCP)
+	return c.agent.Probe(ctx, &c.running, &probe, runner.ProbeTCP)
 }
 
 // start returns when the pod runs.
