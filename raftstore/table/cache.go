@@ -30,20 +30,23 @@ func (c *Cache[T]) Get(key string) (row Row[T], ok bool) {
 	e := c.core.get(key)
 	if e != nil { // not through typedRow, which would copy the value once more
 		row.Key, row.Revision = e.Key, e.Revision
-		unpackValue(e.Value, &row.Value)
+		unpackValue(e.Value, &row.Value, nil)
 	}
 	return row, e != nil
 }
 
 // GetPacked is [Cache.Get] for a caller that keeps many rows: with Codec.DecodePacked, the function that returns the value takes no
-// memory beyond the cache's.
+// memory beyond the cache's, and with Codec.DecodeBorrowed a few words.
 func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 	e := c.core.get(key)
 	if e == nil {
 		return row, false
 	}
 	if row.Value, ok = e.Value.(func() T); !ok {
-		row.Value = func() T { return *e.Value.(*T) }
+		row.Value = func() (v T) {
+			unpackValue(e.Value, &v, nil)
+			return v
+		}
 	}
 	row.Key, row.Revision = e.Key, e.Revision
 	return row, true
@@ -71,7 +74,14 @@ func (c *Cache[T]) WaitRevision(ctx context.Context, r raftstore.Revision) error
 //
 //go:noinline
 func (c *Cache[T]) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
-	return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield) }
+	return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield, nil) }
+}
+
+// WatchBorrowed is [Cache.Watch] for a caller that keeps no value: with Codec.DecodeBorrowed, each is valid only until the next event.
+func WatchBorrowed[T any](c *Cache[T]) clusterparts.Watch[T] {
+	return func(ctx context.Context) iter.Seq2[clusterparts.Event[T], error] {
+		return func(yield func(clusterparts.Event[T], error) bool) { c.core.watch(ctx, yield, new(any)) }
+	}
 }
 
 // Done returns a channel that is closed after Close or when the store has stopped.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
+	"hash/maphash"
 	"slices"
 	"strings"
 	"sync"
@@ -25,6 +25,11 @@ type cacheCore struct {
 	progress chan struct{} // requests progress for WaitRevision
 	done     chan struct{}
 
+	// These belong to followTable.
+	scratch any          // for unpackValue
+	values  []indexValue // of the pending changes
+	resets  uint64
+
 	mu      sync.RWMutex
 	rows    map[string]*entry    // all of one revision
 	indexes []map[string]*bucket // as in the table, and by value
@@ -35,7 +40,11 @@ type cacheCore struct {
 type entry struct {
 	Row[any]
 	listings []listing // guarded by the cache's mu
+	sum      uint64    // of the stored value
+	seen     uint64    // the cache's resets when a snapshot last had the key
 }
+
+var sumSeed = maphash.MakeSeed()
 
 // bucket has the rows with one value in an index, in no order.
 type bucket struct {
@@ -87,38 +96,58 @@ func (c *cacheCore) followTable(ctx context.Context) error {
 		}
 		switch key := strings.TrimPrefix(ev.Key, c.table.prefix); ev.Op {
 		case clusterparts.Put:
+			sum := maphash.Bytes(sumSeed, ev.Value.Value)
+			if inSnapshot && c.markSeen(key, ev.Value.Mod, sum) {
+				continue
+			}
 			if row, err := c.table.decodeRowWith(valueType.decodeForCache, ev.Value); err == nil {
-				changes = append(changes, c.indexRow(row))
-			} else if last := c.get(key); last != nil && inSnapshot { // or it would be dropped at Synced
-				changes = append(changes, c.indexRow(last.Row))
+				changes = append(changes, c.indexRow(row, sum))
 			}
 		case clusterparts.Delete:
+			if inSnapshot {
+				c.markSeen(key, 0, 0)
+			}
 			c.table.recordDecodeResult(ev.Key, ev.Revision, nil)
 			changes = append(changes, deletionOf(key, ev.Revision))
 		case clusterparts.Reset:
 			inSnapshot, changes = true, nil
+			c.resets++
 		case clusterparts.Synced:
 			c.applyRevision(c.appendVanished(changes, ev.Revision), ev.Revision)
-			inSnapshot, changes = false, nil
+			inSnapshot, changes, c.values = false, nil, nil
 		case clusterparts.Progress:
 			if !inSnapshot {
 				c.applyRevision(changes, ev.Revision)
-				changes = changes[:0]
+				changes, c.values = changes[:0], slices.Delete(c.values, 0, len(c.values))
 			}
 		}
 	}
 	return clusterparts.ErrWatchEnded
 }
 
+// markSeen keeps a cached row at the end of a snapshot, also if its new value does not decode. Revisions alone do not tell whether it
+// is unchanged: a restored backup may have another value at the same one.
+func (c *cacheCore) markSeen(key string, rev raftstore.Revision, sum uint64) (unchanged bool) {
+	e := c.get(key)
+	if e == nil || e.seen == c.resets { // a change of it may be pending
+		return false
+	}
+	e.seen = c.resets
+	return e.Revision == rev && e.sum == sum
+}
+
 // indexRow runs the user's code, so mu is not held.
-func (c *cacheCore) indexRow(row Row[any]) change {
-	values := make([]indexValue, 0, len(c.indexes))
+func (c *cacheCore) indexRow(row Row[any], sum uint64) change {
+	if len(c.values) >= 1024 { // a new piece: the changes would keep alive each array that append has outgrown
+		c.values = make([]indexValue, 0, 1024+len(c.indexes))
+	}
+	first := len(c.values)
 	for i, ix := range c.table.indexes {
-		for _, v := range c.table.indexValuesOf(ix, row) {
-			values = append(values, indexValue{i, v})
+		for _, v := range c.table.indexValuesOf(ix, row, &c.scratch) {
+			c.values = append(c.values, indexValue{i, v})
 		}
 	}
-	return change{&entry{Row: row}, values}
+	return change{&entry{Row: row, sum: sum}, c.values[first:]}
 }
 
 func deletionOf(key string, rev raftstore.Revision) change {
@@ -127,16 +156,8 @@ func deletionOf(key string, rev raftstore.Revision) change {
 
 // appendVanished adds the deletion of each cached row that a snapshot lacks.
 func (c *cacheCore) appendVanished(snapshot []change, rev raftstore.Revision) []change {
-	cached := c.cachedKeys()
-	if len(cached) == 0 {
-		return snapshot
-	}
-	seen := make(map[string]bool, len(snapshot))
-	for _, e := range snapshot {
-		seen[e.Key] = true
-	}
-	for _, key := range cached {
-		if !seen[key] {
+	for key, e := range c.rows { // no other goroutine writes them
+		if e.seen != c.resets {
 			snapshot = append(snapshot, deletionOf(key, rev))
 		}
 	}
@@ -200,12 +221,6 @@ func (c *cacheCore) removeFromIndexes(e *entry) {
 			delete(c.indexes[b.index], b.value)
 		}
 	}
-}
-
-func (c *cacheCore) cachedKeys() []string {
-	c.mu.RLock()
-	defer c.mu.RUnlock()
-	return slices.Collect(maps.Keys(c.rows))
 }
 
 // stopFollowing stops the cache and records the first reason.
@@ -277,9 +292,9 @@ func (c *cacheCore) waitRevision(ctx context.Context, r raftstore.Revision) erro
 // watch ranges over [Cache.Watch]. yield is a func(Event[T], error) bool.
 //
 //go:noinline
-func (c *cacheCore) watch(ctx context.Context, yield any) {
+func (c *cacheCore) watch(ctx context.Context, yield any, scratch *any) {
 	for ev, err := range c.feed.Watch(ctx) {
-		if !c.table.values.yieldEvent(yield, ev, err) {
+		if !c.table.values.yieldEvent(yield, scratch, ev, err) {
 			return
 		}
 	}

@@ -42,6 +42,10 @@ type Codec[T any] struct {
 	// DecodePacked is for a [Cache] of many large values that have much in common. If it is set, a cache calls it in place of Decode,
 	// keeps unpack, and calls that for each read, from any goroutine. unpack must return equal values each time, and not panic.
 	DecodePacked func([]byte) (unpack func() T, err error)
+	// DecodeBorrowed is DecodePacked for values that are costly to allocate, and takes precedence. If scratch is not nil, unpack may
+	// keep a buffer there, and return a value that is valid only until the next call with that scratch. *scratch is nil at first, and
+	// has one user at a time. Only Index.Keys and [WatchBorrowed] get such values.
+	DecodeBorrowed func([]byte) (unpack func(scratch *any) T, err error)
 }
 
 // ErrUndecodable means that a write was refused because the table could not read the value back. The error also wraps the

@@ -99,8 +99,8 @@ func (t *tableCore) decodeRowWith(decode func(valueType, []byte) (any, error), k
 }
 
 // indexValuesOf returns the strings under which ix indexes a row.
-func (t *tableCore) indexValuesOf(ix index, row Row[any]) (keys []string) {
-	err := retry.CatchPanic(func() error { keys = ix.keys.of(row.Value); return nil })
+func (t *tableCore) indexValuesOf(ix index, row Row[any], scratch *any) (keys []string) {
+	err := retry.CatchPanic(func() error { keys = ix.keys.of(row.Value, scratch); return nil })
 	if log := t.values.settings().logger; err != nil && log != nil {
 		log.Warn("index function panicked; the row is not indexed", "index", ix.name, "key", t.prefix+row.Key, "revision", row.Revision, "error", err)
 	}
@@ -289,7 +289,7 @@ func (t *tableCore) all(ctx context.Context, opts []raftstore.ReadOption, yield 
 //
 //go:noinline
 func (t *tableCore) watch(ctx context.Context, yield any) {
-	t.yieldEvents(ctx, func(ev clusterparts.Event[any], err error) bool { return t.values.yieldEvent(yield, ev, err) })
+	t.yieldEvents(ctx, func(ev clusterparts.Event[any], err error) bool { return t.values.yieldEvent(yield, nil, ev, err) })
 }
 
 func (t *tableCore) yieldEvents(ctx context.Context, yield func(clusterparts.Event[any], error) bool) {

@@ -18,12 +18,12 @@ type valueType interface {
 	settings() settings
 	encode(v any) ([]byte, error)
 	decode(b []byte) (any, error)
-	decodeForCache(b []byte) (any, error) // a *T or a func() T; see unpackValue
+	decodeForCache(b []byte) (any, error) // a *T or a function; see unpackValue
 	copy(v any) any
-	modify(v, f any) error                                            // f is a func(*T) error
-	admit(tx *raftstore.Tx, key string, old, v any) error             // old and v may be nil
-	yieldRow(yield any, row Row[any], err error) bool                 // yield is a func(Row[T], error) bool
-	yieldEvent(yield any, ev clusterparts.Event[any], err error) bool // yield is a func(Event[T], error) bool
+	modify(v, f any) error                                                          // f is a func(*T) error
+	admit(tx *raftstore.Tx, key string, old, v any) error                           // old and v may be nil
+	yieldRow(yield any, row Row[any], err error) bool                               // yield is a func(Row[T], error) bool
+	yieldEvent(yield any, scratch *any, ev clusterparts.Event[any], err error) bool // yield is a func(Event[T], error) bool
 }
 
 // settings describes a Table's exported fields, which its user sets after New.
@@ -55,6 +55,13 @@ func (t *valuesOf[T]) decode(b []byte) (any, error) {
 }
 
 func (t *valuesOf[T]) decodeForCache(b []byte) (any, error) {
+	if t.Codec.DecodeBorrowed != nil {
+		unpack, err := t.Codec.DecodeBorrowed(b)
+		if unpack == nil && err == nil {
+			err = errNoUnpack
+		}
+		return unpack, err
+	}
 	if t.Codec.DecodePacked == nil {
 		return t.decode(b)
 	}
@@ -65,17 +72,19 @@ func (t *valuesOf[T]) decodeForCache(b []byte) (any, error) {
 	return unpack, err
 }
 
-var errNoUnpack = errors.New("table: Codec.DecodePacked has returned no function")
+var errNoUnpack = errors.New("table: the Codec has returned no function")
 
-// unpackValue takes a value of a cache, and does nothing for nil.
+// unpackValue takes a value of a cache, and does nothing for nil. Without scratch, the result may be kept.
 //
 //go:noinline
-func unpackValue[T any](v any, into *T) {
+func unpackValue[T any](v any, into *T, scratch *any) {
 	switch v := v.(type) {
 	case *T:
 		*into = *v
 	case func() T:
 		*into = v()
+	case func(*any) T:
+		*into = v(scratch)
 	}
 }
 
@@ -93,23 +102,25 @@ func (*valuesOf[T]) yieldRow(yield any, row Row[any], err error) bool {
 	return yield.(func(Row[T], error) bool)(typedRow[T](row), err)
 }
 
-func (*valuesOf[T]) yieldEvent(yield any, ev clusterparts.Event[any], err error) bool {
+func (*valuesOf[T]) yieldEvent(yield any, scratch *any, ev clusterparts.Event[any], err error) bool {
 	out := clusterparts.Event[T]{Op: ev.Op, Key: ev.Key, Revision: ev.Revision}
-	unpackValue(ev.Value, &out.Value)
+	unpackValue(ev.Value, &out.Value, scratch)
 	return yield.(func(clusterparts.Event[T], error) bool)(out, err)
 }
 
 // index is an [Index] of any T.
 type index struct {
 	name string
-	keys interface{ of(v any) []string }
+	keys interface {
+		of(v any, scratch *any) []string
+	}
 }
 
 type indexKeys[T any] func(T) []string
 
-func (f indexKeys[T]) of(v any) []string {
+func (f indexKeys[T]) of(v any, scratch *any) []string {
 	var value T
-	unpackValue(v, &value)
+	unpackValue(v, &value, scratch)
 	return f(value)
 }
 
@@ -133,7 +144,7 @@ func typedEntries[T any](entries []*entry) []Row[T] {
 	for i, e := range entries {
 		row := &rows[i]
 		row.Key, row.Revision = e.Key, e.Revision
-		unpackValue(e.Value, &row.Value)
+		unpackValue(e.Value, &row.Value, nil)
 	}
 	return rows
 }
