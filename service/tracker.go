@@ -286,8 +286,11 @@ func (t *Tracker) SetPod(new clusterparts.Pod) error {
 }
 
 func (t *Tracker) setPodLocked(new clusterparts.Pod) error {
-	if err := t.rejections.Record("Pod "+new.Namespace+"/"+new.Name, t.validatePod(&new)); err != nil {
-		return err
+	if err := t.validatePod(&new); err != nil {
+		return t.rejections.Record("Pod "+new.Key(), err)
+	}
+	if t.rejections.Len() > 0 {
+		t.rejections.Forget("Pod " + new.Key())
 	}
 	if len(new.Unread)+t.unread.Len() > 0 {
 		t.recordUnread("Pod ", new.Key(), new.Unread)

@@ -37,8 +37,17 @@ func (v *service) desiredEndpoint(t *Tracker, p *pod, ipv6 bool) (e clusterparts
 	if t.cfg.NeedNode && !known && !v.PublishNotReady {
 		return e, ports, false
 	}
-	e = clusterparts.Endpoint{
-		Addr:        a,
+	ports = v.ports
+	if v.hasNamedPorts {
+		ports = resolvePorts(v.Ports, p)
+	}
+	return v.endpointOf(p, ipv6), ports, true
+}
+
+// endpointOf is for a pod that desiredEndpoint accepts.
+func (v *service) endpointOf(p *pod, ipv6 bool) clusterparts.Endpoint {
+	e := clusterparts.Endpoint{
+		Addr:        p.addrs[boolToInt(ipv6)],
 		Node:        p.nodeName(),
 		Pod:         p.name,
 		Serving:     p.ready,
@@ -60,11 +69,7 @@ func (v *service) desiredEndpoint(t *Tracker, p *pod, ipv6 bool) (e clusterparts
 			e.ForZones = p.node.zoneHint
 		}
 	}
-	ports = v.ports
-	if v.hasNamedPorts {
-		ports = resolvePorts(v.Ports, p)
-	}
-	return e, ports, true
+	return e
 }
 
 // familiesOf returns the families in which a service has endpoints: those that it names, or else those of its VIPs. If it

@@ -23,6 +23,7 @@ type namespace struct {
 	sliceNames      map[string]struct{}                      // of the slices that the tracker manages
 	adoptable       map[string][]*clusterparts.EndpointSlice // slices of an earlier tracker, by service, until the first Sync
 	lastNames       *podNames                                // for the next replica to share
+	lastLabeled     *pod                                     // the next replica gets its labels without looking them up
 }
 
 type labelPair struct{ key, value string }
@@ -167,6 +168,14 @@ func (sp *namespace) setPodLabels(p *pod, new clusterparts.Labels) {
 	}
 	old := p.labels
 	p.labels = make([]labelRef, 0, len(new))
+	if len(old) == 0 && sp.areLastLabels(new) {
+		for _, l := range sp.lastLabeled.labels {
+			p.labels = append(p.labels, labelRef{l.label, len(l.pods)})
+			l.pods = append(l.pods, p)
+		}
+		return
+	}
+	sp.lastLabeled = p
 	for k, v := range new {
 		l := sp.internLabel(k, v)
 		if i := slices.IndexFunc(old, func(t labelRef) bool { return t.label == l }); i >= 0 {
@@ -182,6 +191,10 @@ func (sp *namespace) setPodLabels(p *pod, new clusterparts.Labels) {
 			sp.pruneLabel(t.label)
 		}
 	}
+}
+
+func (sp *namespace) areLastLabels(labels clusterparts.Labels) bool {
+	return sp.lastLabeled != nil && sp.lastLabeled.hasExactLabels(labels)
 }
 
 func (p *pod) hasLabel(l *label) bool {

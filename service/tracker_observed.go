@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
 // validateObservedPod is Validate, but removes the invalid fields of a running pod and lists them in Unread. Rejecting the
@@ -27,13 +28,22 @@ func validateObservedPod(p *clusterparts.Pod) error {
 
 // validatePod is validateObservedPod, but does not check again what a replica has in common with others.
 func (t *Tracker) validatePod(p *clusterparts.Pod) error {
-	if sp := t.namespaces[p.Namespace]; sp != nil && sp.lastNames.areThoseOf(p) && sp.havePodsWith(p.Labels) {
+	if sp := t.namespaces[p.Namespace]; sp != nil && sp.lastNames.areThoseOf(p) && (sp.areLastLabels(p.Labels) || sp.havePodsWith(p.Labels)) {
+		if isPlainReplica(p) {
+			return nil
+		}
 		own := *p
 		if own.Labels, own.Ports = nil, nil; own.Validate() == nil {
 			return nil
 		}
 	}
 	return validateObservedPod(p)
+}
+
+// isPlainReplica accepts the usual valid names and address, without the allocations of Validate.
+func isPlainReplica(p *clusterparts.Pod) bool {
+	return len(p.Addrs) == 1 && p.Addrs[0].Is4() && !p.Addrs[0].IsUnspecified() && !p.Addrs[0].IsMulticast() &&
+		manifest.DNSLabel(p.Namespace) == "" && manifest.DNSSubdomain(p.Name) == "" && manifest.DNSSubdomain(p.Node) == ""
 }
 
 // havePodsWith reports whether each of the labels is that of some pod.

@@ -145,21 +145,20 @@ func (v *service) selectsPod(p *pod) bool {
 
 // affectedPods lists the pods that the service selects or has endpoints for, sorted by name.
 func (v *service) affectedPods() []*pod {
-	all := map[*pod]struct{}{}
+	var all []*pod
 	for _, sl := range v.slices {
-		for _, p := range sl.pods {
-			all[p] = struct{}{}
-		}
+		all = append(all, sl.pods...)
 	}
 	if len(v.selector) > 0 {
 		rarest := slices.MinFunc(v.selector, func(a, b *label) int { return cmp.Compare(len(a.pods), len(b.pods)) })
 		for _, p := range rarest.pods {
 			if v.selectsPod(p) {
-				all[p] = struct{}{}
+				all = append(all, p)
 			}
 		}
 	}
-	return sortedPods(maps.Keys(all))
+	slices.SortFunc(all, func(a, b *pod) int { return strings.Compare(a.name, b.name) })
+	return slices.Compact(all)
 }
 
 // initService builds the slices of a service that is about to be published for the first time.
@@ -204,7 +203,6 @@ type endpointGroup struct {
 	ports portSet
 	ipv6  bool
 	pods  []*pod
-	eps   []clusterparts.Endpoint
 }
 
 // reconcileSlices updates the slices of a service after the service or the given pods have changed. It works in the order of
@@ -238,7 +236,7 @@ func (t *Tracker) reconcileSlices(sp *namespace, v *service, pods []*pod) {
 				s.slice.removeEndpoint(s.index)
 			}
 			if want {
-				waiting = addToGroup(waiting, ports, ipv6, p, e)
+				waiting = addToGroup(waiting, ports, ipv6, p)
 			}
 		}
 	}
@@ -284,12 +282,12 @@ func (ref endpointRef) updateEndpoint(e *clusterparts.Endpoint) bool {
 	return true
 }
 
-func addToGroup(l []*endpointGroup, ports portSet, ipv6 bool, p *pod, e clusterparts.Endpoint) []*endpointGroup {
+func addToGroup(l []*endpointGroup, ports portSet, ipv6 bool, p *pod) []*endpointGroup {
 	i := slices.IndexFunc(l, func(b *endpointGroup) bool { return b.ipv6 == ipv6 && b.ports.key == ports.key })
 	if i < 0 {
 		i, l = len(l), append(l, &endpointGroup{ports: ports, ipv6: ipv6})
 	}
-	l[i].pods, l[i].eps = append(l[i].pods, p), append(l[i].eps, e)
+	l[i].pods = append(l[i].pods, p)
 	return l
 }
 
@@ -298,8 +296,8 @@ func (t *Tracker) placeEndpoints(sp *namespace, v *service, b *endpointGroup) {
 	limit := t.cfg.MaxPerSlice
 	fill := func(sl *managedSlice) {
 		for len(b.pods) > 0 && len(sl.pods) < limit {
-			sl.addEndpoint(b.pods[0], b.eps[0])
-			b.pods, b.eps = b.pods[1:], b.eps[1:]
+			sl.addEndpoint(b.pods[0], v.endpointOf(b.pods[0], b.ipv6))
+			b.pods = b.pods[1:]
 		}
 	}
 	mine := func(sl *managedSlice) bool { return sl.ipv6 == b.ipv6 && sl.portsKey == b.ports.key }
