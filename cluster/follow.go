@@ -9,19 +9,21 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 // loadCaches opens the caches and starts all that follows them.
 func (w *wiring) loadCaches(ctx context.Context) error {
+	v, err := view.Open(ctx, w.Share.KV, &w.Share.Tables) // first, since it begins before the store can be read
+	if err != nil {
+		return err
+	}
 	if kv, err := w.Share.KV.Get(ctx, schema.Settings); err == nil {
 		if err := w.cfg.agreedSettings().Check(kv.Value); err != nil {
+			v.Close()
 			w.stopForFault(err)
 			return err
 		}
-	}
-	v, err := view.Open(ctx, w.Share.KV, &w.Share.Tables)
-	if err != nil {
-		return err
 	}
 	w.caches.Store(v)
 	close(w.loaded)
@@ -35,8 +37,8 @@ func (w *wiring) loadCaches(ctx context.Context) error {
 
 func (w *wiring) startFollowers(v *view.View) {
 	w.planes.Start(w.ctx, dataplane.Watches{
-		Pods: v.Pods.Watch, Nodes: v.Nodes.Watch, Services: v.Services.Watch, Slices: v.Slices.Watch,
-		Namespaces: v.Namespaces.Watch, Policies: v.Policies.Watch, ClusterPolicies: v.ClusterPolicies.Watch,
+		Pods: table.WatchBorrowed(v.Pods), Nodes: v.Nodes.Watch, Services: v.Services.Watch, Slices: v.Slices.Watch,
+		Namespaces: v.Namespaces.Watch, Policies: v.Policies.Watch, ClusterPolicies: v.ClusterPolicies.Watch, PodCount: v.Pods.Len(),
 	}, w.keepRunning)
 	w.keepRunning("routes", w.network.Maintain)
 	w.keepRunning("reach", w.network.CheckReach)

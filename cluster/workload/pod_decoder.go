@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"math"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -16,14 +17,15 @@ import (
 type podDecoder struct {
 	templates map[string]*Pod // by their namespace and JSON members
 	bytes     int             // of these keys
-	key       []byte          // a buffer
+	key       []byte          // the last one that was looked up
+	last      *Pod            // the template of key, or nil
 }
 
 const maxCachedTemplateBytes = 8 << 20
 
 func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
 
-func (d *podDecoder) decodePod(data []byte) (unpack func() *Pod, err error) {
+func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err error) {
 	if k := d.decodeWithTemplate(data); k != nil {
 		return k.unpack, nil
 	}
@@ -31,7 +33,7 @@ func (d *podDecoder) decodePod(data []byte) (unpack func() *Pod, err error) {
 	if err = json.Unmarshal(data, &p); err == nil && p == nil {
 		err = errors.New("workload: a pod must be an object")
 	}
-	return func() *Pod { return p }, err
+	return func(*any) *Pod { return p }, err
 }
 
 // decodeWithTemplate returns nil unless data is a set's pod as this version of the program writes it. A cut inside a nested value
@@ -39,21 +41,22 @@ func (d *podDecoder) decodePod(data []byte) (unpack func() *Pod, err error) {
 func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	c := jsonCursor{rest: data}
 	namespace, name := c.readQuoted(`{"namespace":`), c.readString(`,"name":`)
-	members, end := c.rest, bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
-	if len(namespace) == 0 || end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
+	if len(namespace) == 0 {
 		return nil
 	}
-	c.rest = members[end:]
-	kind, created, hash := c.readQuoted(`,"origin":{"kind":`), c.readNumber(`,"created":`), c.readQuoted(`,"template":`)
-	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
-	k := &packedPod{template: d.templates[string(d.key)], name: name, number: int(c.readNumber(`,"number":`))}
+	template := d.readTemplate(&c, namespace)
+	if template == nil {
+		return nil
+	}
+	number := c.readNumber(`,"number":`)
+	k := &packedPod{template: template, name: name, number: int32(number)}
 	index, node := int(c.readNumber(`,"index":`)), c.readString(`,"node":`)
 	if !c.skipText(`},"status":{`) || !bytes.HasPrefix(c.rest, []byte(`"created":`)) {
 		return nil
 	}
 	s := c.readUsualStatus()
 	switch phase, ends := slices.Index(usualPhases[:], s.Phase), string(c.rest) == "}}"; {
-	case c.failed:
+	case c.failed || number > math.MaxInt32:
 		return nil
 	case ends && phase >= 0 && s.Stop == "" && index == 0 && node == "":
 		k.created, k.node, k.placement, k.phase = s.Created, s.Node, s.Placement, uint8(phase)
@@ -63,17 +66,37 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 			return nil
 		}
 	}
-	if k.template == nil {
-		if k.template = decodeTemplate(members[1:end]); k.template == nil {
-			return nil
-		}
-		k.template.Namespace, k.template.Origin = string(namespace), Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
-		if d.bytes += len(d.key); d.bytes > maxCachedTemplateBytes {
-			d.templates, d.bytes = map[string]*Pod{}, len(d.key)
-		}
-		d.templates[string(d.key)] = k.template
-	}
 	return k
+}
+
+// readTemplate reads from the owner to the origin's hash, or returns nil. Pods of one template tend to come in a row.
+func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
+	if d.last != nil && d.last.Namespace == string(namespace) && bytes.HasPrefix(c.rest, d.key[len(namespace):]) {
+		c.rest = c.rest[len(d.key)-len(namespace):]
+		return d.last
+	}
+	members, end := c.rest, bytes.Index(c.rest, []byte(`,"origin":{"kind":`))
+	if end < 1 || !bytes.HasPrefix(members, []byte(`,"owner":`)) {
+		return nil
+	}
+	c.rest = members[end:]
+	kind, created, hash := c.readQuoted(`,"origin":{"kind":`), c.readNumber(`,"created":`), c.readQuoted(`,"template":`)
+	if c.failed {
+		return nil
+	}
+	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
+	if d.last = d.templates[string(d.key)]; d.last != nil {
+		return d.last
+	}
+	if d.last = decodeTemplate(members[1:end]); d.last == nil {
+		return nil
+	}
+	d.last.Namespace, d.last.Origin = string(namespace), Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
+	if d.bytes += len(d.key); d.bytes > maxCachedTemplateBytes {
+		d.templates, d.bytes = map[string]*Pod{}, len(d.key)
+	}
+	d.templates[string(d.key)] = d.last
+	return d.last
 }
 
 // readUsualStatus reads the members that the status of a healthy pod has.
@@ -116,7 +139,9 @@ type jsonCursor struct {
 }
 
 func (c *jsonCursor) skipText(text string) (ok bool) {
-	c.rest, ok = bytes.CutPrefix(c.rest, []byte(text))
+	if ok = len(c.rest) >= len(text) && string(c.rest[:len(text)]) == text; ok {
+		c.rest = c.rest[len(text):]
+	}
 	return ok
 }
 
@@ -147,7 +172,10 @@ func (c *jsonCursor) readNumber(before string) uint64 {
 	if !c.skipText(before) {
 		return 0
 	}
-	after := bytes.TrimLeft(c.rest, digits)
+	after := c.rest
+	for len(after) > 0 && '0' <= after[0] && after[0] <= '9' {
+		after = after[1:]
+	}
 	n, err := strconv.ParseUint(string(c.rest[:len(c.rest)-len(after)]), 10, strconv.IntSize-1)
 	c.failed = c.failed || err != nil || c.rest[0] == '0'
 	c.rest = after

@@ -12,10 +12,10 @@ type packedPod struct {
 	template *Pod // with the namespace, and the part of the origin that the pods have in common
 
 	name, node          string
-	number              int
 	placement           uint64
 	created, readySince time.Time
 	addrs               []netip.Addr
+	number              int32
 	ready               bool
 	phase               uint8 // in usualPhases
 
@@ -32,21 +32,47 @@ type unusualFields struct {
 	status PodStatus
 }
 
-func (k *packedPod) unpack() *Pod {
+// podBuffer is the scratch of table.Codec.DecodeBorrowed.
+type podBuffer struct {
+	template *Pod // that pod is a copy of
+	pod      Pod
+}
+
+func (k *packedPod) unpack(scratch *any) *Pod {
+	if scratch == nil {
+		return k.unpackShared()
+	}
+	if *scratch == nil {
+		*scratch = new(podBuffer)
+	}
+	b := (*scratch).(*podBuffer)
+	if b.template != k.template {
+		b.template, b.pod = k.template, *k.template
+	}
+	if k.fillOwnFields(&b.pod); k.unusual != nil { // a usual pod would not overwrite all of those
+		b.template = nil
+	}
+	return &b.pod
+}
+
+func (k *packedPod) unpackShared() *Pod {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	p := k.whole.Value()
-	if p != nil {
-		return p
+	if p == nil {
+		p = new(*k.template)
+		k.fillOwnFields(p)
+		k.whole = weak.Make(p)
 	}
-	p = new(*k.template)
-	if p.Name, p.Origin.Number = k.name, k.number; k.unusual != nil {
+	return p
+}
+
+func (k *packedPod) fillOwnFields(p *Pod) {
+	if p.Name, p.Origin.Number = k.name, int(k.number); k.unusual != nil {
 		p.Origin.Index, p.Origin.Node, p.Status = k.unusual.index, k.unusual.node, k.unusual.status
 	} else {
 		s := &p.Status
 		s.Created, s.Node, s.Placement, s.Phase = k.created, k.node, k.placement, usualPhases[k.phase]
 		s.Addrs, s.Ready, s.ReadySince = k.addrs, k.ready, k.readySince
 	}
-	k.whole = weak.Make(p)
-	return p
 }

@@ -254,12 +254,13 @@ const (
 )
 
 // OpenCache returns a cache of all pods, as table.OpenCache does. Pods of one template share their maps and slices in it. It keeps
-// only what differs between them, so a *Pod that a reader holds on to takes about ten times the memory.
+// only what differs between them, so a *Pod that a reader holds on to takes about ten times the memory. table.WatchBorrowed reuses
+// only the Pod itself: its strings, maps and slices may be kept.
 func (t *Pods) OpenCache(ctx context.Context) (*table.Cache[*Pod], error) {
 	shared := table.NewOn(t.store, podPrefix,
 		table.Index[*Pod]{Name: ByNode, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Status.Node) }},
 		table.Index[*Pod]{Name: ByOwner, Keys: func(p *Pod) []string { return listUnlessEmpty(p.Owner) }})
-	shared.Logger, shared.Codec.DecodePacked = t.Logger, newPodDecoder().decodePod
+	shared.Logger, shared.Codec.DecodeBorrowed = t.Logger, newPodDecoder().decodePod
 	return table.OpenCache(ctx, shared)
 }
 

@@ -111,7 +111,7 @@ func FuzzPodDecoder(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var want *Pod
 		unpack, err := d.decodePod(data)
-		got, wantErr := unpack(), json.Unmarshal(data, &want)
+		got, wantErr := unpack(nil), json.Unmarshal(data, &want)
 		if (err == nil) != (wantErr == nil && want != nil) || err == nil && !reflect.DeepEqual(got, want) {
 			t.Errorf("%+v, %v\nwant %+v, %v", got, err, want, wantErr)
 		}

@@ -4,6 +4,7 @@ package dataplane
 import (
 	"context"
 	"net/netip"
+	"unique"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
@@ -18,19 +19,21 @@ import (
 
 // Watches are the rows that concern the node's network.
 type Watches struct {
-	Pods            clusterparts.Watch[*workload.Pod]
+	Pods            clusterparts.Watch[*workload.Pod] // without Reset; the values may be borrowed
 	Nodes           clusterparts.Watch[state.NodeInfo]
 	Services        clusterparts.Watch[clusterparts.Service]
 	Slices          clusterparts.Watch[clusterparts.EndpointSlice]
 	Namespaces      clusterparts.Watch[clusterparts.Namespace]
 	Policies        clusterparts.Watch[netpolicy.NetworkPolicy]
 	ClusterPolicies clusterparts.Watch[netpolicy.ClusterPolicy]
+
+	PodCount int // about how many the first snapshot has
 }
 
 // Routes lead to the pods of other nodes, and from the host ports to those of this one.
 type Routes interface {
 	SetNode(name string, s state.NodeStatus) // zero: it is gone
-	SetPod(key string, p *workload.Pod)      // nil: it is gone
+	SetPod(key string, p *workload.Pod)      // nil: it is gone; p must not be kept
 	Sync()
 }
 
@@ -66,10 +69,10 @@ func (p *Planes) Start(ctx context.Context, w Watches, keepRunning func(name str
 	follow := func(name string, sync func(uint64) error, inputs ...clusterparts.Input) { // the inputs remember their keys
 		keepRunning(name, func(ctx context.Context) error { return clusterparts.Follow(ctx, sync, inputs...) })
 	}
-	f := &feeder{Planes: p, pods: byPod[seenPod]{}, nodes: map[string]state.NodeInfo{}}
+	f := &feeder{Planes: p, pods: make(map[string]seenPod, w.PodCount), traits: unique.Make(podTraits{}), nodes: map[string]state.NodeInfo{}}
 	follow("tables", f.syncTables, f.tableInputs(w)...)
 	if p.Policy != nil {
-		f := &policyFeeder{Planes: p, hasAddrs: byPod[bool]{}, namespaces: map[string]clusterparts.Namespace{}}
+		f := &policyFeeder{Planes: p, hasAddrs: make(map[string]bool, w.PodCount), podsIn: map[string]int{}, namespaces: map[string]clusterparts.Namespace{}}
 		follow("policies", f.syncPolicies, f.tableInputs(ctx, w)...)
 	}
 	if p.Endpoints != nil {

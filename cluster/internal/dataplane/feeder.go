@@ -2,7 +2,7 @@ package dataplane
 
 import (
 	"errors"
-	"strings"
+	"maps"
 	"unique"
 
 	"github.com/clusterparts/clusterparts"
@@ -17,7 +17,8 @@ type feeder struct {
 	*Planes
 
 	synced bool
-	pods   byPod[seenPod]
+	pods   map[string]seenPod
+	traits unique.Handle[podTraits] // the last, which the next pod is likely to have
 	nodes  map[string]state.NodeInfo
 }
 
@@ -32,43 +33,24 @@ type podTraits struct {
 	hasAddrs, hasHostPorts bool
 }
 
-// byPod is by namespace and name, since a key would be one more string for each pod.
-type byPod[V any] map[string]map[string]V
-
-// swap returns the previous value.
-func (m byPod[V]) swap(p *workload.Pod, v V) (old V, had bool) {
-	if m[p.Namespace] == nil {
-		m[p.Namespace] = map[string]V{}
-	}
-	names := m[p.Namespace]
-	old, had = names[p.Name]
-	names[p.Name] = v
-	return old, had
-}
-
-func (m byPod[V]) remove(key string) (namespace string, had bool) {
-	namespace, name, _ := strings.Cut(key, "/")
-	_, had = m[namespace][name]
-	if delete(m[namespace], name); len(m[namespace]) == 0 {
-		delete(m, namespace)
-	}
-	return namespace, had
-}
-
 // rememberPod returns the traits of the previous version, or zero.
-func (f *feeder) rememberPod(p *workload.Pod) (old podTraits) {
+func (f *feeder) rememberPod(key string, p *workload.Pod) (old podTraits) {
 	traits := podTraits{events.StateOf(p), len(p.Status.Addrs) > 0, len(p.HostPorts) > 0}
 	traits.Placement = 0
-	if seen, had := f.pods.swap(p, seenPod{p.Status.Placement, unique.Make(traits)}); had {
+	if f.traits.Value() != traits {
+		f.traits = unique.Make(traits)
+	}
+	if seen, had := f.pods[key]; had {
 		old = seen.traits.Value()
 		old.Placement = seen.placement
 	}
+	f.pods[key] = seenPod{p.Status.Placement, f.traits}
 	return old
 }
 
 func (f *feeder) tableInputs(w Watches) []clusterparts.Input {
 	inputs := []clusterparts.Input{
-		clusterparts.In(w.Pods, f.feedPod, f.withdrawPod),
+		podInput(w.Pods, maps.Keys(f.pods), f.feedPod, f.withdrawPod),
 		clusterparts.In(w.Nodes, f.feedNode, f.withdrawNode),
 	}
 	if f.Endpoints != nil {
@@ -87,8 +69,8 @@ func (f *feeder) recordsEventsOf(node string) bool {
 	return f.synced && (!f.IsWorker || node == f.Node)
 }
 
-func (f *feeder) feedPod(p *workload.Pod) error {
-	key, old := p.Key(), f.rememberPod(p)
+func (f *feeder) feedPod(key string, p *workload.Pod) error {
+	old := f.rememberPod(key, p)
 	if p.HostNetwork { // it listens on the machine's ports itself
 		f.Routes.SetPod(key, nil)
 	} else if len(p.HostPorts) > 0 || old.hasHostPorts {
@@ -107,9 +89,10 @@ func (f *feeder) feedPod(p *workload.Pod) error {
 }
 
 func (f *feeder) withdrawPod(key string) error {
-	if _, had := f.pods.remove(key); !had {
+	if _, had := f.pods[key]; !had {
 		return nil
 	}
+	delete(f.pods, key)
 	f.Routes.SetPod(key, nil)
 	if f.recordsEventsOf("") {
 		f.Events.RecordPod(key, events.PodState{}, nil)

@@ -3,7 +3,9 @@ package dataplane
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -15,13 +17,14 @@ import (
 type policyFeeder struct {
 	*Planes
 
-	hasAddrs   byPod[bool]
+	hasAddrs   map[string]bool // by pod
+	podsIn     map[string]int  // by namespace
 	namespaces map[string]clusterparts.Namespace
 }
 
 func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterparts.Input {
 	return []clusterparts.Input{
-		clusterparts.In(w.Pods, f.feedPod, f.withdrawPod),
+		podInput(w.Pods, maps.Keys(f.hasAddrs), f.feedPod, f.withdrawPod),
 		clusterparts.In(w.Nodes, func(i state.NodeInfo) error { return f.feedNode(ctx, i) }, f.Policy.DeleteNode),
 		clusterparts.In(w.Namespaces, f.feedNamespace, f.withdrawNamespace),
 		clusterparts.In(w.Policies, f.Policy.SetPolicy, f.Policy.DeletePolicy),
@@ -29,23 +32,31 @@ func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterpart
 	}
 }
 
-func (f *policyFeeder) feedPod(p *workload.Pod) (err error) {
-	hadAddrs, had := f.hasAddrs.swap(p, len(p.Status.Addrs) > 0)
-	if !had && len(f.hasAddrs[p.Namespace]) == 1 {
-		err = f.refreshNamespace(p.Namespace)
+func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
+	hadAddrs, had := f.hasAddrs[key]
+	if f.hasAddrs[key] = len(p.Status.Addrs) > 0; !had {
+		if f.podsIn[p.Namespace]++; f.podsIn[p.Namespace] == 1 {
+			err = f.refreshNamespace(p.Namespace)
+		}
 	}
 	switch {
 	case len(p.Status.Addrs) > 0:
 		return errors.Join(err, f.Policy.SetPod(podForNetwork(p, f.Mode)))
 	case hadAddrs:
-		return f.Policy.DeletePod(p.Key())
+		return f.Policy.DeletePod(key)
 	}
 	return err
 }
 
 func (f *policyFeeder) withdrawPod(key string) error {
 	err := f.Policy.DeletePod(key)
-	if namespace, had := f.hasAddrs.remove(key); had && f.hasAddrs[namespace] == nil {
+	if _, had := f.hasAddrs[key]; !had {
+		return err
+	}
+	delete(f.hasAddrs, key)
+	namespace, _, _ := strings.Cut(key, "/")
+	if f.podsIn[namespace]--; f.podsIn[namespace] == 0 {
+		delete(f.podsIn, namespace)
 		return errors.Join(err, f.refreshNamespace(namespace))
 	}
 	return err
@@ -67,7 +78,7 @@ func (f *policyFeeder) refreshNamespace(name string) error {
 	switch row, ok := f.namespaces[name]; {
 	case ok:
 		return f.Policy.SetNamespace(row)
-	case f.hasAddrs[name] != nil:
+	case f.podsIn[name] > 0:
 		return f.Policy.SetNamespace(clusterparts.Namespace{Name: name, Labels: clusterparts.Labels{clusterparts.LabelNamespaceName: name}})
 	}
 	return f.Policy.DeleteNamespace(name)

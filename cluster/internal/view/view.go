@@ -4,6 +4,7 @@ package view
 import (
 	"context"
 	"errors"
+	"iter"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/state"
@@ -33,10 +34,15 @@ type anyCache interface {
 	Close() error
 }
 
-// Open returns once the tables are loaded. ctx limits only that wait.
+// Open returns once the tables are loaded, with all that was written before the call. ctx limits only that wait.
 func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err error) {
 	v = &View{}
-	if v.Pods, err = t.Pods.OpenCache(ctx); err != nil {
+	pods := t.Pods
+	replica, isServer := store.(*raftstore.Store)
+	if isServer { // so that one core decodes the pods while another replays the log, or the store waits for a leader
+		pods = workload.NewTablesOn(localWatches{replica}, pods.Logger).Pods
+	}
+	if v.Pods, err = pods.OpenCache(ctx); err != nil {
 		return nil, err
 	}
 	v.caches = append(v.caches, v.Pods)
@@ -45,11 +51,21 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 		addCache(ctx, v, &v.Volumes, table.NewOn[workload.PersistentVolume](store, t.PersistentVolumes.Prefix())),
 		addCache(ctx, v, &v.Slices, t.Slices), addCache(ctx, v, &v.Namespaces, t.Namespaces),
 		addCache(ctx, v, &v.Policies, t.Policies), addCache(ctx, v, &v.ClusterPolicies, t.ClusterPolicies))
+	if err == nil && isServer { // the other snapshots are linearizable
+		err = v.Pods.WaitRevision(ctx, v.Claims.Revision())
+	}
 	if err != nil {
 		v.Close()
 		return nil, err
 	}
 	return v, nil
+}
+
+// localWatches begin with what the replica has, however old that is.
+type localWatches struct{ table.Store }
+
+func (s localWatches) Watch(ctx context.Context, r raftstore.Range, opts ...raftstore.WatchOption) iter.Seq2[clusterparts.Event[raftstore.KV], error] {
+	return s.Store.Watch(ctx, r, append(opts, raftstore.Local())...)
 }
 
 func addCache[T any](ctx context.Context, v *View, into **table.Cache[T], t *table.Table[T]) (err error) {

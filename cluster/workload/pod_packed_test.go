@@ -1,0 +1,45 @@
+package workload
+
+import (
+	"encoding/json"
+	"fmt"
+	"reflect"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		usual := rowHead + rowStatus + `,"phase":"Running"}}`
+		rows := []string{
+			rowHead + rowStatus + `,"phase":"Running","addrs":["10.0.0.1"],"ready":true}}`, usual, rowsWithStatus[1], usual,
+			strings.Replace(usual, `"a"`, `"b"`, 1), strings.Replace(usual, `/o`, `/other`, 1),
+		}
+		store := raftstoretest.New(t, 1).Leader()
+		for i, row := range rows {
+			store.Put(t.Context(), fmt.Sprint(podPrefix, "a/", i), []byte(row))
+		}
+		cache, err := NewTables(store, nil).Pods.OpenCache(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer cache.Close()
+		buffers := map[*Pod]bool{}
+		for ev := range table.WatchBorrowed(cache)(t.Context()) {
+			var want *Pod
+			if json.Unmarshal([]byte(rows[0]), &want); !reflect.DeepEqual(ev.Value, want) {
+				t.Errorf("%+v\nwant %+v", ev.Value, want)
+			}
+			if buffers[ev.Value], rows = true, rows[1:]; len(rows) == 0 {
+				break
+			}
+		}
+		if len(buffers) != 1 {
+			t.Errorf("the watch has used %d buffers", len(buffers))
+		}
+	})
+}
