@@ -148,7 +148,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	watching, stopWatching := context.WithCancel(ctx)
 	ended, unhealthy := make(chan error, 1), make(chan error, 2)
 	beside.Go(func() { c.watch(watching, &beside, r, run, unhealthy) })
-	call := bindRunner(g.run, &r)
+	_, call := bindRunner(g.run, r)
 	beside.Go(func() { ended <- call(ctx) })
 	var failure error
 	var grace <-chan time.Time

@@ -44,15 +44,14 @@ type runSupervisor struct {
 	failure  error // the probe that the pod was stopped for
 }
 
-// beginRun calls Config.Run once, and passes the results of endRun to then, in another goroutine. The caller has to wake the
+// beginRun makes the call of bindRunner once, and passes the results of endRun to then, in another goroutine. The caller has to wake the
 // supervisor when the verdict changes or the agent stops.
-func (w *worker) beginRun(p *workload.Pod, r *runner.Running, then func(exit *workload.Exit, refusal error)) *runSupervisor {
+func (w *worker) beginRun(p *workload.Pod, r *runner.Running, call func(context.Context) error, then func(*workload.Exit, error)) *runSupervisor {
 	s := &runSupervisor{
 		worker: w, placed: p, output: w.agent.cfg.Logs.Writer(p), then: then,
 		killed: make(chan struct{}), ended: make(chan error, 1), unhealthy: make(chan error, 1),
 	}
 	s.ctx, s.stop = context.WithCancelCause(context.Background())
-	call := bindRunner(w.agent.cfg.Run, r)
 	r.Kill = s.killed
 	run := w.agent.runs.Begin(s.ctx, r, s.output)
 	run.OnEnforces = w.reportUnenforced
@@ -153,17 +152,17 @@ func (w *worker) offerGroup(outer *podrun.Run, stopProbing func()) {
 	}
 }
 
-// bindRunner returns the call of a runner with r. Any other way would keep two more copies on the stack. A panic
+// bindRunner returns a copy of r, and the call of a runner with that. Any other way would keep two more copies on the stack. A panic
 // becomes an error, and its stack goes to the pod's log.
-func bindRunner(run func(context.Context, runner.Running) error, r *runner.Running) func(context.Context) error {
-	return func(ctx context.Context) (err error) {
+func bindRunner(run func(context.Context, runner.Running) error, r runner.Running) (*runner.Running, func(context.Context) error) {
+	return &r, func(ctx context.Context) (err error) {
 		defer func() {
 			if p := recover(); p != nil {
 				err = fmt.Errorf("panic: %v", p)
 				fmt.Fprintf(r.Log, "%v\n%s", err, debug.Stack())
 			}
 		}()
-		return run(ctx, *r)
+		return run(ctx, r)
 	}
 }
 

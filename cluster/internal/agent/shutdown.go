@@ -142,8 +142,7 @@ func (a *Agent) killDetached() map[string]*workload.Pod {
 			continue
 		}
 		wg.Go(func() {
-			r := a.describe(p)
-			call := bindRunner(a.cfg.Run, r)
+			r, call := bindRunner(a.cfg.Run, *a.describe(p))
 			r.Resumed, r.Kill = true, ctx.Done()
 			run := a.runs.Begin(ctx, r, a.cfg.Logs.Writer(p))
 			newWorker(a, p.Key(), p).offerGroup(run, func() {})

@@ -242,11 +242,12 @@ func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
 		cancel()
 		return false
 	}
+	r, call := bindRunner(w.agent.cfg.Run, *r)
 	if isFirst {
 		p = w.keepOneCopy(r)
 		w.cancelAtOtherVerdict(p, keepRunning, cancel)
 	}
-	s := w.beginRun(p, r, func(exit *workload.Exit, refusal error) {
+	s := w.beginRun(p, r, call, func(exit *workload.Exit, refusal error) {
 		if refusal != nil {
 			w.reportRefusal(refusal)
 		}
@@ -338,8 +339,9 @@ func (w *worker) stopLeftover(p *workload.Pod) {
 	if err := w.connect(context.Background(), r); err != nil {
 		w.log.Warn("pod is stopped without its namespace", "pod", w.key, "error", err)
 	}
+	r, call := bindRunner(w.agent.cfg.Run, *r)
 	stopped := make(chan struct{})
-	w.beginRun(p, r, func(*workload.Exit, error) { close(stopped) }).wake() // it starts nothing
+	w.beginRun(p, r, call, func(*workload.Exit, error) { close(stopped) }).wake() // it starts nothing
 	<-stopped
 }
 

@@ -24,7 +24,7 @@ func (r *Run) Probe(ctx context.Context, pod *runner.Running, p *workload.Probe,
 	defer cancel()
 	switch {
 	case p.TCP || p.HTTP != "":
-		return pod.Check(ctx, *p)
+		return checkPort(ctx, pod, p)
 	case len(p.Command) == 0:
 		return retry.CatchPanic(func() error { return fallback(ctx, *pod) })
 	}
@@ -36,6 +36,13 @@ func (r *Run) Probe(ctx context.Context, pod *runner.Running, p *workload.Probe,
 		return errors.New("a probe's Command needs a runner that executes commands, such as cluster.Processes, and a pod that has started")
 	}
 	return retry.CatchPanic(func() error { return exec(ctx, runner.Exec{Command: p.Command}) })
+}
+
+// checkPort is not inlined, so that other checks do not grow a stack for its copies of the Running.
+//
+//go:noinline
+func checkPort(ctx context.Context, pod *runner.Running, p *workload.Probe) error {
+	return pod.Check(ctx, *p)
 }
 
 // Exec runs a command beside the pod. It ends with the run at the latest.
