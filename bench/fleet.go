@@ -114,6 +114,10 @@ func (a *fleetArea) rows() []row {
 	harm := func(what, step string) row {
 		return fleetRow("largest: "+what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0), large(step, "harmed"))
 	}
+	deaths := func(group string, r *fleetRun) row {
+		return fleetRow(group+": a tenth of the workers die, until their pods are ready elsewhere", "s", "twice Failover", ratioAtMost(1),
+			fleetFigure{r, "deaths", "seconds", 1}, fleetFigure{r, "deaths", "limitSeconds", 1})
+	}
 	againstKube := func(work, unit string, goal target, name string) row {
 		r := fleetRow(work, unit, kubeControlPlane, goal, fleetFigure{&a.compared, "fill", name, 1})
 		r.theirs = func(ctx context.Context) (float64, error) {
@@ -134,9 +138,9 @@ func (a *fleetArea) rows() []row {
 		fleetRow("largest: the busiest server's CPU for a pod", "ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),
 		fleetRow("largest: one worker stalls, starts of other pods that wait", "starts", "", figureAtMost(0), large("stall", "delayed")),
 		harm("a server is killed", "kill-server"), harm("the leader is killed", "kill-leader"), harm("all servers are killed and restart", "restart-servers"),
-		fleetRow("largest: a tenth of the workers die, until their pods are ready elsewhere", "s", "twice Failover", ratioAtMost(1),
-			large("deaths", "seconds"), large("deaths", "limitSeconds")),
+		deaths("largest", &a.large),
 	}, costs("middle", &a.middle), []row{
+		deaths("middle", &a.middle),
 		fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}),
 		fleetRow("crowded: all pods are ready", "s", "", target{}, fleetFigure{&a.crowded, "fill", "seconds", 1}),
 		againstKube("compared: the servers' CPU for a pod, from Put to ready", "ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),
