@@ -42,7 +42,8 @@ type session struct {
 
 	promised                watch.Revision // by the results of calls
 	subscribed, hasCaughtUp atomic.Bool
-	servedFor               atomic.Int64 // from began until the server was last found Up and feeding it
+	servedFor               atomic.Int64  // from began until the server was last found Up and feeding it
+	goodKeyRow              atomic.Uint64 // its revision, so that a renewal need not decode it
 	guests                  atomic.Int32
 }
 
@@ -123,11 +124,17 @@ func (d *Dispatcher) hideOwnEnd(err error) error {
 
 // checkKey ends the session unless the worker's key is still good.
 func (s *session) checkKey(ctx context.Context) error {
-	err := s.readKey(ctx, s.worker, s.row.Credential)
-	if err != nil {
-		s.link.End(err)
+	_, noRevocation := s.cfg.Store.Get(ctx, schema.Grants+s.row.Credential, raftstore.Local())
+	kv, err := s.cfg.Store.Get(ctx, schema.WorkerKeys+s.worker, raftstore.Local())
+	if err == nil && kv.Mod == s.goodKeyRow.Load() && errors.Is(noRevocation, raftstore.ErrNotFound) {
+		return nil
 	}
-	return err
+	if err := s.readKey(ctx, s.worker, s.row.Credential); err != nil {
+		s.link.End(err)
+		return err
+	}
+	s.goodKeyRow.Store(kv.Mod)
+	return nil
 }
 
 // newSession ends the worker's earlier one.

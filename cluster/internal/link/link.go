@@ -232,6 +232,7 @@ func (l *Link) serveCall(id uint32, request []byte) {
 	}
 	l.servedCalls, l.servedBytes = l.servedCalls+1, l.servedBytes+len(request)
 	l.goServe(func() {
+		growStack(0)
 		reply := l.cfg.Answer(l.ctx, request)
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -263,4 +264,12 @@ func (l *Link) goServe(serve func()) {
 			l.End(err)
 		}
 	})
+}
+
+// growStack does that once, while there is nothing to copy. Otherwise a call doubles its stack several times, deep in the decoding of JSON.
+//
+//go:noinline
+func growStack(i int) byte {
+	var room [6 << 10]byte
+	return room[i]
 }

@@ -27,34 +27,34 @@ func Call[Args, Result any](ctx context.Context, u *Uplink, m workerapi.Method[A
 
 // callWithin leaves a server that has not answered within patience, unless that is 0.
 func callWithin[Args, Result any](ctx context.Context, u *Uplink, patience time.Duration, m workerapi.Method[Args, Result], args Args) (r Result, _ error) {
-	err := u.repeatCall(ctx, patience, func(c *connection) (err error) {
+	err := u.repeatCall(ctx, func(c *connection) (err error) {
+		defer c.leaveIfSilent(patience)()
 		r, err = m.Call(ctx, c.Call, args)
 		return err
 	})
 	return r, err
 }
 
-func (u *Uplink) repeatCall(ctx context.Context, patience time.Duration, call func(*connection) error) error {
+func (u *Uplink) repeatCall(ctx context.Context, call func(*connection) error) error {
 	for pause := (retry.Backoff{First: 5 * time.Millisecond, Max: u.timings.Heartbeat / 2}); ; retry.Sleep(ctx, pause.Next()) {
 		c, err := u.awaitConnection(ctx)
 		if err != nil {
 			return err
 		}
-		if err = c.callOrLeave(patience, call); !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) && !errors.Is(err, workerapi.ErrUnavailable) {
+		if err = call(c); !errors.Is(err, link.ErrBroken) && !errors.Is(err, link.ErrBusy) && !errors.Is(err, workerapi.ErrUnavailable) {
 			return err
 		}
 	}
 }
 
-// callOrLeave stays with a server whose updates keep coming, for up to three times the patience. That one has a majority, and is only
+// leaveIfSilent stays with a server whose updates keep coming, for up to three times the patience. That one has a majority, and is only
 // busy, or the worker is: new connections would make it worse.
-func (c *connection) callOrLeave(patience time.Duration, call func(*connection) error) error {
+func (c *connection) leaveIfSilent(patience time.Duration) (hasAnswered func()) {
 	if patience == 0 {
-		return call(c)
+		return func() {}
 	}
 	answered, answer := context.WithCancel(context.Background())
-	defer answer()
-	defer time.AfterFunc(patience, func() {
+	silence := time.AfterFunc(patience, func() {
 		for limit := time.Now().Add(2 * patience); ; {
 			left := min(patience-time.Since(*cmp.Or(c.fedAt.Load(), new(time.Time))), time.Until(limit))
 			if left <= 0 {
@@ -64,8 +64,8 @@ func (c *connection) callOrLeave(patience time.Duration, call func(*connection) 
 				return
 			}
 		}
-	}).Stop()
-	return call(c)
+	})
+	return func() { silence.Stop(); answer() }
 }
 
 var errSilent = errors.New("the server does not answer, or has no majority")
@@ -82,7 +82,7 @@ func (u *Uplink) awaitConnection(ctx context.Context) (*connection, error) {
 
 // DialAddon connects to an addon of the worker's server.
 func (u *Uplink) DialAddon(ctx context.Context, addon string) (stream net.Conn, _ error) {
-	err := u.repeatCall(ctx, 0, func(c *connection) error {
+	err := u.repeatCall(ctx, func(c *connection) error {
 		s := c.Open(workerapi.Addon + addon[:min(len(addon), 64)])
 		stop := context.AfterFunc(ctx, func() { s.Close() })
 		var refusal *workerapi.Failure

@@ -16,7 +16,8 @@ import (
 // Register begins a session.
 func (u *Uplink) Register(ctx context.Context, r heartbeat.Registration) (s heartbeat.Session, _ error) {
 	began := time.Now()
-	err := u.repeatCall(ctx, u.timings.WorkerLease(), func(c *connection) (err error) {
+	err := u.repeatCall(ctx, func(c *connection) (err error) {
+		defer c.leaveIfSilent(u.timings.WorkerLease())()
 		waited := time.Since(began)
 		s, err = workerapi.Register.Call(ctx, c.Call, r)
 		s.Lease.Left += waited
@@ -28,9 +29,14 @@ func (u *Uplink) Register(ctx context.Context, r heartbeat.Registration) (s hear
 
 // Renew goes on beyond the lease's end. A new leader gives each lease its whole time again, so after an outage of the servers the
 // session is still there, and no row has to change.
-func (u *Uplink) Renew(ctx context.Context, lease raftstore.LeaseID, _ time.Time) (left time.Duration, _ error) {
+func (u *Uplink) Renew(ctx context.Context, lease raftstore.LeaseID, validUntil time.Time) (left time.Duration, _ error) {
 	began := time.Now()
-	err := u.repeatCall(ctx, u.timings.Failover/5, func(c *connection) (err error) { // the longest that an election should take
+	err := u.repeatCall(ctx, func(c *connection) (err error) {
+		patience := u.timings.Failover / 5 // the longest that an election should take
+		if time.Now().After(validUntil) {  // haste saves nothing now, and after an outage every server is slow
+			patience = u.timings.WorkerLease()
+		}
+		defer c.leaveIfSilent(patience)()
 		waited := time.Since(began) // the lease counts from when this attempt is sent
 		left, err = workerapi.Renew.Call(ctx, c.Call, lease)
 		left += waited

@@ -92,7 +92,8 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 	if u.cfg.Credentials.Cluster() == "" {
 		fault = u.presentToken(ctx)
 	}
-	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2, Max: min(u.timings.Lease/3, 10*time.Second)}); fault == nil; {
+	// The longest pause is within the lease that a new leader gives. A shorter one has thousands crowd the servers while those load.
+	for pause := (retry.Backoff{First: u.timings.Heartbeat / 2, Max: min(u.timings.Lease, 10*time.Second)}); fault == nil; {
 		began := time.Now()
 		c, err := u.connectToServer(ctx)
 		if err == nil {
