@@ -11,8 +11,10 @@ import (
 
 // repeater is a loop that has no goroutine while it pauses. That of a probe would keep the large stack of its last check.
 type repeater struct {
-	ctx   context.Context
-	wg    *sync.WaitGroup
+	ctx context.Context
+	wg  *sync.WaitGroup
+
+	mu    sync.Mutex // also puts a round after the last one when a third goroutine has set the timer
 	timer *time.Timer
 }
 
@@ -35,13 +37,18 @@ func newRepeater(ctx context.Context, wg *sync.WaitGroup, round func(*repeater))
 
 // pause returns at once. Whoever closes unless, which may be nil, calls hurry afterwards.
 func (r *repeater) pause(d time.Duration, unless <-chan struct{}) {
-	if r.timer.Reset(d); r.ctx.Err() != nil || chans.IsClosed(unless) {
-		r.hurry()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.ctx.Err() != nil || chans.IsClosed(unless) {
+		d = 0
 	}
+	r.timer.Reset(d)
 }
 
 // hurry ends the present pause, if there is one.
 func (r *repeater) hurry() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if r.timer.Stop() {
 		r.timer.Reset(0)
 	}
