@@ -1,0 +1,160 @@
+package apiserver
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// requestTimeout is for all but streams.
+const requestTimeout = time.Minute
+
+func (w *wiring) openListener() (err error) {
+	if w.cfg.Listen == "" {
+		return nil
+	}
+	if w.listener, err = w.cfg.Network.Listen(w.life, "tcp", w.cfg.Listen); err != nil {
+		return fmt.Errorf("apiserver: %w", err)
+	}
+	w.closers = append(w.closers, func() { w.listener.Close() })
+	w.addr, _ = netip.ParseAddrPort(w.listener.Addr().String())
+	return nil
+}
+
+func (w *wiring) serveListener() {
+	var connections sync.WaitGroup
+	defer connections.Wait()
+	server := &http.Server{
+		Handler: w, TLSConfig: w.tls, ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 90 * time.Second, MaxHeaderBytes: 256 << 10,
+		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: 1000, SendPingTimeout: 2 * time.Minute, WriteByteTimeout: requestTimeout},
+		ErrorLog:    slog.NewLogLogger(w.cfg.Logger.Handler(), slog.LevelDebug), // anybody can fail a handshake
+		BaseContext: func(net.Listener) context.Context { return w.life },
+		ConnState: func(_ net.Conn, s http.ConnState) {
+			if s == http.StateNew {
+				connections.Add(1)
+			} else if s == http.StateClosed || s == http.StateHijacked {
+				connections.Done()
+			}
+		},
+	}
+	defer server.Close()
+	defer context.AfterFunc(w.life, func() { w.listener.Close() })()
+	w.stop(fmt.Errorf("apiserver: %w", server.ServeTLS(w.listener, "", "")))
+}
+
+func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
+	out.Header().Set("Cache-Control", "no-cache, private")
+	out.Header().Set("X-Content-Type-Options", "nosniff")
+	q, err := kube.ParseRequest(r)
+	if r.TLS == nil {
+		err = apierrors.NewBadRequest("the API is served only with TLS")
+	}
+	if w.requests.all.Add(1); err == nil {
+		err = retry.CatchPanic(func() error { return w.serveRequest(out, r, q) })
+	}
+	if err == nil {
+		return
+	}
+	switch code := kube.StatusOf(err).Code; {
+	case code == http.StatusUnauthorized, code == http.StatusForbidden, code == http.StatusTooManyRequests:
+		w.requests.refused.Add(1)
+	case code == http.StatusInternalServerError:
+		w.cfg.Logger.Warn("a request to the API has failed", "verb", q.Verb, "path", q.Path, "error", err)
+		fallthrough
+	case code > http.StatusInternalServerError:
+		w.requests.failed.Add(1)
+	}
+	kube.WriteError(out, err)
+}
+
+func (w *wiring) serveRequest(out http.ResponseWriter, r *http.Request, q *kube.Request) error {
+	if !w.requests.begin() {
+		return clusterparts.ErrClosed
+	}
+	defer w.requests.running.Done()
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	defer context.AfterFunc(w.life, cancel)()
+	if q.IsStream() {
+		w.requests.streams.Add(1)
+		defer w.requests.streams.Add(-1)
+	} else {
+		ctx, cancel = context.WithTimeout(ctx, requestTimeout)
+		defer cancel()
+		defer cutOffWhenLate(out)()
+	}
+	return w.guard(out, r.WithContext(ctx), q, w.routeRequest)
+}
+
+// cutOffWhenLate frees the request of a client that does not send or read. With HTTP/2, setting deadlines at once would cost each request
+// two messages to its connection's goroutine.
+func cutOffWhenLate(out http.ResponseWriter) (finish func()) {
+	done := make(chan struct{})
+	timer := time.AfterFunc(requestTimeout+5*time.Second, func() {
+		defer close(done)
+		c := http.NewResponseController(out)
+		_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now()) // an application's own server may have none
+	})
+	return func() {
+		if !timer.Stop() {
+			<-done
+		}
+	}
+}
+
+func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.Request) error {
+	first, _, _ := strings.Cut(strings.TrimPrefix(q.Path, "/"), "/")
+	if w.routes[first] == nil {
+		return kube.ErrNoRoute
+	}
+	if q.Resource != "" {
+		if err := w.waitReady(r.Context()); err != nil {
+			return err
+		}
+	}
+	return w.routes[first](out, r, q)
+}
+
+// requests counts them, and lets Close wait for those that came through Server.Handler or have taken their connection over.
+type requests struct {
+	all, refused, failed atomic.Uint64
+	streams              atomic.Int64
+	running              sync.WaitGroup
+
+	mu     sync.Mutex
+	closed bool
+}
+
+func (r *requests) begin() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.closed {
+		r.running.Add(1)
+	}
+	return !r.closed
+}
+
+func (r *requests) closeAndWait() {
+	r.mu.Lock()
+	r.closed = true
+	r.mu.Unlock()
+	r.running.Wait()
+}
+
+func (w *wiring) stats() Stats {
+	r := &w.requests
+	return Stats{r.all.Load(), r.refused.Load(), r.failed.Load(), int(r.streams.Load()), w.leading.Load()}
+}

@@ -1,0 +1,125 @@
+package kube
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"encoding/hex"
+	"hash/crc32"
+	"strconv"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	kjson "sigs.k8s.io/json"
+
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Version is a resourceVersion: a revision of the store, and below it a place among the objects that this revision has changed. So a
+// watch can resume amid a transaction.
+type Version uint64
+
+const (
+	placeBits = 20
+	lastPlace = 1<<placeBits - 1
+)
+
+// ListVersion is after all changes of a revision.
+func ListVersion(rev raftstore.Revision) Version { return Version(rev<<placeBits | lastPlace) }
+
+// VersionOf returns that of an object. The one before it is for the deletion of its predecessor.
+func VersionOf(rev raftstore.Revision, name Name) Version {
+	return Version(rev<<placeBits | uint64(crc32.ChecksumIEEE([]byte(name.String())))%(lastPlace-1) | 1)
+}
+
+// Revision returns that of the store.
+func (v Version) Revision() raftstore.Revision { return uint64(v) >> placeBits }
+
+func (v Version) String() string { return strconv.FormatUint(uint64(v), 10) }
+
+// UID returns that of the object of a row. part tells apart the objects of one row. The cluster's ID has no part in it: a restore
+// changes that, and all owners would seem to be gone. Stored objects carry the result, so it must never change.
+func UID(rowKey string, created raftstore.Revision, part string) types.UID {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(rowKey+"\x00"+part), created))
+	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80 // RFC 9562, version 8
+	h := hex.EncodeToString(sum[:16])
+	return types.UID(h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:])
+}
+
+// Entry is one version of an object, encoded once for all who get it. Nobody modifies it once its view has returned it.
+type Entry struct {
+	Meta    *metav1.ObjectMeta
+	Version Version
+	JSON    []byte
+	// Derived means that the object goes with another one, and cannot be deleted by itself.
+	Derived bool
+	// Fields has those of Type.Fields, if the view has them at hand.
+	Fields map[string]string
+
+	metaEnd int // in JSON
+}
+
+// NewEntry takes meta over. rev is the newest revision of the keys that can change the object. Each of parts is a JSON object on one
+// line with some of the other members; one has apiVersion and kind.
+func NewEntry(meta *metav1.ObjectMeta, rev raftstore.Revision, parts ...[]byte) *Entry {
+	e, size := &Entry{}, 1
+	for _, part := range parts {
+		size += len(part)
+	}
+	e.encodeMeta(meta, VersionOf(rev, NameOf(meta)), size)
+	for _, part := range parts {
+		if len(part) > len("{}") {
+			e.JSON = append(append(e.JSON, ','), part[1:len(part)-1]...)
+		}
+	}
+	e.JSON = append(e.JSON, '}')
+	return e
+}
+
+// EntryOf is NewEntry for a whole object.
+func EntryOf(o *Object, rev raftstore.Revision) *Entry {
+	return NewEntry(MetaOf(o), rev, Encode(Without(o, "metadata")))
+}
+
+const metaStart = `{"metadata":`
+
+func (e *Entry) encodeMeta(meta *metav1.ObjectMeta, v Version, room int) {
+	if e.Meta, e.Version, meta.ResourceVersion = meta, v, ""; v.Revision() > 0 {
+		meta.ResourceVersion = v.String()
+	}
+	encoded := Encode(meta)
+	e.metaEnd = len(metaStart) + len(encoded)
+	e.JSON = append(append(make([]byte, 0, e.metaEnd+room), metaStart...), encoded...)
+}
+
+// At returns the entry with another version.
+func (e *Entry) At(v Version) *Entry {
+	if v == e.Version {
+		return e
+	}
+	moved, rest := *e, e.JSON[e.metaEnd:]
+	moved.encodeMeta(new(*e.Meta), v, len(rest))
+	moved.JSON = append(moved.JSON, rest...)
+	return &moved
+}
+
+// MetaJSON returns Meta as it is encoded.
+func (e *Entry) MetaJSON() []byte { return e.JSON[len(metaStart):e.metaEnd] }
+
+// Object returns a copy that the caller owns, or nil for nil.
+func (e *Entry) Object() *Object {
+	if e == nil {
+		return nil
+	}
+	o, _ := Decode(e.JSON) // it was encoded
+	return o
+}
+
+// Typed returns a copy in the object's Go type, or nil for nil.
+func Typed[T any](e *Entry) *T {
+	if e == nil {
+		return nil
+	}
+	typed := new(T)
+	_ = kjson.UnmarshalCaseSensitivePreserveInts(e.JSON, typed) // it skips a field of another type
+	return typed
+}

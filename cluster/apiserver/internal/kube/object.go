@@ -1,0 +1,107 @@
+// Package kube is the vocabulary of the API server's packages: objects, their types, the views of rows, and requests.
+package kube
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"maps"
+	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
+	kjson "sigs.k8s.io/json"
+)
+
+// Object is one in the form of decoded JSON, with whole numbers as int64.
+type Object = unstructured.Unstructured
+
+// Name identifies an object among those of its type. Namespace is empty for a type without namespaces.
+type Name struct{ Namespace, Name string }
+
+// ParseName is the inverse of [Name.String].
+func ParseName(key string) Name {
+	if namespace, name, found := strings.Cut(key, "/"); found {
+		return Name{namespace, name}
+	}
+	return Name{Name: key}
+}
+
+// NameOf returns that of an object.
+func NameOf(o metav1.Object) Name { return Name{o.GetNamespace(), o.GetName()} }
+
+// String returns namespace/name, or the name alone.
+func (n Name) String() string {
+	if n.Namespace == "" {
+		return n.Name
+	}
+	return n.Namespace + "/" + n.Name
+}
+
+// Field returns the value at a path without copying it, or the zero value if there is none of that type. o may be nil.
+func Field[T any](o *Object, path ...string) (value T) {
+	if o != nil {
+		found, _, _ := unstructured.NestedFieldNoCopy(o.Object, path...)
+		value, _ = found.(T)
+	}
+	return value
+}
+
+// SetField copies a value of decoded JSON to a path. nil removes the field.
+func SetField(o *Object, value any, path ...string) {
+	if value == nil {
+		unstructured.RemoveNestedField(o.Object, path...)
+	} else {
+		_ = unstructured.SetNestedField(o.Object, value, path...) // below what is no object, there is no such field
+	}
+}
+
+// As converts a normalized object to its Go type. It returns nil for nil.
+func As[T any](o *Object) *T {
+	if o == nil {
+		return nil
+	}
+	typed := new(T)
+	_ = runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, typed) // Normalize has refused what does not convert
+	return typed
+}
+
+// From converts a pointer to one of Kubernetes' Go types.
+func From(typed any) *Object {
+	fields, _ := runtime.DefaultUnstructuredConverter.ToUnstructured(typed) // those all convert
+	return &Object{Object: fields}
+}
+
+// MetaOf returns a copy of a normalized object's metadata.
+func MetaOf(o *Object) *metav1.ObjectMeta {
+	return As[metav1.ObjectMeta](&Object{Object: Field[map[string]any](o, "metadata")})
+}
+
+// Without returns the other members of an object, which share their values with it.
+func Without(o *Object, members ...string) map[string]any {
+	rest := maps.Clone(o.Object)
+	for _, member := range members {
+		delete(rest, member)
+	}
+	return rest
+}
+
+// Encode returns the JSON of a value that is known to have one.
+func Encode(value any) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(value)
+	return bytes.TrimSuffix(b.Bytes(), []byte("\n"))
+}
+
+// Decode reads a JSON object.
+func Decode(data []byte) (*Object, error) {
+	o := &Object{}
+	err := kjson.UnmarshalCaseSensitivePreserveInts(data, &o.Object)
+	if err == nil && o.Object == nil {
+		err = errors.New("null is no object")
+	}
+	return o, err
+}

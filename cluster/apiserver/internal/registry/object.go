@@ -1,0 +1,160 @@
+package registry
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	apivalidation "k8s.io/apimachinery/pkg/api/validation"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	utilrand "k8s.io/apimachinery/pkg/util/rand"
+	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+)
+
+func checkPreconditions(c *kube.Change, uid types.UID, version string) error {
+	if has := kube.Field[string](c.Old, "metadata", "uid"); uid != "" && string(uid) != has {
+		return apierrors.NewConflict(c.Type.GroupResource(), c.Name.Name, fmt.Errorf("the UID in the precondition is %.40q, and the object has %q", uid, has))
+	} else if c.Old != nil && version != "" && version != c.Old.GetResourceVersion() {
+		return apierrors.NewConflict(c.Type.GroupResource(), c.Name.Name, storage.ErrStale)
+	}
+	return nil
+}
+
+// keepOwnMetadata undoes what others have written of the fields that are the server's.
+func keepOwnMetadata(c *kube.Change) {
+	for _, member := range []string{"uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"} {
+		kube.SetField(c.New, kube.Field[any](c.Old, "metadata", member), "metadata", member)
+	}
+	if c.New.SetNamespace(c.Name.Namespace); c.Name.Name != "" {
+		c.New.SetName(c.Name.Name)
+	}
+}
+
+// prepareObject leaves in New what the write may change, and adds what the server does.
+func prepareObject(c *kube.Change) {
+	t := c.Type
+	switch keepOwnMetadata(c); {
+	case c.Delete != nil:
+		markDeleted(c)
+	case c.Old == nil:
+		prepareCreation(c)
+	case t.Subresources[c.Subresource] != nil && t.Subresources[c.Subresource].Paths != nil:
+		keepOtherFields(c, t.Subresources[c.Subresource].Paths)
+	case t.HasStatus():
+		kube.SetField(c.New, c.Old.Object["status"], "status")
+	}
+	if t.Prepare != nil {
+		t.Prepare(c)
+	}
+	uncounted := []string{"metadata"}
+	if t.HasStatus() {
+		uncounted = append(uncounted, "status")
+	}
+	if t.HasGeneration && (c.Old == nil || c.Delete != nil && c.Old.GetDeletionTimestamp() == nil ||
+		!reflect.DeepEqual(kube.Without(c.Old, uncounted...), kube.Without(c.New, uncounted...))) {
+		c.New.SetGeneration(c.New.GetGeneration() + 1)
+	}
+}
+
+func prepareCreation(c *kube.Change) {
+	if prefix := c.New.GetGenerateName(); c.New.GetName() == "" && prefix != "" {
+		c.New.SetName(prefix[:min(len(prefix), 58)] + utilrand.String(5))
+	}
+	c.Name.Name = c.New.GetName()
+	c.New.SetCreationTimestamp(metav1.Now())
+	if t := c.Type; t.HasStatus() && !t.HasFirstStatus {
+		if delete(c.New.Object, "status"); t.New != nil {
+			c.New.Object["status"] = kube.From(t.New()).Object["status"]
+		}
+	}
+}
+
+// keepOtherFields lets the subresources of built-in kinds write labels and annotations too, as Kubernetes does.
+func keepOtherFields(c *kube.Change, paths [][]string) {
+	written := c.New
+	c.New, paths = c.Old.DeepCopy(), append([][]string{{"metadata", "managedFields"}}, paths...)
+	if c.Type.New != nil {
+		paths = append(paths, []string{"metadata", "labels"}, []string{"metadata", "annotations"})
+	}
+	for _, path := range paths {
+		kube.SetField(c.New, kube.Field[any](written, path...), path...)
+	}
+}
+
+// markDeleted leaves the dependents to the garbage collector, which the finalizers tell what to do.
+func markDeleted(c *kube.Change) {
+	if c.New.GetDeletionTimestamp() == nil {
+		c.New.SetDeletionTimestamp(new(metav1.Now()))
+		c.New.SetDeletionGracePeriodSeconds(new(int64(0)))
+	}
+	policy := c.Delete.PropagationPolicy
+	if orphan := c.Delete.OrphanDependents; orphan != nil && *orphan { //nolint:staticcheck // old clients send it
+		policy = new(metav1.DeletePropagationOrphan)
+	}
+	if policy == nil {
+		return
+	}
+	finalizers := slices.DeleteFunc(c.New.GetFinalizers(), func(f string) bool {
+		return f == metav1.FinalizerOrphanDependents || f == metav1.FinalizerDeleteDependents
+	})
+	switch *policy {
+	case metav1.DeletePropagationOrphan:
+		finalizers = append(finalizers, metav1.FinalizerOrphanDependents)
+	case metav1.DeletePropagationForeground:
+		finalizers = append(finalizers, metav1.FinalizerDeleteDependents)
+	}
+	c.New.SetFinalizers(finalizers)
+}
+
+func isHeld(t *kube.Type, o *kube.Object) bool {
+	return len(o.GetFinalizers()) > 0 || t.IsHeld != nil && t.IsHeld(o)
+}
+
+func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
+	t, meta, path := c.Type, kube.MetaOf(c.New), field.NewPath("metadata")
+	errs := apivalidation.ValidateObjectMeta(meta, t.Namespaced, func(name string, isPrefix bool) []string {
+		switch {
+		case c.Old != nil: // a row from Go may have any key
+			return nil
+		case len(name) > 253 || strings.ContainsAny(name, "/%") || !isPrefix && (name == "." || name == ".."):
+			return []string{`must have at most 253 characters, and no "/" or "%"`}
+		case t.ValidateName != nil:
+			return t.ValidateName(name, isPrefix)
+		}
+		return apivalidation.NameIsDNSSubdomain(name, isPrefix)
+	}, path)
+	if c.Old != nil && c.Old.GetDeletionTimestamp() != nil {
+		errs = append(errs, apivalidation.ValidateNoNewFinalizers(meta.Finalizers, c.Old.GetFinalizers(), path.Child("finalizers"))...)
+	}
+	if t.Validate != nil {
+		errs = append(errs, t.Validate(ctx, c)...)
+	}
+	return errs
+}
+
+// isUnchanged ignores when fields were last managed. Otherwise applying "1000m" to "1" would wake its controller, again and again.
+func isUnchanged(old, o *kube.Object) bool {
+	if !reflect.DeepEqual(kube.Without(old, "metadata"), kube.Without(o, "metadata")) {
+		return false
+	}
+	var encoded [2][]byte
+	for i, meta := range []*metav1.ObjectMeta{kube.MetaOf(old), kube.MetaOf(o)} {
+		for j := range meta.ManagedFields {
+			meta.ManagedFields[j].Time = nil
+		}
+		slices.SortFunc(meta.ManagedFields, func(a, b metav1.ManagedFieldsEntry) int { // they are in the order of their times
+			return cmp.Or(cmp.Compare(a.Manager, b.Manager), cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.Subresource, b.Subresource))
+		})
+		encoded[i] = kube.Encode(meta)
+	}
+	return bytes.Equal(encoded[0], encoded[1])
+}

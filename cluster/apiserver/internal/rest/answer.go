@@ -1,0 +1,143 @@
+package rest
+
+import (
+	"bufio"
+	"cmp"
+	"fmt"
+	"iter"
+	"mime"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	metatable "k8s.io/apimachinery/pkg/api/meta/table"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+)
+
+// format is how a client wants its objects. Those that prefer protobuf all take JSON too.
+type format struct {
+	isYAML     bool
+	isTable    bool
+	isPartial  bool   // only the metadata
+	apiVersion string // of those two
+}
+
+func acceptedTypes(r *http.Request) iter.Seq2[string, map[string]string] {
+	return func(yield func(string, map[string]string) bool) {
+		for clause := range strings.SplitSeq(cmp.Or(r.Header.Get("Accept"), "*/*"), ",") {
+			if media, params, err := mime.ParseMediaType(clause); err == nil && !yield(media, params) {
+				return
+			}
+		}
+	}
+}
+
+func negotiateFormat(r *http.Request, q *kube.Request, hasOtherForms bool) (format, error) {
+	for media, params := range acceptedTypes(r) {
+		as := strings.TrimSuffix(params["as"], "List")
+		f := format{media == "application/yaml" && q.Verb != "watch", as == "Table", as == "PartialObjectMetadata", params["g"] + "/" + params["v"]}
+		isKnownForm := (f.isTable || f.isPartial) && hasOtherForms && (f.apiVersion == "meta.k8s.io/v1" || f.apiVersion == "meta.k8s.io/v1beta1")
+		if (f.isYAML || media == "application/json" || media == "application/*" || media == "*/*") && (as == "" || isKnownForm) {
+			return f, nil
+		}
+	}
+	return format{}, kube.NewError(http.StatusNotAcceptable, metav1.StatusReasonNotAcceptable, "only these media types are served: application/json, application/yaml")
+}
+
+var quotedText = strings.NewReplacer(`\`, `\\`, `"`, `\"`)
+
+func (c *call) sendWarnings() {
+	for _, text := range c.opts.Warnings.All() {
+		printable := strings.Join(strings.FieldsFunc(strings.ToValidUTF8(text, "?"), unicode.IsControl), " ")
+		c.w.Header().Add("Warning", `299 - "`+quotedText.Replace(printable)+`"`)
+	}
+}
+
+// sendJSON answers with the concatenation of parts.
+func (c *call) sendJSON(code int, parts ...[]byte) error {
+	c.w.Header().Set("Content-Type", "application/json")
+	if c.format.isYAML {
+		text, err := yaml.JSONToYAML(slices.Concat(parts...))
+		if err != nil {
+			return err
+		}
+		c.w.Header().Set("Content-Type", "application/yaml")
+		parts = [][]byte{text}
+	}
+	size := 0
+	for _, part := range parts {
+		size += len(part)
+	}
+	c.sendWarnings()
+	c.w.Header().Set("Content-Length", strconv.Itoa(size))
+	c.w.WriteHeader(code)
+	out := bufio.NewWriterSize(c.w, min(size, 256<<10))
+	for _, part := range parts {
+		_, _ = out.Write(part)
+	}
+	_ = out.Flush() // the client has gone
+	return nil
+}
+
+func (c *call) sendEntry(code int, e *kube.Entry) error {
+	if c.scale != nil {
+		return c.sendJSON(code, kube.Encode(scaleOf(c.scale, e.Object()).Object))
+	}
+	return c.sendJSON(code, c.encodeEntry(e, true))
+}
+
+func (c *call) encodeEntry(e *kube.Entry, withColumns bool) []byte {
+	if c.format.isTable {
+		return c.encodeTable([]*kube.Entry{e}, metav1.ListMeta{ResourceVersion: e.Meta.ResourceVersion}, withColumns)
+	} else if c.format.isPartial {
+		return c.encodeMetadata(e)
+	}
+	return e.JSON
+}
+
+func (c *call) encodeMetadata(e *kube.Entry) []byte {
+	return fmt.Appendf(nil, `{"kind":"PartialObjectMetadata","apiVersion":%q,"metadata":%s}`, c.format.apiVersion, e.MetaJSON())
+}
+
+func (c *call) sendList(entries []*kube.Entry, meta metav1.ListMeta) error {
+	kind, apiVersion := c.t.ListKind, c.t.GroupVersion().String()
+	if c.format.isTable {
+		return c.sendJSON(http.StatusOK, c.encodeTable(entries, meta, true))
+	} else if c.format.isPartial {
+		kind, apiVersion = "PartialObjectMetadataList", c.format.apiVersion
+	}
+	parts, comma := make([][]byte, 0, 2*len(entries)+2), []byte(",")
+	parts = append(parts, fmt.Appendf(nil, `{"kind":%q,"apiVersion":%q,"metadata":%s,"items":[`, kind, apiVersion, kube.Encode(meta)))
+	for i, e := range entries {
+		parts = append(parts, comma[:min(i, 1)], c.encodeEntry(e, false))
+	}
+	return c.sendJSON(http.StatusOK, append(parts, []byte("]}"))...)
+}
+
+var plainColumns = []metav1.TableColumnDefinition{{Name: "Name", Type: "string", Format: "name"}, {Name: "Age", Type: "string"}}
+
+func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColumns bool) []byte {
+	table := metav1.Table{TypeMeta: metav1.TypeMeta{Kind: "Table", APIVersion: c.format.apiVersion}, ListMeta: meta, Rows: make([]metav1.TableRow, len(entries))}
+	if withColumns && c.t.Cells != nil {
+		table.ColumnDefinitions = c.t.Columns
+	} else if withColumns {
+		table.ColumnDefinitions = plainColumns
+	}
+	for i, e := range entries {
+		row := &table.Rows[i]
+		if row.Cells = []any{e.Meta.Name, metatable.ConvertToHumanReadableDateType(e.Meta.CreationTimestamp)}; c.t.Cells != nil {
+			row.Cells = c.t.Cells(e.Object())
+		}
+		if include := c.q.Query.Get("includeObject"); include == "Object" {
+			row.Object.Raw = e.JSON
+		} else if include != "None" {
+			row.Object.Raw = c.encodeMetadata(e)
+		}
+	}
+	return kube.Encode(table)
+}

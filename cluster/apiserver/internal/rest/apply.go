@@ -1,0 +1,106 @@
+package rest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metavalidation "k8s.io/apimachinery/pkg/apis/meta/v1/validation"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/managedfields"
+	"sigs.k8s.io/structured-merge-diff/v6/fieldpath"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+)
+
+func (c *call) applyObject(ctx context.Context, data []byte) error {
+	applied, duplicates, err := decodeBody("application/yaml", data, nil)
+	if err != nil {
+		return err
+	} else if c.q.Query.Get("fieldManager") == "" {
+		return badRequest("fieldManager is required for apply patch")
+	}
+	if c.scale != nil {
+		applied = withScale(c.scale, c.t.Empty(), applied, kube.Field[any](applied, "spec", "replicas"))
+	}
+	fields, err := c.fieldManager()
+	if err != nil {
+		return err
+	}
+	return c.replaceObject(ctx, true, func(old *kube.Object) (*kube.Object, error) {
+		merged, err := fields.Apply(cmp.Or(old, c.t.Empty()).DeepCopy(), applied.DeepCopy(), c.managerName(), c.q.Flag("force"))
+		if _, hasStatus := errors.AsType[*apierrors.StatusError](err); hasStatus {
+			return nil, err
+		} else if err != nil {
+			return nil, badRequest("%.4000v", err)
+		}
+		o := merged.(*kube.Object)
+		return o, c.normalizeObject(c.t, o, duplicates)
+	})
+}
+
+// trackFields returns the object that an update leads to, whose client manages the fields that it has changed. old may be nil.
+func (c *call) trackFields(old, o *kube.Object) (*kube.Object, error) {
+	if c.scale != nil {
+		o = withScale(c.scale, old.DeepCopy(), o, kube.Field[int64](o, "spec", "replicas"))
+	}
+	fields, err := c.fieldManager()
+	if err != nil {
+		return nil, err
+	}
+	tracked, err := fields.Update(cmp.Or(old, c.t.Empty()), o, c.managerName())
+	if err != nil { // it does not fit its schema, which validation explains better
+		kube.SetField(o, kube.Field[any](old, "metadata", "managedFields"), "metadata", "managedFields")
+		return o, nil
+	}
+	return tracked.(*kube.Object), nil
+}
+
+func (c *call) managerName() string {
+	program, _, _ := strings.Cut(c.r.UserAgent(), "/")
+	program = strings.Join(strings.FieldsFunc(program, func(r rune) bool { return r < ' ' || r > '~' }), "")
+	return cmp.Or(c.q.Query.Get("fieldManager"), program[:min(len(program), metavalidation.FieldManagerMaxLength)])
+}
+
+type fieldManagerKey struct{ subresource string }
+
+func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
+	t, key := c.t, fieldManagerKey{c.q.Subresource}
+	if known, ok := t.Memo.Load(key); ok {
+		return known.(*managedfields.FieldManager), nil
+	}
+	structure := managedfields.NewDeducedTypeConverter()
+	if t.Structure != nil {
+		if structure, err = t.Structure(); err != nil {
+			return nil, err
+		}
+	}
+	unwritten := fieldpath.NewSet()
+	if key.subresource == "status" {
+		unwritten.Insert(fieldpath.MakePathOrDie("spec"))
+	} else if t.HasStatus() && key.subresource == "" {
+		unwritten.Insert(fieldpath.MakePathOrDie("status"))
+	}
+	filters := map[fieldpath.APIVersion]fieldpath.Filter{fieldpath.APIVersion(t.GroupVersion().String()): fieldpath.NewExcludeSetFilter(unwritten)}
+	scheme := oneVersion{t: t}
+	fields, err := managedfields.NewDefaultCRDFieldManager(structure, scheme, scheme, scheme, t.GroupVersionKind, t.GroupVersion(), key.subresource, filters)
+	if err == nil {
+		t.Memo.Store(key, fields)
+	}
+	return fields, err
+}
+
+// oneVersion is a scheme in which a field has the same path in all versions.
+type oneVersion struct {
+	runtime.ObjectConvertor // nil: a field manager only converts to versions
+	t                       *kube.Type
+}
+
+func (oneVersion) ConvertToVersion(o runtime.Object, _ runtime.GroupVersioner) (runtime.Object, error) {
+	return o, nil
+}
+func (oneVersion) Default(runtime.Object)                                {}
+func (s oneVersion) New(schema.GroupVersionKind) (runtime.Object, error) { return s.t.Empty(), nil }

@@ -1,0 +1,221 @@
+package rest
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"mime"
+	"net/http"
+	"slices"
+	"strings"
+
+	goyaml "go.yaml.in/yaml/v2"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	metavalidation "k8s.io/apimachinery/pkg/apis/meta/v1/validation"
+	"k8s.io/apimachinery/pkg/runtime"
+	kjson "sigs.k8s.io/json"
+	"sigs.k8s.io/yaml"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+)
+
+// maxBodyBytes is Kubernetes' limit.
+const maxBodyBytes = 3 << 20
+
+func (c *call) parseWriteOptions() error {
+	query := c.q.Query
+	opts := metav1.CreateOptions{DryRun: query["dryRun"], FieldManager: query.Get("fieldManager"), FieldValidation: query.Get("fieldValidation")}
+	if errs := metavalidation.ValidateCreateOptions(&opts); len(errs) > 0 {
+		return badRequest("%v", errs.ToAggregate())
+	}
+	c.opts.DryRun = len(opts.DryRun) > 0
+	return nil
+}
+
+func (c *call) readBody() (media string, data []byte, err error) {
+	if c.r.ContentLength > maxBodyBytes {
+		return "", nil, apierrors.NewRequestEntityTooLargeError(fmt.Sprint("limit is ", maxBodyBytes))
+	}
+	media, _, _ = mime.ParseMediaType(cmp.Or(c.r.Header.Get("Content-Type"), "application/json")) // "" is not supported
+	data, err = io.ReadAll(http.MaxBytesReader(c.w, c.r.Body, maxBodyBytes))
+	return media, data, err
+}
+
+func errMediaType(media string, accepted ...string) error {
+	return kube.NewError(http.StatusUnsupportedMediaType, metav1.StatusReasonUnsupportedMediaType,
+		"the body of the request is %.80q; accepted media types include: %s", media, strings.Join(accepted, ", "))
+}
+
+// decodeBody also returns a complaint for each field that is there twice. newValue may be nil.
+func decodeBody(media string, data []byte, newValue func() runtime.Object) (o *kube.Object, complaints []string, err error) {
+	switch {
+	case media == "application/json":
+		o, complaints, err = decodeJSON(data)
+	case media == "application/yaml":
+		o, complaints, err = decodeYAML(data)
+	case media == runtime.ContentTypeProtobuf && newValue != nil:
+		o, err = decodeProtobuf(data, newValue())
+	default:
+		return nil, nil, errMediaType(media, "application/json", "application/yaml")
+	}
+	if err != nil {
+		return nil, nil, badRequest("the body cannot be decoded: %.1000v", err)
+	}
+	return o, complaints, nil
+}
+
+func decodeJSON(data []byte) (o *kube.Object, complaints []string, _ error) {
+	o = &kube.Object{}
+	duplicates, err := kjson.UnmarshalStrict(data, &o.Object, kjson.DisallowDuplicateFields)
+	for _, d := range duplicates {
+		complaints = append(complaints, d.Error())
+	}
+	if err == nil && o.Object == nil {
+		err = errors.New("it is no object")
+	} else if err == nil && isDeeperThan(o.Object, maxDepth) {
+		err = fmt.Errorf("it has more than %d levels", maxDepth)
+	}
+	return o, complaints, err
+}
+
+// maxDepth is far below the limit of JSON's decoders, which an object would otherwise exceed within its row or a list.
+const maxDepth = 500
+
+func isDeeperThan(value any, levels int) bool {
+	switch v := value.(type) {
+	case map[string]any:
+		for _, member := range v {
+			if levels == 0 || isDeeperThan(member, levels-1) {
+				return true
+			}
+		}
+	case []any:
+		return slices.ContainsFunc(v, func(item any) bool { return levels == 0 || isDeeperThan(item, levels-1) })
+	}
+	return false
+}
+
+func decodeYAML(data []byte) (_ *kube.Object, complaints []string, _ error) {
+	if json.Valid(data) {
+		if o, duplicates, err := decodeJSON(data); len(duplicates) == 0 {
+			return o, nil, err
+		}
+	}
+	var tree any // in it an alias shares its strings, which JSON would repeat
+	if err := goyaml.UnmarshalStrict(data, &tree); err != nil {
+		if complaints, tree = []string{err.Error()}, nil; goyaml.Unmarshal(data, &tree) != nil {
+			return nil, nil, err
+		}
+	}
+	if sizeOfYAML(tree) > maxBodyBytes {
+		return nil, nil, fmt.Errorf("with its aliases it has more than %d bytes", maxBodyBytes)
+	}
+	converted, err := yaml.YAMLToJSON(data)
+	if err != nil {
+		return nil, nil, err
+	}
+	o, _, err := decodeJSON(converted)
+	return o, complaints, err
+}
+
+func sizeOfYAML(value any) (size int64) {
+	switch v := value.(type) {
+	case string:
+		size = int64(len(v))
+	case []any:
+		for _, item := range v {
+			size += sizeOfYAML(item)
+		}
+	case map[any]any:
+		for key, member := range v {
+			size += sizeOfYAML(key) + sizeOfYAML(member)
+		}
+	}
+	return size + 1
+}
+
+func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
+	var envelope runtime.Unknown
+	message, isMessage := into.(interface{ Unmarshal([]byte) error })
+	if data, found := bytes.CutPrefix(data, []byte("k8s\x00")); !found || !isMessage || envelope.Unmarshal(data) != nil {
+		return nil, errors.New("it is not Kubernetes' protobuf")
+	} else if err := message.Unmarshal(envelope.Raw); err != nil {
+		return nil, err
+	}
+	into.GetObjectKind().SetGroupVersionKind(envelope.GroupVersionKind())
+	members, err := runtime.DefaultUnstructuredConverter.ToUnstructured(into)
+	if err == nil && isDeeperThan(members, maxDepth) {
+		err = fmt.Errorf("it has more than %d levels", maxDepth)
+	}
+	return &kube.Object{Object: members}, err
+}
+
+// readObject returns the body, normalized.
+func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
+	media, data, err := c.readBody()
+	if err != nil {
+		return nil, err
+	}
+	o, complaints, err := decodeBody(media, data, t.New)
+	if err != nil {
+		return nil, err
+	}
+	return o, c.normalizeObject(t, o, complaints)
+}
+
+// normalizeObject also checks that the object is the one that the path names.
+func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string) error {
+	if apiVersion := t.GroupVersion().String(); cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion && t == c.t {
+		return badRequest("the body is a %.80s of %.80s; must be a %s of %s", o.GetKind(), o.GetAPIVersion(), t.Kind, apiVersion)
+	}
+	o.SetGroupVersionKind(t.GroupVersionKind)
+	complaints, err := t.Normalize(o)
+	for i, path := range complaints {
+		complaints[i] = fmt.Sprintf("unknown field %q", path)
+	}
+	switch complaints = append(complaints, duplicates...); c.q.Query.Get("fieldValidation") {
+	case metav1.FieldValidationStrict:
+		if err == nil && len(complaints) > 0 {
+			err = errors.New("strict decoding error: " + strings.Join(complaints, ", "))
+		}
+	case metav1.FieldValidationWarn, "":
+		for _, text := range complaints {
+			c.opts.Warnings.Addf("%s", text)
+		}
+	}
+	switch name, namespace := o.GetName(), o.GetNamespace(); {
+	case err != nil:
+		return badRequest("%s in version %q cannot be handled as a %[1]s: %.4000[3]v", t.Kind, t.Version, err)
+	case c.name.Name != "" && name != "" && name != c.name.Name:
+		return badRequest("the name of the object (%.300s) does not match the name on the URL (%s)", name, c.name.Name)
+	case c.t.Namespaced && namespace != "" && namespace != c.name.Namespace:
+		return badRequest("the namespace of the provided object does not match the namespace sent on the request")
+	}
+	if o.Object["metadata"] == nil {
+		o.Object["metadata"] = map[string]any{}
+	}
+	o.SetNamespace(c.name.Namespace)
+	return nil
+}
+
+func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
+	media, data, err := c.readBody()
+	if err != nil {
+		return how, err
+	}
+	if len(data) == 0 {
+		err = metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &how, nil)
+	} else if o, _, undecodable := decodeBody(media, data, func() runtime.Object { return &metav1.DeleteOptions{} }); undecodable != nil {
+		return how, undecodable
+	} else {
+		err = runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, &how)
+	}
+	if err != nil {
+		return how, badRequest("DeleteOptions: %v", err)
+	}
+	return how, nil
+}

@@ -1,0 +1,100 @@
+package rest
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"strings"
+
+	jsonpatch "github.com/evanphx/json-patch/v5"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/strategicpatch"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+const maxPatchOperations = 10_000
+
+// patcher changes an object that it owns.
+type patcher func(*kube.Object) (*kube.Object, error)
+
+func (c *call) patchObject(ctx context.Context) error {
+	media, data, err := c.readBody()
+	if err != nil {
+		return err
+	} else if types.PatchType(media) == types.ApplyYAMLPatchType {
+		return c.applyObject(ctx, data)
+	} else if c.q.Flag("force") {
+		return badRequest("force may not be specified for non-apply patch")
+	}
+	patch, duplicates, err := parsePatch(c.shownType(), types.PatchType(media), data)
+	if err != nil {
+		return err
+	}
+	return c.replaceObject(ctx, false, func(old *kube.Object) (*kube.Object, error) {
+		o := old.DeepCopy()
+		if c.scale != nil {
+			o = scaleOf(c.scale, old)
+		}
+		if err := retry.CatchPanic(func() (err error) { o, err = patch(o); return err }); err != nil { // both libraries have panicked on odd patches
+			reason, _, _ := strings.Cut(err.Error(), "\n")
+			return nil, kube.NewError(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "the patch does not apply: %.1000s", reason)
+		} else if err := c.normalizeObject(c.shownType(), o, duplicates); err != nil {
+			return nil, err
+		}
+		return c.trackFields(old, o)
+	})
+}
+
+func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, duplicates []string, _ error) {
+	if media == types.JSONPatchType {
+		patch, err := parseJSONPatch(data)
+		return patch, nil, err
+	} else if media != types.MergePatchType && (media != types.StrategicMergePatchType || t.New == nil) {
+		return nil, nil, errMediaType(string(media), string(types.JSONPatchType), string(types.MergePatchType), string(types.ApplyYAMLPatchType))
+	}
+	patch, duplicates, err := decodeBody("application/json", data, nil)
+	return func(o *kube.Object) (_ *kube.Object, err error) {
+		if media == types.MergePatchType {
+			o.Object = mergeMembers(o.Object, patch.DeepCopy().Object)
+		} else if o.Object, err = strategicpatch.StrategicMergeMapPatch(o.Object, patch.DeepCopy().Object, t.New()); o.Object == nil {
+			o.Object = map[string]any{}
+		}
+		return o, err
+	}, duplicates, err
+}
+
+// mergeMembers is RFC 7386.
+func mergeMembers(target any, patch map[string]any) map[string]any {
+	members, isObject := target.(map[string]any)
+	if !isObject {
+		members = map[string]any{}
+	}
+	for key, value := range patch {
+		if inner, isObject := value.(map[string]any); isObject {
+			members[key] = mergeMembers(members[key], inner)
+		} else if members[key] = value; value == nil {
+			delete(members, key)
+		}
+	}
+	return members
+}
+
+func parseJSONPatch(data []byte) (patcher, error) {
+	operations, err := jsonpatch.DecodePatch(data)
+	if err != nil {
+		return nil, badRequest("the patch cannot be decoded: %.1000v", err)
+	} else if len(operations) > maxPatchOperations {
+		return nil, apierrors.NewRequestEntityTooLargeError(fmt.Sprintf("the patch has %d operations; it must have at most %d", len(operations), maxPatchOperations))
+	}
+	return func(o *kube.Object) (*kube.Object, error) {
+		patched, err := operations.ApplyWithOptions(kube.Encode(o.Object), &jsonpatch.ApplyOptions{SupportNegativeIndices: true, AccumulatedCopySizeLimit: maxBodyBytes})
+		if err == nil {
+			o, _, err = decodeJSON(patched)
+		}
+		return o, err
+	}, nil
+}

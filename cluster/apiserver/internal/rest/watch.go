@@ -1,0 +1,164 @@
+package rest
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"net/http"
+	"slices"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+const (
+	maxWatch         = time.Hour
+	bookmarkInterval = 50 * time.Second
+	// flushInterval lets the events of a busy watch share a packet.
+	flushInterval = 5 * time.Millisecond
+	flushBytes    = 64 << 10
+	// stallTimeout ends a watch whose client does not read.
+	stallTimeout = time.Minute
+)
+
+// eventStream is the answer to a watch.
+type eventStream struct {
+	*call
+	selector   *selector
+	unsent     []byte
+	hasColumns bool
+	bookmarked time.Time
+	broken     error
+}
+
+func (c *call) watchObjects(ctx context.Context) error {
+	selector, err1 := c.parseSelector()
+	seconds, err2 := c.q.Number("timeoutSeconds")
+	if err := cmp.Or(err1, err2); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(time.Duration(min(seconds, math.MaxInt32))*time.Second, maxWatch))
+	defer cancel()
+	initial, after, err := c.beginWatch(ctx, selector)
+	if err != nil {
+		return err
+	}
+	c.sendWarnings()
+	c.w.Header().Set("Content-Type", "application/json")
+	s := &eventStream{call: c, selector: selector, bookmarked: time.Now()}
+	for _, e := range initial {
+		s.addEntry("ADDED", e)
+	}
+	if c.q.Flag("sendInitialEvents") {
+		s.addBookmark(after, map[string]string{metav1.InitialEventsAnnotationKey: "true"})
+	}
+	s.flushEvents()
+	if err := s.sendChanges(ctx, after); err != nil && ctx.Err() == nil {
+		s.addEvent("ERROR", kube.Encode(kube.StatusOf(err)))
+	}
+	s.flushEvents()
+	return nil
+}
+
+func (c *call) beginWatch(ctx context.Context, selector *selector) (initial []*kube.Entry, after kube.Version, err error) {
+	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
+	defer cancel()
+	if after, err = c.awaitVersion(ctx); err != nil {
+		return nil, 0, err
+	}
+	rev := c.Registry.Revision()
+	if c.q.Flag("sendInitialEvents") || after == 0 && !c.q.Query.Has("sendInitialEvents") {
+		initial, _, err = c.readPage(ctx, selector, cursor{Revision: rev}, 0)
+		after = 0
+	}
+	return initial, cmp.Or(after, kube.ListVersion(rev)), err
+}
+
+func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error {
+	for batch, err := range s.Registry.Watch(ctx, s.t.View, after) {
+		for i := 0; err == nil && i < len(batch.Events); i++ {
+			err = s.addChange(ctx, batch.Events[i])
+		}
+		if err = cmp.Or(err, s.broken); err != nil {
+			return err
+		} else if batch.More {
+			continue
+		}
+		if time.Since(s.bookmarked) > bookmarkInterval {
+			s.addBookmark(batch.Through, nil)
+		}
+		if len(s.unsent) > 0 {
+			s.flushEvents()
+			retry.Sleep(ctx, flushInterval)
+		}
+		if s.t.New == nil { // the client comes back for a definition that has changed
+			if catalog, err := s.Registry.Catalog(ctx); !slices.Contains(catalog, s.t) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (s *eventStream) addChange(ctx context.Context, ev storage.Event) error {
+	old, err1 := s.selectEntry(ctx, ev.Old)
+	now, err2 := s.selectEntry(ctx, ev.New)
+	switch {
+	case err1 != nil || err2 != nil:
+		return cmp.Or(err1, err2)
+	case old != nil && now != nil:
+		s.addEntry("MODIFIED", now)
+	case now != nil:
+		s.addEntry("ADDED", now)
+	case old != nil:
+		s.addEntry("DELETED", old.At(ev.Version))
+	}
+	return nil
+}
+
+// selectEntry returns nil for one that the watch does not ask for.
+func (s *eventStream) selectEntry(ctx context.Context, e *kube.Entry) (*kube.Entry, error) {
+	if e == nil || !s.selector.matchesMeta(e) {
+		return nil, nil
+	}
+	converted, err := s.t.Convert(ctx, e)
+	if err != nil || !s.selector.matchesFields(converted[0]) {
+		return nil, err
+	}
+	return converted[0], nil
+}
+
+func (s *eventStream) addEntry(eventType string, e *kube.Entry) {
+	s.addEvent(eventType, s.encodeEntry(e, !s.hasColumns))
+	s.hasColumns = true
+}
+
+func (s *eventStream) addBookmark(v kube.Version, annotations map[string]string) {
+	if s.bookmarked = time.Now(); s.q.Flag("allowWatchBookmarks") {
+		s.addEntry("BOOKMARK", kube.NewEntry(&metav1.ObjectMeta{Annotations: annotations}, 0, kube.Encode(s.t.Empty().Object)).At(v))
+	}
+}
+
+func (s *eventStream) addEvent(eventType string, object []byte) {
+	s.unsent = append(append(append(s.unsent, `{"type":"`...), eventType...), `","object":`...)
+	if s.unsent = append(append(s.unsent, object...), "}\n"...); len(s.unsent) >= flushBytes {
+		s.flushEvents()
+	}
+}
+
+func (s *eventStream) flushEvents() {
+	if out := http.NewResponseController(s.w); s.broken == nil {
+		_ = out.SetWriteDeadline(time.Now().Add(stallTimeout)) // an application's own server may have none
+		_, err := s.w.Write(s.unsent)
+		if s.broken = cmp.Or(err, out.Flush()); s.broken == nil {
+			_ = out.SetWriteDeadline(time.Time{})
+		}
+	}
+	if s.unsent = s.unsent[:0]; cap(s.unsent) > 2*flushBytes {
+		s.unsent = nil
+	}
+}

@@ -1,0 +1,94 @@
+package storage
+
+import (
+	"bytes"
+	"encoding/json"
+	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// The rows that the API server has of its own.
+const (
+	WholePrefix = kube.Prefix + "objects/" // resource.group/namespace/name follows
+	SidePrefix  = kube.Prefix + "sides/"   // the store key of a row follows
+)
+
+type wholeRow struct {
+	Metadata *metav1.ObjectMeta `json:"metadata"`
+	Object   json.RawMessage    `json:"object"` // its other members
+}
+
+// Whole returns the view of a resource that the cluster has no rows for.
+func Whole(resource schema.GroupResource) *kube.View {
+	prefix := WholePrefix + resource.String() + "/"
+	return &kube.View{
+		Name: prefix, Prefixes: []string{prefix}, Names: NamesBelow(prefix),
+		Read: func(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+			var row wholeRow
+			kv, found := r.Get(prefix + name.String())
+			if !found || json.Unmarshal(kv.Value, &row) != nil || row.Metadata == nil || !bytes.HasPrefix(row.Object, []byte("{")) {
+				return nil, nil
+			}
+			row.Metadata.Namespace, row.Metadata.Name, row.Metadata.UID = name.Namespace, name.Name, kube.UID(kv.Key, kv.Create, "")
+			return kube.NewEntry(row.Metadata, kv.Mod, row.Object), nil
+		},
+		Write: func(tx *raftstore.Tx, c *kube.Change) error {
+			if key := prefix + c.Name.String(); c.Remove {
+				tx.Delete(key)
+			} else {
+				tx.Put(key, kube.Encode(wholeRow{withoutIdentity(*kube.MetaOf(c.New)), kube.Encode(kube.Without(c.New, "metadata"))}))
+			}
+			return nil
+		},
+	}
+}
+
+// withoutIdentity leaves out what follows from a row's key and revisions.
+func withoutIdentity(meta metav1.ObjectMeta) *metav1.ObjectMeta {
+	meta.Namespace, meta.Name, meta.UID, meta.ResourceVersion = "", "", "", ""
+	return &meta
+}
+
+// NamesBelow returns the Names of a view whose keys are one of the prefixes, and then namespace/name or the name.
+func NamesBelow(prefixes ...string) func(kube.Reader, string) []kube.Name {
+	return func(_ kube.Reader, key string) []kube.Name {
+		for _, prefix := range prefixes {
+			if rest, found := strings.CutPrefix(key, prefix); found {
+				return []kube.Name{kube.ParseName(rest)}
+			}
+		}
+		return nil
+	}
+}
+
+// Side has what a row of the cluster's cannot hold of its object. It is written in the transaction of the row.
+type Side struct {
+	Metadata metav1.ObjectMeta `json:"metadata"`
+	// Puts is the row's KV.Version once the transaction is done. If the row has another, somebody else has written it since.
+	Puts uint64 `json:"puts,omitempty"`
+	// Rest is the view's own.
+	Rest json.RawMessage `json:"rest,omitempty"`
+
+	Revision raftstore.Revision `json:"-"` // 0 if there is no side row
+}
+
+// ReadSide returns that of a row, or else an empty one, with the object's name and UID in its Metadata.
+func ReadSide(r kube.Reader, row raftstore.KV, name kube.Name) (s Side) {
+	kv, found := r.Get(SidePrefix + row.Key)
+	if ofEarlierRow := kv.Mod != 0 && kv.Mod < row.Create; found && !ofEarlierRow && json.Unmarshal(kv.Value, &s) == nil {
+		s.Revision = kv.Mod
+	}
+	s.Metadata.Namespace, s.Metadata.Name, s.Metadata.UID = name.Namespace, name.Name, kube.UID(row.Key, row.Create, "")
+	return s
+}
+
+// PutTx stores it beside a row.
+func (s Side) PutTx(tx *raftstore.Tx, rowKey string) {
+	s.Metadata = *withoutIdentity(s.Metadata)
+	tx.Put(SidePrefix+rowKey, kube.Encode(s))
+}

@@ -1,0 +1,183 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"iter"
+	"slices"
+	"sort"
+	"sync"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Event is a change of an object. Old is nil if it was added, and New if it was deleted.
+type Event struct {
+	Version  kube.Version
+	Old, New *kube.Entry
+}
+
+// Batch has events in the order of their versions. Its receiver must not modify them.
+type Batch struct {
+	Events  []Event
+	Through kube.Version
+	More    bool // follows at once
+}
+
+const progressInterval = time.Minute
+
+// Watch yields the changes after a version. Whenever it has caught up, and each minute, it yields an empty Batch. It ends with an
+// error: see kube.IsCompacted.
+func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) iter.Seq2[Batch, error] {
+	return func(yield func(Batch, error) bool) {
+		progress := time.NewTicker(progressInterval)
+		defer progress.Stop()
+		rev, err := max((after+1).Revision(), 1)-1, s.followed.Wait(ctx, 0)
+		for ; err == nil; err = cmp.Or(err, ctx.Err()) {
+			var next stretch
+			if next, err = s.stepsAfter(ctx, v, rev); err != nil {
+				break
+			}
+			for i, step := range next.steps {
+				next.steps[i] = nil
+				events, err := s.eventsOf(ctx, next.feed, step)
+				if !yield(Batch{eventsAfter(events, after), kube.ListVersion(step.rev), true}, err) || err != nil {
+					return
+				}
+			}
+			if rev = next.through; next.changed == nil {
+				continue
+			} else if !yield(Batch{Through: max(after, kube.ListVersion(rev))}, nil) {
+				return
+			}
+			select {
+			case <-next.changed:
+			case <-progress.C:
+			case <-ctx.Done():
+			}
+		}
+		yield(Batch{}, err)
+	}
+}
+
+// eventsAfter repeats those with that very version if there are several, since the client may have got only some of them.
+func eventsAfter(events []Event, after kube.Version) []Event {
+	events = events[sort.Search(len(events), func(i int) bool { return events[i].Version >= after }):]
+	if len(events) > 0 && events[0].Version == after && (len(events) == 1 || events[1].Version != after) {
+		return events[1:]
+	}
+	return events
+}
+
+func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, error) {
+	step.mu.Lock()
+	defer step.mu.Unlock()
+	if step.events != nil {
+		return step.events, nil
+	}
+	before, after := s.readerAt(ctx, step.rev-1), s.readerAt(ctx, step.rev)
+	events, bytes, known := []Event{}, 0, f.recent.takeBefore(step)
+	for name := range namesOf(f.view, step.keys, before, after) {
+		old, isKnown := known[name]
+		now, err := after.readEntry(f.view, name)
+		if err == nil && !isKnown {
+			old, err = before.readEntry(f.view, name)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if events = appendEvents(events, kube.VersionOf(step.rev, name), old, now); cmp.Or(now, old) != nil {
+			bytes += 2 * len(cmp.Or(now, old).JSON)
+		}
+		if known[name] = now; now == nil || len(now.JSON) > maxRecentBytes {
+			delete(known, name)
+		}
+	}
+	if err := cmp.Or(before.err, after.err); err != nil {
+		return nil, err
+	}
+	f.recent.keepAfter(step, known)
+	slices.SortFunc(events, func(a, b Event) int { return cmp.Compare(a.Version, b.Version) })
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if step.events = events; step.bytes > 0 { // the feed has it
+		f.countBytes(step, bytes)
+	}
+	return events, nil
+}
+
+func namesOf(v *kube.View, keys []string, readers ...*reader) map[kube.Name]bool {
+	names := make(map[kube.Name]bool, len(keys))
+	for _, key := range keys {
+		for _, r := range readers {
+			for _, name := range v.Names(r, key) {
+				names[name] = true
+			}
+		}
+	}
+	return names
+}
+
+// appendEvents takes an object with another UID for another one, as which a pod that has moved appears.
+func appendEvents(events []Event, v kube.Version, old, now *kube.Entry) []Event {
+	if old != nil && (now == nil || now.Meta.UID != old.Meta.UID) {
+		events, old = append(events, Event{Version: v - 1, Old: old.At(v - 1)}), nil
+	}
+	if now != nil && (old == nil || old.Version != now.Version) {
+		events = append(events, Event{v, old, now.At(v)})
+	}
+	return events
+}
+
+// recentEntries saves reading again, as the old state of an object, what an earlier step has read as its new one.
+type recentEntries struct {
+	mu      sync.Mutex
+	rev     raftstore.Revision
+	entries map[kube.Name]*kube.Entry
+}
+
+const (
+	maxRecent      = 4096
+	maxRecentBytes = 16 << 10
+)
+
+func (r *recentEntries) takeBefore(next *step) (entries map[kube.Name]*kube.Entry) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.rev != next.after || r.entries == nil || len(r.entries) > maxRecent {
+		return map[kube.Name]*kube.Entry{}
+	}
+	entries, r.entries = r.entries, nil
+	return entries
+}
+
+func (r *recentEntries) keepAfter(last *step, entries map[kube.Name]*kube.Entry) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if last.rev > r.rev {
+		r.rev, r.entries = last.rev, entries
+	}
+}
+
+// Each calls f for all objects as if they were added, and then for each change, until ctx ends or something fails.
+func (s *Store) Each(ctx context.Context, v *kube.View, f func(Event)) error {
+	rev := s.kv.Revision()
+	for e, err := range s.Scan(ctx, v, rev, "", "") {
+		if err != nil {
+			return err
+		}
+		f(Event{Version: e.Version, New: e})
+	}
+	for batch, err := range s.Watch(ctx, v, kube.ListVersion(rev)) {
+		if err != nil {
+			return err
+		}
+		for _, ev := range batch.Events {
+			f(ev)
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}

@@ -1,0 +1,3 @@
+package apiserver
+
+func (w *wiring) wireConsole() error { return nil }

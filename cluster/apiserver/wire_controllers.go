@@ -1,0 +1,3 @@
+package apiserver
+
+func (w *wiring) wireControllers() error { return nil }

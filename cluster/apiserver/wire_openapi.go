@@ -1,0 +1,3 @@
+package apiserver
+
+func (w *wiring) wireOpenAPI() error { return nil }

@@ -1,0 +1,3 @@
+package apiserver
+
+func (w *wiring) wireRows() error { return nil }

@@ -1,0 +1,3 @@
+package apiserver
+
+func (w *wiring) wireStreams() error { return nil }

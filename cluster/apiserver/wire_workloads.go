@@ -1,0 +1,3 @@
+package apiserver
+
+func (w *wiring) wireWorkloads() error { return nil }
