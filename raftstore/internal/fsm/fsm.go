@@ -48,7 +48,7 @@ const (
 
 	// Publishing a view forces the next batch to copy the tree nodes that it changes. So while at least catchUpLag committed
 	// entries remain to be applied, only one batch in maxUnpublished publishes a view.
-	catchUpLag, maxUnpublished = 64, 32
+	catchUpLag, maxUnpublished = 64, 4
 )
 
 // Config configures an FSM.
