@@ -52,6 +52,8 @@ type Entry struct {
 	JSON    []byte
 	// Derived means that the object goes with another one, and cannot be deleted by itself.
 	Derived bool
+	// Outdated means that even an update that changes nothing is written, since the row has an earlier form.
+	Outdated bool
 	// Fields has those of Type.Fields, if the view has them at hand.
 	Fields map[string]string
 

@@ -129,7 +129,7 @@ func (t *Type) Convert(ctx context.Context, entries ...*Entry) ([]*Entry, error)
 	}
 	for i, e := range entries {
 		converted[i] = EntryOf(objects[i], e.Version.Revision()).At(e.Version)
-		converted[i].Derived = e.Derived
+		converted[i].Derived, converted[i].Outdated = e.Derived, e.Outdated
 	}
 	return converted, nil
 }

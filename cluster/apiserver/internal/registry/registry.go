@@ -162,7 +162,7 @@ func (r *Registry) writeChange(ctx context.Context, c *kube.Change, current *kub
 	if c.Type.NoEffect != "" {
 		c.Warnings.Addf("%s", c.Type.NoEffect)
 	}
-	if c.Old != nil && isUnchanged(c.Old, c.New) {
+	if c.Old != nil && !current.Outdated && isUnchanged(c.Old, c.New) {
 		return current, nil
 	}
 	e, err := r.commitChange(ctx, c)

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net/http"
 	"strconv"
 	"strings"
@@ -227,4 +228,11 @@ func (c *Client) Watch(path string) (events []Answer) {
 		events = append(events, Answer{Object: o, Body: line})
 	}
 	return events
+}
+
+// RoundTrip makes the client a transport for client-go.
+func (c *Client) RoundTrip(r *http.Request) (*http.Response, error) {
+	r = r.Clone(r.Context())
+	maps.Copy(r.Header, c.Header)
+	return c.HTTP.Transport.RoundTrip(r)
 }
