@@ -1,3 +1,42 @@
 package apiserver
 
-func (w *wiring) wireControllers() error { return nil }
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/garbage"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/namespaces"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/quota"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+func (w *wiring) wireControllers() error {
+	r, store := w.registry, w.node.Store
+	spaces := namespaces.Install(r, w.types.Kind("", "Namespace"))
+	w.preparations = slices.Insert(w.preparations, 1, spaces.CreateDefaults) // the others put objects into them
+	w.controllers["deleted namespaces"] = spaces.EmptyDeleted
+	w.controllers["implied namespaces"] = func(ctx context.Context) error { return spaces.CreateImplied(ctx, store, w.namespacedPrefixes()) }
+	w.controllers["quotas"] = quota.Install(r, w.types.Kind("", "ResourceQuota"), w.node.Quotas).Count
+
+	r.InTransaction = append(r.InTransaction, garbage.KeepLink)
+	w.controllers["garbage"] = (&garbage.Collector{Registry: r, Store: store}).Run
+	w.controllers["side rows"] = func(ctx context.Context) error { return garbage.SweepSides(ctx, store) }
+	return nil
+}
+
+// namespacedPrefixes returns those of the rows that Go can put into a namespace: the cluster's, and the application's own.
+func (w *wiring) namespacedPrefixes() []string {
+	prefixes := []string{w.node.Sets.Prefix()}
+	for _, k := range w.node.Kinds() {
+		if k.Namespaced {
+			prefixes = append(prefixes, k.Prefix)
+		}
+	}
+	for _, t := range w.types {
+		if t.Namespaced && t.View != nil && !strings.HasPrefix(t.View.Prefixes[0], workload.Prefix) {
+			prefixes = append(prefixes, t.View.Prefixes[0])
+		}
+	}
+	return prefixes
+}

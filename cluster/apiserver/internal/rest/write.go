@@ -5,13 +5,12 @@ import (
 	"net/http"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
-	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 )
 
 func (c *call) postObject(ctx context.Context, t *kube.Type) error {
@@ -92,23 +91,20 @@ func (c *call) deleteCollection(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	var g errgroup.Group
-	g.SetLimit(32) // they share the store's log entries
 	own := slices.DeleteFunc(slices.Clone(found), func(e *kube.Entry) bool { return e.Derived })
 	if len(own) < len(found) {
 		c.opts.Warnings.Addf("%d of the %s are derived from other objects, and stay", len(found)-len(own), c.t.Plural)
 	}
-	for _, e := range own {
-		g.Go(func() error {
-			return retry.CatchPanic(func() error {
-				if _, _, err := c.Registry.Delete(ctx, c.t, kube.NameOf(e.Meta), c.opts, how); !apierrors.IsNotFound(err) {
-					return err
-				}
-				return nil
-			})
-		})
+	if how.Preconditions != nil {
+		return badRequest("preconditions are for one object")
 	}
-	if err := g.Wait(); err != nil {
+	err = registry.ForEach(own, func(e *kube.Entry) error {
+		how := how
+		how.Preconditions = &metav1.Preconditions{UID: &e.Meta.UID} // its successor may not match the selector
+		_, _, err := c.Registry.Delete(ctx, c.t, kube.NameOf(e.Meta), c.opts, how)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	return c.sendList(own, meta)

@@ -1,0 +1,186 @@
+package garbage
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// Collector runs on one server. Each of its writes is conditional on what it was decided on, so a former leader does no harm.
+type Collector struct {
+	Registry *registry.Registry
+	Store    *raftstore.Store
+
+	// ownerTypes outlasts a definition, which goes right after its objects.
+	ownerTypes map[schema.GroupKind]*kube.Type
+}
+
+// Run collects until ctx ends or something fails.
+func (c *Collector) Run(ctx context.Context) error {
+	if c.ownerTypes == nil {
+		c.ownerTypes = map[schema.GroupKind]*kube.Type{}
+	}
+	return c.Registry.Repeat(ctx, c.collectOnce)
+}
+
+// ownerID has the namespace of the dependent, so that a wrong reference in one says nothing about those in another.
+type ownerID struct {
+	namespace, apiVersion, kind, name string
+	uid                               types.UID
+}
+
+func idOf(dependent *kube.Entry, ref metav1.OwnerReference) ownerID {
+	return ownerID{dependent.Meta.Namespace, ref.APIVersion, ref.Kind, ref.Name, ref.UID}
+}
+
+// gone is a fate beside the results of policyOf.
+const gone = "gone"
+
+// collection is one pass.
+type collection struct {
+	*Collector
+	catalog    kube.Catalog
+	fates      map[ownerID]string
+	dependents map[types.UID][]*kube.Entry // their links
+	views      map[*kube.View]bool
+}
+
+// collectOnce reads the owners after the links. A UID is known only once its object exists, so one that is missing then is gone.
+func (c *Collector) collectOnce(ctx context.Context) ([]*kube.View, error) {
+	catalog, err1 := c.Registry.Catalog(ctx)
+	all, err2 := c.Registry.List(ctx, links, "")
+	if err := cmp.Or(err1, err2); err != nil {
+		return nil, err
+	}
+	p := &collection{c, catalog, map[ownerID]string{}, map[types.UID][]*kube.Entry{}, map[*kube.View]bool{links: true}}
+	var due []*kube.Entry
+	var failure error
+	for _, link := range all {
+		isDue := len(link.Meta.Finalizers) > 0
+		if isDue {
+			p.views[catalog.Kind("", "Pod").View] = true
+		}
+		for _, ref := range link.Meta.OwnerReferences {
+			fate, err := p.findFate(ctx, idOf(link, ref))
+			isDue, failure = isDue || fate != "", cmp.Or(failure, err)
+			p.dependents[ref.UID] = append(p.dependents[ref.UID], link)
+		}
+		if !isDue {
+			continue
+		} else if t, _ := targetOf(catalog, link); t != nil {
+			due, p.views[t.View] = append(due, link), true // a write that is overtaken is made in the next pass
+		}
+	}
+	err := registry.ForEach(due, func(link *kube.Entry) error { return p.attendToLink(ctx, link) })
+	return slices.Collect(maps.Keys(p.views)), cmp.Or(failure, err)
+}
+
+// findFate takes an owner that it cannot look up for one that stays.
+func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
+	kind := schema.FromAPIVersionAndKind(id.apiVersion, id.kind).GroupKind()
+	t := cmp.Or(p.catalog.Kind(kind.Group, kind.Kind), p.ownerTypes[kind])
+	if fate, known := p.fates[id]; known || t == nil || t.View == nil || t.Namespaced && id.namespace == "" {
+		return fate, nil
+	}
+	name := kube.Name{Name: id.name}
+	if p.ownerTypes[kind], p.views[t.View] = t, true; t.Namespaced {
+		name.Namespace = id.namespace
+	}
+	owner, err := p.Registry.Read(ctx, t.View, name)
+	if err != nil {
+		return "", err
+	} else if p.fates[id] = gone; owner != nil && owner.Meta.UID == id.uid {
+		p.fates[id] = policyOf(owner.Meta)
+	}
+	return p.fates[id], nil
+}
+
+func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
+	t, name := targetOf(p.catalog, link)
+	e, err := p.Registry.Read(ctx, t.View, name)
+	switch {
+	case err != nil:
+		return err
+	case e == nil, len(e.Meta.OwnerReferences) == 0 && policyOf(e.Meta) == "": // it was deleted or replaced from Go
+		_, err = p.Store.Update(ctx, func(tx *raftstore.Tx) error {
+			if now, err := t.View.Read(kube.TxReader{Tx: tx}, name); err != nil || now != nil && (e == nil || now.Version != e.Version) {
+				return err
+			}
+			return links.Write(tx, &kube.Change{Name: kube.NameOf(link.Meta), Remove: true})
+		})
+		return err
+	case len(link.Meta.Finalizers) > 0:
+		if waits, err := p.hasDependents(ctx, e); err != nil {
+			return err
+		} else if !waits {
+			rest := slices.DeleteFunc(slices.Clone(e.Meta.Finalizers), func(f string) bool { return f == policyOf(e.Meta) })
+			return p.editObject(ctx, t, e, func(o *kube.Object) { o.SetFinalizers(rest) })
+		}
+	}
+	return p.followOwners(ctx, t, e)
+}
+
+func (p *collection) editObject(ctx context.Context, t *kube.Type, e *kube.Entry, edit func(*kube.Object)) error {
+	_, err := p.Registry.Update(ctx, t, kube.NameOf(e.Meta), kube.Options{}, func(o *kube.Object) error {
+		o.SetResourceVersion(e.Meta.ResourceVersion)
+		edit(o)
+		return nil
+	})
+	return err
+}
+
+// followOwners deletes an object that has none left, and otherwise drops those that go.
+func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Entry) error {
+	var staying []metav1.OwnerReference
+	has := map[string]bool{}
+	for _, ref := range e.Meta.OwnerReferences {
+		fate := p.fates[idOf(e, ref)]
+		if has[fate] = true; fate == "" {
+			staying = append(staying, ref)
+		}
+	}
+	switch {
+	case len(staying) == len(e.Meta.OwnerReferences):
+		return nil
+	case len(staying) > 0 || has[metav1.FinalizerOrphanDependents]:
+		return p.editObject(ctx, t, e, func(o *kube.Object) { o.SetOwnerReferences(staying) })
+	case e.Meta.DeletionTimestamp != nil:
+		return nil
+	}
+	how := metav1.DeleteOptions{Preconditions: &metav1.Preconditions{ResourceVersion: &e.Meta.ResourceVersion}}
+	mayBeCycle := slices.ContainsFunc(p.dependents[e.Meta.UID], func(link *kube.Entry) bool { return len(link.Meta.Finalizers) > 0 })
+	if has[metav1.FinalizerDeleteDependents] && !mayBeCycle {
+		how.PropagationPolicy = new(metav1.DeletePropagationForeground)
+	}
+	_, _, err := p.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, how)
+	return err
+}
+
+// hasDependents reports whether a deleted object has to wait. Pods count until they have stopped, also those of a set.
+func (p *collection) hasDependents(ctx context.Context, e *kube.Entry) (bool, error) {
+	owners, orphans := map[types.UID]bool{e.Meta.UID: true}, policyOf(e.Meta) == metav1.FinalizerOrphanDependents
+	blocks := func(dependent *kube.Entry) bool {
+		return cmp.Or(e.Meta.Namespace, dependent.Meta.Namespace) == dependent.Meta.Namespace &&
+			slices.ContainsFunc(dependent.Meta.OwnerReferences, func(ref metav1.OwnerReference) bool {
+				return owners[ref.UID] && (orphans || ref.BlockOwnerDeletion != nil && *ref.BlockOwnerDeletion)
+			})
+	}
+	if waits := slices.ContainsFunc(p.dependents[e.Meta.UID], blocks); waits || orphans || e.Meta.Namespace == "" {
+		return waits, nil
+	}
+	replicaSets, err1 := p.Registry.List(ctx, p.catalog.Kind("apps", "ReplicaSet").View, e.Meta.Namespace)
+	pods, err2 := p.Registry.List(ctx, p.catalog.Kind("", "Pod").View, e.Meta.Namespace)
+	for _, set := range replicaSets {
+		owners[set.Meta.UID] = owners[set.Meta.UID] || blocks(set)
+	}
+	return slices.ContainsFunc(pods, blocks), cmp.Or(err1, err2)
+}

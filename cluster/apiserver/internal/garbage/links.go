@@ -1,0 +1,65 @@
+// Package garbage deletes the objects whose owners are gone, and the side rows whose rows are. The pods and jobs of sets are package
+// workload's to collect.
+package garbage
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// links has an object for each one that the API has given owners, or that waits for its dependents. So the collector need not read all
+// objects. A link has the other's namespace, owners and finalizer, and the name "resource.group|name".
+var links = storage.Whole(schema.GroupResource{Resource: "links"})
+
+// KeepLink is admission in the transaction.
+func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
+	owners, former := c.New.GetOwnerReferences(), []metav1.OwnerReference(nil)
+	policy, hadPolicy := policyOf(c.New), false
+	if c.Old != nil {
+		former, hadPolicy = c.Old.GetOwnerReferences(), policyOf(c.Old) != ""
+	}
+	if len(owners)+len(former) == 0 && policy == "" && !hadPolicy {
+		return nil
+	}
+	name := kube.Name{Namespace: c.Name.Namespace, Name: c.Type.GroupResource().String() + "|" + c.Name.Name}
+	stored, err := links.Read(kube.TxReader{Tx: tx}, name)
+	if err != nil {
+		return err
+	} else if stored == nil && reflect.DeepEqual(owners, former) { // they came by Apply, perhaps from another cluster, or from a set
+		owners = nil
+	}
+	link := &kube.Change{Name: name, New: &kube.Object{}, Remove: c.Remove || len(owners) == 0 && policy == ""}
+	if link.New.SetOwnerReferences(owners); policy != "" {
+		link.New.SetFinalizers([]string{policy})
+	}
+	if stored == nil && link.Remove || stored != nil && !link.Remove &&
+		reflect.DeepEqual(owners, stored.Meta.OwnerReferences) && slices.Equal(link.New.GetFinalizers(), stored.Meta.Finalizers) {
+		return nil
+	}
+	return links.Write(tx, link)
+}
+
+// policyOf returns the finalizer by which a deleted object waits for the collector, or "".
+func policyOf(o metav1.Object) string {
+	for _, f := range o.GetFinalizers() {
+		if (f == metav1.FinalizerOrphanDependents || f == metav1.FinalizerDeleteDependents) && o.GetDeletionTimestamp() != nil {
+			return f
+		}
+	}
+	return ""
+}
+
+// targetOf returns a nil type if that is not served.
+func targetOf(catalog kube.Catalog, link *kube.Entry) (*kube.Type, kube.Name) {
+	plural, name, _ := strings.Cut(link.Meta.Name, "|")
+	parsed := schema.ParseGroupResource(plural)
+	return catalog.Find(parsed.Group, "", parsed.Resource), kube.Name{Namespace: link.Meta.Namespace, Name: name}
+}
