@@ -44,7 +44,7 @@ type Applied struct {
 //	Service, EndpointSlice, Namespace                  Tables.Services, Slices and Namespaces
 //	Endpoints                                          Tables.Slices, unless their service has a selector
 //	ConfigMap, Secret                                  Tables.ConfigMaps and Secrets
-//	ServiceAccount, roles and their bindings           only stored
+//	ServiceAccount, roles and their bindings           only stored, for package cluster/apiserver
 //	PriorityClass, LimitRange                          only stored; what they ask for is named in Unread
 //	Ingress, IngressClass, the Gateway API's kinds     Tables.RouteObjects
 //	NetworkPolicy, ClusterNetworkPolicy                Tables.Policies and ClusterPolicies

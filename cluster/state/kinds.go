@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"reflect"
 	"slices"
 
 	"github.com/clusterparts/clusterparts"
@@ -48,9 +49,9 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 		f.newKind("autoscaling/v2", "HorizontalPodAutoscaler", namespaced, workloads),
 
 		f.newKind("v1", "Pod", namespaced, pods),
-		f.newKind("v1", "PersistentVolumeClaim", namespaced, derive(t.Claims, workload.ClaimFromManifest)),
-		f.newKind("v1", "PersistentVolume", global, derive(t.PersistentVolumes, workload.PersistentVolumeFromManifest)),
-		f.newKind("storage.k8s.io/v1", "StorageClass", global, derive(t.StorageClasses, workload.StorageClassFromManifest)),
+		f.newKind("v1", "PersistentVolumeClaim", namespaced, deriveInPart(t.Claims, workload.ClaimFromManifest)),
+		f.newKind("v1", "PersistentVolume", global, deriveInPart(t.PersistentVolumes, workload.PersistentVolumeFromManifest)),
+		f.newKind("storage.k8s.io/v1", "StorageClass", global, deriveInPart(t.StorageClasses, workload.StorageClassFromManifest)),
 		f.newKind("policy/v1", "PodDisruptionBudget", namespaced, derive(dropObjects(t.Budgets), workload.BudgetFromManifest)),
 
 		f.newKind("v1", "ConfigMap", namespaced, f.deriveConfigMaps(&t.ConfigMaps)),
@@ -108,6 +109,8 @@ type kindRows struct {
 	narrowUnread func(tx *raftstore.Tx, data json.RawMessage, unread []string) []string
 	// read converts an object, and returns the write of its row.
 	read func(data json.RawMessage) (put rowWrite, unread []string, err error)
+	// readChange is read for Kind.ChangeTx. nil: the object replaces all of the row.
+	readChange func(before, after json.RawMessage) (put rowWrite, unread []string, err error)
 }
 
 // rowWrite returns the paths of the fields whose values it had to replace or ignore.
@@ -147,6 +150,32 @@ func derive[T any](t tableOf[T], convert func(json.RawMessage) (T, []string, err
 		value, unread, err := convert(data)
 		return func(tx *raftstore.Tx, key string) ([]string, error) { return nil, t.PutTx(tx, key, value) }, unread, err
 	}}
+}
+
+// deriveInPart is derive for a struct with fields that no manifest can say.
+func deriveInPart[T any](t tableOf[T], convert func(json.RawMessage) (T, []string, error)) kindRows {
+	rows := derive(t, convert)
+	rows.readChange = func(before, after json.RawMessage) (rowWrite, []string, error) {
+		was, _, _ := convert(before) // zero if it is invalid, so all that after says counts
+		value, unread, err := convert(after)
+		return func(tx *raftstore.Tx, key string) ([]string, error) {
+			var stored T
+			if kv, _ := tx.Get(t.Prefix() + key); json.Unmarshal(kv.Value, &stored) != nil {
+				return nil, t.PutTx(tx, key, value)
+			}
+			copyChangedFields(reflect.ValueOf(&stored).Elem(), reflect.ValueOf(was), reflect.ValueOf(value))
+			return nil, t.PutTx(tx, key, stored)
+		}, unread, err
+	}
+	return rows
+}
+
+func copyChangedFields(into, before, after reflect.Value) {
+	for i := range into.NumField() {
+		if into.Field(i).CanSet() && !reflect.DeepEqual(before.Field(i).Interface(), after.Field(i).Interface()) {
+			into.Field(i).Set(after.Field(i))
+		}
+	}
 }
 
 // deriveInto is derive for a new table, which it stores in field.

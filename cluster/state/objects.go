@@ -59,6 +59,21 @@ func (k Kind) GetTx(tx *raftstore.Tx, namespace, name string) (Object, error) {
 	return k.newObject(row, written), nil
 }
 
+// GetFrom is Get for a caller that reads the store's keys itself, all at one revision.
+func (k Kind) GetFrom(get func(key string) (raftstore.KV, bool), namespace, name string) (_ Object, found bool) {
+	if k.check() != nil {
+		return Object{}, false
+	}
+	row, found := get(k.storeKey(namespace, name))
+	if !found {
+		return Object{}, false
+	} else if k.rows.asWritten {
+		return k.newObject(row, nil), true
+	}
+	kept, _ := get(schema.ObjectKey(row.Key))
+	return k.newObject(row, unpackObject(row, kept)), true
+}
+
 // List returns the objects of a namespace or, with "", of all, sorted by key, and the revision that they were read at. Errors:
 // those of the store.
 func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raftstore.Revision, err error) {
@@ -89,6 +104,15 @@ func (k Kind) List(ctx context.Context, namespace string) (all []Object, at raft
 // PutTx is [Tables.Apply] for one object in JSON, in a transaction. It returns the paths of the fields that take no effect.
 // Errors: a *clusterparts.FieldError for each invalid field, joined, and those of the table's Put.
 func (k Kind) PutTx(tx *raftstore.Tx, object json.RawMessage) (unread []string, err error) {
+	return k.ChangeTx(tx, nil, object)
+}
+
+// ChangeTx is PutTx for an object that was read as before, and then edited. A claim, a volume or a storage class keeps each field of
+// its row in which the two do not differ, and so what only Go can say, such as Claim.Shared. before may be nil.
+func (k Kind) ChangeTx(tx *raftstore.Tx, before, object json.RawMessage) (unread []string, err error) {
+	if before != nil && k.rows.readChange != nil {
+		k.rows.read = func(after json.RawMessage) (rowWrite, []string, error) { return k.rows.readChange(before, after) }
+	}
 	if err := k.check(); err != nil {
 		return nil, err
 	}

@@ -15,8 +15,9 @@ import (
 	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
-// Secret is a [ConfigMap] whose values are encrypted in the store, and so in its logs and backups. Its other fields are not. Packages fmt
-// and slog print only its key. The values have at most 1 MiB together.
+// Secret is a [ConfigMap] whose values are encrypted in the store, and so in its logs and backups. So is kubectl's annotation
+// last-applied-configuration, which repeats them; its other fields are not. Packages fmt and slog print only its key.
+// The values have at most 1 MiB together.
 type Secret struct {
 	Namespace   string // default: from the row's key
 	Name        string // default: from the row's key
@@ -107,6 +108,8 @@ type sealedSecret struct {
 		Key     string `json:"key"`     // the public key of the cluster's that Sealed is for
 		Sealed  []byte `json:"sealed"`  // of packValues
 		Version string `json:"version"` // random; it changes with the values, and not with the key
+		// LastApplied is that annotation, sealed for Key.
+		LastApplied []byte `json:"lastApplied,omitempty"`
 	} `json:"status"`
 }
 

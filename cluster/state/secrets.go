@@ -95,6 +95,9 @@ func (t *Secrets) PutTx(tx *raftstore.Tx, key string, s Secret, opts ...raftstor
 			return err
 		}
 	}
+	if err := row.sealLastApplied(key); err != nil {
+		return err
+	}
 	tx.Put(schema.Secrets+key, row.encode(), opts...)
 	return nil
 }
@@ -120,6 +123,33 @@ func (s *sealedSecret) seal(ring keyring.Ring, key string, packed []byte) (err e
 	s.Status.Key = ring.Current().Public
 	s.Status.Sealed, err = keyring.Seal(s.Status.Key, "secret "+key, packed)
 	return err
+}
+
+// sealLastApplied moves that annotation into the status, whose Key is set.
+func (s *sealedSecret) sealLastApplied(key string) (err error) {
+	text, has := s.Annotations[lastApplied]
+	if s.Status.LastApplied = nil; has {
+		s.Annotations = maps.Clone(s.Annotations)
+		delete(s.Annotations, lastApplied)
+		s.Status.LastApplied, err = keyring.Seal(s.Status.Key, "last applied "+key, []byte(text))
+	}
+	return err
+}
+
+// unsealLastApplied leaves out an annotation that is damaged, since the values are of use without it.
+func (t *Secrets) unsealLastApplied(ring keyring.Ring, key string, row *sealedSecret) {
+	if row.Status.LastApplied == nil {
+		return
+	}
+	private, err := ring.Unlock(row.Status.Key, t.key)
+	if err != nil {
+		return
+	}
+	if text, err := private.Open("last applied "+key, row.Status.LastApplied); err == nil {
+		all := map[string]string{lastApplied: string(text)}
+		maps.Copy(all, row.Annotations)
+		row.Annotations = all
+	}
 }
 
 func (s *sealedSecret) encode() []byte {
@@ -157,6 +187,7 @@ func (t *Secrets) openRow(ring keyring.Ring, kv raftstore.KV) (table.Row[Secret]
 	} else if err != nil {
 		return table.Row[Secret]{}, &table.DecodeError{Key: kv.Key, Revision: kv.Mod, Err: err}
 	}
+	t.unsealLastApplied(ring, key, &row.sealedSecret)
 	s.Namespace, s.Name, _ = strings.Cut(key, "/")
 	s.Labels, s.Annotations, s.Type, s.Immutable = row.Labels, row.Annotations, row.Type, row.Immutable
 	return table.Row[Secret]{Key: key, Value: s, Revision: kv.Mod}, nil
@@ -196,6 +227,17 @@ func (t *Secrets) GetTx(tx *raftstore.Tx, key string) (table.Row[Secret], error)
 	if err != nil {
 		return table.Row[Secret]{}, err
 	}
+	return t.openRow(ring, kv)
+}
+
+// GetFrom is Get for a caller that reads the store's keys itself, all at one revision.
+func (t *Secrets) GetFrom(get func(key string) (raftstore.KV, bool), key string) (table.Row[Secret], error) {
+	kv, found := get(schema.Secrets + key)
+	if !found {
+		return table.Row[Secret]{}, &raftstore.NotFoundError{Key: schema.Secrets + key}
+	}
+	stored, _ := get(schema.Keyring)
+	ring, _ := keyring.Decode(stored.Value) // a damaged one has no key
 	return t.openRow(ring, kv)
 }
 
@@ -318,7 +360,8 @@ func (t *Secrets) resealTx(tx *raftstore.Tx, storeKey string) error {
 	if err != nil {
 		return fmt.Errorf("%w: %s", ErrSecretLocked, key)
 	}
-	if err := row.seal(ring, key, packed); err != nil {
+	t.unsealLastApplied(ring, key, &row)
+	if err := errors.Join(row.seal(ring, key, packed), row.sealLastApplied(key)); err != nil {
 		return err
 	}
 	var opts []raftstore.WriteOption
