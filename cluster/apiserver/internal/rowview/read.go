@@ -1,0 +1,142 @@
+package rowview
+
+import (
+	"encoding/json"
+	"fmt"
+	"hash/crc32"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
+
+func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+	in := v.beginReading(r, name)
+	if in == nil {
+		return nil, nil
+	}
+	o, err := in.assembleObject()
+	if o == nil {
+		return nil, err
+	}
+	in.addClientStatus(o)
+	meta := new(in.side.Metadata)
+	meta.Labels, meta.Annotations = o.GetLabels(), o.GetAnnotations()
+	if text, has := in.side.Metadata.Annotations[lastApplied]; has {
+		metav1.SetMetaDataAnnotation(meta, lastApplied, text)
+	}
+	delete(o.Object, "metadata")
+	e := kube.NewEntry(meta, in.revision, kube.Encode(o.Object))
+	e.Derived = in.isDerived
+	return e, nil
+}
+
+// beginReading returns nil if there is no row.
+func (v *view) beginReading(r kube.Reader, name kube.Name) *reading {
+	stored, found := state.Object{Namespace: name.Namespace, Name: name.Name}, false
+	if v.isExact {
+		stored.Row, found = r.Get(v.rowKey(name))
+	} else {
+		stored, found = v.kind.GetFrom(r.Get, name.Namespace, name.Name)
+	}
+	if !found {
+		return nil
+	}
+	in := &reading{view: v, Reader: r, Object: stored, side: storage.ReadSide(r, stored.Row, name)}
+	in.rest, in.revision = decodeOrZero[sideRest](in.side.Rest), max(in.Row.Mod, in.side.Revision)
+	if v.t.HasGeneration && in.Row.Version > in.side.Puts {
+		in.side.Metadata.Generation += int64(in.Row.Version - in.side.Puts)
+	}
+	return in
+}
+
+func decodeOrZero[T any](data []byte) (value T) {
+	if len(data) > 0 && json.Unmarshal(data, &value) != nil {
+		return *new(T)
+	}
+	return value
+}
+
+func decodeOrNil(data []byte) *kube.Object {
+	if o, err := kube.Decode(data); err == nil {
+		return o
+	}
+	return nil
+}
+
+// assembleObject returns it with the cluster's own status, or nil. Of its metadata only the labels and annotations count: the owners
+// and finalizers in a manifest that was applied are those of another cluster.
+func (in *reading) assembleObject() (o *kube.Object, err error) {
+	switch {
+	case in.Written != nil:
+		o = decodeOrNil(in.Written)
+	case in.fromRow != nil:
+		o, err = in.fromRow(in)
+	default:
+		o = decodeOrNil(in.Row.Value)
+	}
+	if o == nil {
+		return nil, err
+	}
+	if o.SetGroupVersionKind(in.t.GroupVersionKind); in.isExact {
+		return o, nil
+	}
+	if o = manifestOf(o); in.Written == nil && len(in.rowLacks) > 0 {
+		o.SetLabels(labels.Merge(in.side.Metadata.Labels, o.GetLabels()))
+		o.SetAnnotations(labels.Merge(in.side.Metadata.Annotations, o.GetAnnotations()))
+	}
+	if in.complete != nil {
+		in.complete(in, o)
+	}
+	if _, err := in.t.Normalize(o); err != nil {
+		return nil, nil //nolint:nilerr // one row must not fail the lists
+	}
+	return o, nil
+}
+
+// manifestOf returns what an author says of an object. It shares its values with that.
+func manifestOf(o *kube.Object) *kube.Object {
+	members, meta := kube.Without(o, "status"), map[string]any{}
+	for _, member := range []string{"namespace", "name", "labels", "annotations"} {
+		if value := kube.Field[any](o, "metadata", member); value != nil {
+			meta[member] = value
+		}
+	}
+	members["metadata"] = meta
+	return &kube.Object{Object: members}
+}
+
+func sumStatus(o *kube.Object) uint32 {
+	return crc32.ChecksumIEEE(kube.Encode(kube.Field[any](o, "status")))
+}
+
+// addClientStatus shows what a client has written until the cluster's status changes, and then only its conditions of other types.
+func (in *reading) addClientStatus(o *kube.Object) {
+	if in.rest.Status == nil {
+		return
+	}
+	theirs := decodeOrNil(in.rest.Status)
+	if in.rest.Replaces == sumStatus(o) {
+		kube.SetField(o, kube.Field[any](theirs, "status"), "status")
+		return
+	}
+	typeOf := func(condition any) string {
+		members, _ := condition.(map[string]any)
+		return fmt.Sprint(members["type"])
+	}
+	all, known := kube.Field[[]any](o, "status", "conditions"), map[string]bool{}
+	for _, own := range all {
+		known[typeOf(own)] = true
+	}
+	for _, c := range kube.Field[[]any](theirs, "status", "conditions") {
+		if !known[typeOf(c)] {
+			all = append(all, c)
+		}
+	}
+	if len(all) > 0 {
+		kube.SetField(o, all, "status", "conditions")
+	}
+}

@@ -1,0 +1,146 @@
+// Package rowview shows the rows of the kinds that Apply takes, other than pods and sets, as objects. An object is the manifest that is
+// kept beside its row, or else what the row says, with the metadata of its side row and with what the cluster has added.
+package rowview
+
+import (
+	"encoding/json"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+const lastApplied = corev1.LastAppliedConfigAnnotation
+
+// traits say how a kind differs from one whose row is its manifest. All are optional.
+type traits struct {
+	// fromRow is for a row without a manifest. It returns nil if that cannot be decoded. Default: the row has the form of one.
+	fromRow func(*reading) (*kube.Object, error)
+	// isExact means that fromRow gives all of the object, normalized, so that the manifest need not be read.
+	isExact bool
+	// rowLacks has "labels" and "annotations" if the side row is to keep them through a write from Go.
+	rowLacks []string
+	// complete adds what the cluster has decided.
+	complete func(*reading, *kube.Object)
+	// dependsOn is the prefix of other rows that complete reads, and dependents has the objects of such a row.
+	dependsOn  string
+	dependents func(raftstore.KV) []kube.Name
+
+	prepare func(*kube.Change) // before that of the type
+	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client has written.
+	beforePut, afterPut, putStatus func(*view, *raftstore.Tx, *kube.Change) error
+	// honoured has the fields that the tables call unread, and that the API server acts on.
+	honoured []string
+
+	sealsLastApplied bool
+	specInSide       bool
+}
+
+type view struct {
+	traits
+	tables *state.Tables
+	kind   state.Kind
+	t      *kube.Type
+}
+
+// sideRest is the Rest of a side row.
+type sideRest struct {
+	Spec    json.RawMessage `json:"spec,omitempty"`
+	Mutable bool            `json:"mutable,omitempty"` // the object says "immutable: false"
+	// Status is an object with the one that a client has written, when the cluster's own had the checksum Replaces.
+	Status   json.RawMessage `json:"status,omitempty"`
+	Replaces uint32          `json:"replaces,omitempty"`
+}
+
+// reading is an object that is being put together.
+type reading struct {
+	*view
+	kube.Reader
+	state.Object
+	side storage.Side
+	rest sideRest
+
+	revision  raftstore.Revision
+	isDerived bool
+}
+
+// Install gives the types of the catalog their views, and adds those that have no Go type. It also returns the prefixes of the rows.
+func Install(catalog kube.Catalog, tables *state.Tables) (_ kube.Catalog, prefixes []string) {
+	for _, kind := range tables.Kinds() {
+		traits, isOurs := traitsOf(kind)
+		if !isOurs {
+			continue
+		}
+		name := schema.FromAPIVersionAndKind(kind.APIVersion, kind.Name)
+		if catalog.Kind(name.Group, name.Kind) == nil {
+			catalog = append(catalog, newUntyped(name, kind.Namespaced)...)
+		}
+		v := &view{traits, tables, kind, catalog.Kind(name.Group, name.Kind)}
+		v.install()
+		prefixes = append(prefixes, kind.Prefix)
+	}
+	return catalog, prefixes
+}
+
+func traitsOf(kind state.Kind) (_ traits, found bool) {
+	if strings.HasPrefix(kind.APIVersion, gatewayGroup+"/") {
+		return routeTraits, true
+	}
+	t, found := traitsByKind[kind.Name]
+	return t, found
+}
+
+var traitsByKind = map[string]traits{
+	"ConfigMap": {fromRow: configMapFromRow, isExact: true},
+	"Secret":    {fromRow: secretFromRow, isExact: true, sealsLastApplied: true, afterPut: sealLastApplied},
+	"Namespace": {rowLacks: []string{"annotations"}, specInSide: true, complete: completeNamespace},
+
+	"ServiceAccount": {}, "Role": {}, "RoleBinding": {}, "ClusterRole": {}, "ClusterRoleBinding": {},
+	"PriorityClass": {honoured: []string{"value", "globalDefault", "preemptionPolicy"}},
+	"LimitRange":    {},
+
+	"Service":              {complete: completeService, prepare: prepareService, putStatus: putServiceStatus},
+	"Endpoints":            {},
+	"EndpointSlice":        {rowLacks: []string{"annotations"}, complete: completeSlice},
+	"NetworkPolicy":        {},
+	"ClusterNetworkPolicy": {},
+	"Ingress":              routeTraits,
+	"IngressClass":         routeTraits,
+
+	"PersistentVolumeClaim": claimTraits,
+	"PersistentVolume":      {fromRow: volumeFromRow, rowLacks: []string{"annotations"}, complete: completeVolume, beforePut: freeVolume},
+	"StorageClass":          {fromRow: classFromRow, rowLacks: labelsAndAnnotations},
+}
+
+var labelsAndAnnotations = []string{"labels", "annotations"}
+
+// install overwrites the type's View, which its other versions share.
+func (v *view) install() {
+	prefixes := []string{v.kind.Prefix, storage.SidePrefix + v.kind.Prefix}
+	own := storage.NamesBelow(prefixes...)
+	*v.t.View = kube.View{Name: v.kind.Prefix, Prefixes: prefixes, Names: own, Read: v.readEntry, Write: v.writeChange}
+	if v.dependsOn != "" {
+		v.t.View.Prefixes = append(prefixes, v.dependsOn)
+		v.t.View.Names = func(r kube.Reader, key string) []kube.Name {
+			if !strings.HasPrefix(key, v.dependsOn) {
+				return own(r, key)
+			}
+			other, _ := r.Get(key)
+			return v.dependents(other)
+		}
+	}
+	if next := v.t.Prepare; v.prepare != nil {
+		v.t.Prepare = func(c *kube.Change) {
+			if v.prepare(c); next != nil {
+				next(c)
+			}
+		}
+	}
+}
+
+func (v *view) rowKey(name kube.Name) string { return v.kind.Prefix + name.String() }

@@ -1,0 +1,204 @@
+package rowview
+
+import (
+	"cmp"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+const (
+	defaultClass = "storageclass.kubernetes.io/is-default-class"
+	selectedNode = "volume.kubernetes.io/selected-node"
+)
+
+var claimTraits = traits{
+	fromRow: claimFromRow, rowLacks: labelsAndAnnotations, complete: completeClaim, dependsOn: keys.Volumes,
+	dependents: func(volume raftstore.KV) []kube.Name {
+		if key := decodeOrZero[workload.PersistentVolume](volume.Value).Status.Claim; key != "" {
+			return []kube.Name{kube.ParseName(key)}
+		}
+		return nil
+	},
+}
+
+func storageOf(size int64) corev1.ResourceList {
+	return corev1.ResourceList{corev1.ResourceStorage: *resource.NewQuantity(size, resource.BinarySI)}
+}
+
+func modesOf(m workload.AccessModes) (modes []corev1.PersistentVolumeAccessMode) {
+	for _, name := range m.Names() {
+		modes = append(modes, corev1.PersistentVolumeAccessMode(name))
+	}
+	return modes
+}
+
+func claimFromRow(in *reading) (*kube.Object, error) {
+	c := decodeOrZero[*workload.Claim](in.Row.Value)
+	if c == nil {
+		return nil, nil
+	}
+	spec := corev1.PersistentVolumeClaimSpec{AccessModes: modesOf(c.Modes), VolumeName: c.Volume}
+	if spec.Resources.Requests = storageOf(max(c.Size, 1)); c.Class != "" { // Kubernetes has no claims without a size
+		spec.StorageClassName = new(strings.TrimPrefix(c.Class, workload.NoClass))
+	}
+	if selector, err := clusterparts.ParseSelector(c.Selector); err == nil && c.Selector != "" {
+		spec.Selector = decodeOrZero[*metav1.LabelSelector](kube.Encode(selector))
+	}
+	return kube.From(&corev1.PersistentVolumeClaim{Spec: spec}), nil
+}
+
+func completeClaim(in *reading, o *kube.Object) {
+	c := decodeOrZero[workload.Claim](in.Row.Value)
+	in.showDeletion(c.Status.Deleting)
+	if class := c.Status.Class; c.Class == "" && class != "" && class != workload.NoClass {
+		kube.SetField(o, class, "spec", "storageClassName")
+	}
+	status := corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound, AccessModes: modesOf(c.Modes), Capacity: storageOf(c.Size)}
+	switch {
+	case c.Status.Volume != "":
+		kube.SetField(o, c.Status.Volume, "spec", "volumeName")
+		row, _ := in.Get(keys.Volumes + c.Status.Volume)
+		if v := decodeOrZero[workload.PersistentVolume](row.Value); v.Status.Claim == c.Key() {
+			in.revision, status.AccessModes, status.Capacity = max(in.revision, row.Mod), modesOf(v.Modes), storageOf(v.Status.Size)
+		} else {
+			status.Phase = corev1.ClaimLost
+		}
+	case c.Status.Node != "":
+		kube.SetField(o, c.Status.Node, "metadata", "annotations", selectedNode)
+	case !c.Shared:
+		status = corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimPending}
+		if why := c.Status.Message; why != "" {
+			status.Conditions = []corev1.PersistentVolumeClaimCondition{{Type: "Unbound", Status: corev1.ConditionTrue, Reason: "FailedBinding", Message: why}}
+		}
+	}
+	o.Object["status"] = kube.From(&status).Object
+}
+
+// showDeletion is for rows that outlast their deletion. One from Go has no time, so that of the creation stands in.
+func (in *reading) showDeletion(isDeleted bool) {
+	if meta := &in.side.Metadata; isDeleted {
+		meta.DeletionTimestamp = cmp.Or(meta.DeletionTimestamp, new(metav1.Unix(max(meta.CreationTimestamp.Unix(), 0), 0)))
+	} else if len(meta.Finalizers) == 0 {
+		meta.DeletionTimestamp, meta.DeletionGracePeriodSeconds = nil, nil
+	}
+}
+
+func reclaimPolicy(deletes bool) corev1.PersistentVolumeReclaimPolicy {
+	if deletes {
+		return corev1.PersistentVolumeReclaimDelete
+	}
+	return corev1.PersistentVolumeReclaimRetain
+}
+
+func volumeFromRow(in *reading) (*kube.Object, error) {
+	v := decodeOrZero[*workload.PersistentVolume](in.Row.Value)
+	if v == nil {
+		return nil, nil
+	}
+	spec := corev1.PersistentVolumeSpec{
+		Capacity: storageOf(v.Size), AccessModes: modesOf(v.Modes), StorageClassName: v.Class, MountOptions: v.MountOptions,
+		PersistentVolumeReclaimPolicy: reclaimPolicy(v.DeleteWithClaim), NodeAffinity: affinityOf(v),
+	}
+	secret := func(use string) *corev1.SecretReference {
+		if namespace, name, has := strings.Cut(v.Secrets[use], "/"); has {
+			return &corev1.SecretReference{Namespace: namespace, Name: name}
+		}
+		return nil
+	}
+	switch {
+	case v.Driver != "":
+		spec.CSI = &corev1.CSIPersistentVolumeSource{
+			Driver: v.Driver, VolumeHandle: v.Handle, FSType: v.FSType, ReadOnly: v.ReadOnly, VolumeAttributes: v.Attributes,
+			ControllerPublishSecretRef: secret("controller-publish"), ControllerExpandSecretRef: secret("controller-expand"),
+			NodeStageSecretRef: secret("node-stage"), NodePublishSecretRef: secret("node-publish"), NodeExpandSecretRef: secret("node-expand"),
+		}
+	case v.Local && spec.NodeAffinity != nil:
+		spec.Local = &corev1.LocalVolumeSource{Path: v.Path}
+	case v.Path != "":
+		spec.HostPath = &corev1.HostPathVolumeSource{Path: v.Path, Type: new(corev1.HostPathType(v.PathType))}
+	}
+	return kube.From(&corev1.PersistentVolume{ObjectMeta: metav1.ObjectMeta{Labels: v.Labels}, Spec: spec}), nil
+}
+
+func affinityOf(v *workload.PersistentVolume) *corev1.VolumeNodeAffinity {
+	convert := func(all []clusterparts.Requirement) []corev1.NodeSelectorRequirement {
+		return decodeOrZero[[]corev1.NodeSelectorRequirement](kube.Encode(all))
+	}
+	var terms []corev1.NodeSelectorTerm
+	for _, t := range (workload.PersistentVolume{Node: v.Node, Nodes: v.Nodes}).ForScheduler().Nodes {
+		terms = append(terms, corev1.NodeSelectorTerm{MatchExpressions: convert(t.Labels), MatchFields: convert(t.Names)})
+	}
+	if terms == nil {
+		return nil
+	}
+	return &corev1.VolumeNodeAffinity{Required: &corev1.NodeSelector{NodeSelectorTerms: terms}}
+}
+
+func completeVolume(in *reading, o *kube.Object) {
+	v := decodeOrZero[workload.PersistentVolume](in.Row.Value)
+	in.showDeletion(v.Status.Removed)
+	kube.SetField(o, nil, "spec", "claimRef")
+	if key := cmp.Or(v.Status.Claim, v.Claim); key != "" {
+		name := kube.ParseName(key)
+		ref := &corev1.ObjectReference{APIVersion: "v1", Kind: "PersistentVolumeClaim", Namespace: name.Namespace, Name: name.Name}
+		// The claim goes in the transaction that releases the volume, so the view need not follow it.
+		if claim, found := in.Get(keys.Claims + key); found && v.Status.Phase == workload.VolumeBound {
+			ref.UID = kube.UID(claim.Key, claim.Create, "")
+		}
+		kube.SetField(o, kube.From(ref).Object, "spec", "claimRef")
+	}
+	if v.Status.Phase == workload.VolumeDeleting {
+		v.Status.Phase = workload.VolumeReleased
+	}
+	o.Object["status"] = map[string]any{"phase": string(v.Status.Phase), "message": v.Status.Message}
+}
+
+// freeVolume makes a Released volume Available when a client removes its claimRef. For the table that takes a change of Claim, which a
+// volume that was never reserved has yet to get.
+func freeVolume(v *view, tx *raftstore.Tx, c *kube.Change) error {
+	row, _ := v.tables.PersistentVolumes.GetTx(tx, c.Name.Name) // a new one has no phase
+	if row.Value.Status.Phase != workload.VolumeReleased || kube.Field[any](c.New, "spec", "claimRef") != nil {
+		return nil
+	}
+	row.Value.Claim = cmp.Or(row.Value.Claim, row.Value.Status.Claim)
+	return v.tables.PersistentVolumes.PutTx(tx, row.Key, row.Value)
+}
+
+func classFromRow(in *reading) (*kube.Object, error) {
+	c := decodeOrZero[*workload.StorageClass](in.Row.Value)
+	if c == nil {
+		return nil, nil
+	}
+	class := &storagev1.StorageClass{
+		Provisioner: cmp.Or(c.Provisioner, workload.DirectoryDriver), Parameters: c.Parameters, MountOptions: c.MountOptions,
+		ReclaimPolicy: new(reclaimPolicy(!c.Retain)), AllowVolumeExpansion: &c.Expandable, VolumeBindingMode: new(storagev1.VolumeBindingWaitForFirstConsumer),
+	}
+	if c.Immediate {
+		*class.VolumeBindingMode = storagev1.VolumeBindingImmediate
+	}
+	if c.Default {
+		class.Annotations = map[string]string{defaultClass: "true"}
+	}
+	for _, t := range c.Nodes {
+		var all []corev1.TopologySelectorLabelRequirement
+		for _, r := range t.Labels {
+			if r.Operator == clusterparts.OpIn { // a topology has no others
+				all = append(all, corev1.TopologySelectorLabelRequirement{Key: r.Key, Values: r.Values})
+			}
+		}
+		if all != nil {
+			class.AllowedTopologies = append(class.AllowedTopologies, corev1.TopologySelectorTerm{MatchLabelExpressions: all})
+		}
+	}
+	return kube.From(class), nil
+}

@@ -1,0 +1,138 @@
+package rowview
+
+import (
+	"bytes"
+	"maps"
+	"reflect"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// meaningfulAnnotations stand for fields of rows. A side row leaves them out, or they would contradict a later write from Go.
+var meaningfulAnnotations = []string{
+	clusterparts.AnnotationWeights, corev1.BetaStorageClassAnnotation, defaultClass, "storageclass.beta.kubernetes.io/is-default-class",
+}
+
+func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
+	if c.Old != nil && isMirror(c.Old) {
+		return c.Forbid("it mirrors Endpoints; change those")
+	}
+	r, key := kube.TxReader{Tx: tx}, v.rowKey(c.Name)
+	before, _ := r.Get(key)
+	if err := v.writeRow(tx, c); err != nil {
+		return err
+	}
+	after, exists := r.Get(key)
+	if !exists {
+		tx.Delete(storage.SidePrefix + key)
+		return nil
+	}
+	side := storage.Side{Metadata: v.metadataForSide(c.New), Puts: before.Version}
+	if isPut := after.Mod == 0; isPut {
+		if side.Puts++; before.Lease != 0 {
+			tx.Put(key, after.Value, raftstore.OnLease(before.Lease))
+		}
+	}
+	var rest sideRest
+	if c.Old != nil {
+		rest = decodeOrZero[sideRest](storage.ReadSide(r, before, c.Name).Rest)
+	}
+	if v.specInSide {
+		rest.Spec = kube.Encode(c.New.Object["spec"])
+	}
+	if changesStatus(c) {
+		in := v.beginReading(r, c.Name)
+		in.side = side
+		own, err := in.assembleObject()
+		if err != nil {
+			return err
+		}
+		rest.Status, rest.Replaces = kube.Encode(map[string]any{"status": c.New.Object["status"]}), sumStatus(own)
+	}
+	if rest.Mutable = c.New.Object["immutable"] == false; rest.Mutable || rest.Spec != nil || rest.Status != nil {
+		side.Rest = kube.Encode(rest)
+	}
+	side.PutTx(tx, key)
+	return nil
+}
+
+func changesStatus(c *kube.Change) bool {
+	return c.Old != nil && !reflect.DeepEqual(c.Old.Object["status"], c.New.Object["status"])
+}
+
+func (v *view) writeRow(tx *raftstore.Tx, c *kube.Change) (err error) {
+	if !c.Remove {
+		err = v.putManifest(tx, c)
+	}
+	if err == nil && !c.Remove && v.putStatus != nil && changesStatus(c) {
+		err = v.putStatus(v, tx, c)
+	}
+	// The row of a volume outlasts its deletion, which a put calls off.
+	isLeaving := c.New.GetDeletionTimestamp() != nil && len(c.New.GetFinalizers()) == 0 && c.Type.IsHeld == nil
+	if err == nil && (c.Remove || isLeaving) {
+		err = v.kind.DeleteTx(tx, c.Name.Namespace, c.Name.Name)
+	}
+	return err
+}
+
+// putManifest leaves the row alone if the change is only to what the side row has.
+func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
+	before, after := v.encodeManifest(c.Old), v.encodeManifest(c.New)
+	if bytes.Equal(before, after) {
+		return nil
+	}
+	if v.beforePut != nil {
+		if err := v.beforePut(v, tx, c); err != nil {
+			return err
+		}
+	}
+	unread, err := v.kind.ChangeTx(tx, before, after)
+	for _, path := range unread {
+		if !slices.Contains(v.honoured, path) {
+			c.Warnings.Addf("%s has no effect in this cluster", path)
+		}
+	}
+	if err == nil && v.afterPut != nil {
+		err = v.afterPut(v, tx, c)
+	}
+	return err
+}
+
+func (v *view) encodeManifest(o *kube.Object) []byte {
+	if o == nil {
+		return nil
+	}
+	if o = manifestOf(o); !v.sealsLastApplied && kube.Field[any](o, "metadata", "annotations", lastApplied) != nil {
+		others := o.GetAnnotations()
+		delete(others, lastApplied)
+		o.SetAnnotations(others)
+	}
+	if v.specInSide {
+		delete(o.Object, "spec")
+	}
+	return kube.Encode(o.Object)
+}
+
+func (v *view) metadataForSide(o *kube.Object) metav1.ObjectMeta {
+	meta := kube.MetaOf(o)
+	if !slices.Contains(v.rowLacks, "labels") {
+		meta.Labels = nil
+	}
+	maps.DeleteFunc(meta.Annotations, func(key, _ string) bool {
+		if key == lastApplied {
+			return v.sealsLastApplied
+		}
+		return !slices.Contains(v.rowLacks, "annotations") || slices.Contains(meaningfulAnnotations, key)
+	})
+	if meta.CreationTimestamp.IsZero() { // Stamp has not come to it
+		meta.CreationTimestamp = metav1.Now()
+	}
+	return *meta
+}
