@@ -76,8 +76,8 @@ func TestHostPorts(t *testing.T) {
 	s.startNodes("n1")
 	p := podOn("n1", "web")
 	p.Ports = append(p.Ports, clusterparts.PodPort{Name: "inbox", Port: inboxPort, Protocol: clusterparts.UDP})
-	p.HostPorts = []scheduler.HostPort{{Port: 8080}, {Port: inboxPort, Protocol: clusterparts.UDP}, {Port: 81}}
-	p.PortMappings = []workload.PortMapping{{Host: 81, Pod: 8080}}
+	p.HostPorts = []scheduler.HostPort{{Port: 8080}, {Port: inboxPort, Protocol: clusterparts.UDP}, {Port: 81}, {Port: 82, IP: netip.MustParseAddr("127.0.0.1")}}
+	p.PortMappings = []workload.PortMapping{{Host: 81, Pod: 8080}, {Host: 82, Pod: 8080}}
 	world := s.host("world")
 	early, err := world.DialContext(s.ctx, "udp", netip.AddrPortFrom(s.machineAddrs(1)[0], inboxPort).String())
 	s.must(err)
@@ -92,6 +92,10 @@ func TestHostPorts(t *testing.T) {
 		s.expectAnswer(world, netip.AddrPortFrom(addr, 81), "web", s.machineAddrs(worldHost)[i])
 		s.expectAnswer(s.host("n1"), port, "web", netip.Addr{})
 		s.expectAnswer(web.sockets, port, "web", netip.Addr{})
+	}
+	s.expectAnswer(s.host("n1"), "127.0.0.1:82", "web", netip.Addr{})
+	if got, err := fetchAnswer(s.ctx, world, netip.AddrPortFrom(s.machineAddrs(1)[0], 82)); err == nil {
+		t.Errorf("a port at the loopback address answers the world with %q", got)
 	}
 	in := s.openInbox(web.sockets)
 	s.eventually("the flow leads to the pod", func() error {

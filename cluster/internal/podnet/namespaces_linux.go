@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/internal/netns"
 	"github.com/clusterparts/clusterparts/internal/nft"
 	"github.com/clusterparts/clusterparts/internal/rtnetlink"
+	"github.com/clusterparts/clusterparts/service/proxy"
 	"golang.org/x/sys/unix"
 )
 
@@ -47,7 +48,9 @@ type podNamespaces struct {
 	anchor     *netns.NS              // holds resolverLink; nil if the node's DNS server is not where pods ask
 	resolving  bool                   // resolverLink is to have its addresses
 	guarded    guardedFamilies
-	forwarded  []hostPort // in force, and without stale flows
+	forwarded  []hostPort   // in force, and without stale flows
+	relayed    []hostPort   // by relay
+	relay      *proxy.Proxy // nil until a host port names a loopback address
 	nodes      map[string]knownNode
 	layout     *layout // nil unless the last change of the kernel has succeeded
 
@@ -160,6 +163,9 @@ func (p *podNamespaces) closeSockets() (unused bool, err error) {
 	defer p.kernelMu.Unlock()
 	if p.closed = true; p.anchor != nil {
 		err = errors.Join(removeLink(p.machine, resolverLink), p.anchor.Close())
+	}
+	if p.relay != nil {
+		err = errors.Join(err, p.relay.Close())
 	}
 	return p.unused, errors.Join(err, p.rules.Close(), p.machine.Close())
 }

@@ -183,7 +183,7 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	}
 	err = p.updatePodRules(&l.rules)
 	if p.hasRules = err == nil; p.hasRules {
-		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs))
+		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs), p.relayLoopbackPorts(ports))
 	}
 	errs := []error{offErr, err, p.reconcileResolver()}
 	errs = append(errs, p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error { return p.reconcileLinksAndRoutes(c, links, l) }))
