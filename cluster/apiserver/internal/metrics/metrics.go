@@ -1,0 +1,119 @@
+// Package metrics serves the group metrics.k8s.io, which kubectl top reads. Nodes measure when they are asked, and nothing is stored.
+package metrics
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Sources are what the metrics are made of.
+type Sources struct {
+	Store       *storage.Store
+	Pods, Nodes *kube.Type
+	Usage       func(ctx context.Context, prefix string) ([]workload.Usage, error)
+}
+
+var version = schema.GroupVersion{Group: "metrics.k8s.io", Version: "v1beta1"}
+
+const (
+	usageSchema      = `"usage":{"type":"object","additionalProperties":{"type":"string"}}`
+	containersSchema = `"containers":{"type":"array","items":{"type":"object","properties":{"name":{"type":"string"},` + usageSchema + `}}}`
+)
+
+// Types returns PodMetrics and NodeMetrics.
+func (s Sources) Types() []*kube.Type {
+	pods, nodes := newType("PodMetrics", "pods", containersSchema), newType("NodeMetrics", "nodes", usageSchema)
+	pods.Namespaced, pods.Compute, nodes.Compute = true, s.measurePods, s.measureNodes
+	return []*kube.Type{pods, nodes}
+}
+
+func newType(kind, plural, property string) *kube.Type {
+	return &kube.Type{
+		GroupVersionKind: version.WithKind(kind), Plural: plural, ListKind: kind + "List",
+		Schema:    json.RawMessage(`{"type":"object","properties":{"timestamp":{"type":"string","format":"date-time"},"window":{"type":"string"},` + property + `}}`),
+		Normalize: func(*kube.Object) ([]string, error) { return nil, nil }, // none is ever written
+	}
+}
+
+type measurement struct {
+	metav1.TypeMeta
+	Timestamp  metav1.Time         `json:"timestamp"`
+	Window     metav1.Duration     `json:"window"`
+	Usage      corev1.ResourceList `json:"usage,omitempty"`
+	Containers []container         `json:"containers,omitempty"`
+}
+
+type container struct {
+	Name  string              `json:"name"`
+	Usage corev1.ResourceList `json:"usage"`
+}
+
+func (m measurement) entry(kind string, of *kube.Entry, window time.Duration) *kube.Entry {
+	m.APIVersion, m.Kind, m.Timestamp, m.Window.Duration = version.String(), kind, metav1.Now(), window.Round(time.Millisecond)
+	meta := &metav1.ObjectMeta{Namespace: of.Meta.Namespace, Name: of.Meta.Name, Labels: of.Meta.Labels, CreationTimestamp: m.Timestamp}
+	return kube.NewEntry(meta, 0, kube.Encode(m))
+}
+
+func quantitiesOf(u workload.Usage) corev1.ResourceList {
+	return corev1.ResourceList{
+		corev1.ResourceCPU: *resource.NewMilliQuantity(u.CPU, resource.DecimalSI), corev1.ResourceMemory: *resource.NewQuantity(u.Memory, resource.BinarySI),
+	}
+}
+
+// measurePods gives all of a pod's use to its first container, since nodes tell only the sum.
+func (s Sources) measurePods(ctx context.Context, q *kube.Request) (all []*kube.Entry, _ error) {
+	prefix := ""
+	if q.Namespace != "" {
+		prefix = q.Namespace + "/" + q.Name
+	}
+	usage, err := s.Usage(ctx, prefix)
+	for _, u := range usage {
+		name := kube.ParseName(u.Pod)
+		if u.Window == 0 || q.Name != "" && q.Name != name.Name {
+			continue
+		}
+		e, err := s.Store.Read(ctx, s.Pods.View, name)
+		if err != nil {
+			return nil, err
+		}
+		if pod := kube.Typed[corev1.Pod](e); pod != nil && len(pod.Spec.Containers) > 0 {
+			all = append(all, measurement{Containers: []container{{pod.Spec.Containers[0].Name, quantitiesOf(u)}}}.entry("PodMetrics", e, u.Window))
+		}
+	}
+	return all, err
+}
+
+// measureNodes adds up the pods of each node that is ready.
+func (s Sources) measureNodes(ctx context.Context, q *kube.Request) (all []*kube.Entry, _ error) {
+	usage, err := s.Usage(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	sums := map[string]workload.Usage{}
+	for _, u := range usage {
+		sum := sums[u.Node]
+		sums[u.Node] = workload.Usage{CPU: sum.CPU + u.CPU, Memory: sum.Memory + u.Memory, Window: max(sum.Window, u.Window)}
+	}
+	isReady := func(c corev1.NodeCondition) bool {
+		return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
+	}
+	nodes, err := s.Store.List(ctx, s.Nodes.View, "")
+	for _, e := range nodes {
+		if (q.Name == "" || q.Name == e.Meta.Name) && slices.ContainsFunc(kube.Typed[corev1.Node](e).Status.Conditions, isReady) {
+			sum := sums[e.Meta.Name]
+			all = append(all, measurement{Usage: quantitiesOf(sum)}.entry("NodeMetrics", e, sum.Window))
+		}
+	}
+	return all, err
+}

@@ -1,0 +1,183 @@
+package streams
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"math"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/gorilla/websocket"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// logQuery has what the pod's node is asked for, and what is done to its answer.
+type logQuery struct {
+	state.LogOptions
+	since      time.Time
+	showsTimes bool
+	onlyNew    bool // tailLines is 0
+	skipsLine  bool // the first
+	limit      int64
+}
+
+func parseLogQuery(q *kube.Request) (l logQuery, err error) {
+	tail, err1 := q.Number("tailLines")
+	limit, err2 := q.Number("limitBytes")
+	seconds, err3 := q.Number("sinceSeconds")
+	switch err = cmp.Or(err1, err2, err3); {
+	case err != nil:
+		return l, err
+	case limit == 0 && q.Query.Has("limitBytes"), seconds == 0 && q.Query.Has("sinceSeconds"):
+		return l, badRequest("limitBytes and sinceSeconds must be greater than 0")
+	case cmp.Or(q.Query.Get("stream"), "All") != "All":
+		return l, badRequest("stream must be All: a log does not tell standard output from standard error")
+	case seconds > 0 && q.Query.Has("sinceTime"):
+		return l, badRequest("sinceSeconds excludes sinceTime")
+	case seconds > 0:
+		l.since = time.Now().Add(-time.Duration(min(seconds, math.MaxUint32)) * time.Second)
+	case q.Query.Has("sinceTime"):
+		if l.since, err = time.Parse(time.RFC3339, q.Query.Get("sinceTime")); err != nil {
+			return l, badRequest("sinceTime is %.40q; must be as in RFC 3339", q.Query.Get("sinceTime"))
+		}
+	}
+	l.showsTimes, l.onlyNew, l.limit = q.Flag("timestamps"), tail == 0 && q.Query.Has("tailLines"), int64(cmp.Or(limit, math.MaxInt64))
+	l.LogOptions = state.LogOptions{
+		Container: q.Query.Get("container"), Tail: int(min(tail, math.MaxInt32)), Previous: q.Flag("previous"),
+		Follow: q.Flag("follow") && !q.Flag("previous"), Timestamps: l.showsTimes || !l.since.IsZero(),
+	}
+	return l, nil
+}
+
+func (s *Server) serveLog(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
+	l, err := parseLogQuery(q)
+	if err != nil {
+		return err
+	}
+	log, err := s.openLog(r.Context(), q, &l)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	if websocket.IsWebSocketUpgrade(r) {
+		return l.serveSocket(w, r, log)
+	}
+	defer breakOffWith(r.Context(), w)()
+	w.Header().Set("Content-Type", "text/plain")
+	w.WriteHeader(http.StatusOK)
+	flush := http.NewResponseController(w).Flush
+	_ = flush()
+	if r.Method != http.MethodHead && l.copyLines(writerFunc(func(b []byte) (int, error) { n, err := w.Write(b); _ = flush(); return n, err }), log) != nil {
+		breakOff(w)
+	}
+	return nil
+}
+
+func (l *logQuery) serveSocket(w http.ResponseWriter, r *http.Request, log io.ReadCloser) error {
+	ctx, s, err := acceptSocket(w, r, "binary.k8s.io", "base64.binary.k8s.io", "")
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	defer context.AfterFunc(ctx, func() { log.Close() })()
+	if s.inputs(ctx); l.copyLines(s, log) == nil {
+		s.finish(ctx)
+	}
+	return nil
+}
+
+func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log io.ReadCloser, _ error) {
+	pod, err := s.findPod(ctx, q.Namespace, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	container, err := findContainer(pod, q)
+	if err != nil {
+		return nil, err
+	}
+	exit := lastExit(pod, container.Name)
+	if l.Previous && exit == nil {
+		return nil, badRequest("previous terminated container %q in pod %q not found", container.Name, pod.Name)
+	}
+	isStep := slices.ContainsFunc(pod.Init, func(c workload.Container) bool { return c.Name == container.Name && !c.Sidecar })
+	if pod.Status.Node == "" || isStep && exit != nil && exit.Code == 0 {
+		l.Follow = false
+	}
+	if l.onlyNew { // to a node, a tail of 0 is all
+		if l.Tail, l.skipsLine = 1, true; l.Follow {
+			l.skipsLine, err = s.hasLog(ctx, pod.Key(), l.Container)
+		}
+	}
+	if err == nil {
+		log, err = s.Logs(ctx, pod.Key(), l.LogOptions)
+	}
+	if err != nil && kube.StatusOf(err).Code == http.StatusInternalServerError { // the fault is the other node's
+		err = unavailable("%v", err)
+	}
+	return log, err
+}
+
+func lastExit(pod *workload.Pod, container string) *workload.Exit {
+	for _, c := range pod.Status.Containers {
+		if c.Name == container {
+			return c.Exit
+		}
+	}
+	return pod.Status.Exit
+}
+
+func (s *Server) hasLog(ctx context.Context, pod, container string) (bool, error) {
+	log, err := s.Logs(ctx, pod, state.LogOptions{Container: container, Tail: 1})
+	if err != nil {
+		return false, err
+	}
+	defer log.Close()
+	n, err := io.Copy(io.Discard, io.LimitReader(log, 1))
+	return n > 0, err
+}
+
+const stampBytes = len("2006-01-02T15:04:05.000000000Z ")
+
+// copyLines passes on what it has, also a line without its end.
+func (l *logQuery) copyLines(to io.Writer, log io.Reader) error {
+	var out, stamp []byte
+	for buffer, left, skips := make([]byte, 32<<10), l.limit, l.skipsLine; left > 0; out = out[:0] {
+		n, err := log.Read(buffer)
+		for part := range bytes.Lines(buffer[:n]) {
+			if missing := min(stampBytes-len(stamp), len(part)); l.Timestamps && missing > 0 {
+				if stamp, part = append(stamp, part[:missing]...), part[missing:]; len(stamp) < stampBytes {
+					continue
+				}
+				written, _ := time.Parse(time.RFC3339, string(stamp[:stampBytes-1])) // the node has formatted it
+				if skips = skips || written.Before(l.since); l.showsTimes && !skips {
+					out = append(out, stamp...)
+				}
+			}
+			if !skips {
+				out = append(out, part...)
+			}
+			if bytes.HasSuffix(part, []byte("\n")) {
+				stamp, skips = stamp[:0], false
+			}
+		}
+		if size := min(int64(len(out)), left); size > 0 {
+			if _, err := to.Write(out[:size]); err != nil {
+				return err
+			}
+			left -= size
+		}
+		if errors.Is(err, io.EOF) || errors.Is(err, state.ErrPodMoved) { // to the API, that is another pod
+			break
+		} else if err != nil {
+			return err
+		}
+	}
+	return nil
+}
