@@ -11,8 +11,10 @@ import (
 
 // Handler returns an HTTP handler that shows the cluster as this node sees it:
 //
-//	/            a page that updates itself: nodes, sets, pods, services, who may reach whom, events and the store
-//	/state.json  what the page shows; ?filter=web+node=n1 selects pods by words, and by node=, set= and state=
+//	/            a page that updates itself: nodes, sets, pods, services, routes, volumes, who may reach whom, events
+//	             and the store; the use of CPU and memory, and the gateways' requests; a view of each pod, set and node
+//	/state.json  what the page shows; ?filter=web+node=n1 selects pods by words, and by node=, set= and state=;
+//	             ?nodes=zone-a selects nodes; ?view=pod/default/web-0, set/default/web or node/n1 is that of one
 //	/metrics     [Node.Stats] for Prometheus, with the names of prom.Collector("cluster", node.Stats), and
 //	             those of the addons
 //	/healthz     200 until the node has stopped, then 503
@@ -26,12 +28,13 @@ import (
 // The handler has no authentication: whoever reaches it sees names, addresses, policies and messages. It never shows a pod's
 // arguments, Env, Data, annotations or log. But messages quote the errors of Config.Run and of probes, and those may have the
 // name of a program, the path of an HTTP probe, or what the Command of a failed probe has printed. The handler changes nothing, and
-// allows only GET and HEAD.
+// allows only GET and HEAD. Package cluster/apiserver serves the same page with a login, and there it has logs, images and actions.
 //
 // It reads only this node's memory, so it also answers before the node is ready, without a majority, and after Close. It does no
-// work between requests, except that a request makes the node fetch the [Node.Usage] of the pods shown, for the next one.
+// work between requests, except that a request makes the node fetch the [Node.Usage] of the pods selected, from at most 200
+// nodes, and the counters of the servers' gateways, for the next one.
 // All viewers share one state, which is computed at most twice a second, and less often where that would take
-// more than about a tenth of the time. Each state serves 32 different filters; further ones get status 429 until the next. Long lists
+// more than about a tenth of the time. Each state serves 32 different queries; further ones get status 429 until the next. Long lists
 // are cut, keeping what is in trouble, and their member "omitted" counts the rest. Later versions may add members to the JSON.
 func (n *Node) Handler() http.Handler { return n.wiring.handler() }
 
@@ -45,11 +48,11 @@ func (w *wiring) newPage() http.Handler {
 	p := &w.parts
 	return page.NewHandler(w.ctx, page.Sources{
 		Cluster: w.cfg.Cluster, Node: w.name, Addr: w.addr, Network: w.cfg.PodNetwork,
-		Store: w.Store, Members: w.Members, Endpoints: w.Endpoints, Policy: w.Policy, Enforcer: w.Enforcer,
+		Store: w.Store, Tables: &w.Tables, Members: w.Members, Endpoints: w.Endpoints, Policy: w.Policy, Enforcer: w.Enforcer,
 		DryRun: p.Enforcer != nil && p.Enforcer.DryRun, ProxyChecks: p.Proxy != nil && p.Proxy.Admit == nil && p.Proxy.Mode == proxy.Userspace,
 		View: w.caches.Load, Loaded: w.planes.Loaded, WaitEndpoints: w.planes.WaitEndpoints,
 		UnservedServices: w.unservedServices, UnreachableNodes: func() []string { return w.network.Unreachable() },
-		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics, Usage: w.usageForPage,
+		Leader: w.leader, Health: w.health, Events: w.events.Latest, Metrics: w.metrics, Usage: w.usageForPage, Traffic: w.trafficForPage,
 	})
 }
 

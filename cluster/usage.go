@@ -5,6 +5,7 @@ import (
 	"maps"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -58,7 +59,9 @@ func (w *wiring) podUsage(ctx context.Context, prefix string) ([]Usage, error) {
 
 // usageCache has the last answer of each node, which autoscalers, the page and callers share.
 type usageCache struct {
-	wanted chan []*workload.Pod // by the page
+	wanted        chan []*workload.Pod // by the page
+	trafficWanted chan struct{}
+	traffic       atomic.Pointer[trafficSample]
 
 	mu      sync.Mutex
 	answers map[string]usageAnswer   // by node
@@ -177,6 +180,8 @@ func (w *wiring) fetchUsageForPage(ctx context.Context) {
 		select {
 		case pods := <-w.usage.wanted:
 			w.fetchUsage(ctx, pods)
+		case <-w.usage.trafficWanted:
+			w.fetchTraffic(ctx)
 		case <-ctx.Done():
 			return
 		}

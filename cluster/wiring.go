@@ -105,6 +105,7 @@ func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, timings: timing.For(cfg.Failover), loaded: make(chan struct{}), ready: make(chan struct{})}
 	w.Node = &Node{name: cfg.Name, done: make(chan struct{}), wiring: w}
 	w.usage = usageCache{wanted: make(chan []*workload.Pod, 1), answers: map[string]usageAnswer{}, asking: map[string]chan struct{}{}}
+	w.usage.trafficWanted = make(chan struct{}, 1)
 	w.attributes.Store(new(cfg.initialAttributes()))
 	w.barriers.node = w
 	w.meter.turn = make(chan struct{}, 1)
@@ -298,6 +299,7 @@ func (w *wiring) startServer() {
 		w.loops.Go(func() { d.Serve(w.ctx, w.port.Listener(peer.Workers)) })
 	}
 	requests[barrier.Request] = w.hub.Accept
+	requests[trafficRequest] = w.onlyForNodes(w.acceptTraffic)
 	w.loops.Go(func() { w.peers.Serve(w.ctx, requests) })
 	w.closeAfter(w.Store.Done(), w.Store.Err)
 }

@@ -1,16 +1,17 @@
 // Package page serves a node's live page, its metrics and its health checks. cluster.Node.Handler describes the routes.
 //
-// A panel is a member of pageState (state.go), a file that fills it, and a function in files/page.js that draws it.
+// A panel is a member of pageState (state.go), a file that fills it, and a function in files/overview.js that draws it.
 package page
 
 import (
+	"bytes"
 	"context"
 	"embed"
 	"errors"
-	"fmt"
 	"net/http"
 	"net/netip"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -38,6 +39,7 @@ type Sources struct {
 	Network       state.PodNetwork
 
 	Store     *raftstore.Store
+	Tables    *state.Tables
 	Members   *membership.Members
 	Endpoints *service.Tracker
 	Policy    *netpolicy.Tracker
@@ -56,6 +58,8 @@ type Sources struct {
 
 	// Usage returns what is known of these pods, by key, and does not wait for more.
 	Usage func([]*workload.Pod) map[string]workload.Usage
+	// Traffic does the same for the routes, by kind/namespace/name. It returns nil while nothing is known.
+	Traffic func() map[string]Traffic
 
 	Leader  func() string
 	Health  func() Health
@@ -71,8 +75,8 @@ type Health struct {
 }
 
 // NewHandler returns a handler that does no work between requests. ctx is that of the node.
-func NewHandler(ctx context.Context, from Sources) http.Handler {
-	return &handler{node: &sources{from, ctx}, states: stateCache{turn: make(chan struct{}, 1)}}
+func NewHandler(ctx context.Context, from Sources) *Handler {
+	return &Handler{node: &sources{from, ctx}, states: stateCache{turn: make(chan struct{}, 1)}}
 }
 
 type sources struct {
@@ -80,31 +84,34 @@ type sources struct {
 	ctx context.Context
 }
 
-type handler struct {
+// Handler is safe for concurrent use.
+type Handler struct {
 	node   *sources
 	states stateCache
 }
 
-func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+// Admit sets the headers that all of the page's answers have. If it returns false, it has refused the method.
+func Admit(w http.ResponseWriter, r *http.Request) bool {
 	w.Header().Set("Content-Security-Policy", contentSecurityPolicy)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Cache-Control", "no-store")
 	if r.Method != http.MethodGet && r.Method != http.MethodHead {
 		w.Header().Set("Allow", "GET, HEAD")
 		http.Error(w, "only GET and HEAD are allowed", http.StatusMethodNotAllowed)
+		return false
+	}
+	return true
+}
+
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if !Admit(w, r) {
 		return
 	}
 	switch name := strings.TrimPrefix(r.URL.Path, "/"); name { // a stripped prefix may include the slash
 	case "":
-		serveIndex(w, r)
-	case "page.css":
-		servePageFile(w, r, name, "text/css; charset=utf-8")
-	case "page.js":
-		servePageFile(w, r, name, "text/javascript; charset=utf-8")
-	case "icon.svg":
-		servePageFile(w, r, name, "image/svg+xml")
+		ServeIndex(w, r, nil)
 	case "state.json":
-		h.serveState(w, r)
+		h.serveState(w, r, scope{})
 	case "metrics":
 		writeResponse(w, r, promtext.ContentType, h.node.Metrics())
 	case "healthz":
@@ -112,33 +119,48 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "readyz":
 		serveHealth(w, r, h.node.Health().Unready)
 	default:
-		http.NotFound(w, r)
+		ServeFile(w, r, name)
 	}
 }
 
-// serveIndex first adds the slash that the page's relative links need. The redirect is relative too, since a proxy may have
-// removed more of the path.
-func serveIndex(w http.ResponseWriter, r *http.Request) {
+// ServeIndex first adds the slash that the page's relative links need. The redirect is relative too, since a proxy may have
+// removed more of the path. addition is HTML for the end of the body.
+func ServeIndex(w http.ResponseWriter, r *http.Request, addition []byte) {
 	if asked, _, _ := strings.Cut(r.RequestURI, "?"); strings.HasPrefix(asked, "/") && !strings.HasSuffix(asked, "/") {
 		w.Header().Set("Location", "./"+path.Base(asked)+"/")
 		w.WriteHeader(http.StatusTemporaryRedirect)
 		return
 	}
-	servePageFile(w, r, "index.html", "text/html; charset=utf-8")
+	index, _ := pageFiles.ReadFile("files/index.html") // it is embedded
+	end := bytes.LastIndex(index, []byte("</body>"))
+	writeResponse(w, r, "text/html; charset=utf-8", slices.Concat(index[:end], addition, index[end:]))
 }
 
-func servePageFile(w http.ResponseWriter, r *http.Request, name, contentType string) {
-	body, _ := pageFiles.ReadFile("files/" + name) // it is embedded
-	writeResponse(w, r, contentType, body)
+var contentTypes = map[string]string{".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml"}
+
+// ServeFile serves a script, style sheet or image from the directory "files" of the page, or of one of its additions.
+func ServeFile(w http.ResponseWriter, r *http.Request, name string, additions ...embed.FS) {
+	for _, files := range append(additions, pageFiles) {
+		if body, err := files.ReadFile("files/" + name); err == nil && contentTypes[path.Ext(name)] != "" {
+			writeResponse(w, r, contentTypes[path.Ext(name)], body)
+			return
+		}
+	}
+	http.NotFound(w, r)
 }
 
-func (h *handler) serveState(w http.ResponseWriter, r *http.Request) {
-	filter := strings.TrimSpace(r.URL.Query().Get("filter"))
-	if len(filter) > maxFilterBytes || len(strings.Fields(filter)) > maxFilterWords {
-		http.Error(w, fmt.Sprintf("filter: must have at most %d bytes and %d words", maxFilterBytes, maxFilterWords), http.StatusBadRequest)
+// ServeViewer serves state.json to one who has logged in.
+func (h *Handler) ServeViewer(w http.ResponseWriter, r *http.Request, v Viewer) {
+	h.serveState(w, r, v.scope())
+}
+
+func (h *Handler) serveState(w http.ResponseWriter, r *http.Request, s scope) {
+	q, err := parseQuery(r.URL.Query(), s)
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	switch body, err := h.states.encodeState(r.Context(), h.node, filter); {
+	switch body, err := h.states.encodeState(r.Context(), h.node, q); {
 	case errors.Is(err, errTooManyFilters):
 		w.Header().Set("Retry-After", "1")
 		http.Error(w, err.Error(), http.StatusTooManyRequests)

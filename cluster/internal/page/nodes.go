@@ -52,8 +52,8 @@ type pageTile struct {
 	State string `json:"state"`
 }
 
-// describeNodes lists whoever the Nodes, the store or gossip know. v may be nil.
-func (n *sources) describeNodes(v *view.View, peers []pagePeer, pods []listedPod) pageList[pageNode] {
+// listNodes lists whoever the Nodes, the store or gossip know. v may be nil.
+func (n *sources) listNodes(v *view.View, peers []pagePeer) []*pageNode {
 	byName := map[string]*pageNode{}
 	nodeNamed := func(name string) *pageNode {
 		if byName[name] == nil {
@@ -78,26 +78,55 @@ func (n *sources) describeNodes(v *view.View, peers []pagePeer, pods []listedPod
 			}
 		}
 	}
+	return slices.SortedFunc(maps.Values(byName), func(a, b *pageNode) int { return compareNames(a.Name, b.Name) })
+}
 
-	all := slices.SortedFunc(maps.Values(byName), func(a, b *pageNode) int { return compareNames(a.Name, b.Name) })
-	shown := keepUrgent(all, maxShownNodes, func(node *pageNode) bool { return node.Name == n.Node || node.needsAttention() })
-	podsOn := map[string][]listedPod{}
-	for _, p := range pods {
-		podsOn[p.Status.Node] = append(podsOn[p.Status.Node], p)
+func (s *snapshot) describeNodes(q query) pageList[pageNode] {
+	if !q.mayListAll(nodeResource) {
+		return forbiddenList[pageNode]()
 	}
-	var items []pageNode
-	for _, node := range shown {
-		node.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(shown)))
-		items = append(items, *node)
+	matching := slices.Clone(s.nodes)
+	for word := range strings.FieldsSeq(strings.ToLower(q.nodeFilter)) {
+		matching = slices.DeleteFunc(matching, func(node *pageNode) bool { return !node.matchesWord(word) })
 	}
-	list := newPageList(len(all), items)
-	list.States = map[string]int{}
-	for _, node := range all {
+	shown := keepUrgent(matching, maxShownNodes, func(node *pageNode) bool { return node.Name == s.Node || node.needsAttention() })
+	list := newPageList(len(matching), s.fillNodes(q, shown))
+	list.Total, list.Filter, list.States = len(s.nodes), q.nodeFilter, map[string]int{}
+	for _, node := range s.nodes {
 		if node.State != "" {
 			list.States[string(node.State)]++
 		}
 	}
 	return list
+}
+
+func (node *pageNode) matchesWord(word string) bool {
+	return word == "cordoned" && node.Cordoned || strings.EqualFold(string(node.State), word) ||
+		strings.Contains(node.Name, word) || strings.Contains(node.Addr, word) || strings.Contains(strings.ToLower(node.Zone), word)
+}
+
+// fillNodes returns copies with their pods.
+func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
+	podsOn, showsPods := map[string][]*listedPod{}, q.mayListAll(podResource)
+	for _, node := range nodes {
+		podsOn[node.Name] = nil
+	}
+	for i := 0; showsPods && i < len(s.pods); i++ {
+		if pods, isShown := podsOn[s.pods[i].node]; isShown {
+			podsOn[s.pods[i].node] = append(pods, &s.pods[i])
+		}
+	}
+	for _, node := range nodes {
+		item := *node
+		if item.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(nodes))); !showsPods {
+			item.Pods, item.Resources, item.Message = forbiddenList[pageTile](), forbiddenList[pageResource](), "" // that names pods
+		}
+		if !q.mayListAll(anyResource) {
+			item.Store, item.Gossip, item.Warnings = "", "", nil
+		}
+		items = append(items, item)
+	}
+	return items
 }
 
 func (node *pageNode) needsAttention() bool {
@@ -145,13 +174,14 @@ func formatConditions(conditions map[string]string) []string {
 }
 
 // addPods takes the node's pods in the order of listPods.
-func (node *pageNode) addPods(pods []listedPod, maxTiles int) {
+func (node *pageNode) addPods(pods []*listedPod, maxTiles int) {
 	requested, states := map[string]float64{}, map[string]int{}
 	var tiles []pageTile
 	for _, p := range pods {
 		if states[p.state]++; len(tiles) < maxTiles {
 			tiles = append(tiles, pageTile{p.key, p.state})
 		}
+		p := p.whole()
 		if p.Finished() {
 			continue
 		}

@@ -21,6 +21,7 @@ type pageReach struct {
 	Enforcement string `json:"enforcement,omitempty"` // the same for people
 	Warnings    string `json:"warnings,omitempty"`    // what the host lacks for the rules to work
 	Unavailable string `json:"unavailable,omitempty"` // why there is no table
+	Forbidden   bool   `json:"forbidden,omitempty"`
 
 	Outdated time.Time    `json:"outdated,omitzero"` // when the table was computed, if policies or pods have changed since
 	Groups   []pageGroup  `json:"groups,omitempty"`

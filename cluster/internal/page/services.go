@@ -28,7 +28,7 @@ type pageEndpoints struct {
 	Addrs []string `json:"addrs,omitempty"` // of the ready ones
 }
 
-func (n *sources) describeServices(v *view.View) pageList[pageService] {
+func (n *sources) listServices(v *view.View) []pageService {
 	tracked := map[string][]*clusterparts.EndpointSlice{}
 	if synced, _ := n.Loaded(); synced && n.Endpoints != nil { // otherwise the watch would wait
 		for ev, err := range n.Endpoints.Watch(n.ctx) {
@@ -46,7 +46,6 @@ func (n *sources) describeServices(v *view.View) pageList[pageService] {
 	if n.Endpoints != nil {
 		unserved, unreachable = n.UnservedServices(), n.UnreachableNodes()
 	}
-	states := map[string]int{}
 	for _, row := range v.Services.All() {
 		s := &row.Value
 		item := pageService{
@@ -56,12 +55,32 @@ func (n *sources) describeServices(v *view.View) pageList[pageService] {
 		if endpoints, ok := tracked[row.Key]; ok && s.ExternalName == "" {
 			item.Endpoints = countEndpoints(endpoints)
 		}
-		if item.Problem = clipText(cmp.Or(unserved[row.Key], describeUnreachable(tracked[row.Key], unreachable))); item.isUnserved() {
+		item.Problem = clipText(cmp.Or(unserved[row.Key], describeUnreachable(tracked[row.Key], unreachable)))
+		all = append(all, item)
+	}
+	return all
+}
+
+func (s *snapshot) describeServices(q query) pageList[pageService] {
+	if !q.mayList(serviceResource) {
+		return forbiddenList[pageService]()
+	} else if s.unloaded != "" {
+		return unavailableList[pageService](s.unloaded)
+	}
+	all, states := keepIf(s.services, func(item *pageService) bool { return q.covers(item.Key) }), map[string]int{}
+	for i := range all {
+		item := &all[i]
+		if !q.mayList(endpointResource) {
+			item.Endpoints = nil
+		}
+		if !q.mayListAll(anyResource) { // it may name nodes, and other services
+			item.Problem = ""
+		}
+		if item.isUnserved() {
 			states["Unserved"]++
 		} else if item.Endpoints != nil {
 			states["Served"]++
 		}
-		all = append(all, item)
 	}
 	list := newPageList(len(all), keepUrgent(all, maxShownServices, pageService.isUnserved))
 	list.States = states

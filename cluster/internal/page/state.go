@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -24,15 +23,22 @@ const (
 	maxShownPods     = 200
 	maxShownSets     = 100
 	maxShownServices = 100
+	maxShownRoutes   = 100
+	maxShownVolumes  = 100
+	maxShownImages   = 100
+	maxShownInView   = 64 // containers, labels or revisions
 	maxShownEvents   = 100
 	maxShownPeers    = 24
 	maxShownGroups   = 24
 	maxShownDetails  = 8   // ports, taints, resources and the like of one thing
 	maxShownBytes    = 400 // of a message or a key
 
+	maxMeasuredPods  = 5000
+	maxMeasuredNodes = maxShownPods
+
 	maxFilterBytes  = 1024
 	maxFilterWords  = 8
-	maxFilters      = 32 // per state
+	maxFilters      = 32 // per state and user
 	minStateRefresh = 500 * time.Millisecond
 	maxCatchUp      = 2 * time.Second
 	pausePerWork    = 9 // so that computing takes a tenth of the time at most
@@ -49,14 +55,22 @@ type pageState struct {
 	Ready    bool              `json:"ready"`             // as /readyz says
 	Waiting  string            `json:"waiting,omitempty"` // why not
 	CaughtUp bool              `json:"caughtUp"`          // otherwise the rest may be out of date
+	// Restricted means that the viewer's roles hide Leader, Waiting and Store.
+	Restricted bool `json:"restricted,omitempty"`
 
-	Nodes    pageList[pageNode]    `json:"nodes"`
-	Sets     pageList[pageSet]     `json:"sets"`
+	Nodes    pageList[pageNode]    `json:"nodes,omitzero"`
+	Sets     pageList[pageSet]     `json:"sets,omitzero"`
 	Pods     pageList[pagePod]     `json:"pods"`
-	Services pageList[pageService] `json:"services"`
-	Reach    pageReach             `json:"reach"`
+	Services pageList[pageService] `json:"services,omitzero"`
+	Reach    pageReach             `json:"reach,omitzero"`
 	Events   pageList[state.Event] `json:"events"` // the newest first
 	Store    *pageStore            `json:"store,omitempty"`
+	Routes   pageList[pageRoute]   `json:"routes,omitzero"`
+	Volumes  pageList[pageVolume]  `json:"volumes,omitzero"`
+	Images   pageList[pageImage]   `json:"images,omitzero"`
+	Load     *pageLoad             `json:"load,omitempty"`
+	Traffic  *Traffic              `json:"traffic,omitempty"`
+	Detail   *pageDetail           `json:"detail,omitempty"` // with it, the only lists are Pods and Events
 }
 
 // pageList is the part of a list that is shown.
@@ -66,6 +80,7 @@ type pageList[T any] struct {
 	Filter      string         `json:"filter,omitempty"`
 	Omitted     int            `json:"omitted"`               // they pass the filter, but are not among the items
 	Unavailable string         `json:"unavailable,omitempty"` // why the list is unknown
+	Forbidden   bool           `json:"forbidden,omitempty"`   // to this viewer
 	Items       []T            `json:"items"`
 }
 
@@ -102,13 +117,12 @@ var errTooManyFilters = errors.New("too many different filters at once")
 type stateCache struct {
 	turn    chan struct{} // a mutex that a request can stop waiting for; it is held while a state is computed
 	expires time.Time
-	state   pageState
-	pods    []listedPod
-	encoded map[string][]byte // by filter
+	latest  *snapshot
+	encoded map[string]map[string][]byte // by user, so that nobody uses up the queries of another, and by query
 	reach   reachCache
 }
 
-func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string) ([]byte, error) {
+func (c *stateCache) encodeState(ctx context.Context, n *sources, q query) ([]byte, error) {
 	select {
 	case c.turn <- struct{}{}:
 		defer func() { <-c.turn }()
@@ -120,28 +134,27 @@ func (c *stateCache) encodeState(ctx context.Context, n *sources, filter string)
 		n.catchUp(v)
 		reach := c.reach.describeReach(n, v) // it has a pace of its own
 		began := time.Now()
-		c.collectState(n, v)
+		c.latest = n.takeSnapshot(v)
 		pause := max(minStateRefresh, pausePerWork*time.Since(began))
-		c.state.Reach, c.state.Refresh = reach, pause.Seconds()
-		c.encoded, c.expires = map[string][]byte{"": nil}, time.Now().Add(pause)
+		c.latest.reach, c.latest.common.Refresh = reach, pause.Seconds()
+		c.encoded, c.expires = map[string]map[string][]byte{}, time.Now().Add(pause)
 	}
-	body, known := c.encoded[filter]
-	switch {
+	if c.encoded[q.user] == nil {
+		c.encoded[q.user] = map[string][]byte{query{scope: q.scope}.key(): nil} // the overview always has a place
+	}
+	encoded, key := c.encoded[q.user], q.key()
+	switch body, known := encoded[key]; {
 	case body != nil:
 		return body, nil
-	case !known && len(c.encoded) > maxFilters:
+	case !known && len(encoded) > maxFilters:
 		return nil, errTooManyFilters
 	}
-	filtered := c.state
-	if filtered.Pods.Unavailable == "" {
-		filtered.Pods = n.describePods(c.pods, filter)
-	}
-	body, err := json.Marshal(filtered)
+	body, err := json.Marshal(c.latest.describeState(q))
 	if err != nil {
 		return nil, fmt.Errorf("cluster: encoding the state: %w", err)
 	}
-	c.encoded[filter] = append(body, '\n')
-	return c.encoded[filter], nil
+	encoded[key] = append(body, '\n')
+	return encoded[key], nil
 }
 
 // catchUp keeps a set from being shown as complete beside a service without endpoints: sets are read from the store, which the rest
@@ -157,45 +170,11 @@ func (n *sources) catchUp(v *view.View) {
 	}
 }
 
-// collectState leaves out the filter and who may reach whom. v may be nil.
-func (c *stateCache) collectState(n *sources, v *view.View) {
-	health := n.Health()
-	s := pageState{
-		Time: time.Now().UTC(), Cluster: n.Cluster, Node: n.Node, Network: n.Network.Mode, Leader: n.Leader(),
-		Waiting: clipText(health.Unready), CaughtUp: health.Waiting == "", Events: n.describeEvents(),
-	}
-	s.Ready = s.Waiting == ""
-	var peers []pagePeer
-	if n.Store != nil {
-		s.Store, peers = describeStore(n.Store)
-	}
-	if v == nil {
-		why := n.explainMissingView()
-		s.Sets, s.Pods, s.Services = unavailableList[pageSet](why), unavailableList[pagePod](why), unavailableList[pageService](why)
-	} else {
-		c.pods = listPods(v)
-		s.Sets, s.Services = n.describeSets(), n.describeServices(v)
-	}
-	s.Nodes = n.describeNodes(v, peers, c.pods)
-	packPods(c.pods)
-	c.state = s
-}
-
 func (n *sources) explainMissingView() string {
 	if n.Store == nil {
 		return "This node has no store."
 	}
 	return "This node has not loaded the cluster's state."
-}
-
-func (n *sources) describeEvents() pageList[state.Event] {
-	events := n.Events()
-	shown := events[max(len(events)-maxShownEvents, 0):]
-	slices.Reverse(shown)
-	for i := range shown {
-		shown[i].Message = clipText(shown[i].Message)
-	}
-	return newPageList(len(events), shown)
 }
 
 // describeStore also returns all peers, shown or not.

@@ -25,7 +25,7 @@ func TestStateWaitsForTheEndpointsButNotForEver(t *testing.T) {
 		for lag, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: maxCatchUp} {
 			written, _ := store.Put(t.Context(), "/key", nil)
 			n := &sources{ctx: t.Context(), Sources: Sources{
-				Store: store, View: func() *view.View { return v }, Loaded: func() (bool, bool) { return true, true },
+				Store: store, Tables: &tables, View: func() *view.View { return v }, Loaded: func() (bool, bool) { return true, true },
 				Leader: func() string { return "" }, Health: func() Health { return Health{} }, Events: func() []state.Event { return nil },
 				WaitEndpoints: func(ctx context.Context, rev uint64) error {
 					if rev >= written {
@@ -35,7 +35,7 @@ func TestStateWaitsForTheEndpointsButNotForEver(t *testing.T) {
 				},
 			}}
 			began, states := time.Now(), stateCache{turn: make(chan struct{}, 1)}
-			if _, err := states.encodeState(t.Context(), n, ""); err != nil || time.Since(began).Round(100*time.Millisecond) != want {
+			if _, err := states.encodeState(t.Context(), n, query{}); err != nil || time.Since(began).Round(100*time.Millisecond) != want {
 				t.Errorf("endpoints that lag by %v: %v after %v", lag, err, time.Since(began))
 			}
 		}
@@ -59,7 +59,7 @@ func TestStateOfAWorker(t *testing.T) {
 			Leader: func() string { return "" }, Health: func() Health { return Health{} }, Events: func() []state.Event { return nil },
 		}}
 		states := stateCache{turn: make(chan struct{}, 1)}
-		if body, err := states.encodeState(t.Context(), n, ""); err != nil || !strings.Contains(string(body), `"addr":"127.0.0.9","worker":true`) {
+		if body, err := states.encodeState(t.Context(), n, query{}); err != nil || !strings.Contains(string(body), `"addr":"127.0.0.9","worker":true`) {
 			t.Errorf("%s, %v", body, err)
 		}
 	})

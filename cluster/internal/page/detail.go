@@ -1,0 +1,158 @@
+package page
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// pageDetail is the subject of a view. The state's pods, events and load are then its own.
+type pageDetail struct {
+	Unavailable string `json:"unavailable,omitempty"` // why there is none
+
+	Pod  *podDetail `json:"pod,omitempty"`
+	Set  *setDetail `json:"set,omitempty"`
+	Node *pageNode  `json:"node,omitempty"`
+
+	Labels []string `json:"labels,omitempty"` // only with a login
+}
+
+type podDetail struct {
+	pagePod
+	ReadySince time.Time       `json:"readySince,omitzero"`
+	Requests   pageAmounts     `json:"requests"`
+	Limits     pageAmounts     `json:"limits"` // of the main container
+	Ports      []string        `json:"ports,omitempty"`
+	Claims     []string        `json:"claims,omitempty"`
+	Containers []pageContainer `json:"containers"`
+}
+
+type pageAmounts struct {
+	CPU    int64 `json:"cpu,omitempty"` // millicores
+	Memory int64 `json:"memory,omitempty"`
+}
+
+type pageContainer struct {
+	Name     string    `json:"name"`
+	Role     string    `json:"role,omitempty"`  // main, init or sidecar
+	Image    string    `json:"image,omitempty"` // only with a login
+	State    string    `json:"state"`
+	Restarts int       `json:"restarts"`
+	Message  string    `json:"message,omitempty"`
+	Exit     *pageExit `json:"exit,omitempty"` // of its last run
+}
+
+type pageExit struct {
+	Code    int       `json:"code"`
+	Reason  string    `json:"reason,omitempty"`
+	Message string    `json:"message,omitempty"`
+	Time    time.Time `json:"time"`
+}
+
+type setDetail struct {
+	pageSet
+	Started   time.Time      `json:"started,omitzero"`
+	Revisions []pageRevision `json:"revisions,omitempty"` // the newest first
+}
+
+type pageRevision struct {
+	Number int    `json:"number"`
+	Hash   string `json:"hash"`
+}
+
+// describeDetail does not tell what is hidden from what does not exist.
+func (s *snapshot) describeDetail(q query) *pageDetail {
+	d, labels := &pageDetail{}, clusterparts.Labels(nil)
+	switch q.kind {
+	case "pod":
+		if i := slices.IndexFunc(s.pods, func(p listedPod) bool { return p.key == q.name }); i >= 0 && q.mayList(podResource) && q.covers(q.name) {
+			d.Pod, labels = s.pods[i].describeWhole(q.hasLogin), s.pods[i].whole().Labels
+		}
+	case "set":
+		if found := keepIf(s.sets.Items, func(set *pageSet) bool { return set.Name == q.name && q.showsSet(set) }); len(found) > 0 {
+			d.Set = found[0].describeWhole()
+		}
+	case "node":
+		if i := slices.IndexFunc(s.nodes, func(node *pageNode) bool { return node.Name == q.name }); i >= 0 && q.mayListAll(nodeResource) {
+			d.Node = &s.fillNodes(q, s.nodes[i:i+1])[0]
+			if v := s.View(); v != nil {
+				row, _ := v.Nodes.Get(q.name)
+				labels = row.Value.AllLabels()
+			}
+		}
+	}
+	switch isMissing := d.Pod == nil && d.Set == nil && d.Node == nil; {
+	case isMissing && q.hasLogin:
+		d.Unavailable = "There is no such " + q.kind + " among those that your roles and the chosen namespace show."
+	case isMissing:
+		d.Unavailable = cmp.Or(s.unloaded, "This node knows no such "+q.kind+".")
+	case q.hasLogin:
+		for _, key := range slices.Sorted(maps.Keys(labels))[:min(len(labels), maxShownInView)] {
+			d.Labels = append(d.Labels, clipText(key+"="+labels[key]))
+		}
+	}
+	return d
+}
+
+func (set *pageSet) describeWhole() *setDetail {
+	d := &setDetail{pageSet: *set, Started: set.started}
+	for _, t := range slices.Backward(set.templates[max(len(set.templates)-maxShownInView, 0):]) {
+		d.Revisions = append(d.Revisions, pageRevision{t.Number, t.Hash})
+	}
+	return d
+}
+
+func (p *listedPod) describeWhole(showsImages bool) *podDetail {
+	pod := p.whole()
+	d := &podDetail{
+		pagePod: p.describe(), ReadySince: pod.Status.ReadySince, Claims: clipDetails(pod.Claims, clipText),
+		Requests: pageAmounts{pod.Requests["cpu"], pod.Requests["memory"]}, Limits: pageAmounts{pod.Limits["cpu"], pod.Limits["memory"]},
+		Ports: clipDetails(pod.Ports, func(p clusterparts.PodPort) string {
+			return formatServicePort(clusterparts.ServicePort{Name: p.Name, Protocol: p.Protocol, Port: p.Port})
+		}),
+	}
+	all := pod.AllContainers()
+	for i, c := range all[:min(len(all), maxShownInView)] {
+		item, exit := pageContainer{Name: c.Name, State: p.state, Restarts: pod.Status.Restarts}, pod.Status.Exit
+		if k := slices.IndexFunc(pod.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == c.Name }); k >= 0 {
+			s := &pod.Status.Containers[k]
+			item.State, item.Restarts, item.Message, exit = summarizeContainerState(s), s.Restarts, clipText(s.Message), s.Exit
+		}
+		switch {
+		case c.Sidecar:
+			item.Role = "sidecar"
+		case i < len(pod.Init):
+			item.Role = "init"
+		case i == len(pod.Init):
+			item.Role = "main"
+		}
+		if showsImages {
+			item.Image = clipText(c.Image)
+		}
+		if exit != nil {
+			item.Exit = &pageExit{exit.Code, clipText(exit.Reason), clipText(exit.Message), exit.Time}
+		}
+		d.Containers = append(d.Containers, item)
+	}
+	return d
+}
+
+func summarizeContainerState(s *workload.ContainerStatus) string {
+	switch {
+	case s.Running && s.Ready:
+		return "Ready"
+	case s.Running && s.Message != "":
+		return "NotReady"
+	case s.Running:
+		return "Starting"
+	case s.Exit == nil:
+		return "Pending"
+	case s.Exit.Code == 0:
+		return "Succeeded"
+	}
+	return "Failed"
+}

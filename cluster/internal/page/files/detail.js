@@ -1,0 +1,59 @@
+// The view of one pod, set or node. Its pods, events and charts are drawn as in the overview.
+"use strict";
+
+function drawSubject({ cluster, detail: { pod, set, node, unavailable } }) {
+  const name = set?.object?.key ?? view.slice(view.indexOf("/") + 1), message = unavailable ?? (pod ?? set)?.message;
+  const kind = set ? set.object?.kind ?? set.kind : { pod: "Pod", set: "Set", node: "Node" }[view.split("/")[0]];
+  document.title = `${name} · ${cluster}`;
+  draw("subject-title",
+    element("p.muted", element("a", { href: "#" }, "Overview"), " › ", pod?.set && [viewLink("set", pod.set, pod.set), " › "], kind),
+    element("div.heading", element("h2", keyWithNamespace(name)), pod && badge(pod.state), set && setBadge(set), node?.state && badge(node.state)),
+    message && element("p.message", message));
+}
+
+const factList = (facts) => element("dl", Object.entries(facts).map(([name, value]) => value && fact(name, value)));
+const labelList = (labels) => labels && element("div.tags.inset", labels.map((text) => tag(text)));
+const formatAmounts = ({ cpu, memory }) => [cpu && `${formatCores(cpu)} cores`, memory && formatBytes(memory)].filter(Boolean).join(", ");
+
+function podFacts(state, pod) {
+  return [factList({
+    "Node": pod.node ? viewLink("node", pod.node) : "none", "Address": pod.addrs?.join(", "), "Ports": pod.ports?.join(", "),
+    "Age": formatAge(state, pod.created), "Ready for": pod.state === "Ready" && formatAge(state, pod.readySince),
+    "Restarts": formatCount(pod.restarts), "Requests": formatAmounts(pod.requests), "Limits": formatAmounts(pod.limits),
+    "Claims": pod.claims?.join(", "), "Not enforced": pod.unenforced?.join(", "),
+  }), labelList(state.detail.labels)];
+}
+
+function setFacts(state, set) {
+  const [bar, words] = setProgress(state, set), count = (n) => bar && formatCount(n ?? 0);
+  return [factList({
+    "Wanted": count(set.replicas), "Ready": count(set.ready), "Available": count(set.available), "Up to date": count(set.updated),
+    "Revision": set.revision, "Age": formatAge(state, set.started), "Not read": set.unread?.join(", "),
+  }), element("div.inset", bar, element("p.detail", words.join(" · ")))];
+}
+
+function drawFacts(state) {
+  const { pod, set, node } = state.detail;
+  draw("facts", node ? nodeCard(state, node) : element("div.panel", pod ? podFacts(state, pod) : setFacts(state, set)));
+}
+
+function containerRow(state, { name, role, image, message, exit, restarts, state: word }) {
+  return element("tr",
+    element("td.name", name, " ", role && role !== "main" && tag(role), image && element("p.address", image), message && element("p.message", message),
+      exit && element(exit.code ? "p.message" : "p.detail", `Ended ${formatAge(state, exit.time)} ago with code ${exit.code}`,
+        exit.reason && ` (${exit.reason})`, exit.message && `: ${exit.message}`)),
+    element("td", badge(word)), element("td.number", formatCount(restarts)));
+}
+
+function drawParts(state) {
+  const { pod, set, labels } = state.detail;
+  if (pod) {
+    draw("parts", heading("Containers"), table([["Container"], ["State"], ["Restarts", "number"]], pod.containers.map((c) => containerRow(state, c))));
+  } else if (set) {
+    draw("parts", heading("Revisions"), table([["Revision"], ["Template"], [""]], set.revisions.map((revision, i) => element("tr",
+      element("td.name", revision.number), element("td.address", revision.hash),
+      element("td.number", i === 0 ? tag("current", "busy") : hooks.revisionAction(revision))))));
+  } else {
+    draw("parts", heading("Labels"), labelList(labels));
+  }
+}

@@ -1,0 +1,229 @@
+// The sections of the overview. Each draws a part of state.json.
+"use strict";
+
+function drawHeader(state) {
+  document.title = `${state.node} · ${state.cluster}`;
+  draw("identity", element("h1", muted(state.cluster, " / "), state.node), badge(state.ready ? "Ready" : "NotReady"));
+}
+
+function drawSummary({ nodes, pods, sets, services, store, leader, node, restricted }) {
+  const card = (title, figure, unit, ...rest) =>
+    element("div.panel.card", element("h2", title), element("p.figure", figure, " ", muted(unit)), rest);
+  // The first of the states is the good one. What has succeeded is named, but is not expected to be in that state.
+  const share = (title, list, states) => {
+    const counts = states.map((s) => s === "Succeeded" ? 0 : list.states?.[s] ?? 0), total = counts.reduce((a, b) => a + b);
+    if (list.forbidden) return false;
+    if (list.unavailable) return card(title, "–", "unknown");
+    const others = element("p.muted", formatStates(list.states ?? {}, states.slice(1)));
+    if (!total) return card(title, formatCount(list.total), "", others);
+    return card(title, formatCount(counts[0]), `of ${formatCount(total)} ${states[0].toLowerCase()}`,
+      meter(...states.map((s, i) => [lookOf(s)[0], counts[i] / total])), others);
+  };
+  const leaderLine = (role, name) => element("p.leader", muted(role), element("b", name || "none"), name === node && tag("this node"));
+  draw("summary",
+    share("Nodes", nodes, ["Up", "Starting", "Away", "Down", "Lost"]),
+    share("Pods", pods, podStates),
+    share("Sets", sets, ["Complete", "Progressing", "Paused", "Stalled", "JobFailed", "Invalid"]),
+    share("Services", services, ["Served", "Unserved"]),
+    !restricted && element("div.panel.card", element("h2", "Leaders"),
+      store ? [leaderLine("Controllers", leader), leaderLine("Store", store.leader)] : element("p.muted", "This node has no store.")));
+}
+
+function nodeCard(state, node) {
+  const { pods, resources } = node;
+  const troubles = [...node.conditions ?? [], ...node.warnings ?? []];
+  const tone = node.state === "Up" && troubles.length ? "warn" : lookOf(node.state ?? node.gossip)[0];
+  return element(`article.panel.node.edge-${tone}`, { "data-node": node.name },
+    element("div.title", element("h3", viewLink("node", node.name)), node.name === state.node && muted("this node"),
+      node.state ? badge(node.state, `${node.state} ${formatAge(state, node.since)}`) : badge(node.gossip ?? "", node.gossip ?? "not joined")),
+    element("p.address", [node.addr, node.zone].filter(Boolean).join(" · ")),
+    element("div.tags",
+      node.name === state.leader && tag("controllers", "busy"),
+      node.worker && tag("worker", "quiet"),
+      node.store && tag(`store ${node.store}`, node.store === "leader" ? "busy" : "quiet"),
+      node.state && node.gossip && tag(`gossip ${node.gossip}`, node.gossip === "alive" ? "quiet" : lookOf(node.gossip)[0]),
+      node.draining ? tag("draining", "warn") : node.cordoned && tag("cordoned", "warn"),
+      node.braked && tag("braked", "bad"),
+      troubles.map((text) => tag(text, "warn")), node.taints?.map((text) => tag(text))),
+    node.runsPods && element("div.resources", resources.items.map((r) => [
+      muted(r.name), meter([r.requested > 0.9 * r.offered ? "warn" : "busy", r.requested / r.offered]),
+      element("span.number", formatResource(r))])),
+    resources.omitted > 0 && element("p.muted", `${countOf(resources.omitted, "more resource")} not shown`),
+    element("div.tiles",
+      pods.items.map((pod) => {
+        const label = `${pod.key}: ${spellState(pod.state)}`;
+        return element(`a.${tileClass(pod.state)}`, { title: label, "aria-label": label, href: viewAddress("pod", pod.key), tabindex: -1 });
+      }),
+      pods.omitted > 0 && muted({ title: formatStates(pods.states, podStates) }, `+${formatCount(pods.omitted)}`),
+      !pods.total && !pods.forbidden && node.state && muted(node.runsPods ? "No pods" : "Takes no pods")),
+    node.message && element("p.message", node.message));
+}
+
+const formatMatches = (list) => (list.filter ? `${formatCount(list.items.length + list.omitted)} of ` : "") + formatCount(list.total);
+
+function drawNodes(state) {
+  const legend = podStates.map((s) => filterButton(`state=${s}`, element(`span.${tileClass(s)}`), spellState(s)));
+  const inTrouble = (node) => (node.state ?? "Up") !== "Up" || (node.gossip ?? "alive") !== "alive" || node.cordoned || node.draining ||
+    node.conditions || node.warnings;
+  draw("node-count", `${formatMatches(state.nodes)} · network mode ${state.network}`);
+  draw("legend", legend);
+  byId("node-filter").hidden = state.nodes.total <= 12 && !state.nodes.filter;
+  draw("node-list",
+    listBody(state.nodes, "node", (nodes) =>
+      element(nodes.length > 12 ? "div.grid.scroll" : "div.grid", troubleFirst(nodes, inTrouble).map((node) => nodeCard(state, node)))));
+}
+
+// setProgress returns a bar and its words.
+function setProgress(state, set) {
+  const { replicas, active, updated, ready, available, succeeded = 0, failed = 0, pending = 0 } = set;
+  const counts = (...pairs) => pairs.filter(([n]) => n > 0).map(([n, word]) => `${formatCount(n)} ${word}`);
+  if (set.kind === "HorizontalPodAutoscaler") return [false, []];
+  if (set.kind === "CronJob") {
+    return [false, [...counts([active, "running"]), set.scheduled ? `last run ${formatAge(state, set.scheduled)} ago` : "has not run"]];
+  }
+  if (set.kind === "Job") {
+    const goal = Math.max(replicas, succeeded + active, 1);
+    return [meter(["good", succeeded / goal], ["busy", (active - pending) / goal]),
+      [`${formatCount(succeeded)}/${formatCount(goal)} done`, ...counts([active - pending, "running"], [pending, "pending"], [failed, "failed"])]];
+  }
+  const whole = Math.max(replicas, active, 1), words = [`${formatCount(ready)}/${formatCount(replicas)} ready`, ...counts([pending, "pending"])];
+  if (updated < active) {
+    return [meter(["busy", updated / whole], ["old", (active - updated) / whole]), [...words, `${formatCount(updated)} updated`]];
+  }
+  return [meter(["good", available / whole], ["busy", (ready - available) / whole], ["old", (active - ready) / whole]),
+    available < ready ? [...words, `${formatCount(available)} available`] : words];
+}
+
+function setBadge({ kind, state, trouble }) {
+  if (trouble && (state === "Progressing" || state === "Complete")) return badge("NotReady", "In trouble");
+  return kind === "CronJob" && state === "Complete" ? badge("Complete", "Scheduled") : badge(state);
+}
+
+function drawSets(state) {
+  draw("sets", heading("Sets", muted(formatCount(state.sets.total))), listBody(state.sets, "set", (sets) =>
+    table([["Set"], ["Rollout"], ["State"]], sets.map((set) => {
+      const [bar, words] = setProgress(state, set);
+      return element("tr",
+        element("td.name", viewLink("set", set.name, keyWithNamespace(set.object?.key ?? set.name)),
+          element("p.detail", set.object?.kind ?? set.kind, set.revision > 1 && ` · revision ${set.revision}`)),
+        element("td.progress", bar, element("p.detail", words.join(" · ")), set.message && element("p.message", set.message),
+          set.unread && element("p.detail", `Not read: ${set.unread.join(", ")}`)),
+        element("td", setBadge(set)));
+    }))));
+}
+
+function drawPods(state) {
+  const { pods } = state;
+  const measured = pods.items.some((pod) => pod.usage);
+  draw("pod-count", formatMatches(pods));
+  draw("pod-list", listBody(pods, "pod", (items) =>
+    table([["Pod"], ["State"], ["Node"], ["Address", "wide"], ...measured ? [["Cores", "number.wide"], ["Memory", "number.wide"]] : [],
+      ["Restarts", "number.wide"], ["Age", "number.wide"]], items.map((pod) =>
+      element("tr",
+        element("td.name", viewLink("pod", pod.key), pod.message && element("p.message", pod.message),
+          pod.unenforced && element("p.detail", `Not enforced: ${pod.unenforced.join(", ")}`)),
+        element("td", badge(pod.state), pod.restarts > 0 && element("p.detail.narrow", countOf(pod.restarts, "restart"))),
+        element("td", pod.node ? viewLink("node", pod.node) : muted("–")),
+        element("td.address.wide", pod.addrs?.map((addr) => element("p", addr))),
+        measured && element("td.cpu.number.wide", pod.usage?.cpu === undefined ? muted("–") : formatDecimal(pod.usage.cpu / 1000)),
+        measured && element("td.memory.number.wide", pod.usage ? formatBytes(pod.usage.memory) : muted("–")),
+        element("td.number.wide", pod.restarts ? element("b", formatCount(pod.restarts)) : muted(0)),
+        element("td.number.wide.muted", formatAge(state, pod.created))))), "Those in trouble come first; the filter searches all."));
+}
+
+function drawServices({ services }) {
+  const endpoints = ({ endpoints: e, externalName }) => !e ? muted(externalName ? "–" : "not known here") :
+    [badge(e.ready ? "Ready" : "NotReady", `${formatCount(e.ready)}/${formatCount(e.total)} ready`),
+      element("p.address", { title: e.addrs?.join("\n") }, e.addrs?.join(", "))];
+  draw("services", heading("Services", muted(formatCount(services.total))), listBody(services, "service", (items) =>
+    table([["Service"], ["Address"], ["Endpoints"]], troubleFirst(items, (s) => s.problem || s.endpoints?.ready === 0).map((s) => element("tr",
+      element("td.name", keyWithNamespace(s.key), element("p.detail", s.headless ? "Headless" : s.type),
+        s.problem && element("p.message", s.problem)),
+      element("td", (s.addrs ?? [s.externalName]).map((addr) => element("p.code", addr)), element("p.detail", s.ports?.join(", "))),
+      element("td.endpoints", endpoints(s)))))));
+}
+
+function reachCell(cell, from, to) {
+  const words = { all: "every port", none: "denied", some: cell.ports?.join(", ") }[cell.allows] ?? "not up to policies";
+  const content = { all: "✓ all", none: "✕", some: cell.ports?.map((port) => element("p", port.replace(/\/TCP$/, ""))) }[cell.allows] ?? "·";
+  const label = `${from.names.join(", ")} → ${to.names.join(", ")}: ${words}`;
+  return element(`td.allows-${cell.allows || "nothing"}`, { title: label, "aria-label": words }, content);
+}
+
+function reachTable({ groups, cells }) {
+  const letter = (i) => element("span.letter", String.fromCharCode(65 + i));
+  const shortName = ({ names, pods }) => names[0].replace(pods ? /.*\// : / addresses$/, "") + (names.length > 1 ? " …" : "");
+  return element("div.scroll", { tabindex: 0 }, element("table.matrix",
+    element("thead", element("tr", element("th", "From ↓ to →"),
+      groups.map((g, i) => element("th", { scope: "col", title: g.names.join(", ") }, letter(i), element("p", shortName(g)))))),
+    element("tbody", groups.map((from, i) => element("tr",
+      element("th", { scope: "row", title: from.names.join("\n") }, element("div", letter(i),
+        element("span.names", from.names.join(", "), " ", from.pods > 0 && element("span.detail", countOf(from.pods, "pod"))))),
+      cells[i].map((cell, k) => reachCell(cell, from, groups[k])))))));
+}
+
+function drawReach({ reach }) {
+  const enforcement = {
+    kernel: ["Ready", "Enforced in the kernel"], userspace: ["Starting", "Checked in user space"], no: ["NotReady", "Not enforced"],
+  };
+  draw("reach",
+    heading("Who may reach whom", reach.enforced && [muted(countOf(reach.policies, "policy", "policies")), badge(...enforcement[reach.enforced])]),
+    reach.unavailable ? element("p.empty", reach.unavailable) : reachTable(reach),
+    reach.warnings && element("p.note.message", reach.warnings),
+    reach.enforcement && element("p.note", reach.omitted > 0 && `${countOf(reach.omitted, "more group")} not shown. `,
+      reach.outdated && `As of ${formatClock(reach.outdated)}. `, reach.groups && "Ports are TCP unless named. ", reach.enforcement));
+}
+
+function eventObject(object) {
+  const [, kind, name] = /^(pod|node) (.+)$/.exec(object) ?? [];
+  return kind ? viewLink(kind, name, object) : object;
+}
+
+function drawEvents({ events }) {
+  draw("events", heading("Events", muted("as this node saw them")), listBody(events, "event", (items) =>
+    element("ol.scroll", { tabindex: 0 }, items.map((e) => element("li",
+      element("time.detail", { datetime: e.time }, formatClock(e.time)),
+      element("div", element(e.warning ? "b.warning" : "b", e.warning && "! ", spellState(e.reason)), " ",
+        eventObject(e.object), " ", muted(e.message))))),
+  "The newest are kept."));
+}
+
+function drawStore({ store }) {
+  if (!store) return draw("store", heading("Store"), element("p.empty", "This node has no store."));
+  draw("store", heading("Store", muted(countOf(store.voters, "voter")), store.diskFull && badge("Failed", "Disk full")),
+    element("dl", fact("Leader", store.leader || "none"), fact("Term", formatCount(store.term)),
+      fact("Revision", formatCount(store.revision)), fact("Keys", formatCount(store.keys)), fact("Leases", formatCount(store.leases)),
+      fact("Size", [formatBytes(store.size), store.quota > 0 && muted(` of ${formatBytes(store.quota)}`)])),
+    listBody(store.peers, "peer", (peers) => table([["Peer"], ["Address"], ["Role"]], peers.map((p) => element("tr",
+      element("td.name", p.name), element("td.address", p.addr), element("td", tag(p.role, p.role === "leader" ? "busy" : "quiet"))))),
+    "Voters are kept."));
+}
+
+function drawRoutes({ routes }) {
+  draw("routes", heading("Routes", muted(formatCount(routes.total))), listBody(routes, "route", (items) =>
+    table([["Route"], ["Hosts and services"], ["Requests/s", "number.wide"], ["State"]],
+      troubleFirst(items, (r) => r.state !== "Served" || r.problems).map((r) => element("tr",
+        element("td.name", keyWithNamespace(r.key), element("p.detail", r.kind), r.problems?.map((text) => element("p.message", text))),
+        element("td", (r.hosts ?? ["*"]).map((host) => element("p.code", host)), r.services && element("p.detail", `→ ${r.services.join(", ")}`)),
+        element("td.number.wide", r.traffic ? formatDecimal(r.traffic.requests) : muted("–"),
+          r.traffic?.errors > 0 && element("p.message", `${formatDecimal(r.traffic.errors)} fail`)),
+        element("td", badge(r.state)))))));
+}
+
+function drawVolumes({ volumes }) {
+  draw("volumes", heading("Volumes", muted(formatCount(volumes.total))), listBody(volumes, "volume", (items) =>
+    table([["Claim or volume"], ["Node"], ["Size", "number"], ["State"]],
+      troubleFirst(items, (v) => v.state === "Pending" || v.message).map((v) => element("tr",
+        element("td.name", keyWithNamespace(v.claim ?? v.volume),
+          element("p.detail", [v.claim ? v.volume : "Persistent volume", v.class].filter(Boolean).join(" · ")),
+          v.message && element("p.message", v.message)),
+        element("td", v.node ? viewLink("node", v.node) : muted("–")),
+        element("td.number", v.size ? formatBytes(v.size) : muted("–")), element("td", badge(v.state)))))));
+}
+
+function drawImages({ images }) {
+  draw("images", heading("Images", muted(`${formatCount(images.total)} in use`)), listBody(images, "image", (items) =>
+    table([["Image"], ["Pods", "number"]], troubleFirst(items, (i) => i.ready < i.pods).map((i) => element("tr",
+      element("td.name", keyWithNamespace(i.name)),
+      element("td.number", badge(i.ready < i.pods ? "NotReady" : "Ready", `${formatCount(i.ready)}/${formatCount(i.pods)} ready`)))))));
+}

@@ -1,0 +1,128 @@
+package page
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+type pageSet struct {
+	Name     string         `json:"name"`
+	Kind     workload.Kind  `json:"kind"`
+	State    workload.State `json:"state"`
+	Trouble  bool           `json:"trouble,omitempty"` // it does not get on, or some of its pods do not
+	Message  string         `json:"message,omitempty"`
+	Revision int            `json:"revision,omitempty"` // counts the changes of its template
+	Replicas int            `json:"replicas"`
+	workload.PodCounts
+	Scheduled time.Time  `json:"scheduled,omitzero"`
+	Unread    []string   `json:"unread,omitempty"`
+	Object    pageObject `json:"object,omitzero"` // none for an application's row
+
+	created   raftstore.Revision
+	started   time.Time
+	templates []workload.TemplateStatus
+}
+
+// pageObject is what Kubernetes' API calls a set.
+type pageObject struct {
+	Kind string `json:"kind"`
+	Key  string `json:"key"` // namespace/name
+}
+
+func setNameOfPod(p *workload.Pod) string {
+	if p.Origin.Kind == "" {
+		return ""
+	}
+	return setNameOfOwner(p.Owner)
+}
+
+// setNameOfOwner returns the key of a row of Sets or Manifests, and the whole store key of an application's row.
+func setNameOfOwner(storeKey string) string {
+	if rest, ok := strings.CutPrefix(storeKey, workload.Prefix); ok {
+		_, storeKey, _ = strings.Cut(rest, "/")
+	}
+	return storeKey
+}
+
+func objectOfOwner(storeKey string, kind workload.Kind) (o pageObject) {
+	if key, ok := strings.CutPrefix(storeKey, workload.Prefix+"sets/"); ok {
+		o.Kind, o.Key = string(kind), key
+	} else if key, ok := strings.CutPrefix(storeKey, workload.Prefix+"manifests/"); ok {
+		o.Kind, o.Key, _ = strings.Cut(key, "/")
+	}
+	return o
+}
+
+// explainMissingReplica returns why the local replica cannot be read, or "".
+func (n *sources) explainMissingReplica(rows string) string {
+	if n.ctx.Err() != nil {
+		return "This node has stopped."
+	} else if n.Store == nil {
+		return "A worker has no " + rows + ", and only its share of the rest. A server shows all."
+	}
+	return ""
+}
+
+// listSets puts those in trouble first. It reads the local replica, since only the node that leads has a cache of the statuses.
+func (n *sources) listSets() pageList[pageSet] {
+	if why := n.explainMissingReplica("sets"); why != "" {
+		return unavailableList[pageSet](why)
+	}
+	var troubled, others []pageSet
+	oldest := map[pageObject]raftstore.Revision{}
+	for row, err := range workload.Statuses(n.Store).All(n.ctx, raftstore.Local()) {
+		if err != nil {
+			return unavailableList[pageSet](err.Error())
+		}
+		s := row.Value
+		set := pageSet{
+			Name: clipText(setNameOfOwner(row.Key)), Kind: s.Kind, State: s.State, Message: clipText(s.Message), Replicas: s.Replicas,
+			PodCounts: s.PodCounts, Scheduled: s.Scheduled, Unread: clipDetails(s.Unread, clipText),
+			Trouble: s.Troubled > 0 || s.State == workload.Stalled || s.State == workload.JobFailed || s.State == workload.Invalid,
+			Object:  objectOfOwner(row.Key, s.Kind), created: s.Created, started: s.Started, templates: s.Templates,
+		}
+		if len(s.Templates) > 0 {
+			set.Revision = s.Templates[len(s.Templates)-1].Number
+		}
+		if set.Trouble {
+			troubled = append(troubled, set)
+		} else {
+			others = append(others, set)
+		}
+		oldest[set.Object] = min(cmp.Or(oldest[set.Object], s.Created), s.Created)
+	}
+	all := slices.Concat(troubled, others)
+	for i := range all {
+		if all[i].created != oldest[all[i].Object] { // of a Set and a manifest with one name, the API has the older
+			all[i].Object = pageObject{}
+		}
+	}
+	return pageList[pageSet]{Items: all}
+}
+
+func (s scope) showsSet(set *pageSet) bool {
+	if resource := setResources[set.Object.Kind]; resource != "" {
+		return s.mayList(resource) && s.covers(set.Object.Key)
+	}
+	return s.showsGlobal(anyResource)
+}
+
+func (s *snapshot) describeSets(q query) pageList[pageSet] {
+	if !q.mayListAny(setResources) {
+		return forbiddenList[pageSet]()
+	} else if s.sets.Unavailable != "" {
+		return s.sets
+	}
+	all := keepIf(s.sets.Items, q.showsSet)
+	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool { return s.Trouble || s.State != workload.Complete }))
+	list.States = map[string]int{}
+	for i := range all {
+		list.States[string(all[i].State)]++
+	}
+	return list
+}

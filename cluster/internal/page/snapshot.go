@@ -1,0 +1,69 @@
+package page
+
+import (
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/view"
+	"github.com/clusterparts/clusterparts/cluster/state"
+)
+
+// snapshot has the whole lists at one time. Each query gets its part of them.
+type snapshot struct {
+	*sources
+	common   pageState // without lists
+	unloaded string    // why there is no View, or ""
+
+	nodes    []*pageNode
+	pods     []listedPod
+	sets     pageList[pageSet]
+	services []pageService
+	routes   pageList[pageRoute]
+	traffic  map[string]Traffic
+	volumes  []pageVolume
+	images   map[imageKey]*pageImage
+	events   []state.Event
+	reach    pageReach
+}
+
+// takeSnapshot leaves out who may reach whom. v may be nil.
+func (n *sources) takeSnapshot(v *view.View) *snapshot {
+	health := n.Health()
+	s := &snapshot{sources: n, events: n.Events(), common: pageState{
+		Time: time.Now().UTC(), Cluster: n.Cluster, Node: n.Node, Network: n.Network.Mode, Leader: n.Leader(),
+		Ready: health.Unready == "", Waiting: clipText(health.Unready), CaughtUp: health.Waiting == "",
+	}}
+	var peers []pagePeer
+	if n.Store != nil {
+		s.common.Store, peers = describeStore(n.Store)
+	}
+	if s.nodes = n.listNodes(v, peers); v == nil {
+		s.unloaded = n.explainMissingView()
+		s.sets, s.routes = unavailableList[pageSet](s.unloaded), unavailableList[pageRoute](s.unloaded)
+		return s
+	}
+	s.pods, s.sets, s.services, s.routes, s.volumes = listPods(v), n.listSets(), n.listServices(v), n.listRoutes(), listVolumes(v)
+	if s.images = countImages(s.pods); len(s.routes.Items) > 0 {
+		s.traffic = n.Traffic()
+	}
+	packPods(s.pods)
+	return s
+}
+
+func (s *snapshot) describeState(q query) pageState {
+	p := s.common
+	if !q.mayListAll(anyResource) {
+		p.Store, p.Leader, p.Waiting, p.Restricted = nil, "", "", true
+	}
+	p.Pods, p.Load = s.describePods(q)
+	if p.Events = s.describeEvents(q); q.kind != "" {
+		p.Detail = s.describeDetail(q)
+		return p
+	}
+	p.Nodes, p.Sets, p.Services, p.Volumes, p.Images = s.describeNodes(q), s.describeSets(q), s.describeServices(q), s.describeVolumes(q), s.describeImages(q)
+	p.Routes, p.Traffic = s.describeRoutes(q)
+	if p.Reach = s.reach; slices.ContainsFunc(reachResources, func(resource string) bool { return !q.mayListAll(resource) }) {
+		p.Reach = pageReach{Unavailable: notPermitted, Forbidden: true}
+	}
+	return p
+}
