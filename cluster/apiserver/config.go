@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
 	"net"
 	"net/http"
@@ -23,6 +24,15 @@ type Config struct {
 	// Authenticate knows users beside those of certificates and service accounts. It is asked for each request without one of these,
 	// concurrently, and returns nil if it does not know the request's credentials. Its error refuses the request. Default: none.
 	Authenticate func(*http.Request) (*User, error)
+
+	// Kinds are the application's tables: see [KindOf]. Default: none.
+	Kinds []Kind
+	// Rules is cel.Rules. Default: the rules of custom resources and the conditions of webhooks have no effect, and give a warning.
+	Rules Rules
+	// Admit sees each write and each connection to a pod that a client is authorized for, after the mutating webhooks. It does not see
+	// writes from Go or by controllers, such as the pods of sets. Its error refuses the request: *clusterparts.FieldErrors with status
+	// 422, and any other with 403. It is called concurrently, and again if the object has changed meanwhile. Default: none.
+	Admit func(context.Context, *Admission) error
 
 	// Logger gets the failures of requests and controllers. Default: that of the node.
 	Logger *slog.Logger

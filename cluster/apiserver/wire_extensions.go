@@ -1,3 +1,58 @@
 package apiserver
 
-func (w *wiring) wireExtensions() error { return nil }
+import (
+	"context"
+	"fmt"
+
+	"k8s.io/apimachinery/pkg/util/managedfields"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/crd"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/tablekind"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/webhook"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/validation"
+)
+
+func (w *wiring) wireExtensions() error {
+	if err := w.wireKinds(); err != nil {
+		return err
+	}
+	engine := rules.Unwrap(rules.Handle(w.cfg.Rules))
+	client := &webhook.Client{DialURL: w.cfg.Network.DialContext, DialService: w.node.Dialer.DialContext}
+	w.closers = append(w.closers, client.Close)
+
+	definitions := &crd.Definitions{Registry: w.registry, Client: client, Rules: engine, Fixed: func() kube.Catalog { return w.types }, Structure: func(*kube.Type) (managedfields.TypeConverter, error) {
+		return managedfields.NewDeducedTypeConverter(), nil
+	}}
+	definitions.Install()
+	w.controllers["definitions"] = definitions.CleanUp
+
+	admission := &webhook.Admission{Registry: w.registry, Client: client, Rules: engine, Logger: w.cfg.Logger}
+	if w.cfg.Admit != nil {
+		admission.Admit = w.callAdmit
+	}
+	admission.Install(w.types)
+	w.connections = append(w.connections, admission.AdmitConnection)
+	return nil
+}
+
+func (w *wiring) wireKinds() error {
+	errs, prefixes := validation.FieldErrors{Object: "apiserver.Config"}, []string{workload.Prefix}
+	for i, k := range w.cfg.Kinds {
+		if fault := k.findFault(w.types, prefixes); fault != "" {
+			errs.Add(fmt.Sprintf("Kinds[%d]", i), fault)
+			continue
+		}
+		t, rows := k.namedType(), *k.rows
+		if k.hasPods {
+			rows.StatusPrefix = workload.Statuses(w.node.Store).Prefix()
+		}
+		tablekind.Complete(t, rows, w.cfg.Logger)
+		w.controllers["ages of "+rows.Prefix] = func(ctx context.Context) error { return rowview.Stamp(ctx, w.node.Store, rows.Prefix) }
+		w.types, prefixes = append(w.types, t), append(prefixes, rows.Prefix)
+	}
+	return errs.Err()
+}

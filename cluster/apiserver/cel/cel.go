@@ -1,0 +1,26 @@
+// Package cel gives an API server the Common Expression Language: the x-kubernetes-validations of custom resources, and the
+// matchConditions of webhooks.
+//
+//	srv, err := apiserver.Open(apiserver.Config{Node: node, Rules: cel.Rules})
+//
+// The validator, the functions and the limits of cost are Kubernetes' own. They come from k8s.io/apiserver, which is large, and registers
+// feature gates and metrics for the whole process when it is imported. That is why this is a package of its own.
+package cel
+
+import (
+	"sync"
+
+	"k8s.io/apiserver/pkg/cel/environment"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
+)
+
+// Rules is the value for apiserver.Config.Rules. Any number of servers may share it.
+var Rules = apiserver.Rules(rules.Wrap(engine{}))
+
+type engine struct{}
+
+var baseEnvironment = sync.OnceValue(func() *environment.EnvSet {
+	return environment.MustBaseEnvSet(environment.DefaultCompatibilityVersion())
+})
