@@ -83,6 +83,10 @@ type Parts struct {
 	LogFileSize int64
 	// LogFiles is how many log files a pod keeps, with the one that it writes: 2 to 1,000. Default 5.
 	LogFiles int
+
+	// PretendChecks is for pods that only pretend to run. Their hooks, and the checks of their liveness and startup probes, pass at once;
+	// a readiness probe asks Config.Probe in place of its own check. Default: all are made.
+	PretendChecks bool
 }
 
 // deriveParts returns what Tune sees.

@@ -60,8 +60,8 @@ func (w *wiring) wirePods() (err error) {
 		Reports: reports, LeaseEnd: w.heartbeat.LeaseEnd, WaitSettled: w.barriers.waitSettled,
 		Network: w.network, Dial: w.cfg.PodNetwork.Network, Dirs: dirs, Logs: w.podLogs, Files: w.files, Volumes: w.volumes.Dirs, Logger: w.log,
 		Guards:     podrun.Guards{Waived: slices.Clone(w.cfg.Waive), Written: w.writtenGuards},
-		RunsImages: slices.ContainsFunc(w.cfg.Addons, runsImages),
-		Provision:  w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
+		RunsImages: slices.ContainsFunc(w.cfg.Addons, runsImages), Pretends: w.parts.PretendChecks,
+		Provision: w.volumes.Provision, SharedAddrs: sharedAddrs, OthersRunPods: w.othersRunPods, WriteConditions: w.heartbeat.WriteAttributes,
 	})
 	if err == nil {
 		w.agent.AddStep(w.volumes.Step())

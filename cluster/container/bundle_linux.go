@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"os"
 	"path"
@@ -15,12 +16,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/cluster/runner"
-	"github.com/opencontainers/runtime-spec/specs-go"
-	"golang.org/x/sys/unix"
 )
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -63,13 +65,14 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 	c.reach("registered")
 	img, err := c.pull(ctx)
 	if err != nil {
-		return nil, err
+		return nil, pullError{err}
 	}
 	c.reach("pulled")
-	if err := c.addProgram(b, img); err != nil {
+	if err := c.addProgram(ctx, b, img); err != nil {
 		return nil, err
 	}
 	c.addEtc(ctx, b)
+	c.addMessageFile(b)
 	c.addLimits(b)
 	b.orderMounts(img.Volumes)
 	return b, c.use.inTurn(ctx, func() error {
@@ -79,6 +82,11 @@ func (c *containerRun) prepare(ctx context.Context) (*bundle, error) {
 		return c.joinPIDs(ctx, b)
 	})
 }
+
+type pullError struct{ error }
+
+func (e pullError) Unwrap() error    { return e.error }
+func (pullError) WaitReason() string { return "ErrImagePull" }
 
 func (c *containerRun) pull(ctx context.Context) (image.Image, error) {
 	o := image.PullOptions{Policy: image.Policy(c.pod.PullPolicy.For(c.pod.Image)), Lease: leaseOf(c.id)}
@@ -108,7 +116,7 @@ func (c *containerRun) progress() func(format string, args ...any) {
 }
 
 // addProgram says what runs, as whom and with which variables.
-func (c *containerRun) addProgram(b *bundle, img image.Image) error {
+func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Image) error {
 	b.plan.Layers, b.plan.UserXattrs, b.plan.StopSignal = img.Layers, img.UserXattr, signalNumber(img.StopSignal)
 	user, home, err := c.findUser(img)
 	if err != nil {
@@ -122,6 +130,9 @@ func (c *containerRun) addProgram(b *bundle, img image.Image) error {
 		if name, value, _ := strings.Cut(entry, "="); name != "" {
 			b.baseEnv[name] = value
 		}
+	}
+	if c.cfg.ServiceLinks && !c.pod.NoServiceLinks {
+		maps.Copy(b.baseEnv, c.pod.ServiceLinks(ctx))
 	}
 	if c.pod.NetNS == "" && !c.pod.HostNetwork {
 		where := c.pod.PodVariables()
@@ -200,7 +211,11 @@ func (m *linuxMachine) writeBundle(b *bundle, ref keeper.Ref, program string) er
 		return err
 	}
 	for name, text := range b.files {
-		err = errors.Join(err, os.WriteFile(locate(name), text, 0o644), os.Chmod(locate(name), 0o644)) // whatever the umask
+		mode := fs.FileMode(0o644)
+		if name == messageFile {
+			mode = 0o666
+		}
+		err = errors.Join(err, os.WriteFile(locate(name), text, mode), os.Chmod(locate(name), mode)) // whatever the umask
 	}
 	if err = errors.Join(err, os.WriteFile(locate(keeper.SpecFile), data, 0o600)); err != nil {
 		return err

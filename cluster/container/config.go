@@ -36,6 +36,10 @@ type Config struct {
 	// SeccompDir has the profiles that pods name as "Localhost/PATH", in the format of Docker or of the OCI. Default: such pods do not start.
 	SeccompDir string
 
+	// ServiceLinks gives containers the variables of runner.Running.ServiceLinks, as Kubernetes does, unless their pod has
+	// NoServiceLinks. Default: none, since a variable such as REDIS_PORT means another thing to many programs.
+	ServiceLinks bool
+
 	// Logger hears of the keeper, and of what cannot be removed. Nil discards.
 	Logger *slog.Logger
 }

@@ -8,11 +8,15 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/opencontainers/runtime-spec/specs-go"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
 const loopbackHosts = "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n"
+
+// managedHosts is the line by which a program that is made for Kubernetes knows that the file is its pod's own.
+const managedHosts = "# Kubernetes-managed hosts file.\n"
 
 // ownHostname returns "" for a pod that has the machine's.
 func (c *containerRun) ownHostname() string {
@@ -37,10 +41,12 @@ func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 	if !hasOwnNetwork(c.pod) {
 		machines, _ := os.ReadFile("/etc/hosts") // it may have none
 		hosts = append(append(hosts, machines...), '\n')
+	} else {
+		hosts = append([]byte(managedHosts), hosts...)
 	}
 	if names := c.ownHostname(); names != "" {
 		if c.pod.Service != "" && len(c.pod.DNS.Search) > 0 {
-			names = c.pod.Name + "." + c.pod.Service + "." + c.pod.DNS.Search[0] + " " + names
+			names = c.pod.ForNetwork().Hostname + "." + c.pod.Service + "." + c.pod.DNS.Search[0] + " " + names
 		}
 		for _, addr := range c.pod.Status.Addrs {
 			hosts = fmt.Appendln(hosts, addr, names)

@@ -173,6 +173,7 @@ func TestGuardsThatCannotHoldRefuse(t *testing.T) {
 		"appArmorProfile":       {Security: workload.Security{Other: []string{"appArmorProfile"}}},
 		"SeccompDir is not set": {Security: workload.Security{Seccomp: "Localhost/strict.json"}},
 		`has no "gvisor"`:       {RuntimeClass: "gvisor"},
+		"not among the safe":    {Security: workload.Security{Sysctls: map[string]string{"kernel.msgmax": "8192"}}},
 		"is no capability":      {Security: workload.Security{DropCapabilities: []string{"NET_ROW"}}},
 	}
 	if !hasUsers() {

@@ -9,10 +9,11 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/clusterparts/clusterparts/cluster/container/internal/keeper"
 	"github.com/clusterparts/clusterparts/internal/atomicfile"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"golang.org/x/sys/unix"
 )
 
 const recordFile = "container.json" // in Running.StateDir
@@ -22,10 +23,11 @@ const recordFile = "container.json" // in Running.StateDir
 type record struct {
 	Version  int               `json:"version"`
 	Ref      keeper.Ref        `json:"ref"`
-	Restarts int               `json:"restarts"`       // of the container, when it was last seen running
-	Env      map[string]string `json:"env,omitempty"`  // the variables that the pod's own were added to
-	Over     bool              `json:"over,omitempty"` // the run is only to be removed
-	Exit     *keeper.Exit      `json:"exit,omitempty"` // if it has ended by itself
+	Restarts int               `json:"restarts"`         // of the container, when it was last seen running
+	Env      map[string]string `json:"env,omitempty"`    // the variables that the pod's own were added to
+	Over     bool              `json:"over,omitempty"`   // the run is only to be removed
+	Exit     *keeper.Exit      `json:"exit,omitempty"`   // if it has ended by itself
+	Output   string            `json:"output,omitempty"` // its termination message
 }
 
 func (r record) write(dir string) error {

@@ -9,13 +9,14 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/moby/profiles/seccomp"
+	"github.com/opencontainers/runtime-spec/specs-go"
+	"golang.org/x/sys/unix"
+
 	"github.com/clusterparts/clusterparts/cluster/container/internal/userns"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/capability"
-	"github.com/moby/profiles/seccomp"
-	"github.com/opencontainers/runtime-spec/specs-go"
-	"golang.org/x/sys/unix"
 )
 
 // The defaults of Docker and containerd, which images are made for.
@@ -40,6 +41,7 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	judge(workload.GuardRuntimeClass, hasClass, fmt.Sprintf("container.Config.RuntimeClasses has no %q", c.pod.RuntimeClass))
 	judge(workload.GuardNonRoot, nonRoot, "it would run as root; give it another user, with runAsUser or in its image")
 	judge(workload.GuardCapabilities, !c.pod.Security.Privileged, "a privileged container has all capabilities")
+	judge(workload.GuardSysctls, c.refuseSysctls() == "", c.refuseSysctls())
 	if c.pod.Security.Privileged {
 		judge(workload.GuardSeccomp, false, "a privileged container has no seccomp filter")
 	} else if c.pod.Security.Seccomp == "" && slices.Contains(c.pod.Security.Other, workload.GuardSeccomp) {
@@ -87,6 +89,7 @@ func (c *containerRun) confine(b *bundle) (err error) {
 	}
 	b.spec.Process.Capabilities = &specs.LinuxCapabilities{Bounding: kept, Effective: kept, Permitted: kept} // only root keeps them past exec
 	b.spec.Process.NoNewPrivileges, b.spec.Root.Readonly = s.NoNewPrivileges, s.ReadOnlyRoot
+	c.addSysctls(linux)
 	if !userns.Current().Nested { // there, no device can be made, and the user's own rights decide
 		linux.Resources.Devices = []specs.LinuxDeviceCgroup{{Allow: s.Privileged, Access: "rwm"}} // the runtime adds null and the like
 	}

@@ -2,6 +2,7 @@ package runner
 
 import (
 	"context"
+	"fmt"
 	"path/filepath"
 	"slices"
 
@@ -15,7 +16,7 @@ import (
 func RunContainers(ctx context.Context, r Running, run func(context.Context, Running) error) error {
 	runOne := func(ctx context.Context, r Running) error {
 		if err := r.expandSubPaths(); err != nil && ctx.Err() == nil {
-			return err
+			return fmt.Errorf("%w: %w", ErrWaiting, err) // a variable may yet get another value
 		}
 		return run(ctx, r)
 	}

@@ -1,11 +1,15 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"iter"
+	"net"
+	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/workload"
@@ -20,6 +24,25 @@ const maxServiceVariables = 1000
 // named one. It has the services that exist now, in the order of their names, until there are about 1,000 variables. A service without
 // a virtual IP, or whose name begins with a digit, is left out. The map is empty without a Store or a LocalKV, or if ctx or the store has ended.
 func (r Running) ServiceVariables(ctx context.Context) map[string]string {
+	return r.serviceVariables(ctx, false)
+}
+
+// ServiceLinks is ServiceVariables with those of Docker's links too, as Kubernetes has them: <NAME>_PORT is tcp://ADDRESS:PORT of the first
+// port, and each port has <NAME>_PORT_<NUMBER>_<PROTOCOL>, also with _PROTO, _PORT and _ADDR.
+func (r Running) ServiceLinks(ctx context.Context) map[string]string {
+	return r.serviceVariables(ctx, true)
+}
+
+func addLinks(env map[string]string, s clusterparts.Service) {
+	prefix := variableName("", s.Name) + "_PORT"
+	for _, port := range slices.Backward(s.Ports) {
+		protocol, number := strings.ToLower(string(cmp.Or(port.Protocol, clusterparts.TCP))), strconv.Itoa(int(port.Port))
+		link, name := protocol+"://"+net.JoinHostPort(s.VIPs[0].String(), number), variableName(prefix, "_"+number+"_"+protocol)
+		env[prefix], env[name], env[name+"_PROTO"], env[name+"_PORT"], env[name+"_ADDR"] = link, link, protocol, number, s.VIPs[0].String()
+	}
+}
+
+func (r Running) serviceVariables(ctx context.Context, withLinks bool) map[string]string {
 	env := map[string]string{}
 	for s := range r.services(ctx) {
 		if len(env) >= maxServiceVariables {
@@ -27,6 +50,9 @@ func (r Running) ServiceVariables(ctx context.Context) map[string]string {
 		}
 		if s.Name < "a" {
 			continue
+		}
+		if withLinks {
+			addLinks(env, s)
 		}
 		prefix := variableName("", s.Name) + "_SERVICE_"
 		env[prefix+"HOST"] = s.VIPs[0].String()

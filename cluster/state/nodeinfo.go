@@ -22,6 +22,8 @@ type NodeInfo struct {
 	Taints   []scheduler.Taint   `json:"taints,omitempty"`   // besides the node's own
 	Cordoned bool                `json:"cordoned,omitempty"` // it gets no new pods, except those of DaemonSets and those with StayOnNode
 	Draining bool                `json:"draining,omitempty"` // as Cordoned, and its pods move away within their budgets
+	// Resources are offered besides the node's own, and before them, in the units of workload.Pod.Requests.
+	Resources map[string]int64 `json:"resources,omitempty"`
 
 	// Status is written by the cluster. Put and Update keep it as it is.
 	Status NodeStatus `json:"status,omitzero"`
@@ -46,6 +48,7 @@ func (s NodeState) HasLease() bool { return s == Starting || s == Up || s == Awa
 type NodeStatus struct {
 	State   NodeState `json:"state,omitempty"` // empty: it has never joined
 	Since   time.Time `json:"since,omitzero"`
+	Joined  time.Time `json:"joined,omitzero"`   // for the first time
 	Message string    `json:"message,omitempty"` // what holds up its drain or the eviction of its pods
 	Braked  bool      `json:"braked,omitempty"`  // it is Down, but keeps its pods because most nodes are, or for a worker most of its zone
 	// Replaced means that it is Down, and that a node with another directory waits for its name. Its pods are evicted even if most
@@ -121,6 +124,11 @@ func (i NodeInfo) ForScheduler() scheduler.Node {
 	n := scheduler.Node{
 		Name: i.Name, Labels: i.AllLabels(), Allocatable: i.Status.Resources,
 		Unschedulable: i.Cordoned || i.Status.Cordoned || i.IsDraining(),
+	}
+	if len(i.Resources) > 0 {
+		n.Allocatable = map[string]int64{}
+		maps.Copy(n.Allocatable, i.Status.Resources)
+		maps.Copy(n.Allocatable, i.Resources)
 	}
 	conditions := slices.Sorted(maps.Keys(i.Status.Conditions))
 	if !i.Status.State.HasLease() {

@@ -207,5 +207,5 @@ func admitNode(tx *raftstore.Tx, key string, old, i *NodeInfo) error {
 		return err
 	}
 	i.Status = old.Status
-	return scheduler.Node{Name: i.Name, Labels: i.Labels, Taints: i.Taints}.Validate()
+	return scheduler.Node{Name: i.Name, Labels: i.Labels, Taints: i.Taints, Allocatable: i.Resources}.Validate()
 }

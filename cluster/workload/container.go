@@ -43,6 +43,9 @@ type Container struct {
 	// Sidecar keeps one of Pod.Init running. The next starts once it has passed its Startup probe. It is restarted whenever it ends,
 	// does not keep the pod from finishing, and is stopped after all that started later. Only a sidecar among them has probes or hooks.
 	Sidecar bool `json:"sidecar,omitempty"`
+
+	MessageFromLog bool   `json:"messageFromLog,omitempty"`
+	MessagePath    string `json:"messagePath,omitempty"`
 }
 
 // PullPolicy says when a registry is asked for an image. Default: PullAlways for the tag "latest" or none, else PullIfNotPresent.
@@ -123,6 +126,10 @@ type ContainerStatus struct {
 	Restarts int    `json:"restarts,omitempty"`
 	Exit     *Exit  `json:"exit,omitempty"`    // how its last run ended
 	Message  string `json:"message,omitempty"` // why it waits or is not ready
+
+	// These are as in a PodStatus.
+	Started time.Time `json:"started,omitzero"`
+	Reason  string    `json:"reason,omitempty"`
 }
 
 // MainName returns the name of the pod's main container: Container, or its default.
@@ -133,9 +140,9 @@ func (p Pod) AllContainers() []Container {
 	return slices.Concat(p.Init, []Container{p.mainContainer()}, p.Containers)
 }
 
-// FindContainer returns the container with a name; "" is the main one.
+// FindContainer returns the container with a name, also among Debug; "" is the main one.
 func (p Pod) FindContainer(name string) (c Container, found bool) {
-	for _, c := range p.AllContainers() {
+	for _, c := range append(p.AllContainers(), p.Debug...) {
 		if c.Name == cmp.Or(name, p.MainName()) {
 			return c, true
 		}
@@ -148,7 +155,7 @@ func (p *Pod) mainContainer() Container {
 		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
 		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
 		Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup, PostStart: p.PostStart, PreStop: p.PreStop,
-		Requests: p.mainRequests(),
+		Requests: p.mainRequests(), MessagePath: p.MessagePath, MessageFromLog: p.MessageFromLog,
 	}
 }
 
@@ -170,7 +177,7 @@ func (p *Pod) mainRequests() map[string]int64 {
 
 // Only returns the pod as it would be with c as its main container, and no other.
 func (p Pod) Only(c Container) Pod {
-	p.Init, p.Containers, p.Requests = nil, nil, c.Requests
+	p.Init, p.Containers, p.Debug, p.Requests, p.MessagePath, p.MessageFromLog = nil, nil, nil, c.Requests, c.MessagePath, c.MessageFromLog
 	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom = c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
 	p.WorkDir, p.Mounts, p.Stdin, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.TTY, c.Limits, c.Security
 	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop

@@ -59,7 +59,7 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 			o.dropIfEqual("restartPolicy", "Always")
 		}
 		lifecycle := o.takeObject("lifecycle")
-		c.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, list != "init" || c.into.Sidecar)
+		c.readContainer(lifecycle, lifecycle.takeObject("preStop"), nil, list == "containers" || c.into.Sidecar)
 		c.readRequests()
 		*into = append(*into, *c.into)
 	}
@@ -68,6 +68,11 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 	}
 	for _, o := range spec.takeObjects("initContainers") {
 		readOther(o, "init", &p.Init)
+	}
+	if r.kind == "Pod" && !r.exported { // those of another cluster's pod have had their run
+		for _, o := range spec.takeObjects("ephemeralContainers") {
+			readOther(o, "debug", &p.Debug)
+		}
 	}
 	spec.dropFields("securityContext")
 	spec.dropIfEqual("hostUsers", true)
@@ -118,6 +123,12 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	o.convertsTo("imagePullPolicy", r.prefix+"pullPolicy")
 	c.PullPolicy, c.Stdin, c.TTY = PullPolicy(o.takeString("imagePullPolicy")), o.takeBool("stdin"), o.takeBool("tty")
 	c.PostStart, c.PreStop = r.readHook(lifecycle.takeObject("postStart"), "postStart"), r.readHook(preStop, "preStop")
+	if _, isText := o.fields["terminationMessagePath"].(string); isText { // a stored row may have any value
+		c.MessagePath = o.takeString("terminationMessagePath")
+	}
+	if c.MessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"; c.MessageFromLog {
+		o.dropFields("terminationMessagePolicy")
+	}
 	r.readMounts()
 	o.dropFields("securityContext")
 }

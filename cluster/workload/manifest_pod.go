@@ -27,6 +27,7 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 	r.whole = whole
 	canonicalizeTemplate(r.root.fields["spec"], "spec")
 	spec := r.root.takeObject("spec")
+	canonicalizeTemplate(spec.fields["ephemeralContainers"], "container")
 	if r.exported {
 		dropAdmittedFields(spec)
 	}
@@ -34,6 +35,8 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 	if spec.dropIfEqual("hostname", r.name); !spec.hasField("hostname") {
 		spec.convertsTo("subdomain", "service")
 		p.Service = spec.takeString("subdomain")
+	} else if subdomain, _ := spec.fields["subdomain"].(string); whole && manifest.DNSLabel(subdomain)+manifest.DNSLabel(r.name) == "" {
+		p.Service, p.HostnameInDNS = spec.takeString("subdomain"), true
 	}
 	if p.Namespace, p.Name, p.Labels = r.namespace, r.name, r.labels; len(r.annotations) > 0 {
 		p.Annotations = r.annotations
@@ -98,6 +101,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 		r.readSharedFields(spec)
 		r.readResolver(spec)
 	}
+	p.NoServiceLinks = spec.fields["enableServiceLinks"] == false
 	for _, name := range []string{"automountServiceAccountToken", "enableServiceLinks", "shareProcessNamespace"} {
 		spec.dropIfEqual(name, false)
 	}
@@ -132,6 +136,11 @@ func (r podReader) readSharedFields(spec jsonObject) {
 	if class, _ := spec.fields["priorityClassName"].(string); systemPriorities[class] != 0 {
 		p.Priority = systemPriorities[class]
 		spec.dropFields("priorityClassName")
+	} else if p.Priority != 0 { // an API server has looked the class up
+		spec.dropFields("priorityClassName")
+	}
+	if seconds, _ := spec.fields["activeDeadlineSeconds"].(int64); seconds > 0 { // a stored row may have any value
+		p.Deadline = spec.takeTimeLimit("activeDeadlineSeconds")
 	}
 	if p.Hostname != "" {
 		spec.dropFields("hostname")

@@ -120,13 +120,32 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 		text := string(encodeTree(f.value))
 		if name == "seccompProfile" && r.whole {
 			s.Seccomp = readSeccompProfile(f.value)
+		} else if name == "sysctls" && r.whole {
+			s.Sysctls = readSysctls(f.value)
 		}
 		if text != "{}" && text != `{"type":"Unconfined"}` {
-			if s.Other = append(s.Other, name); r.whole && (name != "seccompProfile" || s.Seccomp == "") {
+			if s.Other = append(s.Other, name); r.whole && (name != "seccompProfile" || s.Seccomp == "") && (name != "sysctls" || s.Sysctls == nil) {
 				r.unread = append(r.unread, f.path)
 			}
 		}
 	}
+}
+
+// readSysctls returns nil for a list that it does not understand.
+func readSysctls(value any) map[string]string {
+	list, _ := value.([]any)
+	all := map[string]string{}
+	for _, element := range list {
+		fields, _ := element.(map[string]any)
+		name, _ := fields["name"].(string)
+		if text, isText := fields["value"].(string); isText && name != "" && len(fields) == 2 {
+			all[name] = text
+		}
+	}
+	if len(all) == 0 || len(all) != len(list) {
+		return nil
+	}
+	return all
 }
 
 // readSeccompProfile returns "" for a profile that it does not understand.

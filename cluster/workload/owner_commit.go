@@ -163,6 +163,7 @@ func (c *ownerController) writePodsTx(tx *raftstore.Tx, changes *Changes) error 
 		if _, err := tx.Get(podPrefix + p.Key()); err == nil {
 			return fmt.Errorf("workload: creating pod %s: %w", p.Key(), raftstore.ErrConflict)
 		}
+		p.Status.Serial = tx.Revision()
 		row, err := json.Marshal(p)
 		if i == 0 && err == nil { // the others have nothing more that could fail to decode
 			err = json.Unmarshal(row, new(Pod))

@@ -2,6 +2,8 @@ package workload
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"net/netip"
 	"slices"
@@ -45,7 +47,7 @@ type Pod struct {
 	// Security is the pod's user, and what it must not do. Default: whatever Run does.
 	Security Security `json:"security,omitzero"`
 	// Hostname is a DNS label that the pod sees as its machine's name, if Run can give it one. A StatefulSet's pods ignore it, and
-	// so does the cluster's DNS. Default: the pod's name if it has a network namespace, else the machine's.
+	// so does the cluster's DNS unless HostnameInDNS is set. Default: the pod's name if it has a network namespace, else the machine's.
 	Hostname string `json:"hostname,omitempty"`
 
 	// Args follow Command or, without one, the image's entry point. Default: none; without a Command, the image's.
@@ -60,6 +62,10 @@ type Pod struct {
 	// Stdin keeps a container's input open for who attaches to it, and TTY gives it a terminal.
 	Stdin bool `json:"stdin,omitempty"`
 	TTY   bool `json:"tty,omitempty"`
+	// MessageFromLog takes the end of the log for Exit.Output if the container has failed and left nothing at MessagePath.
+	MessageFromLog bool `json:"messageFromLog,omitempty"`
+	// MessagePath is the file in a container whose content becomes Exit.Output. Default "/dev/termination-log".
+	MessagePath string `json:"messagePath,omitempty"`
 	// PostStart follows the start, and the probes wait for it. If it fails, the container is stopped as if it had failed.
 	PostStart *Hook `json:"postStart,omitempty"`
 	// PreStop precedes the request to stop, within Grace. Its failure changes nothing.
@@ -72,6 +78,13 @@ type Pod struct {
 	// the main one. Each is restarted by itself, as Restart says. The pod is ready when all are, and has finished when all have.
 	Init       []Container `json:"init,omitempty"`
 	Containers []Container `json:"containers,omitempty"`
+	// Debug are containers that [Pods.AmendTx] has added to look into the pod (ephemeral containers). Each runs once, under
+	// runner.RunContainers, and ends with the present call of Run. They have no probes, hooks, ports or resources.
+	Debug []Container `json:"debug,omitempty"`
+	// NoServiceLinks leaves out the variables that name the services of the pod's namespace, if its containers would get them.
+	NoServiceLinks bool `json:"noServiceLinks,omitempty"`
+	// HostnameInDNS puts Hostname in the place of the pod's name under Service.
+	HostnameInDNS bool `json:"hostnameInDNS,omitempty"`
 
 	// HostNetwork gives the pod the machine's network and ports. HostPID gives containers its processes, and SharePID each other's.
 	HostNetwork bool        `json:"hostNetwork,omitempty"`
@@ -97,6 +110,8 @@ type Pod struct {
 	// StopDelay is how long the pod keeps running after every node has stopped sending to it, for load balancers outside the
 	// cluster. It does not count against Grace. Default: 100 ms for a ready pod with Ports, else none.
 	StopDelay time.Duration `json:"stopDelay,omitempty"`
+	// Deadline is how long the pod may be on its node. Then it is stopped and has failed, with the reason "DeadlineExceeded". Default: none.
+	Deadline time.Duration `json:"deadline,omitempty"`
 	// Readiness decides whether services send to the pod. Default: the node's cluster.Config.Probe.
 	Readiness *Probe `json:"readiness,omitempty"`
 	// Liveness stops the pod, as if it had failed, when the probe fails. Default: none.
@@ -111,6 +126,8 @@ type Pod struct {
 	// cut off. It moves when that node is drained, forgotten or replaced. An update of its set may still replace it. A manifest says
 	// so with [AnnotationStayOnNode]. Default: it moves within Failover.
 	StayOnNode bool `json:"stayOnNode,omitempty"`
+	// Once deletes the pod when it is evicted or its node is lost, as Kubernetes does. Default: it is placed anew.
+	Once bool `json:"once,omitempty"`
 
 	// Requests is what the pod needs of its node: "cpu" in millicores, "memory" in bytes, others in units. It and the
 	// following fields are those of [scheduler.Pod]. Without a Spread, the pods of a set prefer different nodes.
@@ -149,13 +166,20 @@ type Origin struct {
 // PodStatus is what has become of a pod.
 type PodStatus struct {
 	Created time.Time `json:"created,omitzero"`
-	Node    string    `json:"node,omitempty"` // where it is placed; empty: nowhere yet
+	// Serial tells the pod from earlier ones with its key, and from itself before it has moved: see [Pod.UID].
+	Serial uint64 `json:"serial,omitempty"`
+	Node   string `json:"node,omitempty"` // where it is placed; empty: nowhere yet
 	// Placement identifies this stay on Node. It grows each time a pod with this key is placed, so other systems can use it
 	// as a fencing token.
-	Placement uint64 `json:"placement,omitempty"`
-	Device    int32  `json:"device,omitempty"` // for its Share
-	Stop      Stop   `json:"stop,omitempty"`
-	Phase     Phase  `json:"phase,omitempty"`
+	Placement uint64        `json:"placement,omitempty"`
+	Waited    time.Duration `json:"waited,omitempty"`  // from Created until this placement, in whole seconds
+	Device    int32         `json:"device,omitempty"`  // for its Share
+	Held      bool          `json:"held,omitempty"`    // see [Pods.HoldTx]
+	Evicted   bool          `json:"evicted,omitempty"` // Stop is for an eviction
+	Stop      Stop          `json:"stop,omitempty"`
+	Stopping  time.Time     `json:"stopping,omitzero"` // since when it has Delete or Move, to the second
+	Grace     time.Duration `json:"grace,omitempty"`   // of its deletion, in place of Pod.Grace
+	Phase     Phase         `json:"phase,omitempty"`
 
 	Addrs []netip.Addr `json:"addrs,omitempty"` // at most one per family
 	// Ports has, for each of Pod.Ports, the port of the node that stands for it. It is empty if the pod has addresses of its own.
@@ -163,14 +187,20 @@ type PodStatus struct {
 
 	Ready      bool      `json:"ready,omitempty"`     // it passes its readiness probe, and its node is not down
 	ReadySince time.Time `json:"readySince,omitzero"` // when it last became ready, by its node's clock
+	Started    time.Time `json:"started,omitzero"`    // when the main container's present run began, to the second; zero between runs
 	Restarts   int       `json:"restarts,omitempty"`
 	Exit       *Exit     `json:"exit,omitempty"`    // how its last run ended
 	Message    string    `json:"message,omitempty"` // why it waits, is not ready, or moves
+	// Reason is a word for why its runner has not started it: the result of the method WaitReason() string of Run's error, such as
+	// "ErrImagePull", or else "CreateContainerConfigError".
+	Reason string `json:"reason,omitempty"`
 	// Unenforced names what the pod runs without, if its runner tells: limits, as in "limits.memory", and guards of [Security]
 	// that the node waives or that were not read from its manifest when the pod was stored.
 	Unenforced []string `json:"unenforced,omitempty"`
 	// Containers has each container of a pod with several, in the order of [Pod.AllContainers]. Restarts is their sum then.
 	Containers []ContainerStatus `json:"containers,omitempty"`
+	// Debug has those of Pod.Debug that its node has begun.
+	Debug []ContainerStatus `json:"debug,omitempty"`
 
 	// These two stay when the pod moves, until it has run for ten minutes.
 	Evictions int      `json:"evictions,omitempty"` // how often a node has evicted it for lack of room; each doubles the delay of its start
@@ -188,6 +218,10 @@ type Exit struct {
 	Time    time.Time `json:"time"`
 	// Reason is a word for what the code does not tell, such as "OOMKilled": the result of the method ExitReason() string of Run's error.
 	Reason string `json:"reason,omitempty"`
+	// Started is when the run began, to the second.
+	Started time.Time `json:"started,omitzero"`
+	// Output is the container's termination message, of at most 4 KiB: see Pod.MessagePath.
+	Output string `json:"output,omitempty"`
 }
 
 // Restart says after which ends a pod is run again on the same node, after Pod.Backoff.
@@ -259,6 +293,17 @@ const AnnotationStayOnNode = "clusterparts.github.io/stay-on-node"
 // Key is namespace/name.
 func (p Pod) Key() string { return p.Namespace + "/" + p.Name }
 
+// UID identifies the pod in Kubernetes' API and as the field metadata.uid. A pod that moves gets another.
+func (p Pod) UID() string {
+	text := strconv.AppendInt([]byte(p.Key()), p.Status.Created.UnixNano(), 10)
+	if p.Status.Serial != 0 { // a pod of an earlier version keeps the one that it knows
+		text = strconv.AppendUint(append(text, ' '), p.Status.Serial, 10)
+	}
+	sum := sha256.Sum256(text)
+	h := hex.EncodeToString(sum[:16])
+	return h[:8] + "-" + h[8:12] + "-" + h[12:16] + "-" + h[16:20] + "-" + h[20:]
+}
+
 // Finished reports whether the pod has succeeded or failed, and will not run again.
 func (p Pod) Finished() bool { return p.Status.Phase == Succeeded || p.Status.Phase == Failed }
 
@@ -314,7 +359,9 @@ func (p Pod) ForNetwork() clusterparts.Pod {
 	if unnamed := func(q clusterparts.PodPort) bool { return q.Name == "" }; slices.ContainsFunc(p.Ports, unnamed) {
 		out.Ports = slices.DeleteFunc(slices.Clone(p.Ports), unnamed)
 	}
-	if p.Service != "" {
+	if p.Service != "" && p.HostnameInDNS {
+		out.Hostname = cmp.Or(p.Hostname, p.Name)
+	} else if p.Service != "" {
 		out.Hostname = p.Name
 	}
 	return out

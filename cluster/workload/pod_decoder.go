@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math"
 	"net/netip"
 	"reflect"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 )
 
@@ -24,6 +26,26 @@ type podDecoder struct {
 const maxCachedTemplateBytes = 8 << 20
 
 func newPodDecoder() *podDecoder { return &podDecoder{templates: map[string]*Pod{}} }
+
+// NewPodDecoder returns a function that decodes the rows of [Pods], those of sets several times as fast as package json. The pods of a
+// template share their maps and slices, so do not modify those. It keeps up to 8 MiB of templates, and is safe for concurrent use.
+func NewPodDecoder() func(row []byte) (*Pod, error) {
+	var mu sync.Mutex
+	d := newPodDecoder()
+	return func(row []byte) (*Pod, error) {
+		mu.Lock()
+		k := d.decodeWithTemplate(row)
+		mu.Unlock()
+		p := new(Pod)
+		if k != nil {
+			*p = *k.template
+			k.fillOwnFields(p)
+		} else if err := json.Unmarshal(row, p); err != nil {
+			return nil, fmt.Errorf("workload: decoding a pod: %w", err)
+		}
+		return p, nil
+	}
+}
 
 func (d *podDecoder) decodePod(data []byte) (unpack func(scratch *any) *Pod, err error) {
 	if k := d.decodeWithTemplate(data); k != nil {
@@ -58,9 +80,10 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	switch phase, ends := slices.Index(usualPhases[:], s.Phase), string(c.rest) == "}}"; {
 	case c.failed || number > math.MaxInt32:
 		return nil
-	case ends && phase >= 0 && s.Stop == "" && index == 0 && node == "":
+	case ends && phase >= 0 && s.Stop == "" && hasUsualTimes(&s) && index == 0 && node == "":
 		k.created, k.node, k.placement, k.phase = s.Created, s.Node, s.Placement, uint8(phase)
 		k.addrs, k.ready, k.readySince = s.Addrs, s.Ready, s.ReadySince
+		k.serial, k.waited, k.started = s.Serial, uint32(s.Waited/time.Second), packSecond(s.Started)
 	default:
 		if k.unusual = (&unusualFields{index, node, s}); !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {
 			return nil
@@ -102,9 +125,10 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 // readUsualStatus reads the members that the status of a healthy pod has.
 func (c *jsonCursor) readUsualStatus() PodStatus {
 	return PodStatus{
-		Created: c.readTime(`"created":`), Node: c.readString(`,"node":`), Placement: c.readNumber(`,"placement":`),
-		Stop: Stop(c.readString(`,"stop":`)), Phase: c.readPhase(), Addrs: c.readAddrs(`,"addrs":[`),
-		Ready: c.skipText(`,"ready":true`), ReadySince: c.readTime(`,"readySince":`),
+		Created: c.readTime(`"created":`), Serial: c.readNumber(`,"serial":`), Node: c.readString(`,"node":`),
+		Placement: c.readNumber(`,"placement":`), Waited: time.Duration(c.readNumber(`,"waited":`)),
+		Stop: Stop(c.readString(`,"stop":`)), Stopping: c.readTime(`,"stopping":`), Phase: c.readPhase(), Addrs: c.readAddrs(`,"addrs":[`),
+		Ready: c.skipText(`,"ready":true`), ReadySince: c.readTime(`,"readySince":`), Started: c.readTime(`,"started":`),
 	}
 }
 

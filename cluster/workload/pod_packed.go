@@ -12,9 +12,10 @@ type packedPod struct {
 	template *Pod // with the namespace, and the part of the origin that the pods have in common
 
 	name, node          string
-	placement           uint64
+	serial, placement   uint64
 	created, readySince time.Time
 	addrs               []netip.Addr
+	waited, started     uint32 // in seconds
 	number              int32
 	ready               bool
 	phase               uint8 // in usualPhases
@@ -74,5 +75,21 @@ func (k *packedPod) fillOwnFields(p *Pod) {
 		s := &p.Status
 		s.Created, s.Node, s.Placement, s.Phase = k.created, k.node, k.placement, usualPhases[k.phase]
 		s.Addrs, s.Ready, s.ReadySince = k.addrs, k.ready, k.readySince
+		s.Serial, s.Waited, s.Started = k.serial, time.Duration(k.waited)*time.Second, unpackSecond(k.started)
 	}
+}
+
+func packSecond(t time.Time) uint32 { return uint32(max(t.Unix(), 0)) }
+
+func unpackSecond(second uint32) time.Time {
+	if second == 0 {
+		return time.Time{}
+	}
+	return time.Unix(int64(second), 0).UTC()
+}
+
+// hasUsualTimes reports whether packing loses nothing of them.
+func hasUsualTimes(s *PodStatus) bool {
+	return s.Stopping.IsZero() && s.Waited == time.Duration(uint32(s.Waited/time.Second))*time.Second &&
+		s.Started.Location() == time.UTC && s.Started.Equal(unpackSecond(packSecond(s.Started)))
 }

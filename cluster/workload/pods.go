@@ -47,7 +47,7 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if err := validation.NameFromKey("Pod", key, &p.Namespace, &p.Name); err != nil {
 		return err
 	}
-	if p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC()}); old != nil {
+	if p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC(), Serial: tx.Revision()}); old != nil {
 		p.Origin, p.Status = old.Origin, old.Status
 	}
 	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil || old == nil {
@@ -68,9 +68,10 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		return fieldError("Pod", key, "", "belongs to "+old.Owner+"; only its labels and annotations can change")
 	case changed && p.Finished():
 		tx.Delete(placementPrefix + key)
-		p.Status = PodStatus{Created: p.Status.Created}
+		p.Status = PodStatus{Created: p.Status.Created, Serial: tx.Revision(), Held: p.Status.Held}
 	case changed && p.Status.Node != "":
-		p.Status.Stop, p.Status.Message = Move, "it was changed"
+		p.Status.askToStop(Move)
+		p.Status.Message = "it was changed"
 	}
 	return nil
 }
@@ -88,7 +89,10 @@ func (t *Pods) Delete(ctx context.Context, key string, opts ...raftstore.WriteOp
 
 // DeleteTx is Delete in a transaction.
 func (t *Pods) DeleteTx(tx *raftstore.Tx, key string) error {
-	return t.deletePodTx(tx, key, func(p *Pod) bool { return p.Finished() && p.Origin.Kind != Job })
+	return t.deletePodTx(tx, key, func(p *Pod) bool {
+		p.Status.Held = false
+		return p.Finished() && p.Origin.Kind != Job
+	})
 }
 
 // discardTx is DeleteTx for a caller that has counted the pod, or for a pod whose Job is gone.
@@ -97,17 +101,19 @@ func (t *Pods) discardTx(tx *raftstore.Tx, key string) error {
 }
 
 // deletePodTx removes the row of a pod that has no node or that isDone accepts, and tells any other pod to stop. A Job's finished
-// pod is not done until its controller has counted it.
+// pod is not done until its controller has counted it. isDone may change the status.
 func (t *Pods) deletePodTx(tx *raftstore.Tx, key string, isDone func(*Pod) bool) error {
 	errRemove := errors.New("remove the row")
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
-		if p.Status.Node == "" || isDone(p) {
+		if done := isDone(p) || p.Status.Node == ""; done && p.Status.Held {
+			p.endHeldTx(tx)
+		} else if done {
 			if p.Origin.Kind == "" {
 				tx.Delete(schema.ObjectKey(podPrefix + key))
 			}
 			return errRemove
 		}
-		p.Status.Stop = Delete
+		p.Status.askToStop(Delete)
 		return nil
 	})
 	if _, undecodable := errors.AsType[*table.DecodeError](err); undecodable || errors.Is(err, errRemove) {
@@ -128,41 +134,45 @@ func (t *Pods) removeRowTx(tx *raftstore.Tx, key string) error {
 
 // Bind places a pending pod on a node, and ties its claims to that node. It does nothing if the pod is gone or has a node.
 func (t *Pods) Bind(ctx context.Context, to scheduler.Placement, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
-	if to.Node == "" {
-		return 0, fieldError("Placement", to.Pod.String(), "Node", "is required")
-	}
-	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
-		var claims []string
-		var placement uint64
-		key := to.Pod.String()
-		err := t.updateStatusTx(tx, key, func(s *PodStatus, itsClaims []string) error {
-			if s.Node == "" {
-				s.Node, s.Device, s.Placement, s.Message = to.Node, to.Device, tx.Revision(), ""
-				claims, placement = itsClaims, s.Placement
-			}
-			return nil
-		})
-		if err != nil || placement == 0 {
-			return ignoreNotFound(err)
-		}
-		for _, name := range claims {
-			if err := t.claims.bindTx(tx, to.Pod.Namespace+"/"+name, to.Node); err != nil {
-				return err
-			}
-		}
-		fence := placementFence(key, placement)
-		tx.Put(fence.Key, fence.Bytes)
-		return nil
-	}, opts...)
+	return t.store.Update(ctx, func(tx *raftstore.Tx) error { return t.BindTx(tx, to) }, opts...)
 }
 
-// Evict stops a pod in good order, to be rescheduled. why becomes its message. It asks no disruption budget ([Env.Evict] does),
+// BindTx is Bind in a transaction.
+func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
+	if to.Node == "" {
+		return fieldError("Placement", to.Pod.String(), "Node", "is required")
+	}
+	var claims []string
+	var placement uint64
+	key := to.Pod.String()
+	err := t.updateStatusTx(tx, key, func(s *PodStatus, itsClaims []string) error {
+		if s.Node == "" && s.Stop == "" {
+			s.Waited = max(time.Since(s.Created), 0).Truncate(time.Second)
+			s.Node, s.Device, s.Placement, s.Message = to.Node, to.Device, tx.Revision(), ""
+			claims, placement = itsClaims, s.Placement
+		}
+		return nil
+	})
+	if err != nil || placement == 0 {
+		return ignoreNotFound(err)
+	}
+	for _, name := range claims {
+		if err := t.claims.bindTx(tx, to.Pod.Namespace+"/"+name, to.Node); err != nil {
+			return err
+		}
+	}
+	fence := placementFence(key, placement)
+	tx.Put(fence.Key, fence.Bytes)
+	return nil
+}
+
+// Evict stops a pod in good order, to be rescheduled unless it has Once. why becomes its message. It asks no disruption budget ([Env.Evict] does),
 // and does nothing if the pod does not run or is stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		return ignoreNotFound(t.raw.UpdateTx(tx, key, func(p *Pod) error {
 			if p.Status.Node != "" && p.Status.Stop == "" && !p.Finished() {
-				p.Status.Stop, p.Status.Message = Move, why
+				p.markEvicted(why)
 			}
 			return nil
 		}))
@@ -208,7 +218,7 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		errUnusual := errors.New("it takes the whole pod")
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
-			if s.Node == "" || s.Placement != p.Status.Placement || s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
+			if p.Once || s.Node == "" || s.Placement != p.Status.Placement || s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
 				return errUnusual
 			}
 			s.endPlacementTx(tx, p.Key(), why)
@@ -222,13 +232,13 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
 			return ignoreNotFound(err)
 		}
-		if s.Stop == Delete || s.Stop == Fail && !row.Value.Finished() {
+		if s.Stop == Delete || (s.Stop == Fail || s.Stop == "" && row.Value.Once) && !row.Value.Finished() {
 			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool { return !p.Finished() || p.Origin.Kind != Job })
 		}
 		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {
 			// A set's pod has done its work. One without a set moves only if it was evicted or changed, and then runs again.
 			if stored.Finished() && (s.Stop == "" || stored.Origin.Kind != "") {
-				stored.Status.Stop = ""
+				stored.Status.Stop, stored.Status.Stopping, stored.Status.Evicted = "", time.Time{}, false
 				return nil
 			}
 			stored.Status.endPlacementTx(tx, p.Key(), why)
@@ -244,6 +254,7 @@ func (s *PodStatus) endPlacementTx(tx *raftstore.Tx, key, why string) {
 	}
 	tx.Delete(placementPrefix + key)
 	*s = PodStatus{Created: s.Created, ReadySince: s.ReadySince, Restarts: s.Restarts, Message: why, Evictions: s.Evictions, Unfit: s.Unfit, ReadyFor: s.ReadyFor}
+	s.Serial, s.Held = tx.Revision(), before.Held
 	s.noteEndOfReadiness(before)
 }
 

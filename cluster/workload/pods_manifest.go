@@ -3,6 +3,7 @@ package workload
 import (
 	"bytes"
 	"encoding/json"
+	"maps"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -52,5 +53,27 @@ func keepFirstReading(p Pod) Pod {
 		NodeSelector: p.NodeSelector, Tolerations: p.Tolerations, NodeAffinity: p.NodeAffinity, PodAffinity: p.PodAffinity,
 		PodAntiAffinity: p.PodAntiAffinity, Spread: p.Spread, HostPorts: p.HostPorts, PreferNodes: p.PreferNodes,
 		PreferPods: p.PreferPods, Share: p.Share,
+	}
+}
+
+// ReadPod is [PodFromManifest] with the unread fields of this runtime.
+func (rt Runtime) ReadPod(data json.RawMessage) (p Pod, unread []string, err error) {
+	return rt.readPod(data)
+}
+
+// keepSecondReading is keepStoredReading for the releases that read containers, and not yet the fields below.
+func keepSecondReading(stored, s *Set) {
+	var then Pod
+	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) || json.Unmarshal(s.converted.pod, &then) != nil {
+		return
+	}
+	then.Deadline, then.NoServiceLinks, then.MessagePath, then.MessageFromLog, then.Security.Sysctls = 0, false, "", false, nil
+	for _, list := range [][]Container{then.Init, then.Containers} {
+		for i := range list {
+			list[i].MessagePath, list[i].MessageFromLog, list[i].Security.Sysctls = "", false, nil
+		}
+	}
+	if maps.Equal(diffMembers(flattenJSON(encodeTree(then)), flattenJSON(encodeTree(stored.Pod))), s.listEdits()) {
+		s.Pod = stored.Pod
 	}
 }

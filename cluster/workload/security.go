@@ -38,6 +38,8 @@ type Security struct {
 	Privileged bool `json:"privileged,omitempty"`
 	// Seccomp is "RuntimeDefault", "Unconfined", or "Localhost/" and the path of a profile among the node's. Default: the runner decides.
 	Seccomp string `json:"seccomp,omitempty"`
+	// Sysctls are kernel parameters of the pod's namespaces, such as "net.ipv4.tcp_keepalive_time". Default: none.
+	Sysctls map[string]string `json:"sysctls,omitempty"`
 	// Other names further guards, most of which have no field here. A manifest's reader lists "seccompProfile", "appArmorProfile",
 	// "seLinuxOptions", "sysctls", "hostUsers", "runtimeClassName", and whatever it does not understand in a securityContext.
 	// A runner that enforces one finds its value with [RevisionOf].
@@ -54,6 +56,7 @@ const (
 	GuardReadOnlyClaims  = "readOnly"
 	GuardCapabilities    = "capabilities"
 	GuardSeccomp         = "seccompProfile"
+	GuardSysctls         = "sysctls"
 	GuardRuntimeClass    = "runtimeClassName" // of Pod.RuntimeClass
 )
 
@@ -68,6 +71,7 @@ func (s Security) Guards() []string {
 	add(GuardUser, s.User != nil)
 	add(GuardGroup, s.Group != nil)
 	add(GuardNonRoot, s.NonRoot)
+	add(GuardSysctls, len(s.Sysctls) > 0)
 	add(GuardNoNewPrivileges, s.NoNewPrivileges)
 	add(GuardReadOnlyRoot, s.ReadOnlyRoot)
 	add(GuardReadOnlyClaims, len(s.ReadOnlyClaims) > 0)

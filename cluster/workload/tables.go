@@ -61,6 +61,7 @@ func NewTablesOn(store table.Store, log *slog.Logger) Tables {
 	admitSet := t.Sets.Admit
 	t.Sets.Admit = func(tx *raftstore.Tx, key string, old, s *Set) error {
 		keepStoredReading(old, s)
+		keepSecondReading(old, s)
 		keepStoredClaims(old, s)
 		return admitSet(tx, key, old, s)
 	}

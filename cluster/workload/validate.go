@@ -97,6 +97,7 @@ func (v *validator) checkPodSpec(prefix string, p Pod) {
 	checkOneOf(v, prefix+"restart", p.Restart, Always, OnFailure, Never)
 	v.checkDuration(prefix+"backoff", p.Backoff)
 	v.checkDuration(prefix+"grace", p.Grace)
+	v.checkDuration(prefix+"deadline", p.Deadline)
 	v.checkDuration(prefix+"stopDelay", p.StopDelay)
 	if p.Service != "" {
 		v.Check(prefix+"service", manifest.DNSLabel(p.Service))

@@ -81,7 +81,7 @@ func checkPodUnits(old, p *Pod) error {
 }
 
 func (p *Pod) listDurations(prefix string) durations {
-	all := durations{prefix + "backoff": p.Backoff, prefix + "grace": p.Grace, prefix + "stopDelay": p.StopDelay}
+	all := durations{prefix + "backoff": p.Backoff, prefix + "grace": p.Grace, prefix + "stopDelay": p.StopDelay, prefix + "deadline": p.Deadline}
 	for name, probe := range map[string]*Probe{"readiness": p.Readiness, "liveness": p.Liveness, "startup": p.Startup} {
 		if path := prefix + name; probe != nil {
 			all[path+".delay"], all[path+".period"], all[path+".timeout"] = probe.Delay, probe.Period, probe.Timeout

@@ -31,9 +31,14 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 	main := p.mainContainer()
 	v.checkContainer(prefix, p, main, volumes)
 	names := []string{p.MainName()}
-	for i, c := range slices.Concat(p.Init, p.Containers) {
+	for i, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
 		at, isInit := fmt.Sprintf("%sinit[%d].", prefix, i), i < len(p.Init)
-		if !isInit {
+		if debug := i - len(p.Init) - len(p.Containers); debug >= 0 {
+			at = fmt.Sprintf("%sdebug[%d].", prefix, debug)
+			if cmp.Or(c.Readiness, c.Liveness, c.Startup) != nil || cmp.Or(c.PostStart, c.PreStop) != nil || len(c.Ports)+len(c.Requests)+len(c.Limits) > 0 {
+				v.Add(strings.TrimSuffix(at, "."), "must have no probes, hooks, ports or resources")
+			}
+		} else if !isInit {
 			at = fmt.Sprintf("%scontainers[%d].", prefix, i-len(p.Init))
 		}
 		if v.Check(at+"name", manifest.DNSLabel(c.Name)); slices.Contains(names, c.Name) {

@@ -48,7 +48,7 @@ func pulledRepository(req *http.Request) string {
 }
 
 func mayPullFor(p *workload.Pod, node, repository string) bool {
-	return p.Status.Node == node && !p.Finished() && slices.ContainsFunc(p.AllContainers(), func(c workload.Container) bool {
+	return p.Status.Node == node && !p.Finished() && slices.ContainsFunc(append(p.AllContainers(), p.Debug...), func(c workload.Container) bool {
 		rest, ok := strings.CutPrefix(c.Image, Host+"/"+repository)
 		return ok && (rest == "" || rest[0] == ':' || rest[0] == '@')
 	})

@@ -35,6 +35,7 @@ type Config struct {
 	Describe   func(*runner.Running)
 	Guards     podrun.Guards
 	RunsImages bool // the pods with an Image go to a runner of images
+	Pretends   bool // cluster.Parts.PretendChecks
 
 	Pods    mirror.Source[*workload.Pod] // those placed on this node
 	Reports Reports

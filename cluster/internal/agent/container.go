@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,12 +23,13 @@ type container struct {
 	group  *group
 	isInit bool
 
-	begin  func()          // starts its goroutine, the first time
-	ctx    context.Context // ends when it is to stop for good
-	stop   context.CancelCauseFunc
-	up     chan struct{} // closed once it has passed PostStart and, if it is a sidecar, Startup; or has ended
-	markUp func()
-	ended  chan struct{}
+	begin   func()          // starts its goroutine, the first time
+	ctx     context.Context // ends when it is to stop for good
+	stop    context.CancelCauseFunc
+	up      chan struct{} // closed once it has passed PostStart and, if it is a sidecar, Startup; or has ended
+	markUp  func()
+	ended   chan struct{}
+	amended chan struct{} // the row may have another image for it
 
 	// Only its own goroutine uses these, until ended is closed.
 	resumes  bool // it was running when the last node process ended
@@ -35,7 +37,7 @@ type container struct {
 
 	// These are under the group's lock. Only its own run changes them.
 	record  containerRecord
-	status  workload.PodStatus // what a prober and a runner report: Ready, Message and Unenforced
+	status  workload.PodStatus // what a prober and a runner report: Ready, Message, Reason and Unenforced
 	running bool
 	run     *podrun.Run
 }
@@ -43,8 +45,12 @@ type container struct {
 func now() time.Time { return time.Now().UTC() }
 
 func newContainer(g *group, spec workload.Container, isInit bool, record containerRecord) *container {
+	if g.worker.agent.cfg.Pretends {
+		spec.PostStart, spec.PreStop = nil, nil
+	}
 	record.Done = record.Done && record.Exit != nil
 	c := &container{Container: spec, group: g, isInit: isInit, record: record, up: make(chan struct{}), ended: make(chan struct{})}
+	c.amended = make(chan struct{}, 1)
 	c.ctx, c.stop = context.WithCancelCause(context.Background())
 	c.begin, c.markUp = sync.OnceFunc(func() { go c.keepRunning() }), sync.OnceFunc(func() { close(c.up) })
 	return c
@@ -86,7 +92,7 @@ func (c *container) keepRunning() {
 			backoff.Reset()
 		}
 		if !c.record.Done {
-			retry.Sleep(c.ctx, backoff.Next())
+			sleepUnless(c.ctx, backoff.Next(), c.amended)
 		}
 	}
 }
@@ -94,11 +100,12 @@ func (c *container) keepRunning() {
 // noteEnd is called with the group's lock. Without an exit the container was stopped, or could not start for err.
 func (c *container) noteEnd(exit *workload.Exit, err error) {
 	c.record.Live, c.record.Hooked, c.status.Ready, c.status.Message = false, false, false, ""
+	c.status.Started, c.status.Reason = time.Time{}, ""
 	switch restart := c.group.r.Restart; {
 	case err != nil:
-		c.status.Message = events.Shorten("it cannot start: " + err.Error())
+		c.status.Message, c.status.Reason = events.Shorten("it cannot start: "+err.Error()), waitReason(err)
 	case exit == nil:
-	case !c.Sidecar && (restart == workload.Never || exit.Code == 0 && (c.isInit || restart == workload.OnFailure)):
+	case !c.Sidecar && exit.Reason != reasonNewImage && (restart == workload.Never || exit.Code == 0 && (c.isInit || restart == workload.OnFailure)):
 		c.record.Exit, c.record.Done = exit, true
 	default:
 		c.group.worker.agent.restarts.Add(1)
@@ -112,6 +119,9 @@ func (c *container) describe() (r runner.Running, err error) {
 	w := c.group.worker
 	r = c.group.r
 	r.Pod, r.Resumed = r.Only(c.Container), c.record.Live
+	if r.Image = c.wantedImage(); r.Resumed {
+		r.Image = cmp.Or(c.record.Image, r.Image)
+	}
 	r.Status.Restarts, r.Status.Ready, r.Status.Exit, r.Status.Containers = c.record.Restarts, c.status.Ready, c.record.Exit, nil
 	if c.Name != c.group.r.MainName() {
 		r.StateDir = w.agent.cfg.Logs.Dir(w.key, c.Name)
@@ -142,7 +152,10 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	run := g.outer.BeginContainer(ctx, &r, log)
 	run.OnEnforces = func(names []string) { c.changeStatus(func(s *workload.PodStatus) { s.Unenforced = names }) }
 	run.OnWaits = c.say
-	g.save(func() { c.record.Live, c.run = true, run })
+	g.save(func() { c.record.Live, c.record.Image, c.run = true, r.Image, run })
+	if c.wantedImage() != r.Image {
+		chans.Signal(c.amended)
+	}
 
 	var beside sync.WaitGroup
 	watching, stopWatching := context.WithCancel(ctx)
@@ -155,7 +168,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	failed := unhealthy // nil once it stops
 	beginStop := func(cause error) {
 		stopWatching()
-		grace, failed = time.After(r.GracePeriod()), nil
+		grace, failed = time.After(g.worker.gracePeriod(&r.Pod)), nil
 		beside.Go(func() {
 			if c.PreStop != nil && ctx.Err() == nil && !run.IsStarting() && !errors.Is(cause, runner.ErrNodeClosed) {
 				if err := runHook(killed, r, run, c.PreStop); err != nil && killed.Err() == nil {
@@ -172,6 +185,11 @@ func (c *container) runOnce() (*workload.Exit, error) {
 		case failure = <-failed:
 			c.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Message = false, events.Shorten(failure.Error()) })
 			beginStop(failure)
+		case <-c.amended:
+			if grace == nil && c.wantedImage() != r.Image {
+				failure = errNewImage
+				beginStop(failure)
+			}
 		case <-stopping:
 			if stopping = nil; grace == nil {
 				beginStop(context.Cause(c.ctx))
@@ -195,8 +213,11 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	if !stopped && !refused || failure != nil && !c.detached {
 		log.MarkEndOfRun()
 	}
+	exit := describeExit(err, failure)
+	exit.Output = run.Output(exit.Code != 0)
 	run.End()
 	g.mu.Lock()
+	exit.Started = cmp.Or(c.status.Started, run.Since())
 	c.run, c.running = nil, c.running && c.detached
 	g.mu.Unlock()
 	switch {
@@ -208,7 +229,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	case refused:
 		return nil, err
 	}
-	return describeExit(err, failure), nil
+	return exit, nil
 }
 
 // watch follows the start of a run with its hook and its probes.
@@ -218,7 +239,10 @@ func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 		return
 	}
 	hooked := false
-	g.update(func() { c.running, c.status.Message, hooked = true, "", c.record.Hooked })
+	g.update(func() {
+		c.running, c.status.Message, hooked = true, "", c.record.Hooked
+		c.status.Started, c.status.Reason = cmp.Or(c.status.Started, run.Since()), ""
+	})
 	if c.PostStart != nil && !hooked {
 		if err := runHook(ctx, r, run, c.PostStart); err != nil {
 			if ctx.Err() == nil {
@@ -235,6 +259,7 @@ func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 		c.markUp()
 	}
 	p := &prober{r: new(r), run: run, changeStatus: c.changeStatus, afterStartup: c.markUp, fallback: g.worker.agent.cfg.Probe}
+	p.pretends = g.worker.agent.cfg.Pretends
 	if p.r.Init, p.r.Containers = g.r.Init, g.r.Containers; c.Name != g.r.MainName() { // the node's probe leaves out their ports
 		p.fallback = func(context.Context, runner.Running) error { return nil }
 	}

@@ -27,10 +27,12 @@ import (
 type group struct {
 	worker     *worker
 	r          runner.Running
+	recorded   *workload.Pod // as it was before steps and the runner could change it
 	outer      *podrun.Run
 	run        func(context.Context, runner.Running) error
 	containers []*container
 	cause      func() error // why its containers are stopped
+	isDebug    bool         // it has one of Pod.Debug, whose status is its only record
 
 	mu sync.Mutex // for the fields of the containers that say so; held while their record is written, to keep the writes in order
 }
@@ -47,6 +49,7 @@ type containerRecord struct {
 	Done     bool           `json:"done,omitempty"`   // it will not run again
 	Restarts int            `json:"restarts,omitempty"`
 	Exit     *workload.Exit `json:"exit,omitempty"`
+	Image    string         `json:"image,omitempty"` // of its last run
 }
 
 const groupRecordFile = "pod.containers.json"
@@ -82,7 +85,7 @@ func (w *worker) forgetRun(container string) {
 }
 
 func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.Run, run func(context.Context, runner.Running) error) *group {
-	g := &group{worker: w, r: r, outer: outer, run: run, cause: func() error { return cmp.Or(context.Cause(ctx), context.Canceled) }}
+	g := &group{worker: w, r: r, recorded: w.record, outer: outer, run: run, cause: func() error { return cmp.Or(context.Cause(ctx), context.Canceled) }}
 	var saved groupRecord
 	if data, err := os.ReadFile(filepath.Join(r.StateDir, groupRecordFile)); err != nil || json.Unmarshal(data, &saved) != nil {
 		saved = groupRecord{Boot: "unknown", Containers: map[string]containerRecord{}}
@@ -100,7 +103,7 @@ func (w *worker) newGroup(ctx context.Context, r runner.Running, outer *podrun.R
 		}
 		c.resumes = c.record.Live && !rebooted
 		if j := slices.IndexFunc(r.Status.Containers, func(s workload.ContainerStatus) bool { return s.Name == spec.Name }); j >= 0 && c.resumes {
-			c.status.Ready = r.Status.Containers[j].Ready && r.Resumed
+			c.status.Ready, c.status.Started = r.Status.Containers[j].Ready && r.Resumed, r.Status.Containers[j].Started
 		}
 		g.containers = append(g.containers, c)
 	}
@@ -182,7 +185,9 @@ func (g *group) stopInOrder() {
 // save is update for a change of a record. A record that cannot be written costs a repeated run after a restart of the node.
 func (g *group) save(change func()) {
 	g.update(func() {
-		change()
+		if change(); g.isDebug {
+			return
+		}
 		saved := groupRecord{Boot: bootID(), Containers: map[string]containerRecord{}}
 		for _, c := range g.containers {
 			saved.Containers[c.Name] = c.record
@@ -203,12 +208,18 @@ func (g *group) update(change func()) {
 	for _, c := range g.containers {
 		c.addTo(&sum)
 	}
+	if g.isDebug {
+		g.worker.reportDebug(sum.Containers[0])
+		return
+	}
+	main := sum.Containers[len(g.r.Init)]
 	slices.Sort(sum.Unenforced)
 	g.worker.changeStatus(func(s *workload.PodStatus) {
 		if sum.Ready && !s.Ready {
 			s.ReadySince = now()
 		}
 		s.Phase, s.Ready, s.Restarts, s.Exit = cmp.Or(sum.Phase, s.Phase), sum.Ready, sum.Restarts, sum.Exit
+		s.Started, s.Reason = main.Started, main.Reason
 		if s.Message, s.Unenforced = events.Shorten(sum.Message), slices.Compact(sum.Unenforced); len(sum.Containers) > 1 {
 			s.Containers = sum.Containers
 		}
@@ -219,6 +230,7 @@ func (g *group) update(change func()) {
 func (c *container) addTo(sum *workload.PodStatus) {
 	s := workload.ContainerStatus{
 		Name: c.Name, Running: c.running, Ready: c.status.Ready, Restarts: c.record.Restarts, Exit: c.record.Exit, Message: c.status.Message,
+		Started: c.status.Started, Reason: c.status.Reason,
 	}
 	sum.Containers, sum.Restarts, sum.Unenforced = append(sum.Containers, s), sum.Restarts+s.Restarts, append(sum.Unenforced, c.status.Unenforced...)
 	prepared := c.isInit && c.record.Done && s.Exit.Code == 0

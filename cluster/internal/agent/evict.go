@@ -121,7 +121,7 @@ func (w *worker) obeyEviction(p *workload.Pod) {
 		w.moveAway(ctx, p, e.why, func(s *workload.PodStatus) { s.Evictions++ })
 		return
 	}
-	w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Message: events.Shorten("Evicted: " + e.why), Time: time.Now().UTC()})
+	w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Reason: "Evicted", Message: events.Shorten("Evicted: " + e.why), Time: time.Now().UTC()})
 }
 
 // awaitConditions returns when the node's row has its shortage, or ctx has ended. The scheduler sees a pod without a node only after

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,8 +24,8 @@ func escapeReferences(command []string) []string {
 	return escaped
 }
 
-// findRun returns the present run of a placement, and its group if it has one.
-func (a *Agent) findRun(key string, placement uint64) (*podrun.Run, *group, error) {
+// findRun returns the present run of a placement, and the container's group if it has one.
+func (a *Agent) findRun(key string, placement uint64, container string) (*podrun.Run, *group, error) {
 	a.mu.Lock()
 	w := a.workers[key]
 	a.mu.Unlock()
@@ -32,7 +33,7 @@ func (a *Agent) findRun(key string, placement uint64) (*podrun.Run, *group, erro
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		if w.run != nil && w.pod != nil && w.pod.Status.Placement == placement {
-			return w.run, w.group, nil
+			return w.run, cmp.Or(w.debug[container], w.group), nil
 		}
 	}
 	return nil, nil, fmt.Errorf("%w: %s", schema.ErrNotRunning, key)
@@ -40,7 +41,7 @@ func (a *Agent) findRun(key string, placement uint64) (*podrun.Run, *group, erro
 
 // Exec runs a command in a container, or attaches to it if there is none.
 func (a *Agent) Exec(ctx context.Context, key string, placement uint64, container string, e runner.Exec) error {
-	run, group, err := a.findRun(key, placement)
+	run, group, err := a.findRun(key, placement, container)
 	if err != nil {
 		return err
 	}
@@ -59,7 +60,7 @@ func (a *Agent) Exec(ctx context.Context, key string, placement uint64, containe
 
 // DialPod connects to a TCP port as a program in the pod would: at its localhost if it has one, or else at its address.
 func (a *Agent) DialPod(ctx context.Context, key string, placement uint64, port uint16) (net.Conn, error) {
-	run, _, err := a.findRun(key, placement)
+	run, _, err := a.findRun(key, placement, "")
 	if err != nil {
 		return nil, err
 	}

@@ -2,6 +2,8 @@ package agent
 
 import (
 	"errors"
+	"fmt"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
 	"github.com/clusterparts/clusterparts/cluster/runner"
@@ -18,11 +20,21 @@ func (w *worker) reportRefusal(refusal error) {
 	if w.currentStatus().Message != message {
 		w.log.Warn("pod cannot start", "pod", w.key, "error", refusal)
 	}
-	w.changeStatus(func(s *workload.PodStatus) { s.Phase, s.Ready, s.Message = workload.Starting, false, message })
+	w.changeStatus(func(s *workload.PodStatus) {
+		s.Phase, s.Ready, s.Started, s.Message, s.Reason = workload.Starting, false, time.Time{}, message, waitReason(refusal)
+	})
 }
 
 // isRefusal reports whether a runner's error says that the pod has not run.
 func isRefusal(err error) bool {
 	_, forGuard := errors.AsType[*runner.GuardError](err)
 	return forGuard || errors.Is(err, runner.ErrWaiting)
+}
+
+// waitReason returns PodStatus.Reason.
+func waitReason(refusal error) string {
+	if explained := interface{ WaitReason() string }(nil); errors.As(refusal, &explained) {
+		return events.Shorten(fmt.Sprintf("%.64s", explained.WaitReason()))
+	}
+	return "CreateContainerConfigError"
 }

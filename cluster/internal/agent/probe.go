@@ -31,6 +31,7 @@ type prober struct {
 	changeStatus func(func(*workload.PodStatus))
 	fallback     func(context.Context, runner.Running) error // of a probe that names no check
 	afterStartup func()
+	pretends     bool
 
 	began   time.Time
 	serving bool // the pod has run through a restart of the node process, so it needs no time to start
@@ -38,7 +39,7 @@ type prober struct {
 
 // probePod starts the probes. The error of a startup or liveness probe that fails goes to unhealthy.
 func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Running, run *podrun.Run, unhealthy func(error)) {
-	p := &prober{r: r, run: run, fallback: w.agent.cfg.Probe, afterStartup: func() {}, began: time.Now()}
+	p := &prober{r: r, run: run, fallback: w.agent.cfg.Probe, afterStartup: func() {}, began: time.Now(), pretends: w.agent.cfg.Pretends}
 	p.changeStatus = func(change func(*workload.PodStatus)) {
 		w.changeStatus(func(s *workload.PodStatus) {
 			if ctx.Err() == nil { // a group may have taken over
@@ -47,8 +48,8 @@ func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Run
 		})
 	}
 	wg.Go(func() { // a pod that is ready at once saves this write
-		if r.Status.Phase != workload.Running && retry.Sleep(ctx, time.Second) && (!run.IsStarting() || run.AwaitStart(ctx)) {
-			p.changeStatus(func(s *workload.PodStatus) { s.Phase = workload.Running })
+		if r.Status.Started.IsZero() && retry.Sleep(ctx, time.Second) && (!run.IsStarting() || run.AwaitStart(ctx)) {
+			p.changeStatus(p.noteStart)
 		}
 	})
 	wg.Go(func() {
@@ -64,6 +65,10 @@ func (w *worker) probePod(ctx context.Context, wg *sync.WaitGroup, r *runner.Run
 		}
 		p.probe(ctx, wg, unhealthy)
 	})
+}
+
+func (p *prober) noteStart(s *workload.PodStatus) {
+	s.Phase, s.Started, s.Reason = workload.Running, cmp.Or(s.Started, p.run.Since()), ""
 }
 
 // probe leaves the periodic checks to wg. They go on until ctx ends.
@@ -98,6 +103,11 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 }
 
 func (p *prober) check(ctx context.Context, probe *workload.Probe) error {
+	if p.pretends && probe == p.r.Readiness {
+		probe = &workload.Probe{Timeout: probe.Timeout}
+	} else if p.pretends && (probe.TCP || probe.HTTP != "" || len(probe.Command) > 0) {
+		return nil
+	}
 	return p.run.Probe(ctx, p.r, probe, p.fallback)
 }
 
@@ -219,7 +229,8 @@ func (p *prober) reportReadiness(ready bool, err error, waited time.Duration) {
 	p.changeStatus(func(s *workload.PodStatus) {
 		switch {
 		case ready && !s.Ready:
-			s.Phase, s.ReadySince, s.Message = workload.Running, time.Now().UTC(), ""
+			p.noteStart(s)
+			s.ReadySince, s.Message = time.Now().UTC(), ""
 		case !ready && err != nil && (s.Ready || s.Message == "" && waited >= time.Second):
 			s.Message = events.Shorten("it is not ready: " + err.Error())
 		}

@@ -41,7 +41,9 @@ type runSupervisor struct {
 
 	stopping bool
 	grace    <-chan time.Time
-	failure  error // the probe that the pod was stopped for
+	failure  error     // the probe that the pod was stopped for
+	killAt   time.Time // the end of grace
+	debugged int       // how many of Pod.Debug it has begun
 }
 
 // beginRun makes the call of bindRunner once, and passes the results of endRun to then, in another goroutine. The caller has to wake the
@@ -74,13 +76,13 @@ func (w *worker) beginRun(p *workload.Pod, r *runner.Running, call func(context.
 	} else if p.AtMostOne {
 		dirs.MarkStopped(w.key, false)
 	}
-	stopping := s.stopping
+	needsLook := s.stopping || s.isAmended()
 	s.beside.Go(func() {
 		w.probePod(probing, &s.beside, r, run, s.reportUnhealthy) // from here, so that Run loses none of its head start
 		s.ended <- call(s.ctx)
 		s.wake()
 	})
-	if stopping {
+	if needsLook {
 		s.wake()
 	}
 	return s
@@ -119,6 +121,12 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	if s.beside.Wait(); w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
 		s.output.MarkEndOfRun()
 	}
+	exit = describeExit(err, s.failure)
+	exit.Started, exit.Output = cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.Output(exit.Code != 0)
+	if w.group != nil && len(w.group.containers) == 1 && w.group.containers[0].record.Done {
+		own := w.group.containers[0].record.Exit // the status lists no single container
+		exit.Started, exit.Output = own.Started, own.Output
+	}
 	s.current.End()
 	w.setRun(nil)
 	if s.placed.AtMostOne {
@@ -126,14 +134,14 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	}
 	if w.mayRun = closing && errors.Is(err, runner.ErrDetached); s.stopping && s.failure == nil {
 		if !w.mayRun {
-			w.changeStatus(func(s *workload.PodStatus) { s.Ready = false })
+			w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Started = false, time.Time{} })
 		}
 		return nil, nil
 	}
 	if isRefusal(err) {
 		return nil, err
 	}
-	return describeExit(err, s.failure), nil
+	return exit, nil
 }
 
 // offerGroup lets the runner hand a pod's containers over, which ends the probes of the pod as a whole.
@@ -179,6 +187,7 @@ func (w *worker) setRun(run *podrun.Run) {
 func (s *runSupervisor) supervise() error {
 	detach, closed := s.agent.ctx.Done(), s.agent.open.Done()
 	for {
+		s.obeyAmendments()
 		select {
 		case err := <-s.ended:
 			return err
@@ -212,10 +221,13 @@ func (s *runSupervisor) obeyVerdict() {
 	case s.mustDieNow(s.placed):
 		s.beginStop(context.Canceled)
 		s.kill()
-	case v == stopMoved:
+	case v == stopMoved, v == overdue:
 		s.beginStop(context.Canceled)
 	case v == stopInOrder:
 		s.withdraw()
+	}
+	if s.stopping {
+		s.limitGrace()
 	}
 }
 
@@ -229,7 +241,8 @@ func (s *runSupervisor) stopForNode() {
 
 func (s *runSupervisor) beginStop(cause error) {
 	if !s.stopping {
-		s.stopping, s.grace = true, time.After(s.placed.GracePeriod())
+		s.stopping = true
+		s.limitGrace()
 		s.stop(cause)
 	}
 }
@@ -241,6 +254,9 @@ func (w *worker) awaitWithdrawal(ctx context.Context, p *workload.Pod) {
 	delay := p.StopDelay
 	if len(p.Ports) > 0 && w.currentStatus().Ready {
 		delay = cmp.Or(delay, defaultStopDelay)
+	}
+	if row.Value != nil && row.Value.Status.Grace > 0 {
+		delay = min(delay, row.Value.Status.Grace)
 	}
 	retry.Sleep(ctx, delay)
 }
@@ -254,6 +270,9 @@ func describeExit(err, probeFailure error) *workload.Exit {
 	exit.Code, exit.Message = 1, events.Shorten(cmp.Or(probeFailure, err).Error())
 	if explained := interface{ ExitReason() string }(nil); errors.As(err, &explained) {
 		exit.Reason = events.Shorten(explained.ExitReason())
+	}
+	if errors.Is(probeFailure, errNewImage) {
+		exit.Reason = reasonNewImage
 	}
 	if coded := interface{ ExitCode() int }(nil); errors.As(err, &coded) && coded.ExitCode() > 0 {
 		exit.Code = coded.ExitCode()

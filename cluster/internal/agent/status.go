@@ -24,6 +24,7 @@ func (w *worker) currentStatus() workload.PodStatus {
 func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.reported = false
 	if change(&w.status); !w.reporting && w.rowLags() {
 		w.reporting = true
 		w.agent.wg.Go(w.reportStatus) // the worker has a placement, so the group is not at zero
@@ -33,7 +34,7 @@ func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 // CopyNodeFields copies the fields that a pod's node is the author of.
 func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
-	to.Unenforced, to.Containers = from.Unenforced, from.Containers
+	to.Unenforced, to.Containers, to.Debug, to.Started, to.Reason = from.Unenforced, from.Containers, from.Debug, from.Started, from.Reason
 	if to.Ready, to.ReadySince = from.Ready, from.ReadySince; to.Stop == "" { // otherwise the message says why it stops
 		to.Message = from.Message
 	}
@@ -61,6 +62,7 @@ func hasNodeFields(to, from *workload.PodStatus) bool {
 	return to.Phase == from.Phase && to.Ready == from.Ready && to.ReadySince.Equal(from.ReadySince) &&
 		(to.Stop != "" || to.Message == from.Message) && to.Restarts == from.Restarts && to.Evictions == from.Evictions &&
 		slices.Equal(to.Addrs, from.Addrs) && slices.Equal(to.Unenforced, from.Unenforced) && slices.Equal(to.Unfit, from.Unfit) &&
+		to.Started.Equal(from.Started) && to.Reason == from.Reason && reflect.DeepEqual(to.Debug, from.Debug) &&
 		slices.Equal(to.Ports, from.Ports) && reflect.DeepEqual(to.Exit, from.Exit) && reflect.DeepEqual(to.Containers, from.Containers)
 }
 
@@ -80,7 +82,9 @@ func (w *worker) reportStatus() {
 		alive := wait == 0 && ctx.Err() == nil || retry.Sleep(ctx, wait)
 		w.mu.Lock()
 		p := w.pod
-		w.reporting = alive && w.rowLags()
+		// A server of an earlier version drops the fields that it does not know, so the row may lag for good.
+		w.reporting = alive && (wait > 0 || !w.reported) && w.rowLags()
+		w.reported = true
 		lags := w.reporting
 		w.mu.Unlock()
 		if !lags {

@@ -83,11 +83,17 @@ func (a *Agent) describe(p *workload.Pod) *runner.Running {
 	return r
 }
 
-// describe has the labels of the pod's row as it is now, and the status as the node knows it.
+// describe has the labels and the image of the pod's row as it is now, and the status as the node knows it.
 func (w *worker) describe(p *workload.Pod) *runner.Running {
 	current := *p
 	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
 		current.Labels, current.Annotations = row.Value.Labels, row.Value.Annotations
+		if row.Value.Status.Stop == "" { // otherwise they may be those of its next placement
+			current.Image, current.Debug = row.Value.Image, row.Value.Debug
+		}
+	}
+	if w.mayRun { // those of the containers that are to be found again
+		current.Image, current.Init, current.Containers = w.record.Image, w.record.Init, w.record.Containers
 	}
 	current.Status = w.currentStatus()
 	r := w.agent.describe(&current)
@@ -123,7 +129,7 @@ func (w *worker) freeAddresses(*workload.Pod) error {
 }
 
 func (w *worker) writeRecord(_ context.Context, r *runner.Running) error {
-	if w.record != nil {
+	if w.record != nil && w.record.Image == r.Image {
 		return nil
 	}
 	started := r.Pod

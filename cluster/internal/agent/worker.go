@@ -45,6 +45,9 @@ type worker struct {
 	leftover  *workload.Pod      // of an earlier node process, until the first placement begins
 	status    workload.PodStatus // as this node knows it; the row follows
 	reporting bool               // a goroutine is writing the status
+	reported  bool               // and neither that nor the row has changed since it last did
+	debug     map[string]*group  // those of Pod.Debug that run
+	deadline  *time.Timer        // nil unless the pod has one
 	run       *podrun.Run
 	group     *group // nil unless the run has one
 	interrupt func() // ends the present wait if the pod is not to run; nil if there is none
@@ -70,6 +73,7 @@ const (
 	stopInOrder         // its row says Stop
 	stopMoved           // the placement has ended in the store
 	evicted             // the node is short of room, and it is the cause
+	overdue             // it is past its Deadline
 )
 
 func (w *worker) judgePlacement(p *workload.Pod) verdict {
@@ -80,6 +84,8 @@ func (w *worker) judgePlacement(p *workload.Pod) verdict {
 		return stopInOrder
 	case w.isEvicted(p):
 		return evicted
+	case row.Value.Deadline > 0 && timeLeft(row.Value) <= 0:
+		return overdue
 	case p.AtMostOne && w.agent.cfg.LeaseEnd().IsZero():
 		return suspend
 	}
@@ -94,6 +100,7 @@ func (w *worker) mustDieNow(p *workload.Pod) bool {
 func (w *worker) reconsider() {
 	chans.Signal(w.changed)
 	w.mu.Lock()
+	w.watchDeadline()
 	interrupt := w.interrupt
 	w.mu.Unlock()
 	if interrupt != nil {
@@ -102,7 +109,7 @@ func (w *worker) reconsider() {
 	w.changeStatus(func(*workload.PodStatus) {})
 }
 
-// whileVerdict returns a context that ends when the verdict on p is another one, or the agent stops.
+// whileVerdict returns a context that ends when the verdict on p is another one, a pod that is to run is amended, or the agent stops.
 func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancel(w.agent.ctx)
 	w.cancelAtOtherVerdict(p, v, cancel)
@@ -110,8 +117,9 @@ func (w *worker) whileVerdict(p *workload.Pod, v verdict) (context.Context, cont
 }
 
 func (w *worker) cancelAtOtherVerdict(p *workload.Pod, v verdict, cancel func()) {
+	amended := w.amendments()
 	check := func() {
-		if w.judgePlacement(p) != v {
+		if w.judgePlacement(p) != v || v == keepRunning && w.amendments() != amended {
 			cancel()
 		}
 	}
@@ -152,6 +160,9 @@ func (w *worker) hasWork() bool {
 		return false
 	}
 	p := row.Value
+	if p.Status.Held && p.Status.Placement == 0 { // only its row is left
+		return false
+	}
 	return !p.Finished() || p.Status.Stop == workload.Move || p.Status.Stop == workload.Delete && p.Origin.Kind != workload.Job
 }
 
@@ -186,6 +197,7 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 	if w.pod, w.leftover, w.interrupt = p, nil, nil; p != nil {
 		w.status, w.undoneBefore, w.attempts.backoff = p.Status, whenStopped, restartBackoff(p)
 	}
+	w.watchDeadline()
 }
 
 // followPlacement runs a pod again and again as its Restart says, until it has finished, its placement is over, or the agent stops.
@@ -207,6 +219,9 @@ func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
 			return false
 		case v == evicted:
 			w.obeyEviction(p)
+			continue
+		case v == overdue:
+			w.failOverdue(p)
 			continue
 		case v == suspend:
 			w.stopLeftover(p)
@@ -288,12 +303,13 @@ func (w *worker) noteExit(p *workload.Pod, exit *workload.Exit) bool {
 	switch {
 	case exit.Code == 0 && (p.Restart == workload.Never || p.Restart == workload.OnFailure):
 		phase = workload.Succeeded
-	case p.Restart == workload.Never:
+	case p.Restart == workload.Never && exit.Reason != reasonNewImage:
 		phase = workload.Failed
 	default:
 		w.agent.restarts.Add(1)
 		w.changeStatus(func(s *workload.PodStatus) {
 			s.Phase, s.Ready, s.Exit, s.Restarts, s.Message = phase, false, exit, s.Restarts+1, "it has ended and is restarted: "+exit.Message
+			s.Started, s.Reason = time.Time{}, ""
 		})
 		return true
 	}
@@ -352,7 +368,9 @@ func (w *worker) finishPlacement(p *workload.Pod) {
 			return
 		}
 		end := w.record.Status
-		w.changeStatus(func(s *workload.PodStatus) { s.Phase, s.Ready, s.Exit, s.Message = end.Phase, false, end.Exit, "" })
+		w.changeStatus(func(s *workload.PodStatus) {
+			s.Phase, s.Ready, s.Exit, s.Message, s.Started, s.Reason = end.Phase, false, end.Exit, "", time.Time{}, ""
+		})
 		finished := func(row *workload.Pod) bool { return row.Finished() || row.Status.Placement != p.Status.Placement }
 		if _, err := w.awaitRow(w.agent.ctx, finished); err != nil {
 			return

@@ -78,16 +78,16 @@ func (s *session) describeOwnNode(x *feed.Index) state.NodeStatus {
 	return node
 }
 
-const maxTextBytes = 6 << 10 // in a status, for the pod and for each container
+const maxTextBytes = 8 << 10 // in a status, for the pod and for each container
 
 func countTextBytes(s *workload.PodStatus) int {
 	count := func(message string, exit *workload.Exit) int {
 		exit = cmp.Or(exit, &workload.Exit{})
-		return len(message) + len(exit.Message) + len(exit.Reason)
+		return len(message) + len(exit.Message) + len(exit.Reason) + len(exit.Output)
 	}
-	n := count(s.Message, s.Exit) + len(strings.Join(s.Unenforced, `","`))
-	for _, c := range s.Containers {
-		n += len(c.Name) + count(c.Message, c.Exit)
+	n := count(s.Message, s.Exit) + len(s.Reason) + len(strings.Join(s.Unenforced, `","`))
+	for _, c := range slices.Concat(s.Containers, s.Debug) {
+		n += len(c.Name) + len(c.Reason) + count(c.Message, c.Exit)
 	}
 	return n
 }
@@ -109,7 +109,7 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 	if !slices.Contains([]workload.Phase{workload.Pending, workload.Starting, workload.Running, workload.Succeeded, workload.Failed}, s.Phase) {
 		errs.Add("Phase", "is unknown")
 	}
-	if len(s.Ports) > len(p.Ports) || len(s.Containers) > 1+len(p.Init)+len(p.Containers) {
+	if len(s.Ports) > len(p.Ports) || len(s.Containers) > 1+len(p.Init)+len(p.Containers) || len(s.Debug) > len(p.Debug) {
 		errs.Add("Ports", "and Containers must be those of the pod")
 	}
 	if min(s.Restarts, s.Evictions) < 0 || max(s.Restarts-p.Status.Restarts, s.Evictions-p.Status.Evictions) > 1<<24 { // the next node goes on counting
@@ -118,7 +118,7 @@ func checkPodStatus(p *workload.Pod, s *workload.PodStatus, node state.NodeStatu
 	if len(s.Unfit) > agent.MaxUnfit || slices.ContainsFunc(s.Unfit, func(name string) bool { return name != p.Status.Node && !slices.Contains(p.Status.Unfit, name) }) {
 		errs.Add("Unfit", "can gain only the node's own name")
 	}
-	if countTextBytes(s) > maxTextBytes*(1+len(s.Containers)) {
+	if countTextBytes(s) > maxTextBytes*(1+len(s.Containers)+len(s.Debug)) {
 		errs.Add("Message", "and the other texts are too long")
 	}
 	if s.Ready && !node.State.HasLease() {

@@ -72,7 +72,7 @@ func listNamedRows(p *workload.Pod, visit func(key string)) {
 	visitNames(schema.Claims, p.Claims...)
 	visitNames(schema.Secrets, p.PullSecrets...)
 	visitEnv(p.EnvFrom)
-	for _, c := range slices.Concat(p.Init, p.Containers) {
+	for _, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
 		visitEnv(c.EnvFrom)
 	}
 	for _, v := range p.Volumes {

@@ -1,6 +1,7 @@
 package heartbeat
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -124,7 +125,7 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 	}
 	s := state.NodeStatus{
 		State: state.Starting, Since: time.Now().UTC(), ID: id, Session: old.Session + 1, Failover: r.Timings.Failover, Addr: node.Addr,
-		Cluster: store.Cluster, RunsPods: node.RunsPods, Prefixes: old.Prefixes,
+		Cluster: store.Cluster, RunsPods: node.RunsPods, Prefixes: old.Prefixes, Joined: cmp.Or(old.Joined, time.Now().UTC().Truncate(time.Second)),
 		SecretKey: r.SecretKey, Credential: r.Credential, VXLAN: node.VXLAN, Worker: r.Server != "",
 	}
 	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" { // the answers of pods come through a tunnel only to an address among theirs

@@ -269,7 +269,7 @@ func watchPodsLast(pods clusterparts.Watch[*workload.Pod], nodes, storage awaitI
 }
 
 // convertPods is clusterparts.Map for the watch of a cache, without the changes that mean nothing to the scheduler. Those are most:
-// all that it reads of a placed pod, except the labels, changes only together with Stop.
+// all that it reads of a placed pod, except labels and added tolerations, changes only together with Stop.
 func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[scheduler.Pod] {
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Pod], error] {
 		return func(yield func(clusterparts.Event[scheduler.Pod], error) bool) {
@@ -303,7 +303,7 @@ func hashPlacement(seed maphash.Seed, p *workload.Pod) uint64 {
 	if p.Status.Node == "" || p.Status.Stop != "" {
 		return 0
 	}
-	sum := p.Status.Placement + maphash.String(seed, p.Status.Node)
+	sum := p.Status.Placement + maphash.String(seed, p.Status.Node) + maphash.Comparable(seed, len(p.Tolerations))
 	for key, value := range p.Labels {
 		sum += maphash.Comparable(seed, [2]string{key, value})
 	}

@@ -3,7 +3,6 @@ package podfiles
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
@@ -155,8 +154,7 @@ func (f *Files) readField(p *workload.Pod, field string, divisor int64, limits m
 	case "metadata.namespace":
 		return p.Namespace
 	case "metadata.uid":
-		sum := sha256.Sum256(fmt.Append(nil, p.Key(), p.Status.Created.UnixNano()))
-		return fmt.Sprintf("%x-%x-%x-%x-%x", sum[:4], sum[4:6], sum[6:8], sum[8:10], sum[10:16])
+		return p.UID()
 	case "spec.nodeName":
 		return p.Status.Node
 	case "spec.serviceAccountName":

@@ -27,3 +27,16 @@ func (l *podLog) MarkEndOfRun() {
 		_ = atomicfile.Write(filepath.Join(l.dir, lastRunFile), fmt.Append(nil, start, end))
 	}
 }
+
+// EndOfLastRun returns at most that many bytes, or what can be read of them.
+func (l *podLog) EndOfLastRun(size int64) (text string) {
+	start, end := l.lastRun()
+	for start = max(start, end-size); start < end; {
+		data, at, err := l.readFrom(start, make([]byte, end-start))
+		if err != nil || len(data) == 0 {
+			break
+		}
+		text, start = text+string(data), at+int64(len(data))
+	}
+	return text
+}

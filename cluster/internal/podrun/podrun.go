@@ -3,9 +3,11 @@
 package podrun
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,6 +56,8 @@ type Run struct {
 
 	accepted    connections
 	repeatsInit atomic.Bool
+	since       atomic.Int64 // in Unix seconds
+	output      atomic.Pointer[string]
 
 	mu           sync.Mutex
 	listening    map[int]bool // by index in Pod.Ports
@@ -63,6 +67,7 @@ type Run struct {
 	waiting      bool
 	exec, attach runner.ExecFunc
 	onHold       func()
+	runContainer func(context.Context, runner.Running) error
 	measure      func() runner.Usage
 }
 
@@ -72,6 +77,7 @@ func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle)
 		node: n, ctx: ctx, running: r, key: r.Key(), log: log, kill: r.Kill, listening: map[int]bool{},
 		listens: make(chan struct{}, 1), held: make(chan struct{}), started: make(chan struct{}), closing: make(chan struct{}),
 	}
+	run.since.Store(time.Now().Unix())
 	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {
 		run.startRotating()
 	}
@@ -88,10 +94,36 @@ func (r *Run) BeginContainer(ctx context.Context, container *runner.Running, log
 
 // RunContainers is behind runner.RunContainers.
 func (r *Run) RunContainers(ctx context.Context, pod runner.Running, run func(context.Context, runner.Running) error) error {
+	r.mu.Lock()
+	r.runContainer = run
+	r.mu.Unlock()
 	if r.HoldProbes(); r.Containers == nil {
 		return run(ctx, pod)
 	}
 	return r.Containers(ctx, pod, run)
+}
+
+// ContainerRunner returns what RunContainers was given, or nil.
+func (r *Run) ContainerRunner() func(context.Context, runner.Running) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.runContainer
+}
+
+// Since returns the second of Started, or else that of the call of the runner.
+func (r *Run) Since() time.Time { return time.Unix(r.since.Load(), 0).UTC() }
+
+// SetOutput is that of runner.Agent.
+func (r *Run) SetOutput(text string) { r.output.Store(&text) }
+
+// Output returns workload.Exit.Output, once the end of the run is marked in its log.
+func (r *Run) Output(failed bool) string {
+	const maxBytes, maxLogBytes = 4 << 10, 2 << 10 // as in Kubernetes
+	text := *cmp.Or(r.output.Load(), new(string))
+	if text == "" && failed && r.Pod().MessageFromLog {
+		text = r.log.EndOfLastRun(maxLogBytes)
+	}
+	return strings.ToValidUTF8(text[max(len(text)-maxBytes, 0):], "?")
 }
 
 // RepeatInit makes later calls of RunContainers begin as after a reboot. It is for a runner that has lost what the init containers
@@ -151,6 +183,7 @@ func (r *Run) Started(exec runner.ExecFunc) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.exec = exec; !chans.IsClosed(r.started) {
+		r.since.Store(time.Now().Unix())
 		close(r.started)
 	}
 	if r.waiting {

@@ -103,7 +103,7 @@ func readProcessRecord(dir string) (*processRecord, error) {
 
 // remains, once false, stays so for a pod that gets no new process: what is dead stays dead, and restarts only grow.
 func remains(r runner.Running) bool {
-	for _, c := range r.AllContainers() {
+	for _, c := range append(r.AllContainers(), r.Debug...) {
 		dir, restarts := r.StateDir, r.Status.Restarts
 		if c.Name != r.MainName() {
 			dir = filepath.Join(dir, containersDir, c.Name)

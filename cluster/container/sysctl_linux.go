@@ -1,0 +1,43 @@
+package container
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	specs "github.com/opencontainers/runtime-spec/specs-go"
+)
+
+// safeSysctls are those that Kubernetes lets any pod set: they belong to its namespaces, and take nothing from other pods.
+const safeSysctls = `kernel.shm_rmid_forced net.ipv4.ip_local_port_range net.ipv4.ip_local_reserved_ports net.ipv4.ip_unprivileged_port_start
+	net.ipv4.ping_group_range net.ipv4.tcp_fin_timeout net.ipv4.tcp_keepalive_intvl net.ipv4.tcp_keepalive_probes net.ipv4.tcp_keepalive_time
+	net.ipv4.tcp_rmem net.ipv4.tcp_syncookies net.ipv4.tcp_wmem`
+
+// refuseSysctls returns why the container cannot have all that it asks for, or "".
+func (c *containerRun) refuseSysctls() string {
+	if len(c.pod.Security.Sysctls) == 0 {
+		return "its row does not say which"
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.pod.Security.Sysctls)) {
+		if !slices.Contains(strings.Fields(safeSysctls), strings.ReplaceAll(name, "/", ".")) {
+			return fmt.Sprintf("%.80q is not among the safe ones", name)
+		} else if strings.HasPrefix(name, "net") && !hasOwnNetwork(c.pod) {
+			return name + " would change the machine's network"
+		}
+	}
+	return ""
+}
+
+// addSysctls sets none if the pod runs only because the node waives them.
+func (c *containerRun) addSysctls(linux *specs.Linux) {
+	if c.refuseSysctls() != "" {
+		return
+	}
+	if linux.Sysctl == nil {
+		linux.Sysctl = map[string]string{}
+	}
+	for name, value := range c.pod.Security.Sysctls {
+		linux.Sysctl[strings.ReplaceAll(name, "/", ".")] = value
+	}
+}

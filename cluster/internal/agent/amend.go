@@ -1,0 +1,132 @@
+package agent
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/internal/chans"
+)
+
+// The row of a placed pod can get other images, a deadline, containers for debugging, and another time to stop.
+
+const reasonNewImage = "ImageChanged"
+
+var errNewImage = errors.New("its image was changed")
+
+// liveRow returns the row of a placement that is neither over nor stopping, or nil.
+func (w *worker) liveRow(p *workload.Pod) *workload.Pod {
+	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement && row.Value.Status.Stop == "" {
+		return row.Value
+	}
+	return nil
+}
+
+// amendments returns a text that changes when a run has to look at the row, or a start that has failed is worth another try.
+func (w *worker) amendments() string {
+	row, here := w.agent.pods.Get(w.key)
+	if !here {
+		return ""
+	}
+	p := row.Value
+	text := p.Image
+	for _, c := range slices.Concat(p.Init, p.Containers, p.Debug) {
+		text += " " + c.Image
+	}
+	if slices.ContainsFunc(p.Mounts, func(m workload.Mount) bool { return m.SubPathExpr != "" }) {
+		text += fmt.Sprint(p.Labels, p.Annotations)
+	}
+	return text
+}
+
+func (s *runSupervisor) isAmended() bool {
+	row := s.liveRow(s.placed)
+	return row != nil && (row.Image != s.record.Image || len(row.Debug) > 0)
+}
+
+func (s *runSupervisor) obeyAmendments() {
+	row := s.liveRow(s.placed)
+	if row == nil || s.stopping {
+		return
+	}
+	for ; s.debugged < len(row.Debug); s.debugged++ {
+		spec := row.Debug[s.debugged]
+		s.beside.Go(func() { s.runDebug(spec) })
+	}
+	s.mu.Lock()
+	g := s.group
+	s.mu.Unlock()
+	if g != nil {
+		g.noteImages()
+	} else if row.Image != s.record.Image && (!needsGroup(row) || !s.agent.cfg.RunsImages) { // a group is about to begin, and looks by itself
+		s.failure = errNewImage
+		s.changeStatus(func(status *workload.PodStatus) { status.Ready, status.Message = false, errNewImage.Error() })
+		s.beginStop(errNewImage)
+	}
+}
+
+func (g *group) noteImages() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, c := range g.containers {
+		if c.record.Image != c.wantedImage() {
+			chans.Signal(c.amended)
+		}
+	}
+}
+
+// wantedImage leaves an image that a step or a runner has replaced as it is, until the row has another.
+func (c *container) wantedImage() string {
+	if row := c.group.worker.liveRow(&c.group.r.Pod); row != nil && !c.group.isDebug {
+		then, _ := c.group.recorded.FindContainer(c.Name)
+		if now, found := row.FindContainer(c.Name); found && now.Image != then.Image {
+			return now.Image
+		}
+		return c.Image
+	}
+	return cmp.Or(c.record.Image, c.Image)
+}
+
+func timeLeft(p *workload.Pod) time.Duration {
+	return time.Until(p.Status.Created.Add(p.Status.Waited).Add(p.Deadline))
+}
+
+// watchDeadline needs mu.
+func (w *worker) watchDeadline() {
+	if w.deadline != nil {
+		w.deadline.Stop()
+	}
+	if row, here := w.agent.pods.Get(w.key); here && w.pod != nil && row.Value.Deadline > 0 && timeLeft(row.Value) > 0 {
+		w.deadline = time.AfterFunc(timeLeft(row.Value), w.reconsider)
+	}
+}
+
+func (w *worker) failOverdue(p *workload.Pod) {
+	if w.stopLeftover(p); !w.mayRun {
+		w.record = cmp.Or(w.record, p)
+		w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Reason: "DeadlineExceeded", Message: "it was on its node for longer than its deadline", Time: now()})
+	}
+}
+
+// forcedGrace is what a kubelet gives a pod whose object is gone.
+const forcedGrace = 2 * time.Second
+
+func (w *worker) gracePeriod(p *workload.Pod) time.Duration {
+	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
+		return cmp.Or(row.Value.Status.Grace, p.GracePeriod())
+	} else if p.Once {
+		return min(p.GracePeriod(), forcedGrace)
+	}
+	return p.GracePeriod()
+}
+
+// limitGrace begins the grace period, or shortens it.
+func (s *runSupervisor) limitGrace() {
+	grace := s.gracePeriod(s.placed)
+	if end := time.Now().Add(grace); s.grace == nil || end.Before(s.killAt) {
+		s.killAt, s.grace = end, time.After(grace)
+	}
+}

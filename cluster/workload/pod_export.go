@@ -1,0 +1,352 @@
+package workload
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest] reads it back, but for
+// what Kubernetes cannot say: Owner, Data, Backoff, AtMostOne, Once, a probe without a check, the guards of Security.Other, and
+// fractions of seconds, which are rounded up.
+func PodToManifest(p Pod) json.RawMessage {
+	annotations := p.Annotations
+	if p.StayOnNode {
+		annotations = withEntry(annotations, AnnotationStayOnNode, "true")
+	}
+	meta := sparse{"namespace": p.Namespace, "name": p.Name, "labels": p.Labels, "annotations": annotations}
+	return encodeTree(map[string]any{"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": p.exportSpec()})
+}
+
+// sparse is a JSON object that leaves out its empty members. A pointer to an empty value stays.
+type sparse map[string]any
+
+func (o sparse) MarshalJSON() ([]byte, error) { return json.Marshal(o.filled()) }
+
+func (o sparse) filled() map[string]any {
+	kept := map[string]any{}
+	for name, member := range o {
+		if inner, isSparse := member.(sparse); isSparse {
+			member = inner.filled()
+		}
+		if v := reflect.ValueOf(member); v.IsValid() && !v.IsZero() && (v.Kind() != reflect.Map && v.Kind() != reflect.Slice || v.Len() > 0) {
+			kept[name] = member
+		}
+	}
+	return kept
+}
+
+func (o sparse) addTo(list string, element sparse) {
+	elements, _ := o[list].([]sparse)
+	o[list] = append(elements, element)
+}
+
+func secondsUp(d time.Duration) int64 { return int64((d + time.Second - 1) / time.Second) }
+
+func (p *Pod) exportSpec() sparse {
+	spec := sparse{
+		"restartPolicy": p.Restart, "activeDeadlineSeconds": secondsUp(p.Deadline), "hostname": p.Hostname, "subdomain": p.Service,
+		"hostNetwork": p.HostNetwork, "hostPID": p.HostPID, "shareProcessNamespace": p.SharePID, "runtimeClassName": p.RuntimeClass,
+		"serviceAccountName": p.ServiceAccount, "securityContext": p.Security.exportShared(),
+	}
+	if p.Grace != 0 {
+		spec["terminationGracePeriodSeconds"] = new(secondsUp(p.Grace - atOnce))
+	}
+	if p.NoServiceLinks {
+		spec["enableServiceLinks"] = new(false)
+	}
+	for _, name := range p.PullSecrets {
+		spec.addTo("imagePullSecrets", sparse{"name": name})
+	}
+	for _, alias := range p.HostAliases {
+		spec.addTo("hostAliases", sparse{"ip": alias.IP, "hostnames": alias.Names})
+	}
+	resolver := sparse{"nameservers": p.Resolver.Servers, "searches": p.Resolver.Search}
+	for _, option := range p.Resolver.Options {
+		name, value, _ := strings.Cut(option, ":")
+		resolver.addTo("options", sparse{"name": name, "value": value})
+	}
+	if spec["dnsConfig"] = resolver; p.Resolver.Only {
+		spec["dnsPolicy"] = "None"
+	}
+	p.exportPlacement(spec)
+	p.exportVolumes(spec)
+	spec.addTo("containers", p.exportMain())
+	for list, containers := range map[string][]Container{"initContainers": p.Init, "containers": p.Containers, "ephemeralContainers": p.Debug} {
+		for _, c := range containers {
+			spec.addTo(list, p.exportContainer(c))
+		}
+	}
+	return spec
+}
+
+// exportPlacement has package scheduler encode the constraints, without those that a set adds.
+func (p *Pod) exportPlacement(spec sparse) {
+	own := *p
+	own.Labels, own.Origin, own.Status = nil, Origin{}, PodStatus{}
+	var placed struct{ Spec map[string]json.RawMessage }
+	_ = json.Unmarshal(encodeTree(own.ForScheduler()), &placed) // it was encoded
+	for _, name := range placementFields {
+		spec[name] = placed.Spec[name]
+	}
+	spec["priority"] = p.Priority
+}
+
+func (p *Pod) exportMain() sparse {
+	c, others := p.mainContainer(), slices.Concat(p.Init, p.Containers)
+	for _, port := range p.Ports {
+		if !slices.ContainsFunc(others, func(other Container) bool { return slices.Contains(other.Ports, port.Port) }) {
+			c.Ports = append(c.Ports, port.Port)
+		}
+	}
+	if c.PreStop == nil && p.StopDelay > 0 {
+		c.PreStop = &Hook{Sleep: p.StopDelay}
+	}
+	requests := sparse{}
+	for name, amount := range c.Requests { // an init container may have raised them
+		requests[name] = scheduler.FormatQuantity(name, min(amount, cmp.Or(c.Limits[name], amount)))
+	}
+	if p.Share.Milli > 0 {
+		requests[p.Share.Resource] = scheduler.FormatQuantity("cpu", int64(p.Share.Milli))
+	}
+	o := p.exportContainer(c)
+	o["resources"] = sparse{"requests": requests, "limits": scheduler.Resources(c.Limits)}
+	for _, h := range p.HostPorts {
+		if target := p.targetOf(h); !slices.ContainsFunc(p.Ports, target.is) {
+			o.addTo("ports", withHostPort(sparse{"containerPort": target.port, "protocol": h.Protocol}, h))
+		}
+	}
+	return o
+}
+
+// hostPortTarget is the port of the pod that one of the machine leads to.
+type hostPortTarget struct {
+	port     uint16
+	protocol clusterparts.Protocol
+}
+
+func (t hostPortTarget) is(port clusterparts.PodPort) bool {
+	return t == hostPortTarget{port.Port, cmp.Or(port.Protocol, clusterparts.TCP)}
+}
+
+func (p *Pod) targetOf(h scheduler.HostPort) hostPortTarget {
+	t := hostPortTarget{h.Port, cmp.Or(h.Protocol, clusterparts.TCP)}
+	for _, m := range p.PortMappings {
+		if m.Host == h.Port && cmp.Or(m.Protocol, clusterparts.TCP) == t.protocol {
+			t.port = m.Pod
+		}
+	}
+	return t
+}
+
+func withHostPort(port sparse, h scheduler.HostPort) sparse {
+	port["hostPort"], port["hostIP"] = h.Port, h.IP
+	return port
+}
+
+func (p *Pod) exportContainer(c Container) sparse {
+	o := sparse{
+		"name": c.Name, "image": c.Image, "imagePullPolicy": c.PullPolicy, "command": c.Command, "args": c.Args, "workingDir": c.WorkDir,
+		"stdin": c.Stdin, "tty": c.TTY, "terminationMessagePath": c.MessagePath, "securityContext": c.Security.exportOwn(),
+		"readinessProbe": p.exportProbe(c.Readiness), "livenessProbe": p.exportProbe(c.Liveness), "startupProbe": p.exportProbe(c.Startup),
+		"lifecycle": sparse{"postStart": p.exportHook(c.PostStart), "preStop": p.exportHook(c.PreStop)},
+		"resources": sparse{"requests": scheduler.Resources(c.Requests), "limits": scheduler.Resources(c.Limits)},
+	}
+	if c.Sidecar {
+		o["restartPolicy"] = Always
+	}
+	if c.MessageFromLog {
+		o["terminationMessagePolicy"] = "FallbackToLogsOnError"
+	}
+	for _, port := range p.Ports {
+		exported := sparse{"name": port.Name, "containerPort": port.Port, "protocol": port.Protocol}
+		if i := slices.IndexFunc(p.HostPorts, func(h scheduler.HostPort) bool { return p.targetOf(h).is(port) }); i >= 0 {
+			exported = withHostPort(exported, p.HostPorts[i])
+		}
+		if slices.Contains(c.Ports, port.Port) {
+			o.addTo("ports", exported)
+		}
+	}
+	for _, m := range c.Mounts {
+		o.addTo("volumeMounts", sparse{
+			"name": m.Volume, "mountPath": m.Path, "subPath": m.SubPath, "subPathExpr": m.SubPathExpr, "readOnly": m.ReadOnly, "mountPropagation": m.Propagation,
+		})
+	}
+	c.exportEnv(o)
+	return o
+}
+
+func (c *Container) exportEnv(o sparse) {
+	for _, s := range c.EnvFrom {
+		kind, ref := exportReference(s.ConfigMap, s.Secret, s.Optional)
+		switch ref["key"] = s.Key; {
+		case s.Field != "":
+			o.addTo("env", sparse{"name": s.Name, "valueFrom": exportFieldRef(s.Field, s.Divisor, "")})
+		case s.Key != "":
+			o.addTo("env", sparse{"name": cmp.Or(s.Name, s.Key), "valueFrom": sparse{kind + "KeyRef": ref}})
+		default:
+			o.addTo("envFrom", sparse{"prefix": s.Name, kind + "Ref": ref})
+		}
+	}
+	left := maps.Clone(c.Env)
+	var add func(name string)
+	add = func(name string) { // after those that it refers to
+		value, isLeft := left[name]
+		if delete(left, name); !isLeft {
+			return
+		}
+		for field, variable := range fieldVariables {
+			if _, isReplaced := c.Env[variable]; value == "$(="+variable+")" || value == "$("+variable+")" && (name == variable || !isReplaced) {
+				o.addTo("env", sparse{"name": name, "valueFrom": exportFieldRef(field, 0, "")})
+				return
+			}
+		}
+		for _, reference := range variableReference.FindAllString(value, -1) {
+			add(strings.Trim(reference, "$()"))
+		}
+		o.addTo("env", sparse{"name": name, "value": value})
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.Env)) {
+		add(name)
+	}
+}
+
+func exportReference(configMap, secret string, optional bool) (kind string, ref sparse) {
+	if secret != "" {
+		return "secret", sparse{"name": secret, "optional": optional}
+	}
+	return "configMap", sparse{"name": configMap, "optional": optional}
+}
+
+func exportFieldRef(field string, divisor int64, container string) sparse {
+	kind, resource, _ := strings.Cut(field, ".")
+	if kind != "limits" && kind != "requests" {
+		return sparse{"fieldRef": sparse{"fieldPath": field}}
+	}
+	ref := sparse{"resource": field, "containerName": container}
+	if divisor > 0 {
+		ref["divisor"] = scheduler.FormatQuantity(resource, divisor)
+	}
+	return sparse{"resourceFieldRef": ref}
+}
+
+func (p *Pod) exportHook(h *Hook) sparse {
+	if h == nil {
+		return nil
+	} else if h.Sleep > 0 {
+		return sparse{"sleep": sparse{"seconds": secondsUp(h.Sleep)}}
+	}
+	return p.exportProbe(new(h.AsProbe()))
+}
+
+func (p *Pod) exportProbe(probe *Probe) sparse {
+	if probe == nil {
+		return nil
+	}
+	o := sparse{
+		"initialDelaySeconds": secondsUp(probe.Delay), "periodSeconds": secondsUp(probe.Period), "timeoutSeconds": secondsUp(probe.Timeout),
+		"failureThreshold": probe.Failures, "successThreshold": probe.Successes,
+	}
+	check := sparse{"host": probe.Host, "port": probe.Port}
+	if number, err := strconv.Atoi(probe.Port); err == nil {
+		check["port"] = number
+	} else if i := FindPort(p.Ports, probe.Port); i >= 0 && (probe.Port == "" || probe.GRPC != nil) {
+		check["port"] = p.Ports[i].Port
+	}
+	switch {
+	case len(probe.Command) > 0:
+		o["exec"] = sparse{"command": probe.Command}
+	case probe.GRPC != nil:
+		o["grpc"] = sparse{"port": check["port"], "service": *probe.GRPC}
+	case probe.TCP:
+		o["tcpSocket"] = check
+	case probe.HTTP != "":
+		if o["httpGet"], check["path"] = check, probe.HTTP; probe.HTTPS {
+			check["scheme"] = "HTTPS"
+		}
+		for _, name := range slices.Sorted(maps.Keys(probe.Headers)) {
+			check.addTo("httpHeaders", sparse{"name": name, "value": probe.Headers[name]})
+		}
+	default:
+		return nil
+	}
+	return o
+}
+
+// exportShared returns what Kubernetes has only for the whole pod.
+func (s Security) exportShared() sparse {
+	o := sparse{"supplementalGroups": s.Groups, "fsGroup": s.FSGroup}
+	if s.FSGroupAtRoot {
+		o["fsGroupChangePolicy"] = "OnRootMismatch"
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Sysctls)) {
+		o.addTo("sysctls", sparse{"name": name, "value": new(s.Sysctls[name])})
+	}
+	return o
+}
+
+func (s Security) exportOwn() sparse {
+	kind, profile, _ := strings.Cut(s.Seccomp, "/")
+	o := sparse{
+		"runAsUser": s.User, "runAsGroup": s.Group, "runAsNonRoot": s.NonRoot, "readOnlyRootFilesystem": s.ReadOnlyRoot, "privileged": s.Privileged,
+		"capabilities": sparse{"add": s.AddCapabilities, "drop": s.DropCapabilities}, "seccompProfile": sparse{"type": kind, "localhostProfile": profile},
+	}
+	if s.NoNewPrivileges {
+		o["allowPrivilegeEscalation"] = new(false)
+	}
+	return o
+}
+
+func (p *Pod) exportVolumes(spec sparse) {
+	volumes := slices.Clone(p.Volumes)
+	for _, claim := range p.Claims {
+		if !slices.ContainsFunc(p.Volumes, func(v Volume) bool { return v.Claim == claim }) {
+			volumes = append(volumes, Volume{Name: claim, Claim: claim})
+		}
+	}
+	for _, v := range volumes {
+		o := sparse{"name": v.Name}
+		switch {
+		case v.Claim != "":
+			isWritable := func(c Container) bool { return !slices.Contains(c.Security.ReadOnlyClaims, v.Claim) }
+			o["persistentVolumeClaim"] = sparse{"claimName": v.Claim, "readOnly": !slices.ContainsFunc(p.AllContainers(), isWritable)}
+		case v.HostPath != "":
+			o["hostPath"] = sparse{"path": v.HostPath, "type": v.HostPathType}
+		case len(v.Files) > 0:
+			o["projected"] = p.exportFiles(v.Files)
+		case v.Memory && v.SizeLimit > 0:
+			o["emptyDir"] = sparse{"medium": "Memory", "sizeLimit": scheduler.FormatQuantity("memory", v.SizeLimit)}
+		case v.Memory:
+			o["emptyDir"] = sparse{"medium": "Memory"}
+		default:
+			o[cmp.Or(v.Other, "emptyDir")] = &sparse{}
+		}
+		spec.addTo("volumes", o)
+	}
+}
+
+func (p *Pod) exportFiles(files []FileSource) sparse {
+	projected := sparse{}
+	for _, s := range files {
+		kind, source := exportReference(s.ConfigMap, s.Secret, s.Optional)
+		item := sparse{"key": s.Key}
+		if s.Field != "" {
+			kind, source, item = "downwardAPI", sparse{}, exportFieldRef(s.Field, s.Divisor, cmp.Or(s.Container, p.MainName()))
+		}
+		if item["path"], item["mode"] = cmp.Or(s.Path, s.Key), s.Mode; s.Field+s.Key != "" {
+			source.addTo("items", item)
+		} else if s.Mode != nil {
+			projected["defaultMode"] = s.Mode
+		}
+		projected.addTo("sources", sparse{kind: source})
+	}
+	return projected
+}
