@@ -72,7 +72,7 @@ func newWiring(cfg Config) *wiring {
 // wireParts gives the types their views first, and then adds admission in its order.
 func (w *wiring) wireParts() error {
 	for _, wire := range []func() error{
-		w.openListener, w.wireRows, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers, w.wireExtensions, w.wireOpenAPI, w.wireConsole,
+		w.openListener, w.wireRows, w.wirePods, w.wireWorkloads, w.wireStreams, w.wireAccess, w.wireControllers, w.wireExtensions, w.wireOpenAPI, w.wireConsole,
 	} {
 		if err := wire(); err != nil {
 			return err

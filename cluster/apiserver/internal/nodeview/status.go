@@ -1,0 +1,77 @@
+package nodeview
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+// describeStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its own.
+func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
+	own := &s.info.Status
+	out := corev1.NodeStatus{Conditions: describeConditions(own)}
+	for _, addr := range own.Addrs {
+		out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeInternalIP, Address: addr.String()})
+	}
+	if out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeHostName, Address: n.Name}); own.State != "" {
+		out.NodeInfo = corev1.NodeSystemInfo{
+			MachineID: own.ID, KubeletVersion: kube.Release, OperatingSystem: own.Labels[corev1.LabelOSStable], Architecture: own.Labels[corev1.LabelArchStable],
+		}
+	}
+	if client := s.written.Status; client != nil && s.written.StatusOf == markStatus(&s.info) {
+		out = *client
+	} else if client != nil {
+		for _, c := range client.Conditions {
+			if c.Reason != reasonTrouble && !slices.ContainsFunc(out.Conditions, func(other corev1.NodeCondition) bool { return other.Type == c.Type }) {
+				out.Conditions = append(out.Conditions, c)
+			}
+		}
+	}
+	out.Capacity = corev1.ResourceList{}
+	for name, amount := range n.Allocatable {
+		out.Capacity[corev1.ResourceName(name)], _ = resource.ParseQuantity(scheduler.FormatQuantity(name, amount)) // it is one
+	}
+	out.Allocatable = out.Capacity
+	return out
+}
+
+// reasonTrouble marks the conditions that the node has found in itself.
+const reasonTrouble = "FoundByNode"
+
+func describeConditions(s *state.NodeStatus) (all []corev1.NodeCondition) {
+	add := func(name string, status corev1.ConditionStatus, reason, message string) {
+		all = append(all, corev1.NodeCondition{
+			Type: corev1.NodeConditionType(name), Status: status, Reason: reason, Message: message,
+			LastHeartbeatTime: metav1.NewTime(s.Since), LastTransitionTime: metav1.NewTime(s.Since),
+		})
+	}
+	for _, name := range []string{state.MemoryPressure, state.DiskPressure} {
+		if _, has := s.Conditions[name]; !has && s.State.HasLease() {
+			add(name, corev1.ConditionFalse, "No"+name, "")
+		} else if !has {
+			add(name, corev1.ConditionUnknown, "NodeStatusUnknown", "")
+		}
+	}
+	troubles := map[string]string{}
+	maps.Copy(troubles, s.Warnings)
+	maps.Copy(troubles, s.Conditions)
+	for _, name := range slices.Sorted(maps.Keys(troubles)) {
+		add(name, corev1.ConditionTrue, reasonTrouble, troubles[name])
+	}
+	ready := corev1.ConditionUnknown
+	if s.State == state.Up {
+		ready = corev1.ConditionTrue
+	} else if s.State.HasLease() {
+		ready = corev1.ConditionFalse
+	}
+	add(string(corev1.NodeReady), ready, cmp.Or(string(s.State), "NeverJoined"), s.Message)
+	return all
+}

@@ -1,0 +1,139 @@
+package nodeview
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
+	s, exists := v.readStored(kube.TxReader{Tx: tx}, c.Name)
+	name, now := c.Name.Name, s.info.Status.State
+	switch {
+	case (c.Delete != nil || c.Remove) && now != "" && now != state.Lost:
+		return c.Forbid("it is %s, and may still run pods: stop it and wait until it is Lost, or use Node.Leave or Node.Forget", now)
+	case c.Remove:
+		if tx.Delete(storage.SidePrefix + v.nodes.Prefix() + name); now != "" {
+			c.Warnings.Addf("node %s keeps its key and, if it is a server, its vote: Node.Forget takes those", name)
+		}
+		return v.nodes.DeleteTx(tx, name)
+	case !exists:
+		c.Warnings.Addf("node %s runs no pods until a machine joins with that name", name)
+		if err := v.nodes.PutTx(tx, name, s.info); err != nil {
+			return err
+		}
+	}
+
+	old, node := cmp.Or(kube.As[corev1.Node](c.Old), &corev1.Node{}), kube.As[corev1.Node](c.New)
+	if !equality.Semantic.DeepEqual(old.Status, node.Status) {
+		s.written.Status, s.written.StatusOf = &node.Status, markStatus(&s.info)
+	}
+	if old.Spec.PodCIDR != node.Spec.PodCIDR || !slices.Equal(old.Spec.PodCIDRs, node.Spec.PodCIDRs) {
+		c.Warnings.Addf("spec.podCIDRs has no effect in this cluster: a node gets its prefixes when it joins")
+	}
+	s.side.Metadata, s.written.Spec = node.ObjectMeta, node.Spec
+	s.side.Metadata.Labels, s.written.Spec.Taints = nil, nil
+	s.side.Rest = kube.Encode(s.written)
+	s.side.PutTx(tx, v.nodes.Prefix()+name)
+
+	e := edit{old, node, c.Warnings}
+	return v.nodes.UpdateTx(tx, name, func(i *state.NodeInfo) error {
+		e.putLabels(i)
+		e.putTaints(i)
+		e.putCordon(i)
+		return cmp.Or(e.putResources(i, "capacity", old.Status.Capacity, node.Status.Capacity), e.putResources(i, "allocatable", old.Status.Allocatable, node.Status.Allocatable))
+	})
+}
+
+// edit puts the difference of two objects into the operator's part of a row.
+type edit struct {
+	old, node *corev1.Node
+	warnings  *kube.Warnings
+}
+
+func (e edit) warnOfOwn(what string) {
+	e.warnings.Addf("%s comes from the node itself, and stays", what)
+}
+
+func (e edit) putLabels(i *state.NodeInfo) {
+	operators := clusterparts.Labels{}
+	for key, value := range e.node.Labels {
+		_, wasOperators := i.Labels[key]
+		if before, had := e.old.Labels[key]; wasOperators || !had || before != value {
+			operators[key] = value
+		}
+	}
+	i.Labels = operators
+	for key, value := range i.AllLabels() {
+		if wanted, has := e.node.Labels[key]; wanted != value && (has || e.old.Labels != nil) {
+			e.warnOfOwn("the label " + key)
+		}
+	}
+}
+
+func (e edit) putTaints(i *state.NodeInfo) {
+	before := i.Taints
+	i.Taints = nil
+	for _, t := range describeTaints(i) {
+		if hasTaint(e.old.Spec.Taints, t) && !hasTaint(e.node.Spec.Taints, t) && t.Key != corev1.TaintNodeUnschedulable {
+			e.warnOfOwn("the taint " + t.Key)
+		}
+	}
+	for _, t := range e.node.Spec.Taints {
+		taint := scheduler.Taint{Key: t.Key, Value: t.Value, Effect: scheduler.Effect(t.Effect), Added: cmp.Or(t.TimeAdded, &metav1.Time{}).UTC()}
+		wasOperators := slices.ContainsFunc(before, func(o scheduler.Taint) bool { return o.Key == taint.Key && o.Effect == taint.Effect })
+		wasShown := slices.ContainsFunc(e.old.Spec.Taints, func(o corev1.Taint) bool { return o.MatchTaint(&t) && o.Value == t.Value })
+		if wasOperators || !wasShown && !followsFromState(t) {
+			i.Taints = append(i.Taints, taint)
+		}
+	}
+}
+
+// followsFromState is true of the taints that a client with an outdated list must not make lasting.
+func followsFromState(t corev1.Taint) bool {
+	return t.Effect == corev1.TaintEffectNoSchedule && slices.Contains([]string{
+		corev1.TaintNodeUnschedulable, corev1.TaintNodeNotReady, corev1.TaintNodeUnreachable, corev1.TaintNodeDiskPressure, corev1.TaintNodeMemoryPressure,
+	}, t.Key)
+}
+
+func (e edit) putCordon(i *state.NodeInfo) {
+	if wanted := e.node.Spec.Unschedulable; wanted != e.old.Spec.Unschedulable {
+		if i.Cordoned, i.Draining = wanted, false; i.ForScheduler().Unschedulable != wanted {
+			e.warnOfOwn("spec.unschedulable")
+		}
+	}
+}
+
+func (e edit) putResources(i *state.NodeInfo, member string, before, after corev1.ResourceList) error {
+	if i.Resources == nil {
+		i.Resources = map[string]int64{}
+	}
+	for name := range before {
+		if _, stays := after[name]; !stays {
+			if delete(i.Resources, string(name)); i.Status.Resources[string(name)] != 0 {
+				e.warnOfOwn("the resource " + string(name))
+			}
+		}
+	}
+	for name, quantity := range after {
+		if was, had := before[name]; had && was.Equal(quantity) {
+			continue
+		}
+		amount, err := scheduler.ParseQuantity(string(name), quantity.String())
+		if i.Resources[string(name)] = amount; err != nil {
+			return &clusterparts.FieldError{Object: "Node " + i.Name, Path: fmt.Sprintf("status.%s[%s]", member, name), Reason: err.Error()}
+		}
+	}
+	return nil
+}

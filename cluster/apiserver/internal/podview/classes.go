@@ -1,0 +1,147 @@
+package podview
+
+import (
+	"cmp"
+	"context"
+	"maps"
+
+	corev1 "k8s.io/api/core/v1"
+	nodev1 "k8s.io/api/node/v1"
+	schedulingv1 "k8s.io/api/scheduling/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+)
+
+// classes is the admission that looks up PriorityClasses and RuntimeClasses.
+type classes struct {
+	store      *storage.Store
+	runtimes   *kube.Type
+	priorities func(context.Context) (map[string]*schedulingv1.PriorityClass, error) // the default is also under ""
+}
+
+func newClasses(types kube.Catalog, store *storage.Store) *classes {
+	view := types.Kind(schedulingv1.GroupName, "PriorityClass").View
+	listPriorities := func(ctx context.Context) (map[string]*schedulingv1.PriorityClass, error) {
+		all := map[string]*schedulingv1.PriorityClass{"": {}, "system-cluster-critical": {Value: 2_000_000_000}, "system-node-critical": {Value: 2_000_001_000}}
+		entries, err := store.List(ctx, view, "")
+		for _, e := range entries {
+			class := kube.Typed[schedulingv1.PriorityClass](e)
+			if all[class.Name] = class; class.GlobalDefault && (!all[""].GlobalDefault || class.Value < all[""].Value) {
+				all[""] = class
+			}
+		}
+		return all, err
+	}
+	return &classes{store, types.Kind(nodev1.GroupName, "RuntimeClass"), storage.Memoize(store, listPriorities, view)}
+}
+
+func (a *classes) admitChange(ctx context.Context, c *kube.Change) error {
+	if c.Delete != nil || c.Subresource != "" || c.Type.New == nil {
+		return nil
+	}
+	switch c.Type.Kind {
+	case "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job":
+		return a.admitTemplate(ctx, c, "spec", "template", "spec")
+	case "CronJob":
+		return a.admitTemplate(ctx, c, "spec", "jobTemplate", "spec", "template", "spec")
+	case "Pod":
+		if c.Old == nil {
+			return cmp.Or(a.admitPriority(ctx, c), a.admitRuntime(ctx, c))
+		}
+		keepPriority(kube.Field[map[string]any](c.Old, "spec"), kube.Field[map[string]any](c.New, "spec"))
+	}
+	return nil
+}
+
+// keepPriority is for who replaces an object by the manifest that it was made from.
+func keepPriority(old, spec map[string]any) {
+	for _, member := range []string{"priority", "preemptionPolicy"} {
+		if spec[member] == nil && old[member] != nil {
+			spec[member] = old[member]
+		}
+	}
+}
+
+// findPriority returns nil if there is no such class.
+func (a *classes) findPriority(ctx context.Context, name string) (*schedulingv1.PriorityClass, error) {
+	if name != "" { // another server may just have taken it
+		if err := a.store.Sync(ctx); err != nil {
+			return nil, err
+		}
+	}
+	all, err := a.priorities(ctx)
+	return all[name], err
+}
+
+func putPriority(spec map[string]any, class *schedulingv1.PriorityClass) {
+	spec["priority"], spec["preemptionPolicy"] = int64(class.Value), string(*cmp.Or(class.PreemptionPolicy, new(corev1.PreemptLowerPriority)))
+}
+
+func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
+	spec, name := kube.Field[map[string]any](c.New, "spec"), kube.Field[string](c.New, "spec", "priorityClassName")
+	class, err := a.findPriority(ctx, name)
+	if err != nil {
+		return err
+	} else if class == nil {
+		return c.Forbid("no PriorityClass with name %.253s was found", name)
+	}
+	asked := maps.Clone(spec)
+	if putPriority(spec, class); class.Name != "" {
+		spec["priorityClassName"] = class.Name
+	}
+	for _, member := range []string{"priority", "preemptionPolicy"} {
+		if asked[member] != nil && asked[member] != spec[member] {
+			return c.Forbid("spec.%s must be left out, or be that of its PriorityClass: %v", member, spec[member])
+		}
+	}
+	return nil
+}
+
+// admitTemplate does it for the pods of a set, which pass no admission. It looks only when the class's name changes, since another
+// template replaces them.
+func (a *classes) admitTemplate(ctx context.Context, c *kube.Change, path ...string) error {
+	old, spec := kube.Field[map[string]any](c.Old, path...), kube.Field[map[string]any](c.New, path...)
+	name, _ := spec["priorityClassName"].(string)
+	switch before, _ := old["priorityClassName"].(string); {
+	case name == before && name != "":
+		keepPriority(old, spec)
+		return nil
+	case before != "":
+		delete(spec, "priority")
+		delete(spec, "preemptionPolicy")
+	}
+	if name == "" {
+		return nil
+	}
+	class, err := a.findPriority(ctx, name)
+	if class != nil && class.Name != "" { // the reader knows those of the system, and lists any other as unread
+		putPriority(spec, class)
+	}
+	return err
+}
+
+func (a *classes) admitRuntime(ctx context.Context, c *kube.Change) error {
+	name := kube.Field[string](c.New, "spec", "runtimeClassName")
+	if name == "" {
+		return nil
+	} else if err := a.store.Sync(ctx); err != nil {
+		return err
+	}
+	e, err := a.store.Read(ctx, a.runtimes.View, kube.Name{Name: name})
+	if e == nil {
+		return cmp.Or(err, c.Forbid("RuntimeClass %.253q not found", name))
+	}
+	class, pod := kube.Typed[nodev1.RuntimeClass](e), kube.As[corev1.Pod](c.New)
+	spec, overhead, where := &pod.Spec, cmp.Or(class.Overhead, &nodev1.Overhead{}).PodFixed, cmp.Or(class.Scheduling, &nodev1.Scheduling{})
+	if len(spec.Overhead) > 0 && !equality.Semantic.DeepEqual(spec.Overhead, overhead) {
+		return c.Forbid("spec.overhead must be left out, or be that of its RuntimeClass")
+	} else if !maps.Equal(union(spec.NodeSelector, where.NodeSelector), union(where.NodeSelector, spec.NodeSelector)) {
+		return c.Forbid("spec.nodeSelector contradicts that of its RuntimeClass")
+	}
+	spec.Overhead, spec.NodeSelector = overhead, union(spec.NodeSelector, where.NodeSelector)
+	spec.Tolerations = append(spec.Tolerations, missingFrom(spec.Tolerations, where.Tolerations)...)
+	c.New.Object = kube.From(pod).Object
+	return nil
+}

@@ -1,0 +1,112 @@
+package podview
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// shownSpec is an encoded spec, with what is needed of it at each read.
+type shownSpec struct {
+	JSON      json.RawMessage    `json:"json"`           // without nodeName
+	Node      string             `json:"node,omitempty"` // that it asks for
+	Scheduler string             `json:"scheduler"`
+	QoS       corev1.PodQOSClass `json:"qos"`
+}
+
+func showSpec(spec corev1.PodSpec) shownSpec {
+	shown := shownSpec{Node: spec.NodeName, Scheduler: spec.SchedulerName, QoS: classifyQoS(&spec)}
+	spec.NodeName = ""
+	shown.JSON = kube.Encode(&spec)
+	return shown
+}
+
+// hashSpec tells whether a row is still the one that a spec was written for. Side rows carry the result, so it must never change.
+func hashSpec(p workload.Pod) string {
+	p.Labels, p.Annotations, p.Owner, p.Status = nil, nil, "", workload.PodStatus{}
+	sum := sha256.Sum256(kube.Encode(&p))
+	return hex.EncodeToString(sum[:12])
+}
+
+type bareKey struct {
+	hash    string
+	applied raftstore.Revision
+}
+
+// findSpec prefers what somebody has written, through the API, as a template or with Apply, to what the row can tell.
+func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
+	if w := s.written; len(w.Spec.JSON) > 0 && w.SpecOf == hashSpec(*s.Pod) {
+		return w.Spec
+	} else if s.template != nil {
+		return s.template.specOf(s.Pod)
+	}
+	key := bareKey{hashSpec(*s.Pod), applied.Mod}
+	shown, known := v.bareSpecs.get(key)
+	if known {
+		return shown
+	}
+	var kept struct{ Object json.RawMessage }
+	_ = json.Unmarshal(applied.Value, &kept) // then the next fails
+	read, _, err := workload.PodFromManifest(kept.Object)
+	if err != nil || hashSpec(read) != key.hash {
+		kept.Object = nil
+	}
+	if shown = showSpec(v.completeSpec(kept.Object, s.Pod)); len(s.NodeAffinity) == 0 { // that of another cluster
+		shown.Node = ""
+	}
+	v.bareSpecs.put(key, shown, len(shown.JSON))
+	return shown
+}
+
+// completeSpec returns that of a manifest, or of the pod if there is no valid one, with what defaults and admission add.
+func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec corev1.PodSpec) {
+	decode := func(data []byte) bool {
+		o, err := kube.Decode(data)
+		if o.Object = (map[string]any{"spec": o.Object["spec"]}); err == nil {
+			_, err = v.kind.Normalize(o)
+		}
+		if err == nil {
+			spec = kube.As[corev1.Pod](o).Spec
+		}
+		return err == nil
+	}
+	if !decode(manifest) {
+		decode(workload.PodToManifest(*p))
+	}
+	spec.ServiceAccountName = cmp.Or(spec.ServiceAccountName, "default")
+	spec.DeprecatedServiceAccount, spec.Priority = spec.ServiceAccountName, new(p.Priority)
+	spec.PreemptionPolicy = cmp.Or(spec.PreemptionPolicy, new(corev1.PreemptLowerPriority))
+	return spec
+}
+
+func classifyQoS(spec *corev1.PodSpec) corev1.PodQOSClass {
+	var all []corev1.ResourceRequirements
+	for _, c := range slices.Concat(spec.InitContainers, spec.Containers) {
+		all = append(all, c.Resources)
+	}
+	if r := spec.Resources; r != nil && len(r.Limits)+len(r.Requests) > 0 {
+		all = []corev1.ResourceRequirements{*r}
+	}
+	asks, isExact := false, true
+	for _, r := range all {
+		for _, name := range []corev1.ResourceName{corev1.ResourceCPU, corev1.ResourceMemory} {
+			request, hasRequest := r.Requests[name]
+			limit := r.Limits[name]
+			asks, isExact = asks || !request.IsZero() || !limit.IsZero(), isExact && !limit.IsZero() && (!hasRequest || request.Equal(limit))
+		}
+	}
+	if !asks {
+		return corev1.PodQOSBestEffort
+	} else if isExact {
+		return corev1.PodQOSGuaranteed
+	}
+	return corev1.PodQOSBurstable
+}

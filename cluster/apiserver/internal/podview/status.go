@@ -1,0 +1,129 @@
+package podview
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// describeStatus returns what follows from the row alone.
+func describeStatus(p *workload.Pod) *corev1.PodStatus {
+	s, out := &p.Status, &corev1.PodStatus{Phase: corev1.PodPending}
+	if s.Node == "" {
+		describeUnplaced(p, out)
+		return out
+	}
+	placed := s.Created.Add(s.Waited)
+	out.StartTime = &metav1.Time{Time: placed}
+	for _, addr := range s.Addrs {
+		out.PodIPs = append(out.PodIPs, corev1.PodIP{IP: addr.String()})
+		out.PodIP = out.PodIPs[0].IP
+	}
+	incomplete, unready := describeContainers(p, out)
+	hasNotRun := func(c corev1.ContainerStatus) bool {
+		return c.State.Waiting != nil && c.LastTerminationState.Terminated == nil
+	}
+	if p.Finished() {
+		out.Phase = corev1.PodPhase(s.Phase)
+	} else if !slices.ContainsFunc(out.ContainerStatuses, hasNotRun) {
+		out.Phase = corev1.PodRunning
+	}
+	if s.Phase == workload.Failed && s.Exit != nil && (s.Exit.Reason == "DeadlineExceeded" || s.Exit.Reason == "Evicted") {
+		out.Reason, out.Message = s.Exit.Reason, s.Exit.Message
+	} else if len(s.Unenforced) > 0 {
+		out.Message = "it runs without " + strings.Join(s.Unenforced, ", ")
+	}
+
+	initialized, ready := newCondition(corev1.PodInitialized, incomplete == nil, placed), describeReadiness(p, unready, placed)
+	if incomplete != nil {
+		initialized.Reason, initialized.Message = "ContainersNotInitialized", fmt.Sprint("containers with incomplete status: ", incomplete)
+	}
+	containersReady := ready
+	containersReady.Type = corev1.ContainersReady
+	out.Conditions = []corev1.PodCondition{
+		newCondition(corev1.PodReadyToStartContainers, len(s.Addrs) > 0 && !p.Finished(), placed),
+		initialized, ready, containersReady, newCondition(corev1.PodScheduled, true, placed),
+	}
+	if s.Evicted {
+		disrupted := newCondition(corev1.DisruptionTarget, true, s.Stopping)
+		if disrupted.Reason, disrupted.Message = "Evicted", s.Message; s.Message == evictedByClient {
+			disrupted.Reason = "EvictionByEvictionAPI"
+		}
+		out.Conditions = append(out.Conditions, disrupted)
+	}
+	return out
+}
+
+func describeUnplaced(p *workload.Pod, out *corev1.PodStatus) {
+	c := newCondition(corev1.PodScheduled, false, p.Status.Created)
+	if c.Reason, c.Message = corev1.PodReasonUnschedulable, p.Status.Message; len(p.Gates) > 0 {
+		c.Reason, c.Message = corev1.PodReasonSchedulingGated, "it waits for its gates: "+strings.Join(p.Gates, ", ")
+	}
+	if c.Message != "" {
+		out.Conditions = []corev1.PodCondition{c}
+	}
+	if p.Finished() {
+		out.Phase = corev1.PodPhase(p.Status.Phase)
+	}
+}
+
+func describeReadiness(p *workload.Pod, unready []string, placed time.Time) corev1.PodCondition {
+	s := &p.Status
+	if s.Ready {
+		return newCondition(corev1.PodReady, true, s.ReadySince)
+	}
+	c := newCondition(corev1.PodReady, false, placed)
+	if s.Exit != nil {
+		c.LastTransitionTime.Time = s.Exit.Time
+	}
+	switch {
+	case s.Phase == workload.Succeeded:
+		c.Reason = "PodCompleted"
+	case s.Phase == workload.Failed:
+		c.Reason = "PodFailed"
+	case unready == nil: // its node is down
+		c.Message = s.Message
+	default:
+		c.Reason, c.Message = "ContainersNotReady", fmt.Sprint("containers with unready status: ", unready)
+	}
+	return c
+}
+
+func newCondition(kind corev1.PodConditionType, holds bool, since time.Time) corev1.PodCondition {
+	c := corev1.PodCondition{Type: kind, Status: corev1.ConditionFalse, LastTransitionTime: metav1.Time{Time: since}}
+	if holds {
+		c.Status = corev1.ConditionTrue
+	}
+	return c
+}
+
+var ownConditions = []corev1.PodConditionType{
+	corev1.PodReadyToStartContainers, corev1.PodInitialized, corev1.PodReady, corev1.ContainersReady, corev1.PodScheduled,
+}
+
+// markStatus changes when the cluster has news of a pod. Another message is none.
+func markStatus(s *workload.PodStatus) string {
+	return fmt.Sprintln(s.Serial, s.Placement, s.Phase, s.Ready, s.ReadySince.Unix(), s.Restarts, s.Stop)
+}
+
+// overlayStatus shows what a client has written: all of it until the cluster has news, and then the conditions of its own.
+func (s *stored) overlayStatus(out *corev1.PodStatus) {
+	client := s.written.Status
+	if client == nil {
+		return
+	} else if s.written.StatusOf == markStatus(&s.Status) {
+		*out = *client
+		return
+	}
+	for _, c := range client.Conditions {
+		if !slices.Contains(ownConditions, c.Type) && (c.Type != corev1.DisruptionTarget || !s.Status.Evicted) {
+			out.Conditions = append(out.Conditions, c)
+		}
+	}
+}

@@ -1,0 +1,120 @@
+package podview
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strconv"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// describeContainers returns the names of the init containers that are not through, and of the others that are not ready.
+func describeContainers(p *workload.Pod, out *corev1.PodStatus) (incomplete, unready []string) {
+	for i := range p.Init {
+		c, restart := &p.Init[i], workload.OnFailure
+		if c.Sidecar {
+			restart = workload.Always
+		} else if p.Restart == workload.Never {
+			restart = workload.Never
+		}
+		status := describeContainer(p, findInitReport(p, c), c.Image, restart, incomplete != nil)
+		isThrough := p.Status.Phase == workload.Running || status.State.Waiting == nil
+		if !c.Sidecar {
+			isThrough = status.State.Terminated != nil && status.State.Terminated.ExitCode == 0
+			status.Ready = isThrough
+		} else if !status.Ready {
+			unready = append(unready, c.Name)
+		}
+		if out.InitContainerStatuses = append(out.InitContainerStatuses, status); !isThrough {
+			incomplete = append(incomplete, c.Name)
+		}
+	}
+	add := func(name, image string) {
+		status := describeContainer(p, findReport(p, name), image, p.Restart, incomplete != nil)
+		if out.ContainerStatuses = append(out.ContainerStatuses, status); !status.Ready {
+			unready = append(unready, name)
+		}
+	}
+	add(p.MainName(), p.Image)
+	for i := range p.Containers {
+		add(p.Containers[i].Name, p.Containers[i].Image)
+	}
+	for _, c := range p.Debug {
+		status := describeContainer(p, findByName(p.Status.Debug, c.Name), c.Image, workload.Never, false)
+		out.EphemeralContainerStatuses = append(out.EphemeralContainerStatuses, status)
+	}
+	return incomplete, unready
+}
+
+func findByName(reports []workload.ContainerStatus, name string) workload.ContainerStatus {
+	if i := slices.IndexFunc(reports, func(c workload.ContainerStatus) bool { return c.Name == name }); i >= 0 {
+		return reports[i]
+	}
+	return workload.ContainerStatus{Name: name}
+}
+
+// findReport takes the pod's status for that of each container, unless its runner tells them apart.
+func findReport(p *workload.Pod, name string) workload.ContainerStatus {
+	s := &p.Status
+	if len(s.Containers) > 0 {
+		return findByName(s.Containers, name)
+	}
+	c := workload.ContainerStatus{Name: name, Ready: s.Ready, Exit: s.Exit, Message: s.Message, Started: s.Started, Reason: s.Reason}
+	c.Running = !s.Started.IsZero() || s.Ready || s.Phase == workload.Running && s.Exit == nil // a node of an earlier version gives no time
+	if name == p.MainName() {
+		c.Restarts = s.Restarts
+	}
+	return c
+}
+
+func findInitReport(p *workload.Pod, c *workload.Container) workload.ContainerStatus {
+	report := findReport(p, c.Name)
+	if len(p.Status.Containers) == 0 && !c.Sidecar && (report.Running || report.Exit != nil) {
+		return workload.ContainerStatus{Name: c.Name, Exit: &workload.Exit{Time: p.Status.Created.Add(p.Status.Waited)}}
+	}
+	return report
+}
+
+func describeContainer(p *workload.Pod, c workload.ContainerStatus, image string, restart workload.Restart, isQueued bool) corev1.ContainerStatus {
+	runs := c.Running && !p.Finished()
+	out := corev1.ContainerStatus{Name: c.Name, Image: image, Ready: c.Ready && runs, Started: &runs, RestartCount: int32(min(c.Restarts, math.MaxInt32))}
+	if p.Finished() && !isQueued && (c.Running || c.Exit == nil) { // it was stopped with the pod
+		c.Exit = p.Status.Exit
+	}
+	if c.Running || c.Exit != nil {
+		out.ContainerID = "clusterparts://" + p.Name + "." + c.Name + "." + strconv.FormatUint(p.Status.Serial, 10) + "." + strconv.Itoa(c.Restarts)
+	}
+	switch out.LastTerminationState.Terminated = describeExit(c.Exit); {
+	case runs:
+		out.State.Running = &corev1.ContainerStateRunning{StartedAt: metav1.Time{Time: cmp.Or(c.Started, p.Status.Created)}}
+	case c.Exit != nil && (p.Finished() || restart == workload.Never && c.Exit.Reason != "ImageChanged" || restart == workload.OnFailure && c.Exit.Code == 0):
+		out.State, out.LastTerminationState = out.LastTerminationState, corev1.ContainerState{}
+	case c.Exit != nil:
+		out.State.Waiting = &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, "CrashLoopBackOff"), Message: c.Message}
+	case len(p.Init) > 0:
+		out.State.Waiting = &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, "PodInitializing"), Message: c.Message}
+	default:
+		out.State.Waiting = &corev1.ContainerStateWaiting{Reason: cmp.Or(c.Reason, "ContainerCreating"), Message: c.Message}
+	}
+	return out
+}
+
+func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
+	if exit == nil {
+		return nil
+	}
+	out := &corev1.ContainerStateTerminated{
+		ExitCode: int32(exit.Code), Reason: "Error", Message: exit.Output,
+		StartedAt: metav1.Time{Time: cmp.Or(exit.Started, exit.Time)}, FinishedAt: metav1.Time{Time: exit.Time},
+	}
+	if exit.Reason != "" {
+		out.Reason, out.Message = exit.Reason, cmp.Or(exit.Output, exit.Message)
+	} else if exit.Code == 0 {
+		out.Reason = "Completed"
+	}
+	return out
+}

@@ -1,0 +1,114 @@
+package podview
+
+import (
+	"encoding/json"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	appsv1 "k8s.io/api/apps/v1"
+	batchv1 "k8s.io/api/batch/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+type templateKey struct {
+	owner, hash string
+	created     raftstore.Revision
+}
+
+// template is what the pods of one revision of a set have in common. It is not modified.
+type template struct {
+	meta  metav1.ObjectMeta // what Kubernetes' controller would add
+	spec  corev1.PodSpec
+	shown shownSpec
+	// isGuessed means that the revision was gone. It goes with its set, while the last pods stop.
+	isGuessed bool
+}
+
+func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
+	key := templateKey{p.Owner, p.Origin.Template, p.Origin.Created}
+	t, known := v.templates.get(key)
+	if known && !t.isGuessed {
+		return t
+	}
+	row, found := r.Get(keys.Revisions + p.Owner + "|" + p.Origin.Template)
+	if known && !found && !hasIndex(p) {
+		return t
+	}
+	var revision workload.Revision
+	if json.Unmarshal(row.Value, &revision) != nil {
+		revision.Pod = *p
+	}
+	revision.Pod.Restart = p.Restart // a Job has another default
+	t = &template{meta: describeOwner(p), spec: v.completeSpec(revision.Manifest, &revision.Pod), isGuessed: !found}
+	t.shown = showSpec(t.spec)
+	v.templates.put(key, t, 4*len(t.shown.JSON))
+	return t
+}
+
+func hasIndex(p *workload.Pod) bool {
+	return p.Origin.Kind == workload.StatefulSet || p.Origin.Kind == workload.Job && p.Labels[workload.LabelPodIndex] != ""
+}
+
+func (t *template) specOf(p *workload.Pod) shownSpec {
+	if !hasIndex(p) {
+		return t.shown
+	}
+	spec := t.spec
+	if spec.Hostname = path.Base(p.Owner) + "-" + strconv.Itoa(p.Origin.Index); p.Origin.Kind != workload.StatefulSet {
+		return showSpec(spec)
+	}
+	spec.Subdomain, spec.Volumes = p.Service, slices.Clone(spec.Volumes)
+	for _, claim := range slices.Backward(p.Claims) {
+		if name, isOwn := strings.CutSuffix(claim, "-"+p.Name); isOwn {
+			source := corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: claim}}
+			others := slices.DeleteFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == name || v.Name == claim })
+			spec.Volumes = slices.Insert(others, 0, corev1.Volume{Name: name, VolumeSource: source})
+		}
+	}
+	return showSpec(spec)
+}
+
+const manifestPrefix = workload.Prefix + "manifests/"
+
+func describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
+	name, hash, uid := path.Base(p.Owner), p.Origin.Template, kube.UID(p.Owner, p.Origin.Created, "")
+	owner := metav1.OwnerReference{APIVersion: "apps/v1", Kind: string(p.Origin.Kind), Name: name, UID: uid, Controller: new(true), BlockOwnerDeletion: new(true)}
+	if rest, isManifest := strings.CutPrefix(p.Owner, manifestPrefix); isManifest {
+		owner.Kind, _, _ = strings.Cut(rest, "/")
+	}
+	switch owner.Kind {
+	case "Deployment":
+		owner.Kind, owner.Name, owner.UID = "ReplicaSet", name+"-"+hash, kube.UID(p.Owner, p.Origin.Created, hash)
+		meta.Labels = map[string]string{appsv1.DefaultDeploymentUniqueLabelKey: hash}
+	case "ReplicationController":
+		owner.APIVersion = "v1"
+	case "StatefulSet":
+		meta.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: name + "-" + hash}
+	case "DaemonSet":
+		meta.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: hash}
+	case "Job":
+		owner.APIVersion = "batch/v1"
+		meta.Labels = map[string]string{batchv1.ControllerUidLabel: string(uid), "controller-uid": string(uid), batchv1.JobNameLabel: name, "job-name": name}
+	}
+	meta.GenerateName, meta.OwnerReferences = owner.Name+"-", []metav1.OwnerReference{owner}
+	return meta
+}
+
+func (s *stored) metaOfSet() (meta metav1.ObjectMeta) {
+	if s.template == nil {
+		return meta
+	}
+	if meta = s.template.meta; s.Origin.Kind == workload.Job && hasIndex(s.Pod) {
+		meta.Annotations = map[string]string{batchv1.JobCompletionIndexAnnotation: strconv.Itoa(s.Origin.Index)}
+		meta.Labels = union(meta.Labels, meta.Annotations)
+	}
+	return meta
+}

@@ -1,0 +1,169 @@
+// Package podview shows the rows of pods as v1 Pods, and has their subresources and admission.
+package podview
+
+import (
+	"cmp"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// view is safe for concurrent use.
+type view struct {
+	kind   *kube.Type
+	pods   *workload.Pods
+	decode func([]byte) (*workload.Pod, error)
+
+	templates memo[templateKey, *template]
+	bareSpecs memo[bareKey, shownSpec]
+	hosts     memo[rowVersion, []corev1.HostIP]
+}
+
+// Attach gives the type of pods its view, its rules and its subresources.
+func Attach(types kube.Catalog, reg *registry.Registry, store *raftstore.Store, pods *workload.Pods) {
+	t := types.Kind("", "Pod")
+	v := &view{kind: t, pods: pods, decode: workload.NewPodDecoder()}
+	prefixes := []string{keys.Pods, storage.SidePrefix + keys.Pods, keys.ObjectKey(keys.Pods)}
+	t.View = &kube.View{Name: keys.Pods, Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: v.readEntry, Write: v.writeChange}
+	t.Validate = validateWith(t.Validate)
+
+	posts := &actions{v, store}
+	eviction, binding := kube.TypeOf(policyv1.SchemeGroupVersion, &policyv1.Eviction{}, nil), kube.TypeOf(corev1.SchemeGroupVersion, &corev1.Binding{}, nil)
+	eviction.Namespaced, eviction.Answer, binding.Namespaced, binding.Answer = true, posts.evictPod, true, posts.bindPod
+	t.Subresources["eviction"], t.Subresources["binding"] = &kube.Subresource{Posted: eviction}, &kube.Subresource{Posted: binding}
+	t.Subresources[debugSubresource] = &kube.Subresource{Paths: [][]string{{"spec", "ephemeralContainers"}}}
+
+	reg.Mutate = append(reg.Mutate, newClasses(types, reg.Store).admitChange)
+}
+
+// written is the Rest of a pod's side row.
+type written struct {
+	Spec   shownSpec `json:"spec,omitzero"`
+	SpecOf string    `json:"specOf,omitempty"` // hashSpec of the row
+
+	Status   *corev1.PodStatus `json:"status,omitempty"`   // of a client
+	StatusOf string            `json:"statusOf,omitempty"` // markStatus of the row
+}
+
+// stored is all that the store has of a pod.
+type stored struct {
+	*workload.Pod
+	row      raftstore.KV
+	side     storage.Side
+	written  written
+	template *template // nil without a set
+}
+
+func (v *view) readStored(r kube.Reader, name kube.Name) *stored {
+	row, found := r.Get(keys.Pods + name.String())
+	if !found {
+		return nil
+	}
+	p, err := v.decode(row.Value)
+	if err != nil {
+		return nil
+	}
+	s := &stored{Pod: p, row: row, side: storage.ReadSide(r, row, name)}
+	if s.side.Rest != nil && json.Unmarshal(s.side.Rest, &s.written) != nil {
+		s.written = written{}
+	}
+	if p.Origin.Kind != "" {
+		s.template = v.findTemplate(r, p)
+	}
+	return s
+}
+
+func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+	s := v.readStored(r, name)
+	if s == nil {
+		return nil, nil
+	}
+	var applied raftstore.KV
+	if s.template == nil {
+		applied, _ = r.Get(keys.ObjectKey(s.row.Key))
+	}
+	spec, meta, status := v.findSpec(s, applied), s.describeMeta(), describeStatus(s.Pod)
+	if status.QOSClass = spec.QoS; s.Status.Node != "" {
+		if status.ObservedGeneration, status.HostIPs = meta.Generation, v.findHostIPs(r, s.Status.Node); len(status.HostIPs) > 0 {
+			status.HostIP = status.HostIPs[0].IP
+		}
+	}
+	s.overlayStatus(status)
+
+	node, encoded := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node), kube.Encode(status)
+	body := append(make([]byte, 0, len(spec.JSON)+len(encoded)+len(node)+80), `{"apiVersion":"v1","kind":"Pod","spec":`...)
+	if body = append(body, spec.JSON[:len(spec.JSON)-1]...); node != "" {
+		body = append(append(body, `,"nodeName":`...), kube.Encode(node)...)
+	}
+	body = append(append(append(body, `},"status":`...), encoded...), '}')
+	e := kube.NewEntry(meta, max(s.row.Mod, s.side.Revision, applied.Mod), body)
+	e.Fields = map[string]string{
+		"spec.nodeName": node, "spec.restartPolicy": string(cmp.Or(s.Restart, workload.Always)), "spec.hostNetwork": strconv.FormatBool(s.HostNetwork),
+		"spec.schedulerName": spec.Scheduler, "spec.serviceAccountName": cmp.Or(s.ServiceAccount, "default"),
+		"status.phase": string(status.Phase), "status.podIP": status.PodIP, "status.nominatedNodeName": status.NominatedNodeName,
+	}
+	return e, nil
+}
+
+// isGoing is true of a pod that moves too: it comes back as another object.
+func isGoing(p *workload.Pod) bool {
+	return p.Status.Stop == workload.Delete || p.Status.Stop == workload.Move
+}
+
+func (s *stored) describeMeta() *metav1.ObjectMeta {
+	meta, ofSet := new(s.side.Metadata), s.metaOfSet()
+	meta.UID, meta.CreationTimestamp, meta.Generation = types.UID(s.UID()), metav1.NewTime(s.Status.Created), max(meta.Generation, 1)
+	meta.Labels, meta.Annotations = union(ofSet.Labels, s.Labels), union(union(meta.Annotations, ofSet.Annotations), s.Annotations)
+	meta.GenerateName, meta.OwnerReferences = cmp.Or(ofSet.GenerateName, meta.GenerateName), slices.Concat(ofSet.OwnerReferences, meta.OwnerReferences)
+	if isGoing(s.Pod) {
+		grace := cmp.Or(s.Status.Grace, s.GracePeriod())
+		meta.DeletionTimestamp = new(metav1.NewTime(cmp.Or(s.Status.Stopping, s.Status.Created).Add(grace)))
+		meta.DeletionGracePeriodSeconds, meta.Generation = new(int64(grace/time.Second)), meta.Generation+1
+	}
+	return meta
+}
+
+// union may return one of its arguments. The later overrides.
+func union(a, b map[string]string) map[string]string {
+	if len(a) == 0 {
+		return b
+	} else if len(b) > 0 {
+		a = maps.Clone(a)
+		maps.Copy(a, b)
+	}
+	return a
+}
+
+type rowVersion struct {
+	key string
+	mod raftstore.Revision
+}
+
+// findHostIPs makes no new version of a pod when its machine gets another address. The pod is started again then, which does.
+func (v *view) findHostIPs(r kube.Reader, node string) []corev1.HostIP {
+	row, _ := r.Get(keys.Nodes + node)
+	ips, known := v.hosts.get(rowVersion{node, row.Mod})
+	if !known {
+		var info struct{ Status struct{ Addrs []string } }
+		_ = json.Unmarshal(row.Value, &info) // a node that is gone has none
+		for _, addr := range info.Status.Addrs {
+			ips = append(ips, corev1.HostIP{IP: addr})
+		}
+		v.hosts.put(rowVersion{node, row.Mod}, ips, 0)
+	}
+	return ips
+}

@@ -1,0 +1,198 @@
+package podview
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/scheduler"
+)
+
+func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
+	pod := kube.As[corev1.Pod](c.New)
+	if c.Old == nil {
+		return v.createPod(tx, c, pod)
+	}
+	s, key := v.readStored(kube.TxReader{Tx: tx}, c.Name), c.Name.String()
+	var err error
+	if c.Delete == nil {
+		err = v.updatePod(tx, c, s, pod)
+	} else if s.template == nil && !slices.Equal(pod.Finalizers, s.side.Metadata.Finalizers) {
+		s.side.Metadata.Finalizers = pod.Finalizers
+		s.side.PutTx(tx, s.row.Key)
+	}
+	if held := len(pod.Finalizers) > 0; err == nil && s.template == nil && held != s.Status.Held {
+		err = v.pods.HoldTx(tx, key, held)
+	}
+	if err == nil && c.Delete != nil {
+		err = v.pods.DeleteWithinTx(tx, key, graceOf(s.Pod, c.Delete))
+	}
+	if _, gone := tx.Get(s.row.Key); gone != nil {
+		tx.Delete(storage.SidePrefix + s.row.Key)
+	}
+	return err
+}
+
+func graceOf(p *workload.Pod, how *metav1.DeleteOptions) time.Duration {
+	switch seconds := how.GracePeriodSeconds; {
+	case seconds != nil && *seconds < 0:
+		return time.Second
+	case seconds != nil:
+		return time.Duration(min(*seconds, math.MaxInt32)) * time.Second
+	case p.Once: // so a manifest's 0 removes it at once
+		return cmp.Or(p.Status.Grace, p.GracePeriod()).Truncate(time.Second)
+	}
+	return cmp.Or(p.Status.Grace, p.GracePeriod())
+}
+
+// readPod gives the reader only what is the row's business. With a uid it would take the pod for another cluster's.
+func readPod(tx *raftstore.Tx, pod *corev1.Pod) (workload.Pod, []string, error) {
+	row, _ := tx.Get(keys.Settings) // an error of the store also fails the transaction
+	settings, _ := keys.DecodeAgreed(row.Value)
+	meta := metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, Labels: pod.Labels, Annotations: pod.Annotations}
+	return workload.Runtime(settings.Runtime).ReadPod(kube.Encode(&corev1.Pod{TypeMeta: pod.TypeMeta, ObjectMeta: meta, Spec: pod.Spec}))
+}
+
+func warnOfUnread(c *kube.Change, paths []string) {
+	for _, path := range paths {
+		c.Warnings.Addf("%s has no effect in this cluster", path)
+	}
+}
+
+func (v *view) createPod(tx *raftstore.Tx, c *kube.Change, pod *corev1.Pod) error {
+	p, unread, err := readPod(tx, pod)
+	if err != nil {
+		return err
+	}
+	warnOfUnread(c, unread)
+	// The reader has pinned it to that node. The scheduler is to check only what a kubelet would.
+	if p.Once = true; pod.Spec.NodeName != "" {
+		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
+		p.Profile, p.PodAffinity, p.PodAntiAffinity, p.Spread = "", nil, nil, nil
+	}
+	if err = v.pods.PutTx(tx, p.Key(), p); err == nil && len(pod.Finalizers) > 0 {
+		err = v.pods.HoldTx(tx, p.Key(), true)
+	}
+	if err != nil {
+		return err
+	}
+	row, err := v.pods.GetTx(tx, p.Key())
+	putSide(tx, pod.ObjectMeta, written{Spec: showSpec(pod.Spec), SpecOf: hashSpec(row.Value)})
+	return err
+}
+
+// putSide leaves out what the row has.
+func putSide(tx *raftstore.Tx, meta metav1.ObjectMeta, w written) {
+	if meta.DeletionTimestamp != nil {
+		meta.Generation-- // each read adds it
+	}
+	applied, isApplied := meta.Annotations[corev1.LastAppliedConfigAnnotation]
+	if meta.Labels, meta.Annotations, meta.DeletionTimestamp, meta.DeletionGracePeriodSeconds = nil, nil, nil, nil; isApplied {
+		meta.Annotations = map[string]string{corev1.LastAppliedConfigAnnotation: applied}
+	}
+	storage.Side{Metadata: meta, Rest: kube.Encode(w)}.PutTx(tx, keys.Pods+kube.NameOf(&meta).String())
+}
+
+func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev1.Pod) (err error) {
+	old, amendSpec := kube.As[corev1.Pod](c.Old), func(*workload.Pod) {}
+	hasNewSpec := !equality.Semantic.DeepEqual(old.Spec, pod.Spec)
+	if hasNewSpec {
+		if amendSpec, err = planAmendment(tx, c, old, pod); err != nil {
+			return err
+		}
+	}
+	s.dropMetaOfSet(c, &pod.ObjectMeta)
+	err = v.pods.AmendTx(tx, s.Key(), func(p *workload.Pod) {
+		amendSpec(p)
+		p.Labels, p.Annotations = pod.Labels, maps.Clone(pod.Annotations)
+		delete(p.Annotations, corev1.LastAppliedConfigAnnotation)
+	})
+	if err != nil {
+		return err
+	}
+	if hasNewSpec {
+		row, err := v.pods.GetTx(tx, s.Key())
+		if err != nil {
+			return err
+		}
+		if s.written.Spec, s.written.SpecOf, s.written.StatusOf = showSpec(pod.Spec), hashSpec(row.Value), ""; s.Status.Node != "" {
+			s.written.Spec.Node = "" // it may move
+		}
+	}
+	hasNewStatus := !equality.Semantic.DeepEqual(old.Status, pod.Status)
+	if hasNewStatus {
+		s.written.Status, s.written.StatusOf = &pod.Status, markStatus(&s.Status)
+	}
+	putSide(tx, pod.ObjectMeta, s.written)
+	if hasNewStatus && s.template != nil && !s.Finished() && pod.Status.Phase == corev1.PodFailed {
+		return v.pods.DeleteTx(tx, s.Key()) // so that its set replaces it
+	} else if old.Status.Phase != pod.Status.Phase {
+		c.Warnings.Addf("status.phase is shown as written until the pod's node next reports, and has no effect on the pod")
+	}
+	return nil
+}
+
+// dropMetaOfSet takes out what each read adds, and what a set's pod cannot have.
+func (s *stored) dropMetaOfSet(c *kube.Change, meta *metav1.ObjectMeta) {
+	if s.template == nil {
+		return
+	}
+	ofSet := s.metaOfSet()
+	drop := func(from, added, ofRow map[string]string) {
+		for key, value := range added {
+			if now, isKept := from[key]; !isKept {
+				c.Warnings.Addf("%s follows from the pod's set, and stays", key)
+			} else if now == value && ofRow[key] != value {
+				delete(from, key)
+			}
+		}
+	}
+	drop(meta.Labels, ofSet.Labels, s.Labels)
+	drop(meta.Annotations, ofSet.Annotations, s.Annotations)
+	isSet := func(o metav1.OwnerReference) bool { return o.UID == ofSet.OwnerReferences[0].UID }
+	if !slices.ContainsFunc(meta.OwnerReferences, isSet) {
+		c.Warnings.Addf("the pod stays with its set, whatever metadata.ownerReferences says")
+	}
+	if len(meta.Finalizers) > 0 {
+		c.Warnings.Addf("metadata.finalizers of a set's pod have no effect in this cluster")
+	}
+	meta.OwnerReferences = slices.DeleteFunc(meta.OwnerReferences, func(o metav1.OwnerReference) bool { return isSet(o) || o.Controller != nil && *o.Controller })
+}
+
+// planAmendment applies only the difference of two specs, since the row may have more than they can say.
+func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func(*workload.Pod), error) {
+	before, knownUnread, _ := readPod(tx, old) // the next has its faults too
+	after, unread, err := readPod(tx, pod)
+	warnOfUnread(c, slices.DeleteFunc(unread, func(path string) bool { return slices.Contains(knownUnread, path) }))
+	return func(p *workload.Pod) {
+		if p.Image = after.Image; after.Deadline != before.Deadline {
+			p.Deadline = after.Deadline
+		}
+		for _, list := range [][]workload.Container{p.Init, p.Containers} {
+			for i := range list {
+				wanted, _ := after.FindContainer(list[i].Name)
+				list[i].Image = cmp.Or(wanted.Image, list[i].Image)
+			}
+		}
+		p.Tolerations = append(p.Tolerations, missingFrom(before.Tolerations, after.Tolerations)...)
+		for _, added := range after.Debug {
+			if _, had := before.FindContainer(added.Name); !had {
+				p.Debug = append(p.Debug, added)
+			}
+		}
+		if len(p.Gates) > 0 {
+			p.Gates, p.NodeSelector, p.NodeAffinity, p.PreferNodes = after.Gates, after.NodeSelector, after.NodeAffinity, after.PreferNodes
+		}
+	}, err
+}

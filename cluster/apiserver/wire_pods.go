@@ -1,0 +1,12 @@
+package apiserver
+
+import (
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodeview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
+)
+
+func (w *wiring) wirePods() error {
+	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods)
+	w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
+	return nil
+}
