@@ -81,6 +81,7 @@ type nodeWiring interface {
 	leader() string
 	stats() Stats
 	latestEvents() []Event
+	followEvents(context.Context, func(Event) bool) error
 	handler() http.Handler
 	mayLead() bool
 	clearPods() error

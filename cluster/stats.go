@@ -1,6 +1,8 @@
 package cluster
 
 import (
+	"context"
+	"iter"
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
@@ -157,5 +159,21 @@ func statsOf[Part, S any](part *Part, stats func(*Part) S) *S {
 
 // Events returns the latest events since Open, at most 1,000, the oldest first.
 func (n *Node) Events() []Event { return n.wiring.latestEvents() }
+
+// WatchEvents yields what [Node.Events] returns, and then each later event. A receiver that is more than 1,000 behind misses some, and
+// delays nobody. The last pair is an error: ctx's, or why the node stopped.
+func (n *Node) WatchEvents(ctx context.Context) iter.Seq2[Event, error] {
+	return func(yield func(Event, error) bool) {
+		if err := n.wiring.followEvents(ctx, func(e Event) bool { return yield(e, nil) }); err != nil {
+			yield(Event{}, err)
+		}
+	}
+}
+
+func (w *wiring) followEvents(ctx context.Context, yield func(Event) bool) error {
+	ctx, cancel := w.untilStopped(ctx)
+	defer cancel()
+	return w.events.Follow(ctx, yield)
+}
 
 func (w *wiring) latestEvents() []Event { return w.events.Latest() }

@@ -10,4 +10,5 @@ type Event struct {
 	Reason  string    `json:"reason"`            // one word, such as Placed, Ready, Restarted or Down
 	Message string    `json:"message,omitempty"` // for people
 	Warning bool      `json:"warning,omitempty"`
+	UID     string    `json:"uid,omitempty"` // of a pod that has a row: see workload.Pod.UID
 }

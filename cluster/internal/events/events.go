@@ -24,6 +24,7 @@ type Log struct {
 	ring     []state.Event
 	total    uint64
 	warnings uint64
+	changed  chan struct{} // closed at the next event; nil while nobody waits
 }
 
 // Latest returns at most 1,000 events, the oldest first.
@@ -54,6 +55,39 @@ func (l *Log) Record(e state.Event) {
 	if l.total++; e.Warning {
 		l.warnings++
 	}
+	if l.changed != nil {
+		close(l.changed)
+		l.changed = nil
+	}
+}
+
+// Follow calls yield for the events of the ring and for each later one, until that returns false or ctx ends, whose cause it returns.
+func (l *Log) Follow(ctx context.Context, yield func(state.Event) bool) error {
+	for next := uint64(0); ctx.Err() == nil; {
+		if e, changed := l.takeEvent(&next); changed != nil {
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+		} else if !yield(e) {
+			return nil
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// takeEvent returns the first that the ring has from a number on, and advances that. If there is none, it returns what to wait for.
+func (l *Log) takeEvent(next *uint64) (_ state.Event, changed <-chan struct{}) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if n := max(*next, l.total-uint64(len(l.ring))); n < l.total {
+		*next = n + 1
+		return l.ring[n%maxEvents], nil
+	}
+	if l.changed == nil {
+		l.changed = make(chan struct{})
+	}
+	return state.Event{}, l.changed
 }
 
 // PodState is what RecordPod needs of a pod's previous version. It is comparable, and without Placement most pods have the same.
@@ -64,24 +98,36 @@ type PodState struct {
 	Message       string
 	Restarts      int
 	Placed, Ready bool
+	Started       bool
 }
 
 // StateOf returns the state of a pod.
 func StateOf(p *workload.Pod) PodState {
 	s := &p.Status
-	return PodState{s.Placement, s.Phase, s.Stop, s.Message, s.Restarts, s.Node != "", s.Ready}
+	return PodState{s.Placement, s.Phase, s.Stop, s.Message, s.Restarts, s.Node != "", s.Ready, !s.Started.IsZero() || p.Finished() && s.Exit != nil && !s.Exit.Started.IsZero()}
 }
 
-// RecordPod records the most telling difference between two versions of a pod. before is zero for a new one, and p nil for one that is gone.
+// RecordPod records that a pod was placed or has started, and the most telling other difference between two of its versions. before is
+// zero for a new one, and p nil for one that is gone.
 func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
-	var s workload.PodStatus
-	if p != nil {
-		s = p.Status
+	if p == nil {
+		l.Record(state.Event{Object: "pod " + key, Reason: "Deleted"})
+		return
+	}
+	record := func(e state.Event) {
+		e.Object, e.UID = "pod "+key, p.UID()
+		l.Record(e)
+	}
+	s := &p.Status
+	isPlaced := s.Node != "" && s.Placement != before.Placement
+	if isPlaced {
+		record(state.Event{Reason: "Placed", Message: "on " + s.Node})
+	}
+	if StateOf(p).Started && (isPlaced || !before.Started) {
+		record(state.Event{Reason: "Started", Message: "on " + s.Node})
 	}
 	e := state.Event{Message: s.Message}
 	switch {
-	case p == nil:
-		e.Reason = "Deleted"
 	case p.Finished() && s.Phase != before.Phase && s.Exit != nil:
 		e.Reason, e.Message, e.Warning = string(s.Phase), s.Exit.Message, s.Phase == workload.Failed
 	case s.Stop != "" && s.Stop != before.Stop:
@@ -94,8 +140,6 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 		e.Reason, e.Message, e.Warning = "Restarted", s.Exit.Message, true
 	case s.Ready && !before.Ready:
 		e.Reason, e.Message = "Ready", "on "+s.Node
-	case s.Placement != before.Placement:
-		e.Reason, e.Message = "Placed", "on "+s.Node
 	case s.Message == before.Message || s.Message == "":
 		return
 	case s.Node == "":
@@ -103,8 +147,7 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 	default:
 		e.Reason, e.Warning = "NotReady", true
 	}
-	e.Object = "pod " + key
-	l.Record(e)
+	record(e)
 }
 
 // RecordNode records the most telling difference between two versions of a node.

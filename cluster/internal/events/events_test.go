@@ -1,8 +1,10 @@
 package events
 
 import (
+	"strconv"
 	"testing"
 
+	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
@@ -14,5 +16,28 @@ func TestEvictedKeepsItsReason(t *testing.T) {
 		&workload.Pod{Status: workload.PodStatus{Message: "0/3 nodes"}})
 	if len(l.ring) != 1 || l.ring[0].Reason != "Evicted" || l.ring[0].Message != "it has filled the disk" {
 		t.Errorf("%+v", l.ring)
+	}
+}
+
+func TestFollowSkipsWhatTheRingHasLost(t *testing.T) {
+	var l Log
+	record := func(from, to int) {
+		for i := from; i < to; i++ {
+			l.Record(state.Event{Message: strconv.Itoa(i)})
+		}
+	}
+	record(0, 1)
+	var got []string
+	err := l.Follow(t.Context(), func(e state.Event) bool {
+		switch got = append(got, e.Message); e.Message {
+		case "0":
+			record(1, 1500)
+		case "1499":
+			go record(1500, 1501)
+		}
+		return e.Message != "1500"
+	})
+	if err != nil || len(got) != 1002 || got[1] != "500" {
+		t.Errorf("%d events, from %q: %v", len(got), got[:2], err)
 	}
 }
