@@ -3,6 +3,10 @@ package apiserver
 import (
 	"context"
 
+	discoveryv1 "k8s.io/api/discovery/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/endpoints"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/eventlog"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
 )
 
@@ -13,5 +17,18 @@ func (w *wiring) wireRows() error {
 	w.types, prefixes = rowview.Install(w.types, &w.node.Tables)
 	w.controllers["creation times"] = func(ctx context.Context) error { return rowview.Stamp(ctx, store, prefixes...) }
 
+	written, err := w.node.Kind("Endpoints")
+	if err != nil {
+		return err
+	}
+	endpoints.Install(w.types.Kind("", "Endpoints").View, w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View)
+	if tracker := w.node.Endpoints; tracker != nil {
+		w.controllers["endpoints"] = endpoints.Config{Store: store, Services: tracker.Watch, Written: written.Prefix}.Copy
+	}
+
+	events := w.types.Kind("", "Event").View
+	eventlog.Install(events)
+	w.controllers["events"] = eventlog.Config{Store: store, Events: w.node.WatchEvents}.Record
+	w.controllers["expiry of events"] = func(ctx context.Context) error { return eventlog.Expire(ctx, store, events) }
 	return nil
 }

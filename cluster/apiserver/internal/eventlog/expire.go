@@ -1,0 +1,101 @@
+package eventlog
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/internal/chans"
+	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+const (
+	lifetime      = time.Hour
+	sweepInterval = 5 * time.Minute
+	rowsPerWrite  = 512
+)
+
+// Expire deletes the rows of a view that have not changed for an hour, until ctx ends or it fails. It goes by the revision that the
+// store had then, so it needs no times from clients, and no lease.
+func Expire(ctx context.Context, store *raftstore.Store, v *kube.View) error {
+	marks := []raftstore.Revision{store.Revision()}
+	for retry.Sleep(ctx, sweepInterval) {
+		if marks = append(marks, store.Revision()); len(marks) <= int(lifetime/sweepInterval) {
+			continue
+		}
+		for _, prefix := range v.Prefixes {
+			if err := deleteThrough(ctx, store, prefix, marks[0]); err != nil {
+				return err
+			}
+		}
+		marks = marks[1:]
+	}
+	return ctx.Err()
+}
+
+func deleteThrough(ctx context.Context, store *raftstore.Store, prefix string, last raftstore.Revision) error {
+	var expired []string
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: prefix, KeysOnly: true}, raftstore.Local()) {
+		if err != nil {
+			return err
+		} else if kv.Mod <= last {
+			expired = append(expired, kv.Key)
+		}
+	}
+	for keys := range slices.Chunk(expired, rowsPerWrite) {
+		if _, err := store.Update(ctx, func(tx *raftstore.Tx) error {
+			for _, key := range keys {
+				if kv, err := tx.Get(key); err == nil && kv.Mod <= last {
+					tx.Delete(key)
+				}
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// followNamespaces has the events of a namespace go with it.
+func (w *recorder) followNamespaces(ctx context.Context) error {
+	for ev, err := range w.Store.Watch(ctx, raftstore.Range{Prefix: schema.Namespaces, KeysOnly: true}, raftstore.Local()) {
+		if err != nil {
+			return err
+		} else if ev.Op == clusterparts.Delete {
+			w.mu.Lock()
+			w.due.gone = append(w.due.gone, strings.TrimPrefix(ev.Key, schema.Namespaces))
+			w.mu.Unlock()
+			chans.Signal(w.wake)
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+func (w *recorder) dropNamespaces(ctx context.Context, gone []string) error {
+	for row, err := range w.Store.Range(ctx, raftstore.Range{Prefix: batchPrefix}) {
+		if err != nil {
+			return err
+		}
+		kept := make([]byte, 0, len(row.Value))
+		for line := range bytes.Lines(row.Value) {
+			if namespace, _, _ := bytes.Cut(line, []byte("/")); slices.Contains(gone, string(namespace)) {
+				line = []byte("\n")
+			}
+			kept = append(kept, line...)
+		}
+		if len(kept) < len(row.Value) {
+			if _, err := w.Store.Put(ctx, row.Key, kept, raftstore.IfRevision(row.Mod)); err != nil && !errors.Is(err, raftstore.ErrConflict) {
+				return err
+			}
+		}
+	}
+	return nil
+}
