@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"io"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
