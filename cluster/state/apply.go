@@ -38,7 +38,8 @@ type Applied struct {
 // object replaces its row; no fields are merged. One with only a generateName is named by that and a hash of its content.
 //
 //	Deployment, ReplicaSet, StatefulSet, DaemonSet,    Tables.Manifests; see workload.FromManifest
-//	Job, CronJob, HorizontalPodAutoscaler
+//	Job, CronJob, HorizontalPodAutoscaler,
+//	ReplicationController
 //	Pod, PersistentVolumeClaim, PodDisruptionBudget    Tables.Pods, Claims and Budgets
 //	PersistentVolume, StorageClass                     Tables.PersistentVolumes and StorageClasses
 //	Service, EndpointSlice, Namespace                  Tables.Services, Slices and Namespaces

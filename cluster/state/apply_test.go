@@ -126,6 +126,7 @@ func joinSamples(parts ...kindSamples) kindSamples {
 var samples = joinSamples(routeSamples, kindSamples{
 	"Deployment":              {"spec: {EXTRA " + selected + "}", "replica"},
 	"ReplicaSet":              {"spec: {EXTRA " + selected + "}", "Replicas"},
+	"ReplicationController":   {"spec: {EXTRA template: {metadata: {labels: {app: a}}, spec: {containers: [{name: c}]}}}", "replica"},
 	"StatefulSet":             {"spec: {EXTRA " + selected + "}", "servicename"},
 	"DaemonSet":               {"spec: {EXTRA " + selected + "}", "updateStrategi"},
 	"Job":                     {"spec: {EXTRA " + jobSpec + "}", "completion"},

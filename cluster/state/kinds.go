@@ -42,6 +42,7 @@ func (t *Tables) openKinds(f tableFactory) []Kind {
 	return slices.Concat([]Kind{
 		f.newKind("apps/v1", "Deployment", namespaced, workloads),
 		f.newKind("apps/v1", "ReplicaSet", namespaced, workloads),
+		f.newKind("v1", "ReplicationController", namespaced, workloads),
 		f.newKind("apps/v1", "StatefulSet", namespaced, workloads),
 		f.newKind("apps/v1", "DaemonSet", namespaced, workloads),
 		f.newKind("batch/v1", "Job", namespaced, workloads),

@@ -107,7 +107,7 @@ func (s *Set) omitsReplicas() bool {
 func (r *plan) wantedReplicas() int {
 	a, m, now := r.set.Autoscale, &r.status.Memory, r.in.Now
 	if a == nil {
-		m.Evaluated, m.Unscaled, m.Recommendations, m.Scalings = time.Time{}, "", nil, nil
+		m.Evaluated, m.Unscaled, m.Recommendations, m.Scalings, m.Current = time.Time{}, "", nil, nil, nil
 		if r.set.omitsReplicas() {
 			return max(r.presentReplicas(), 1)
 		}
@@ -122,7 +122,7 @@ func (r *plan) wantedReplicas() int {
 	}
 	wanted := min(max(current, a.Min), a.Max)
 	if a.isDue(r.in.Status, now) {
-		if m.Evaluated = now; wanted == current {
+		if m.Evaluated, m.Current = now, r.summarizeReadings(current); wanted == current {
 			wanted = r.evaluateAutoscale(current)
 		}
 	}
@@ -132,6 +132,33 @@ func (r *plan) wantedReplicas() int {
 	r.status.Message = m.Unscaled
 	r.planAgainAt(m.Evaluated.Add(a.effectivePeriod()))
 	return wanted
+}
+
+// summarizeReadings returns Memory.Current.
+func (r *plan) summarizeReadings(replicas int) (all []Target) {
+	const limit = 1e15 // so that a sum is finite, which JSON needs
+	for _, t := range r.set.Autoscale.Targets {
+		readings, sum, pods := r.in.Readings[t.Metric], 0.0, 0
+		if readings.Set != nil {
+			sum, pods = *readings.Set, max(replicas, 1)
+		} else {
+			r.pods.active.Scan(func(number int) bool {
+				if value, ok := readings.Pods[r.pods.byNumber[number].Name]; ok {
+					sum, pods = sum+value, pods+1
+				}
+				return true
+			})
+		}
+		if pods == 0 || !(math.Abs(sum) < limit) {
+			continue
+		}
+		met := Target{Metric: t.Metric, Value: sum, PerPod: sum / float64(pods)}
+		if request := r.set.Pod.Requests[t.Metric]; request > 0 {
+			met.Utilization = int(min(met.PerPod*100/float64(request), math.MaxInt32))
+		}
+		all = append(all, met)
+	}
+	return all
 }
 
 func (r *plan) evaluateAutoscale(current int) int {

@@ -65,6 +65,7 @@ func admitBudget(_ *raftstore.Tx, key string, _, b *Budget) error {
 // exceed a budget. It is safe for concurrent use.
 type budgetLedger struct {
 	allowances watch.Set[scheduler.Budget]
+	counts     watch.Set[budgetCounts]
 
 	untilFirstBudget context.Context
 	noteBudget       context.CancelFunc
@@ -228,6 +229,7 @@ func (l *budgetLedger) observeBudget(key string, budget *Budget) {
 			l.budgetsByOwner.setEntry(owner, old, false)
 		}
 		l.allowances.Delete(old.Key(), 0)
+		l.counts.Delete(old.Key(), 0)
 	}
 	if budget == nil || budget.Selector == nil {
 		return
@@ -299,8 +301,18 @@ func (l *budgetLedger) countExpected(b *budgetTally) (expected int) {
 	return expected
 }
 
+type budgetCounts struct{ healthy, needed, expected int }
+
+func (l *budgetLedger) countBudget(b *budgetTally) budgetCounts {
+	return budgetCounts{b.healthy, b.healthy - l.surplusOf(b), l.countExpected(b)}
+}
+
 func (l *budgetLedger) publishAllowance(b *budgetTally) {
-	allowed := int32(max(l.surplusOf(b), 0))
+	counts := l.countBudget(b)
+	if old, ok := l.counts.Get(b.Key()); !ok || old != counts {
+		l.counts.Put(b.Key(), counts, 0)
+	}
+	allowed := int32(max(counts.healthy-counts.needed, 0))
 	if old, ok := l.allowances.Get(b.Key()); !ok || old.Allowed != allowed {
 		l.allowances.Put(b.Key(), scheduler.Budget{Namespace: b.Namespace, Name: b.Name, Selector: b.Selector, Allowed: allowed}, 0)
 	}

@@ -121,7 +121,8 @@ func runControllers(ctx context.Context, cfg Config, manifests Controller) error
 		stop(err)
 	} else {
 		caches.ledger.allowances.Sync(0)
-		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage), ControllerFunc(bindClaims)}, cfg.Controllers...) {
+		caches.ledger.counts.Sync(0)
+		for _, c := range append([]Controller{setOwner(), manifests, ControllerFunc(collectGarbage), ControllerFunc(bindClaims), ControllerFunc(reportBudgets)}, cfg.Controllers...) {
 			wg.Go(func() { env.superviseController(running, c) })
 		}
 	}

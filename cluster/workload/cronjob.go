@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -11,6 +12,9 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/robfig/cron/v3"
 )
+
+// AnnotationCronJob is among the Annotations of a job that a CronJob has started, and has that one's name.
+const AnnotationCronJob = "clusterparts.github.io/cron-job"
 
 // maxClockSetBack is how long a CronJob waits for the time of its last job to come again, after the clock was set back. Beyond
 // that, the clock is taken to have been wrong.
@@ -90,8 +94,27 @@ func (r *plan) sortOutJobs() (running []string) {
 			r.out.DeleteJobs = append(r.out.DeleteJobs, name)
 		}
 	}
-	s.Active = len(running)
+	s.Active, s.Jobs = len(running), nil
+	for _, name := range names {
+		s.noteJob(name, jobs[name])
+	}
 	return running
+}
+
+// maxListed keeps a status well within a transaction.
+const maxListed = 1000
+
+func (s *Status) noteJob(name string, job Status) {
+	if job.State == Complete {
+		s.LastSuccess = laterOf(s.LastSuccess, job.Finished)
+	}
+	if job.Created == 0 || !job.Finished.IsZero() || len(s.Jobs) == maxListed {
+		return
+	}
+	if s.Jobs == nil {
+		s.Jobs = map[string]raftstore.Revision{}
+	}
+	s.Jobs[name] = job.Created
 }
 
 // findScheduledTimes returns the last time in (after, now] and the first one after now. Each is zero if there is none.
@@ -127,9 +150,11 @@ func (r *plan) createScheduledJob(at time.Time) {
 
 // makeJob returns a job of a CronJob, whose row is given.
 func (s *Set) makeJob(owner string, created raftstore.Revision) Set {
+	written := cmp.Or(s.converted, &conversion{})
 	return Set{
 		Kind: Job, Pod: s.Pod, Manifest: s.Manifest, Owner: owner, OwnerCreated: created,
 		Completions: s.Completions, Parallelism: s.Parallelism, Indexed: s.Indexed, Retries: s.Retries,
-		Backoff: s.Backoff, Deadline: s.Deadline, TTL: s.TTL,
+		Backoff: s.Backoff, Deadline: s.Deadline, TTL: s.TTL, Policy: s.Policy, Labels: written.jobLabels,
+		Annotations: withEntry(written.jobAnnotations, AnnotationCronJob, path.Base(owner)),
 	}
 }

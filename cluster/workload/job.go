@@ -6,17 +6,23 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
 )
 
 const maxJobBackoff = 10 * time.Minute
 
 // jobIndexes tracks which completion indexes of a Job have a pod that runs or has succeeded.
 type jobIndexes struct {
-	pods    map[int]int // how many, by index
-	covered intSet      // the keys of pods
+	pods      map[int]int // how many, by index
+	covered   intSet      // the keys of pods
+	succeeded [][2]int    // in runs; it only grows, since such a pod goes only into Memory.Indexes
 }
 
 func (x *jobIndexes) tallyJobPod(p *indexedPod, added bool) {
+	if added && p.Status.Phase == Succeeded {
+		x.succeeded = addToRuns(x.succeeded, p.Origin.Index)
+	}
 	if p.isActive() || p.Status.Phase == Succeeded || p.AtMostOne && !p.Finished() {
 		i := p.Origin.Index
 		if x.pods[i] += signOf(added); x.pods[i] == 0 {
@@ -33,6 +39,7 @@ func (r *plan) planJob() {
 	s.Succeeded += s.Memory.Succeeded
 	s.Failed += s.Memory.Failed
 	r.removeDiscardedPods()
+	r.applyJobPolicy()
 	r.rememberRemovedPods()
 	if s.Finished.IsZero() {
 		if before.State == Paused {
@@ -45,7 +52,7 @@ func (r *plan) planJob() {
 	}
 	if s.State = Complete; s.Memory.Failure != "" {
 		s.State = JobFailed
-	} else if s.Succeeded < s.Replicas {
+	} else if s.Succeeded < s.Replicas && s.Reason != reasonSuccessPolicy {
 		s.Message = fmt.Sprintf("it had ended before Completions became %d", s.Replicas)
 	}
 	if end := s.Finished.Add(r.set.TTL); r.set.TTL > 0 {
@@ -60,7 +67,7 @@ func (r *plan) rememberRemovedPods() {
 	m := &r.status.Memory
 	for _, p := range r.out.Delete {
 		if p.Status.Phase == Failed {
-			m.Failed++
+			r.rememberFailure(&p)
 			continue
 		}
 		if m.Succeeded++; r.set.Indexed {
@@ -85,10 +92,13 @@ func addToRuns(runs [][2]int, n int) [][2]int {
 
 func (r *plan) advanceJob() {
 	s := r.status
-	if s.Memory.Failure == "" {
-		s.Memory.Failure = r.findJobFailure()
+	if !s.isDecided() {
+		s.Reason, s.Memory.Failure = r.findJobFailure()
 	}
-	ending := s.Memory.Failure != "" || s.Succeeded >= s.Replicas && s.Active == 0
+	if !s.isDecided() && r.meetsSuccessRule() {
+		s.Reason = reasonSuccessPolicy
+	}
+	ending := s.isDecided() || s.Succeeded >= s.Replicas && s.Active == 0
 	wanted := countOrDefault(r.set.Parallelism, 1)
 	switch {
 	case ending && s.Active+s.Stopping == 0:
@@ -115,21 +125,24 @@ func (r *plan) advanceJob() {
 	if r.set.Pod.AtMostOne {
 		missing -= s.Stopping
 	}
-	if missing > 0 && !r.backsOff() {
+	if missing > 0 && (r.set.Policy.countsByIndex() || !r.backsOff()) {
 		r.createJobPods(missing)
 	}
 }
 
-// findJobFailure returns why the job fails, or "".
-func (r *plan) findJobFailure() string {
+// isDecided reports whether a Job ends, whatever its pods still do.
+func (s *Status) isDecided() bool { return s.Reason != "" || s.Memory.Failure != "" }
+
+// findJobFailure returns why the job fails, or nothing.
+func (r *plan) findJobFailure() (word, text string) {
 	s, set := r.status, r.set
 	switch end := s.Started.Add(set.Deadline); {
 	case s.Cancelled:
-		return "it was cancelled"
+		return "Cancelled", "it was cancelled"
 	case s.Failed > set.Retries:
-		return fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed, "pod"), set.Retries, r.describeLastFailure())
+		return "BackoffLimitExceeded", fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed, "pod"), set.Retries, r.describeLastFailure())
 	case set.Pod.Restart == OnFailure && s.Failed+r.pods.restarts > set.Retries:
-		return fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed+r.pods.restarts, "run"), set.Retries, r.describeLastRun())
+		return "BackoffLimitExceeded", fmt.Sprintf("%s failed, and Retries is %d%s", pluralize(s.Failed+r.pods.restarts, "run"), set.Retries, r.describeLastRun())
 	case set.Deadline == 0 || set.Paused:
 	case r.in.Now.Before(end):
 		r.planAgainAt(end)
@@ -138,9 +151,9 @@ func (r *plan) findJobFailure() string {
 		if trouble := r.describeTroubledPod(); reason == "" && trouble != "" { // a pod that never ran goes, and its message with it
 			reason = "; " + trouble
 		}
-		return fmt.Sprintf("it ran longer than its Deadline of %v%s", set.Deadline, cmp.Or(reason, r.describeLastFailure()))
+		return "DeadlineExceeded", fmt.Sprintf("it ran longer than its Deadline of %v%s", set.Deadline, cmp.Or(reason, r.describeLastFailure()))
 	}
-	return ""
+	return "", ""
 }
 
 func (r *plan) describeLastFailure() (text string) {
@@ -201,7 +214,10 @@ func (r *plan) backsOff() bool {
 func (r *plan) createJobPods(n int) {
 	for index := 0; n > 0; n, index = n-1, index+1 {
 		if r.set.Indexed {
-			if index = r.firstOpenIndex(index); index >= r.set.Completions {
+			for index = r.firstOpenIndex(index); r.barred[index]; {
+				index = r.firstOpenIndex(index + 1)
+			}
+			if index >= r.set.Completions {
 				return
 			}
 		}
@@ -215,6 +231,9 @@ func (r *plan) createJobPods(n int) {
 		if r.set.Indexed {
 			p.Origin.Index, p.Labels[LabelPodIndex] = index, strconv.Itoa(index)
 			p.Env = withEntry(p.Env, "JOB_COMPLETION_INDEX", strconv.Itoa(index))
+			if name := r.ref.Name + "-" + strconv.Itoa(index); r.set.Manifest != nil && manifest.DNSLabel(name) == "" {
+				p.Hostname = cmp.Or(p.Hostname, name)
+			}
 		}
 	}
 }

@@ -15,12 +15,12 @@ import (
 
 var workloadVersions = map[string][]string{
 	"Deployment": {"apps/v1"}, "ReplicaSet": {"apps/v1"}, "StatefulSet": {"apps/v1"}, "DaemonSet": {"apps/v1"},
-	"Job": {"batch/v1"}, "CronJob": {"batch/v1"},
+	"Job": {"batch/v1"}, "CronJob": {"batch/v1"}, "ReplicationController": {"v1"},
 }
 
-// FromManifest converts the JSON manifest of a Deployment, ReplicaSet, StatefulSet, DaemonSet, Job or CronJob, with the defaults
-// of Kubernetes' API server. A ReplicaSet becomes a Deployment, so a new template replaces its pods. A manifest without
-// replicas begins with one pod, and keeps the number that it has later.
+// FromManifest converts the JSON manifest of a Deployment, ReplicaSet, ReplicationController, StatefulSet, DaemonSet, Job or CronJob,
+// with the defaults of Kubernetes' API server. The second and third become a Deployment, so a new template replaces their pods. A
+// manifest without replicas begins with one pod, and keeps the number that it has later.
 //
 // Set.Pod has the first container as its main one, and the requests of all. A container's Command is command and args. A
 // variable from the field metadata.name, metadata.namespace, status.podIP or spec.nodeName becomes $(POD_NAME), $(POD_NAMESPACE),
@@ -32,7 +32,7 @@ var workloadVersions = map[string][]string{
 // or its result is given to [Plan]. The caller may change Set.Pod. A Set that is stored as JSON, as in Tables.Sets, counts as
 // written field by field.
 //
-// Set.Unread has the paths of the fields that take no effect, such as podFailurePolicy and any unknown field; and of those that are in
+// Set.Unread has the paths of the fields that take no effect, such as managedBy and any unknown field; and of those that are in
 // Set.Pod but are up to the runner, such as further containers, volumes other than claims, and securityContext. See [Runtime].
 // Status and the metadata that an API server writes are not listed. The error joins
 // a *clusterparts.FieldError, with Kubernetes' path, for each invalid field, and for an unknown one that is one letter away from
@@ -67,7 +67,7 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 	switch r.kind {
 	case "Deployment":
 		r.readDeployment(spec, &s)
-	case "ReplicaSet":
+	case "ReplicaSet", "ReplicationController":
 		s.Kind, s.Replicas, s.ProgressDeadline = Deployment, spec.takeInt("replicas", 1, 0, maxPods), -1
 		r.readSelectedTemplate(spec, &s)
 	case "StatefulSet":
@@ -113,6 +113,13 @@ func (r *manifestReader) readTemplate(spec jsonObject, s *Set) {
 func (r *manifestReader) readSelectedTemplate(spec jsonObject, s *Set) {
 	s.MinReady = spec.takeSeconds("minReadySeconds", 0)
 	r.readTemplate(spec, s)
+	if r.kind == "ReplicationController" && spec.isPresent() {
+		labels := spec.takeLabels("selector")
+		if len(labels) == 0 {
+			labels = s.Pod.Labels
+		}
+		spec.fields["selector"] = map[string]any{"matchLabels": labels}
+	}
 	spec.requireFields("selector")
 	selector := spec.takeSelector("selector")
 	if selector != nil && len(selector.Requirements()) == 0 {
@@ -229,7 +236,12 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	s.Indexed = takeOneOf(spec, "completionMode", "NonIndexed", "Indexed") == "Indexed"
 	s.Deadline, s.TTL = spec.takeTimeLimit("activeDeadlineSeconds"), spec.takeTimeLimit("ttlSecondsAfterFinished")
 	s.Retries = 6
-	if spec.hasField("backoffLimitPerIndex") { // Kubernetes then has no overall limit, which alone would retry for ever
+	if spec.dropIfEqual("podReplacementPolicy", "TerminatingOrFailed"); spec.hasField("podFailurePolicy") {
+		spec.dropIfEqual("podReplacementPolicy", "Failed") // the default there
+	}
+	if r.readJobPolicy(spec, s); s.Policy.countsByIndex() {
+		s.Retries = math.MaxInt32
+	} else if spec.hasField("backoffLimitPerIndex") { // in a stored row with a faulty policy, which is not to retry for ever
 		spec.dropIfEqual("backoffLimit", math.MaxInt32)
 		spec.markUnread("backoffLimitPerIndex")
 		perIndex := spec.takeInt("backoffLimitPerIndex", 0, 0, math.MaxInt32)
@@ -241,9 +253,6 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	}
 	spec.dropIfEqual("suspend", false)
 	spec.dropIfEqual("managedBy", "kubernetes.io/job-controller")
-	if spec.dropIfEqual("podReplacementPolicy", "TerminatingOrFailed"); spec.hasField("podFailurePolicy") {
-		spec.dropIfEqual("podReplacementPolicy", "Failed") // the default there
-	}
 }
 
 func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
@@ -256,8 +265,14 @@ func (r *manifestReader) readCronJob(spec jsonObject, s *Set) {
 	s.KeepSucceeded = spec.takeCount("successfulJobsHistoryLimit", 3, math.MaxInt32)
 	s.KeepFailed = spec.takeCount("failedJobsHistoryLimit", 1, math.MaxInt32)
 	if job := spec.takeObject("jobTemplate"); job.isPresent() {
-		job.takeObject("metadata").dropFields("name", "namespace", "creationTimestamp", "labels", "annotations") // a Set has none
 		r.readJob(job.takeObject("spec"), s)
+		meta := job.takeObject("metadata")
+		var labels, annotations map[string]string
+		read := func(o jsonObject) { labels, annotations = o.takeLabels("labels"), o.takeStringMap("annotations") }
+		if meta.readLearntFields(read, "labels", "annotations") && s.converted != nil {
+			s.converted.jobLabels, s.converted.jobAnnotations = labels, annotations
+		}
+		meta.dropFields("name", "namespace", "creationTimestamp")
 	}
 }
 

@@ -23,9 +23,9 @@ const (
 
 func isAutoscalerKey(storeKey string) bool { return strings.HasPrefix(storeKey, autoscalerPrefix) }
 
-// autoscaler is a HorizontalPodAutoscaler. It has no pods of its own, but gives another manifest's set its Autoscale.
+// autoscaler is a HorizontalPodAutoscaler. It has no pods of its own, but gives another row's set its Autoscale.
 type autoscaler struct {
-	key, target string // rows of Tables.Manifests
+	key, target string // kind/namespace/name
 	Autoscale
 	wholeSet bool // a metric is reported for the set, and so also without pods
 	unread   []string
@@ -41,7 +41,7 @@ func decodeAutoscaler(data []byte) (autoscaler, error) {
 	target := spec.takeObject("scaleTargetRef")
 	target.requireFields("kind", "name")
 	target.dropFields("apiVersion")
-	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "StatefulSet") + "/" + r.namespace + "/" + target.takeString("name")
+	a.target = takeOneOf(target, "kind", "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet") + "/" + r.namespace + "/" + target.takeString("name")
 	a.Max = spec.takeInt("maxReplicas", maxPods, 1, maxPods)
 	a.Min = spec.takeInt("minReplicas", 1, 0, a.Max)
 	cpu := 80
@@ -169,8 +169,10 @@ func openAutoscalerCache(ctx context.Context, env *Env) (autoscalerCache, error)
 	return autoscalerCache{cache}, err
 }
 
-func (c autoscalerCache) watchTargets(ctx context.Context, due func(string)) error {
-	return table.Mapped(c.Watch, func(_ string, a autoscaler) []string { return []string{a.target} })(ctx, due)
+func (c *ownerController) watchTargets(ctx context.Context, due func(string)) error {
+	return table.Mapped(c.autoscalers.Watch, func(_ string, a autoscaler) []string {
+		return append(c.rowsOf(manifestPrefix+a.target), c.rowsOf(setPrefix+splitSetKey(a.target))...)
+	})(ctx, due)
 }
 
 // applyAutoscaler returns the set of a row with the autoscaler that names it. Of several, the first by name counts.

@@ -95,7 +95,7 @@ func TestManifestDefaultsAndZeros(t *testing.T) {
 		},
 		{
 			"Job", "completions: 5, completionMode: Indexed, backoffLimitPerIndex: 2",
-			Set{Completions: 5, Parallelism: 1, Indexed: true, Retries: 10, Unread: []string{"spec.backoffLimitPerIndex"}},
+			Set{Completions: 5, Parallelism: 1, Indexed: true, Retries: 1<<31 - 1, Policy: &JobPolicy{RetriesPerIndex: new(2)}},
 		},
 		{"CronJob", "", Set{Completions: 1, Parallelism: 1, Retries: 6, Schedule: "@daily", Concurrency: Allow, KeepSucceeded: 3, KeepFailed: 1}},
 		{

@@ -1,7 +1,9 @@
 package workload
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -12,10 +14,44 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
+// nameAsTarget returns how an autoscaler names a set, or "" if none can scale it.
+func (c *ownerController) nameAsTarget(ctx context.Context, m *managedSet) string {
+	if c.prefix == manifestPrefix {
+		return m.key
+	}
+	kind := m.set.effectiveKind()
+	if c.prefix != setPrefix || m.set.Autoscale != nil || kind != Deployment && kind != StatefulSet {
+		return ""
+	}
+	target := string(kind) + "/" + m.key
+	if _, err := c.Store.Get(ctx, manifestPrefix+target, raftstore.Local()); err == nil {
+		return m.key // which no autoscaler names, so it keeps the number that one has left
+	}
+	return target
+}
+
+// findTarget returns the row that an autoscaler names: a manifest, or else a Set of that kind. Errors: those of get.
+func findTarget(get func(key string) (raftstore.KV, error), target string) (raftstore.KV, error) {
+	row, missing := get(manifestPrefix + target)
+	if !errors.Is(missing, raftstore.ErrNotFound) {
+		return row, missing
+	}
+	var s struct{ Kind Kind }
+	row, err := get(setPrefix + splitSetKey(target))
+	if err == nil && (json.Unmarshal(row.Value, &s) != nil || !strings.HasPrefix(target, string(cmp.Or(s.Kind, Deployment))+"/")) {
+		return raftstore.KV{}, missing
+	}
+	return row, err
+}
+
+func findLocalTarget(ctx context.Context, store table.Store, target string) (raftstore.KV, error) {
+	return findTarget(func(key string) (raftstore.KV, error) { return store.Get(ctx, key, raftstore.Local()) }, target)
+}
+
 // findOwnAutoscaler returns the key of the autoscaler that names a set or, having done so, still keeps the set's replicas from having
 // an effect. Then until says for how long.
-func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet) (key, until string, err error) {
-	if rows := c.autoscalers.By("target", m.key); len(rows) > 0 {
+func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet, target string) (key, until string, err error) {
+	if rows := c.autoscalers.By("target", target); len(rows) > 0 {
 		return rows[0].Value.key, "", nil
 	}
 	if key = m.status.Memory.Autoscaler; key == "" {
@@ -23,7 +59,7 @@ func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet) 
 	}
 	last, exists := c.autoscalers.Get(strings.TrimPrefix(key, autoscalerKind+"/"))
 	if exists {
-		if _, err := c.Store.Get(ctx, manifestPrefix+last.Value.target, raftstore.Local()); err != nil {
+		if _, err := findLocalTarget(ctx, c.Store, last.Value.target); err != nil {
 			return key, "while " + key + " has no target", ignoreNotFound(err)
 		}
 	}
@@ -59,12 +95,12 @@ func (c *ownerController) changesReplicas(ctx context.Context, m *managedSet) bo
 	return unread == nil && invalid == nil && !m.set.omitsReplicas() && (before.Replicas != m.set.Replicas || before.omitsReplicas())
 }
 
-// keepScaledReplicas returns a manifest's set with the number that an autoscaler has left, until its row is written again. So an
+// keepScaledReplicas returns a set with the number that an autoscaler has left, until its row is written again. So an
 // autoscaler that is deleted removes no pods and no claims. With the until of findOwnAutoscaler a write does not count either:
 // without the slip, its replicas would have had no effect, unless they are 0.
 func (m *managedSet) keepScaledReplicas(s Set, until string) Set {
 	slipped := until != "" && s.Replicas > 0 && m.status.Replicas > 0
-	scales := s.Kind == Deployment || s.Kind == StatefulSet
+	scales := s.effectiveKind() == Deployment || s.Kind == StatefulSet
 	if !scales || s.Autoscale != nil || s.omitsReplicas() || m.isRewritten() && !slipped || len(m.status.Templates) == 0 || s.Replicas == m.status.Replicas {
 		return s
 	}
@@ -84,8 +120,16 @@ func checkNewTarget(tx *raftstore.Tx, a autoscaler) error {
 	if invalid != nil || before.target == a.target {
 		return nil //nolint:nilerr // it is new
 	}
-	row, status := readStatusTx(tx, manifestPrefix+a.target)
-	if s, invalid := FromManifest(row.Value); invalid != nil || !s.DeleteClaimsOnScaleDown || status.Replicas <= a.Min || status.Memory.Autoscaler == a.key {
+	row, err := findTarget(tx.Get, a.target)
+	if err != nil {
+		return ignoreNotFound(err)
+	}
+	_, status := readStatusTx(tx, row.Key)
+	s, invalid := FromManifest(row.Value)
+	if strings.HasPrefix(row.Key, setPrefix) {
+		invalid = json.Unmarshal(row.Value, &s)
+	}
+	if invalid != nil || !s.DeleteClaimsOnScaleDown || status.Replicas <= a.Min || status.Memory.Autoscaler == a.key {
 		return nil //nolint:nilerr // no claim is at stake
 	}
 	return fieldError(autoscalerKind, a.key, "spec.scaleTargetRef", fmt.Sprintf(
@@ -113,7 +157,7 @@ func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (
 		s.Kind, s.State, s.Message = autoscalerKind, Invalid, invalid.Error()
 		return s, nil //nolint:nilerr // the status has it
 	}
-	_, err := store.Get(ctx, manifestPrefix+a.target, raftstore.Local())
+	_, err := findLocalTarget(ctx, store, a.target)
 	if errors.Is(err, raftstore.ErrNotFound) {
 		s.Kind, s.State, s.Message, err = autoscalerKind, Stalled, "its target "+a.target+" does not exist", nil
 	}
@@ -124,9 +168,12 @@ func judgeAutoscaler(ctx context.Context, store table.Store, row raftstore.KV) (
 func (c *ownerController) reconcileAutoscaler(ctx context.Context, key string) error {
 	row, err := c.Store.Get(ctx, c.prefix+key, raftstore.Local())
 	if err != nil {
-		return ignoreNotFound(err) // the garbage collector deletes the status
+		return c.dropReport(ctx, c.prefix+key, err) // the garbage collector deletes the status
 	}
 	s, err := judgeAutoscaler(ctx, c.Store, row)
+	if err == nil {
+		err = c.reportAutoscaler(ctx, row, s)
+	}
 	if err != nil {
 		return err
 	}

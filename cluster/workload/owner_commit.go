@@ -32,8 +32,11 @@ var errOutdated = errors.New("workload: the plan is outdated")
 func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, changes Changes, expiredReadings []string) (time.Duration, error) {
 	c.dropBlockedPods(ctx, m, &changes)
 	s := &changes.Status
-	if s.Created, s.Observed = m.row.Create, m.row.Mod; m.invalid != nil {
+	if s.Created, s.Observed, s.Puts = m.row.Create, m.row.Mod, m.row.Version; m.invalid != nil {
 		s.State, s.Message = Invalid, m.invalid.Error()
+	}
+	if s.State != m.status.State {
+		s.Changed = time.Now().UTC()
 	}
 	acts := changes.Expired || len(changes.Create)+len(changes.Delete)+len(changes.CreateJobs)+len(changes.DeleteJobs)+len(expiredReadings) > 0
 	if !acts && sameStatus(withoutCounts(*s), withoutCounts(m.stored)) {
@@ -118,7 +121,12 @@ func (c *ownerController) findPredecessor(m *managedSet) string {
 // withoutCounts leaves out what a later plan can do without, and what changes all the time.
 func withoutCounts(s Status) Status {
 	s.PodCounts, s.Progressed, s.Memory.Evaluated, s.Memory.Recommendations = PodCounts{}, time.Time{}, time.Time{}, nil
-	s.Message, s.Memory.Peak = "", [2]int{}
+	s.Message, s.Memory.Peak, s.Memory.Current, s.SucceededIndexes = "", [2]int{}, nil, ""
+	s.Templates = slices.Clone(s.Templates)
+	for i := range s.Templates {
+		t := &s.Templates[i]
+		t.Active, t.Ready, t.Available = 0, 0, 0
+	}
 	return s
 }
 

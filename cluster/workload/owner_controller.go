@@ -25,7 +25,7 @@ type ownerController struct {
 	*envCaches
 	prefix      string
 	decode      func(rowKey string, data []byte) (Set, error)
-	autoscalers autoscalerCache // only for manifests
+	autoscalers autoscalerCache // only for the built-in tables
 
 	mu          sync.Mutex
 	sets        map[string]*managedSet // by the row's key
@@ -89,12 +89,15 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 		c.watchConfig(c.configMaps), c.watchConfig(c.secrets),
 		table.Mapped(c.statuses.Watch, c.rowsToPlanFor),
 	}
-	if prefix == manifestPrefix {
+	if prefix == manifestPrefix || prefix == setPrefix {
 		if c.autoscalers, err = openAutoscalerCache(ctx, env); err != nil {
 			return err
 		}
 		defer c.autoscalers.Close()
-		sources = append(sources, c.autoscalers.watchTargets, c.watchScaledRows(rows))
+		sources = append(sources, c.watchTargets)
+	}
+	if prefix == manifestPrefix {
+		sources = append(sources, c.watchScaledRows(rows), env.queueReported(manifestPrefix))
 	}
 	return table.Reconcile(ctx, rows, c.reconcileRow, table.ReconcileConfig{
 		Held: env.Held, Workers: 32, MaxBackoff: 2 * time.Second, Logger: env.Logger, Also: sources,
@@ -319,6 +322,9 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 	if m.row.Mod == kv.Mod {
 		return m, nil
 	}
+	if m.row.Mod != 0 { // otherwise the status was read just now
+		c.noteRetirement(ctx, m)
+	}
 	m.row, m.busyAt = kv, time.Now()
 	if m.invalid = c.adoptRow(ctx, m, kv.Value); m.invalid == nil {
 		return m, nil
@@ -433,12 +439,13 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	if err := c.loadHistory(ctx, m); err != nil {
 		return in, nil, err
 	}
-	if c.prefix == manifestPrefix {
-		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, m.key, m.row.Mod, m.set); err != nil {
+	in.Status.Memory.Autoscaler = ""
+	if target := c.nameAsTarget(ctx, m); target != "" {
+		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, target, m.row.Mod, m.set); err != nil {
 			return in, nil, err
 		}
 		var until string
-		if in.Status.Memory.Autoscaler, until, err = c.findOwnAutoscaler(ctx, m); err != nil {
+		if in.Status.Memory.Autoscaler, until, err = c.findOwnAutoscaler(ctx, m, target); err != nil {
 			return in, nil, err
 		}
 		in.Set = m.keepScaledReplicas(in.Set, until)

@@ -60,7 +60,7 @@ func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
 		if s.Kind != Job {
 			return fieldError(string(s.Kind), key, "kind", "must be Job to be cancelled")
 		}
-		if s.Cancelled || !s.Finished.IsZero() || s.Memory.Failure != "" {
+		if s.Cancelled || !s.Finished.IsZero() || s.isDecided() {
 			return nil
 		}
 		s.Cancelled = true
@@ -69,8 +69,11 @@ func (t *ownedRows) cancelJob(ctx context.Context, key string) error {
 	return err
 }
 
-// rowsToPlanFor returns the rows that a status concerns: the CronJob of a job, and a Job that is cancelled.
+// rowsToPlanFor returns the rows that a status concerns: its autoscaler, the CronJob of a job, and a Job that is cancelled.
 func (c *ownerController) rowsToPlanFor(owner string, s Status) []string {
+	if s.Memory.Autoscaler != "" {
+		return append(c.rowsOf(s.Owner), c.rowsOf(manifestPrefix+s.Memory.Autoscaler)...)
+	}
 	if s.Cancelled && s.Finished.IsZero() {
 		return append(c.rowsOf(s.Owner), c.rowsOf(owner)...)
 	}

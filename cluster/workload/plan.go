@@ -98,12 +98,13 @@ func spendBudgets(budgets []scheduler.Budget, pod *Pod) (exhausted string) {
 
 // planner is what stays between the plans of one set while the Set itself does not change.
 type planner struct {
-	hash    string // the name of the set's template
-	content string // Set.templateHash
-	written string // Set.writtenHash
-	pods    *podIndex
-	daemons *daemonIndex // only for a DaemonSet
-	indexes *jobIndexes  // only for an indexed Job
+	hash     string // the name of the set's template
+	content  string // Set.templateHash
+	written  string // Set.writtenHash
+	pods     *podIndex
+	daemons  *daemonIndex // only for a DaemonSet
+	indexes  *jobIndexes  // only for an indexed Job
+	failures *jobFailures // only for a Job with a Policy
 }
 
 func newPlanner(s *Set, stored ...TemplateStatus) *planner {
@@ -117,13 +118,17 @@ func newPlanner(s *Set, stored ...TemplateStatus) *planner {
 		p.indexes = &jobIndexes{pods: map[int]int{}}
 		p.pods.onAddOrCut = p.indexes.tallyJobPod
 	}
+	if s.Kind == Job && s.Policy != nil {
+		p.failures = &jobFailures{policy: s.Policy, byIndex: multiMap[int, *indexedPod]{}}
+		p.pods.onFailed = p.failures.tallyFailedPod
+	}
 	return p
 }
 
 // fitsSet reports whether the planner's indexes are valid for a new version of its set.
 func (p *planner) fitsSet(s *Set) bool {
 	return p.content == s.templateHash() && p.written == s.writtenHash() && p.pods.minReady == s.MinReady &&
-		(p.indexes != nil) == (s.Kind == Job && s.Indexed)
+		(p.indexes != nil) == (s.Kind == Job && s.Indexed) && p.failures == nil && s.Policy == nil
 }
 
 // setNode adds or replaces a node; nil removes it.
@@ -146,7 +151,8 @@ type plan struct {
 	room       int // how many more pods may be created or deleted
 	nextNumber int // those below are taken
 	deleted    map[*indexedPod]bool
-	successors int // how many pods the current template has beyond its replicas, for those that are leaving
+	successors int          // how many pods the current template has beyond its replicas, for those that are leaving
+	barred     map[int]bool // the indexes of a Job that have failed, or wait after a failure
 }
 
 // planChanges ignores the Pods, Nodes and Budgets of in.
@@ -159,24 +165,36 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	r.status.rewindTo(in.Now)
 	r.planAgainAt(p.pods.matureUntil(in.Now))
 	r.beginStatus()
-	switch r.status.Kind {
-	case Deployment:
+	switch kind := r.status.Kind; {
+	case r.status.Retirement != "":
+		r.planRetirement()
+	case kind == Deployment:
 		r.planDeployment()
-	case StatefulSet:
+	case kind == StatefulSet:
 		r.planStatefulSet()
-	case DaemonSet:
+	case kind == DaemonSet:
 		r.planDaemonSet()
-	case Job:
+	case kind == Job:
 		r.planJob()
-	case CronJob:
+	case kind == CronJob:
 		r.planCronJob()
 	}
 	r.explainTrouble()
 	r.trimTemplates()
-	if i := slices.IndexFunc(r.status.Templates, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
-		r.status.Templates[i].Written = r.written
+	for i := range r.status.Templates {
+		r.describeTemplate(&r.status.Templates[i])
 	}
 	return r.out
+}
+
+func (r *plan) describeTemplate(t *TemplateStatus) {
+	if t.Hash == r.hash {
+		t.Written = r.written
+	}
+	t.Active, t.Ready, t.Available = 0, 0, 0
+	if pods := r.pods.templates[t.Hash]; pods != nil {
+		t.Active, t.Ready, t.Available = pods.byValue.Len(), pods.ready, pods.available
+	}
 }
 
 func (r *plan) beginStatus() {
@@ -200,7 +218,7 @@ func (r *plan) changesPods() bool { return len(r.out.Create)+len(r.out.Delete) >
 
 // promoteTemplate makes the set's template the newest one, also if it is an earlier one again.
 func (r *plan) promoteTemplate() {
-	all, current := r.status.Templates, TemplateStatus{Hash: r.hash}
+	all, current := r.status.Templates, TemplateStatus{Hash: r.hash, Created: r.in.Now}
 	if n := len(all); n > 0 {
 		if all[n-1].Hash == r.hash {
 			return
@@ -209,7 +227,7 @@ func (r *plan) promoteTemplate() {
 	}
 	current.Number++
 	if i := slices.IndexFunc(all, func(t TemplateStatus) bool { return t.Hash == r.hash }); i >= 0 {
-		current.Replicas, current.First = all[i].Replicas, all[i].firstNumber()
+		current.Replicas, current.First, current.Created = all[i].Replicas, all[i].firstNumber(), all[i].Created
 		all = slices.Delete(all, i, i+1)
 	}
 	r.status.Templates = append(all, current)

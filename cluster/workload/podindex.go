@@ -27,6 +27,7 @@ type podIndex struct {
 	finished   *btree.BTreeG[*indexedPod] // in the order of their ends
 	discarded  intSet                     // the numbers of the finished pods whose rows are to go
 	onAddOrCut func(p *indexedPod, added bool)
+	onFailed   func(p *indexedPod, added bool)
 }
 
 type indexedPod struct {
@@ -150,8 +151,8 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 		setTreeMember(x.finished, p, add)
 		if p.Status.Phase == Succeeded {
 			x.counts.Succeeded += sign
-		} else {
-			x.counts.Failed += sign
+		} else if x.counts.Failed += sign; x.onFailed != nil {
+			x.onFailed(p, add)
 		}
 		if p.Origin.Kind != Job || p.Status.Stop == Delete {
 			x.discarded.setMember(number, add)

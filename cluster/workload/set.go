@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
@@ -46,6 +47,9 @@ const (
 type Set struct {
 	// Kind cannot change while the row exists. Default Deployment.
 	Kind Kind `json:"kind,omitempty"`
+	// Labels and Annotations are those of the set itself in Kubernetes' API, and have no other effect. Default: none.
+	Labels      clusterparts.Labels `json:"labels,omitempty"`
+	Annotations map[string]string   `json:"annotations,omitempty"`
 	// Pod is the template. Any change of it replaces the pods, unless only [FromManifest] has read more of the same manifest.
 	// That of a Job cannot change.
 	Pod Pod `json:"pod"`
@@ -92,7 +96,7 @@ type Set struct {
 
 	// Completions is how many pods of a Job must succeed. With the default, 0, no pod is started after the first success, and
 	// the Job is complete when the others have ended too. Negative: none, so it is complete at once. It cannot change once
-	// the Job has ended, nor shrink with Indexed. This and the next six fields also describe a CronJob's jobs.
+	// the Job has ended, nor shrink with Indexed. This and the next seven fields also describe a CronJob's jobs.
 	Completions int `json:"completions,omitempty"`
 	// Parallelism is how many pods run at once. Default 1; negative: none.
 	Parallelism int `json:"parallelism,omitempty"`
@@ -108,6 +112,8 @@ type Set struct {
 	Deadline time.Duration `json:"deadline,omitempty"`
 	// TTL is how long the Job's row stays once it is complete or has failed. Default: until it is deleted.
 	TTL time.Duration `json:"ttl,omitempty"`
+	// Policy has further rules for when the Job fails or succeeds. Default: none.
+	Policy *JobPolicy `json:"policy,omitempty"`
 
 	// Schedule is when a CronJob starts a job: five fields as in a crontab, "@hourly" and the like, or "@every 90s". Required.
 	// Sunday is 0 or 7. After a change of it or of TimeZone, only later times count. Unless it names every hour, a time that summer

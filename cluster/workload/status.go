@@ -2,6 +2,7 @@ package workload
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -27,20 +28,34 @@ type Status struct {
 	Kind     Kind               `json:"kind"`
 	Created  raftstore.Revision `json:"created,omitempty"`  // of the set's row
 	Observed raftstore.Revision `json:"observed,omitempty"` // the version of the row that this describes
+	Puts     uint64             `json:"puts,omitempty"`     // the KV.Version of the row at Observed
 	Owner    string             `json:"owner,omitempty"`    // Set.Owner
 	State    State              `json:"state"`
 	Message  string             `json:"message,omitempty"` // what it waits for or why it failed, and the reason of a pod in trouble
 	Unread   []string           `json:"unread,omitempty"`  // Set.Unread
 	// Cancelled means that [Table.Cancel] was called before the Job had ended or begun to fail. [Plan] then fails it.
 	Cancelled bool `json:"cancelled,omitempty"`
+	// Retirement is what [RetireTx] has asked for.
+	Retirement Retirement `json:"retirement,omitempty"`
+	// Reason is why a Job ends before all its completions: "Cancelled", or Kubernetes' word, such as "DeadlineExceeded" or "SuccessPolicy".
+	Reason string `json:"reason,omitempty"`
 
 	Replicas int `json:"replicas"` // wanted: after autoscaling; the nodes of a DaemonSet; the completions of a Job
 	PodCounts
 
-	Started    time.Time `json:"started,omitzero"`    // when it was first seen; for a Job, last resumed
-	Progressed time.Time `json:"progressed,omitzero"` // the last progress of a rollout; zero when there is none
-	Finished   time.Time `json:"finished,omitzero"`   // when a Job ended
-	Scheduled  time.Time `json:"scheduled,omitzero"`  // the time that a CronJob last started a job for
+	Started     time.Time `json:"started,omitzero"`     // when it was first seen; for a Job, last resumed
+	Progressed  time.Time `json:"progressed,omitzero"`  // the last progress of a rollout; zero when there is none
+	Finished    time.Time `json:"finished,omitzero"`    // when a Job ended
+	Scheduled   time.Time `json:"scheduled,omitzero"`   // the time that a CronJob last started a job for
+	Changed     time.Time `json:"changed,omitzero"`     // when the controller last gave it another State
+	LastSuccess time.Time `json:"lastSuccess,omitzero"` // when a job of a CronJob last succeeded
+
+	// Jobs are those of a CronJob that run, at most 1,000: by name, the revision that created its row.
+	Jobs map[string]raftstore.Revision `json:"jobs,omitempty"`
+	// SucceededIndexes and FailedIndexes are those of an indexed Job, as in "0-3,7", at most 1,000 ranges each. An index fails only by
+	// JobPolicy.RetriesPerIndex.
+	SucceededIndexes string `json:"succeededIndexes,omitempty"`
+	FailedIndexes    string `json:"failedIndexes,omitempty"`
 
 	Templates []TemplateStatus `json:"templates,omitempty"` // the stored revisions, the oldest first
 	Memory    Memory           `json:"memory,omitzero"`
@@ -68,6 +83,12 @@ type TemplateStatus struct {
 	// Written is, for a template from [FromManifest], a hash of what its owner wrote. Unlike Hash, it does not depend on how much
 	// of the manifest was understood.
 	Written string `json:"written,omitempty"`
+
+	Created time.Time `json:"created,omitzero"` // zero if an earlier release has first seen it
+	// Active, Ready and Available count its pods, as in [PodCounts].
+	Active    int `json:"active,omitempty"`
+	Ready     int `json:"ready,omitempty"`
+	Available int `json:"available,omitempty"`
 }
 
 // Memory is what [Plan] needs to remember besides the rest of a [Status]. Pass it on unchanged.
@@ -79,7 +100,7 @@ type Memory struct {
 	Claims []string `json:"claims,omitempty"` // StatefulSet: the names of Set.Claims, sorted
 	Peak   [2]int   `json:"peak,omitzero"`    // the most pods that were ready, and available, since the rollout's last step
 
-	Autoscaler string `json:"autoscaler,omitempty"` // of a manifest: the key of the one that scales it, or did until it named another
+	Autoscaler string `json:"autoscaler,omitempty"` // the key of the manifest that scales it, or did until it named another
 
 	// For Set.RollOn: the versions last seen, by kind/name, and how often they have changed.
 	Config        map[string]string `json:"config,omitempty"`
@@ -90,16 +111,18 @@ type Memory struct {
 	Since    time.Time `json:"since,omitzero"`
 
 	// A Job's finished pods whose rows have been deleted, and why it is failing.
-	Succeeded int      `json:"succeeded,omitempty"`
-	Failed    int      `json:"failed,omitempty"`
-	Indexes   [][2]int `json:"indexes,omitempty"` // that succeeded: the first and the last of each run
-	Failure   string   `json:"failure,omitempty"`
+	Succeeded     int           `json:"succeeded,omitempty"`
+	Failed        int           `json:"failed,omitempty"`
+	Indexes       [][2]int      `json:"indexes,omitempty"` // that succeeded: the first and the last of each run
+	Failure       string        `json:"failure,omitempty"`
+	IndexFailures map[int]int64 `json:"indexFailures,omitempty"` // with RetriesPerIndex
 
 	// Autoscaling: the last evaluation, why it failed, and what stabilization and rate limits look back on.
 	Evaluated       time.Time    `json:"evaluated,omitzero"`
 	Unscaled        string       `json:"unscaled,omitempty"`
 	Recommendations []TimedCount `json:"recommendations,omitempty"`
 	Scalings        []TimedCount `json:"scalings,omitempty"` // pods added; negative: removed
+	Current         []Target     `json:"current,omitempty"`  // the metrics that had a reading, as the targets that they would just meet
 }
 
 // TimedCount is a number of pods at a time.
@@ -111,6 +134,7 @@ type TimedCount struct {
 func (s Status) clone() Status {
 	s.Templates = slices.Clone(s.Templates)
 	m := &s.Memory
+	m.IndexFailures = maps.Clone(m.IndexFailures)
 	m.Indexes, m.Recommendations, m.Scalings = slices.Clone(m.Indexes), slices.Clone(m.Recommendations), slices.Clone(m.Scalings)
 	return s
 }

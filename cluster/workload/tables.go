@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/raftstore"
 	"github.com/clusterparts/clusterparts/raftstore/table"
 )
@@ -27,7 +28,8 @@ const (
 	// These are keyed by the owner's store key.
 	statusPrefix   = Prefix + "status/"
 	revisionPrefix = Prefix + "revisions/" // owner|hash
-	readingPrefix  = Prefix + "readings/"  // owner|metric|pod
+	reportPrefix   = schema.Reports
+	readingPrefix  = Prefix + "readings/" // owner|metric|pod
 )
 
 // Tables are the tables of this package in one store. Their Put and Update refuse invalid values with joined

@@ -23,6 +23,8 @@ type conversion struct {
 	nearMisses    []manifest.Fault // see manifestReader.noteNearMisses
 	omitsReplicas bool
 
+	jobLabels, jobAnnotations map[string]string // of a CronJob's jobTemplate
+
 	first      []byte   // the pod of the first reading, if pod is that of the whole one; see readSet
 	upToRunner []string // the Set's Unread
 	left       leftOut

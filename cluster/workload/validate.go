@@ -214,6 +214,9 @@ func (v *validator) checkSet(s *Set) {
 	v.checkSecurity("pod.security.", s.Pod.Security, s.claimNames())
 	v.checkContainers("pod.", &s.Pod, s.claimNames())
 	v.checkOwner("owner", s.Owner)
+	if err := s.Labels.Validate(); err != nil {
+		v.Add("labels", err.Error())
+	}
 	v.checkFieldsFitKind(s)
 	v.checkRollOn(s.RollOn)
 	for path, n := range map[string]int{
@@ -270,7 +273,7 @@ func (v *validator) checkFieldsFitKind(s *Set) {
 	})
 	onlyFor([]Kind{Job, CronJob}, map[string]bool{
 		"completions": s.Completions != 0, "parallelism": s.Parallelism != 0, "indexed": s.Indexed, "retries": s.Retries != 0,
-		"backoff": s.Backoff != 0, "deadline": s.Deadline != 0, "ttl": s.TTL != 0,
+		"backoff": s.Backoff != 0, "deadline": s.Deadline != 0, "ttl": s.TTL != 0, "policy": s.Policy != nil,
 	})
 	onlyFor([]Kind{CronJob}, map[string]bool{
 		"schedule": s.Schedule != "", "timeZone": s.TimeZone != "", "concurrency": s.Concurrency != "",
@@ -303,6 +306,9 @@ func (v *validator) checkJob(s *Set) {
 	checkRange(v, "retries", s.Retries, 0, math.MaxInt32)
 	if s.Indexed && s.Completions == 0 {
 		v.Add("completions", "is required with indexed")
+	}
+	if s.Policy != nil {
+		v.checkJobPolicy(s)
 	}
 	if s.Kind != CronJob {
 		return

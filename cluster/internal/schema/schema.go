@@ -26,6 +26,7 @@ const (
 	Addresses = prefix + "addresses/" // by address, prefix or port: its owner
 	Claims    = prefix + "claims/"    // package workload's
 	Statuses  = prefix + "status/"    // package workload's, by the store key of a set's row
+	Reports   = prefix + "reports/"   // package workload's, by the store key of a budget or an autoscaler
 	Objects   = prefix + "objects/"   // by the store key of a row
 	Abandoned = prefix + "abandoned/" // see AbandonedKey
 

@@ -1,0 +1,274 @@
+package workload
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// JobPolicy has further rules for the end of a Job. Set.Retries and Set.Deadline hold beside them.
+type JobPolicy struct {
+	// OnExit says what a failed pod means: the first of at most 20 rules that matches. It needs the restart policy Never. Default: it counts.
+	OnExit []ExitRule `json:"onExit,omitempty"`
+	// RetriesPerIndex is how many failed pods each index survives, each with a backoff of its own. After that the other indexes go on,
+	// and the Job fails at their end. It needs Indexed and the restart policy Never. Default: no limit.
+	RetriesPerIndex *int `json:"retriesPerIndex,omitempty"`
+	// MaxFailedIndexes is how many indexes may fail before the Job fails at once. It needs RetriesPerIndex. Default: no limit.
+	MaxFailedIndexes *int `json:"maxFailedIndexes,omitempty"`
+	// Success completes an indexed Job, and stops its pods, as soon as one of at most 20 rules is met. Default: all must succeed.
+	Success []SuccessRule `json:"success,omitempty"`
+}
+
+// ExitRule matches a failed pod by the exit code of a container. The code 0 never matches.
+type ExitRule struct {
+	Action    ExitAction `json:"action"`              // required
+	Codes     []int      `json:"codes"`               // 1 to 255 of them
+	Except    bool       `json:"except,omitempty"`    // all other codes match instead
+	Container string     `json:"container,omitempty"` // default: any
+}
+
+// ExitAction is what follows from a failed pod.
+type ExitAction string
+
+// The actions.
+const (
+	CountFailure  ExitAction = "Count"     // it uses up a retry
+	IgnoreFailure ExitAction = "Ignore"    // it does not
+	FailIndex     ExitAction = "FailIndex" // its index is not tried again; needs RetriesPerIndex
+	FailJob       ExitAction = "FailJob"
+)
+
+// SuccessRule is met when Count of the Indexes have succeeded. At least one of the two is required.
+type SuccessRule struct {
+	Indexes string `json:"indexes,omitempty"` // rising, as in "0,2-4"; default: all
+	Count   int    `json:"count,omitempty"`   // default: all of Indexes
+}
+
+const (
+	reasonSuccessPolicy = "SuccessPolicy"
+	maxJobRules         = 20
+)
+
+func (p *JobPolicy) countsByIndex() bool { return p != nil && p.RetriesPerIndex != nil }
+
+func (v *validator) checkJobPolicy(s *Set) {
+	p, restarts := s.Policy, s.Pod.Restart == OnFailure
+	if len(p.OnExit) > maxJobRules || len(p.OnExit) > 0 && restarts {
+		v.Addf("policy.onExit", "must have at most %d rules, and needs the restart policy Never", maxJobRules)
+	}
+	for i, rule := range p.OnExit {
+		path := fmt.Sprintf("policy.onExit[%d]", i)
+		checkOneOf(v, path+".action", rule.Action, CountFailure, IgnoreFailure, FailIndex, FailJob)
+		switch {
+		case rule.Action == "" || len(rule.Codes) == 0 || len(rule.Codes) > 255:
+			v.Add(path, "must have an action, and 1 to 255 exit codes")
+		case rule.Action == FailIndex && !p.countsByIndex():
+			v.Add(path+".action", "needs a limit of retries for each index")
+		}
+	}
+	if p.countsByIndex() {
+		if checkRange(v, "policy.retriesPerIndex", *p.RetriesPerIndex, 0, math.MaxInt32); !s.Indexed || restarts {
+			v.Add("policy.retriesPerIndex", "needs an indexed Job with the restart policy Never")
+		}
+	}
+	if n := p.MaxFailedIndexes; n != nil && (*n < 0 || !p.countsByIndex()) {
+		v.Add("policy.maxFailedIndexes", "must not be negative, and needs a limit of retries for each index")
+	}
+	if len(p.Success) > maxJobRules || len(p.Success) > 0 && !s.Indexed {
+		v.Addf("policy.success", "must have at most %d rules, and needs an indexed Job", maxJobRules)
+	}
+	for i, rule := range p.Success {
+		path := fmt.Sprintf("policy.success[%d]", i)
+		if runs := parseRuns(rule.Indexes, s.Completions); runs == nil || rule == (SuccessRule{}) {
+			v.Add(path, `must have a count, or rising indexes below the completions, such as "0,2-4"`)
+		} else {
+			checkRange(v, path+".count", rule.Count, 0, countInRuns(runs))
+		}
+	}
+}
+
+func (p *JobPolicy) judgeFailure(pod *Pod) ExitAction {
+	if p == nil {
+		return CountFailure
+	}
+	containers := pod.Status.Containers
+	if len(containers) == 0 {
+		containers = []ContainerStatus{{Name: pod.mainContainer().Name, Exit: pod.Status.Exit}}
+	}
+	for _, rule := range p.OnExit {
+		for _, c := range containers {
+			if c.Exit != nil && c.Exit.Code != 0 && cmp.Or(rule.Container, c.Name) == c.Name && slices.Contains(rule.Codes, c.Exit.Code) != rule.Except {
+				return rule.Action
+			}
+		}
+	}
+	return CountFailure
+}
+
+// retriesUsed is what a failure costs its index.
+var retriesUsed = map[ExitAction]int64{CountFailure: 1, FailJob: 1, FailIndex: math.MaxInt32 + 1}
+
+// jobFailures sorts the failed pods of a Job by its policy.
+type jobFailures struct {
+	policy  *JobPolicy
+	ignored int
+	fatal   intSet                     // the numbers of those that fail the Job
+	byIndex multiMap[int, *indexedPod] // only with RetriesPerIndex
+}
+
+func (x *jobFailures) tallyFailedPod(p *indexedPod, added bool) {
+	switch x.policy.judgeFailure(p.Pod) {
+	case IgnoreFailure:
+		x.ignored += signOf(added)
+	case FailJob:
+		x.fatal.setMember(p.Origin.Number, added)
+	}
+	if x.policy.countsByIndex() {
+		x.byIndex.setEntry(p.Origin.Index, p, added)
+	}
+}
+
+// rememberFailure counts a failed pod whose row is removed.
+func (r *plan) rememberFailure(p *Pod) {
+	m, action := &r.status.Memory, r.set.Policy.judgeFailure(p)
+	if action == IgnoreFailure {
+		return
+	}
+	if m.Failed++; r.set.Policy.countsByIndex() && !r.status.isDecided() && r.status.Finished.IsZero() {
+		if m.IndexFailures == nil {
+			m.IndexFailures = map[int]int64{}
+		}
+		m.IndexFailures[p.Origin.Index] += retriesUsed[action]
+	}
+}
+
+// applyJobPolicy lists the indexes, and fails the Job if its policy says so. The pods that this plan removes must not be in Memory yet.
+func (r *plan) applyJobPolicy() {
+	s, x := r.status, r.failures
+	if r.indexes != nil {
+		s.SucceededIndexes = formatRuns(r.listSucceeded())
+	}
+	if x == nil {
+		return
+	}
+	if s.Failed -= x.ignored; s.isDecided() || !s.Finished.IsZero() {
+		return
+	}
+	switch failed, limit := r.barFailedIndexes(), x.policy.MaxFailedIndexes; {
+	case x.fatal.Len() > 0:
+		s.Reason, s.Memory.Failure = "PodFailurePolicy", "the exit code of pod "+r.pods.byNumber[x.fatal.memberAt(0)].Name+" fails it"
+	case limit != nil && failed > *limit:
+		s.Reason, s.Memory.Failure = "MaxFailedIndexesExceeded", fmt.Sprintf("more than %d of its indexes failed%s", *limit, r.describeLastFailure())
+	case failed > 0 && failed+s.Succeeded >= s.Replicas:
+		s.Reason, s.Memory.Failure = "FailedIndexes", fmt.Sprintf("%d of its indexes failed%s", failed, r.describeLastFailure())
+	}
+}
+
+// barFailedIndexes returns how many have failed for good. It visits all failed pods.
+func (r *plan) barFailedIndexes() int {
+	if !r.set.Policy.countsByIndex() {
+		return 0
+	}
+	used, succeeded := map[int]int64{}, r.listSucceeded()
+	maps.Copy(used, r.status.Memory.IndexFailures)
+	r.barred = map[int]bool{}
+	for index, pods := range r.failures.byIndex {
+		var last time.Time
+		wait := r.set.effectiveBackoff() / 2
+		for p := range pods {
+			used[index] += retriesUsed[r.set.Policy.judgeFailure(p.Pod)]
+			last, wait = laterOf(last, p.exitTime()), min(2*wait, maxJobBackoff)
+		}
+		if end := last.Add(wait); r.in.Now.Before(end) {
+			r.barred[index] = true
+			r.planAgainAt(end)
+		}
+	}
+	var failed [][2]int
+	for _, index := range slices.Sorted(maps.Keys(used)) {
+		if used[index] > int64(*r.set.Policy.RetriesPerIndex) && !isInRuns(succeeded, index) {
+			r.barred[index], failed = true, addToRuns(failed, index)
+		}
+	}
+	r.status.FailedIndexes = formatRuns(failed)
+	return countInRuns(failed)
+}
+
+func (r *plan) listSucceeded() [][2]int {
+	return joinRuns(r.indexes.succeeded, r.status.Memory.Indexes)
+}
+
+func (r *plan) meetsSuccessRule() bool {
+	return r.set.Policy != nil && slices.ContainsFunc(r.set.Policy.Success, func(rule SuccessRule) bool {
+		named, succeeded := parseRuns(rule.Indexes, r.set.Completions), r.listSucceeded()
+		inBoth := countInRuns(named) + countInRuns(succeeded) - countInRuns(joinRuns(named, succeeded))
+		return inBoth >= cmp.Or(rule.Count, countInRuns(named))
+	})
+}
+
+func joinRuns(a, b [][2]int) (joined [][2]int) {
+	if len(b) == 0 {
+		return a
+	}
+	for len(a)+len(b) > 0 {
+		if len(a) == 0 || len(b) > 0 && b[0][0] < a[0][0] {
+			a, b = b, a
+		}
+		if last := len(joined) - 1; last >= 0 && a[0][0] <= joined[last][1]+1 {
+			joined[last][1] = max(joined[last][1], a[0][1])
+		} else {
+			joined = append(joined, a[0])
+		}
+		a = a[1:]
+	}
+	return joined
+}
+
+func isInRuns(runs [][2]int, n int) bool {
+	i, _ := slices.BinarySearchFunc(runs, n, func(run [2]int, n int) int { return run[1] - n })
+	return i < len(runs) && runs[i][0] <= n
+}
+
+func countInRuns(runs [][2]int) (n int) {
+	for _, run := range runs {
+		n += run[1] - run[0] + 1
+	}
+	return n
+}
+
+// formatRuns writes a run of two with a comma, as Kubernetes does.
+func formatRuns(runs [][2]int) string {
+	var text []byte
+	for _, run := range runs[:min(len(runs), maxListed)] {
+		text = strconv.AppendInt(append(text, ','), int64(run[0]), 10)
+		if run[1] == run[0]+1 {
+			text = strconv.AppendInt(append(text, ','), int64(run[1]), 10)
+		} else if run[1] > run[0] {
+			text = strconv.AppendInt(append(text, '-'), int64(run[1]), 10)
+		}
+	}
+	return strings.TrimPrefix(string(text), ",")
+}
+
+// parseRuns returns nil unless the numbers rise, and are below end. "" is all of those.
+func parseRuns(text string, end int) (runs [][2]int) {
+	next := 0
+	for part := range strings.SplitSeq(cmp.Or(text, "0-"+strconv.Itoa(end-1)), ",") {
+		from, to, isRange := strings.Cut(part, "-")
+		first, err := strconv.Atoi(from)
+		last := first
+		if err == nil && isRange {
+			last, err = strconv.Atoi(to)
+		}
+		if err != nil || first < next || last < first || last >= end {
+			return nil
+		}
+		runs, next = append(runs, [2]int{first, last}), last+1
+	}
+	return runs
+}

@@ -1,0 +1,83 @@
+package workload
+
+import (
+	"fmt"
+	"math"
+
+	"github.com/clusterparts/clusterparts/internal/manifest"
+)
+
+// readLearntFields reads fields that earlier releases did not check. Stored rows may have any fault in them, so a fault refuses only a
+// write. Then the fields stay unread, and it returns false, as it does if there are none.
+func (o jsonObject) readLearntFields(read func(jsonObject), names ...string) bool {
+	o.r.noteNearMisses(o.path, o.fields, names...)
+	picked := pickFields(o.fields, names...)
+	if len(picked) == 0 {
+		return false
+	}
+	var copied map[string]any
+	manifest.Decode(encodeTree(picked), &copied) // it has been decoded once
+	apart := &manifestReader{validator: newValidator("", ""), pathsOfConvertedField: map[string]string{}}
+	read(apart.openObject(o.path, copied))
+	unread, err := apart.finishReading(func() error { return nil })
+	if o.r.nearMisses = append(o.r.nearMisses, apart.Faults...); err == nil {
+		o.r.unread = append(o.r.unread, unread...)
+		o.dropFields(names...)
+	}
+	return err == nil
+}
+
+// readJobPolicy needs the set's pod and completions.
+func (r *manifestReader) readJobPolicy(spec jsonObject, s *Set) {
+	read := func(o jsonObject) {
+		s.Policy = takeJobPolicy(o)
+		var v validator
+		v.checkJobPolicy(s)
+		for _, f := range v.Faults {
+			o.r.Add(o.r.findSourcePath(f.Path), f.Reason)
+		}
+	}
+	if !spec.readLearntFields(read, "podFailurePolicy", "successPolicy", "backoffLimitPerIndex", "maxFailedIndexes") {
+		s.Policy = nil
+	}
+}
+
+func takeJobPolicy(spec jsonObject) *JobPolicy {
+	takeLimit := func(name, converted string) *int {
+		if spec.convertsTo(name, converted); !spec.hasField(name) {
+			return nil
+		}
+		return new(spec.takeInt(name, 0, 0, math.MaxInt32))
+	}
+	p := &JobPolicy{
+		RetriesPerIndex: takeLimit("backoffLimitPerIndex", "policy.retriesPerIndex"), MaxFailedIndexes: takeLimit("maxFailedIndexes", "policy.maxFailedIndexes"),
+	}
+	spec.convertsTo("successPolicy", "policy.success")
+	for _, rule := range spec.takeObject("successPolicy").takeObjects("rules") {
+		p.Success = append(p.Success, SuccessRule{rule.takeString("succeededIndexes"), rule.takeInt("succeededCount", 0, 1, maxPods)})
+	}
+	spec.convertsTo("podFailurePolicy", "policy.onExit")
+	for _, rule := range spec.takeObject("podFailurePolicy").takeObjects("rules") {
+		rule.requireFields("action")
+		action := takeOneOf(rule, "action", CountFailure, IgnoreFailure, FailIndex, FailJob)
+		if action == IgnoreFailure { // a pod that is disrupted has not failed anyway
+			rule.dropIfEqual("onPodConditions", []map[string]string{{"type": "DisruptionTarget"}})
+			rule.dropIfEqual("onPodConditions", []map[string]string{{"type": "DisruptionTarget", "status": "True"}})
+		}
+		if on := rule.takeObject("onExitCodes"); on.isPresent() {
+			spec.r.pathsOfConvertedField[fmt.Sprintf("policy.onExit[%d]", len(p.OnExit))] = rule.path
+			p.OnExit = append(p.OnExit, takeExitRule(on, action))
+		}
+	}
+	return p
+}
+
+func takeExitRule(on jsonObject, action ExitAction) ExitRule {
+	on.requireFields("operator")
+	rule := ExitRule{Action: action, Container: on.takeString("containerName"), Except: takeOneOf(on, "operator", "In", "NotIn") == "NotIn"}
+	paths, values := on.takeList("values")
+	for i, value := range values {
+		rule.Codes = append(rule.Codes, int(expectJSON[int64](on.r, paths[i], value, "a whole number")))
+	}
+	return rule
+}

@@ -1,0 +1,123 @@
+package workload
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
+)
+
+// The leader writes a schema.Report for each budget and autoscaler. Nothing here reads them back: they are for the API server.
+
+func reportBudgets(ctx context.Context, env *Env) error {
+	caches := cachesOf(env)
+	return table.Reconcile(ctx, caches.budgets, env.reportBudget, table.ReconcileConfig{
+		Held: env.Held, Workers: 2, MaxBackoff: 5 * time.Second, Logger: env.Logger,
+		Also: []func(context.Context, func(string)) error{
+			env.queueReported(budgetPrefix),
+			table.Mapped(caches.ledger.counts.Watch, func(key string, _ budgetCounts) []string { return []string{key} }),
+		},
+	})
+}
+
+func (e *Env) reportBudget(ctx context.Context, key string) (time.Duration, error) {
+	row, err := e.Store.Get(ctx, budgetPrefix+key, raftstore.Local())
+	if err != nil {
+		return 0, e.dropReport(ctx, budgetPrefix+key, err)
+	}
+	before := e.readReport(ctx, row)
+	if age := time.Since(before.Written); before.Puts == row.Version && 0 <= age && age < countsInterval {
+		return countsInterval - age, nil
+	}
+	if err := e.awaitLedger(ctx); err != nil {
+		return 0, err
+	}
+	counts, ok := cachesOf(e).ledger.counts.Get(key)
+	if !ok { // it is changing, and will be queued again
+		return 0, nil
+	}
+	now := before
+	now.Current, now.Wanted, now.Expected = counts.healthy, counts.needed, counts.expected
+	if (now.Current > now.Wanted) != (before.Current > before.Wanted) {
+		now.Changed = time.Now().UTC()
+	}
+	return 0, e.writeReport(ctx, row, before, now)
+}
+
+// reportAutoscaler takes the result of judgeAutoscaler.
+func (e *Env) reportAutoscaler(ctx context.Context, row raftstore.KV, judged Status) error {
+	a, _ := decodeAutoscaler(row.Value) // judged has both errors
+	target, _ := findLocalTarget(ctx, e.Store, a.target)
+	status, _ := cachesOf(e).statuses.Get(target.Key)
+	before, s := e.readReport(ctx, row), status.Value
+	now := before
+	now.Current, now.Wanted, now.Unable, now.Inactive, now.Metrics = s.Active, s.Replicas, judged.Message, s.Memory.Unscaled, nil
+	if s.Memory.Autoscaler != a.key || s.Memory.Evaluated.IsZero() {
+		now.Current, now.Wanted, s.Memory = 0, 0, Memory{}
+		now.Inactive = "its target has no replicas, has another autoscaler, or has not been evaluated yet"
+	}
+	for _, t := range a.Targets {
+		var metric *schema.Metric
+		if i := slices.IndexFunc(s.Memory.Current, func(met Target) bool { return met.Metric == t.Metric }); i >= 0 {
+			met := s.Memory.Current[i]
+			metric = &schema.Metric{Value: met.Value, PerPod: met.PerPod, Utilization: met.Utilization}
+		} else {
+			now.Inactive = cmp.Or(now.Inactive, "there is no reading of "+t.Metric+", or the pods do not request it")
+		}
+		now.Metrics = append(now.Metrics, metric)
+	}
+	if n := len(s.Memory.Scalings); n > 0 {
+		now.Scaled = s.Memory.Scalings[n-1].Time
+	}
+	if now.Unable != before.Unable || now.Inactive != before.Inactive {
+		now.Changed = time.Now().UTC()
+	}
+	return e.writeReport(ctx, row, before, now)
+}
+
+// readReport begins a new one if the row has none.
+func (e *Env) readReport(ctx context.Context, row raftstore.KV) (r schema.Report) {
+	if kv, err := e.Store.Get(ctx, reportPrefix+row.Key, raftstore.Local()); err != nil || json.Unmarshal(kv.Value, &r) != nil || r.Created != row.Create {
+		now := time.Now().UTC()
+		return schema.Report{Created: row.Create, Started: now, Changed: now}
+	}
+	return r
+}
+
+func (e *Env) writeReport(ctx context.Context, row raftstore.KV, before, now schema.Report) error {
+	if now.Puts = row.Version; bytes.Equal(encodeTree(before), encodeTree(now)) {
+		return nil
+	}
+	now.Written = time.Now().UTC()
+	_, err := e.Store.Put(ctx, reportPrefix+row.Key, encodeTree(now), e.Fenced())
+	return err
+}
+
+// dropReport deletes that of a row, if the error of reading the row says that it is gone.
+func (e *Env) dropReport(ctx context.Context, owner string, err error) error {
+	if errors.Is(err, raftstore.ErrNotFound) {
+		_, err = e.Store.Delete(ctx, reportPrefix+owner, e.Fenced())
+	}
+	return ignoreNotFound(err)
+}
+
+// queueReported queues the rows that have a report, since some may have gone while nobody led.
+func (e *Env) queueReported(prefix string) func(context.Context, func(string)) error {
+	return func(ctx context.Context, due func(string)) error {
+		for kv, err := range e.Store.Range(ctx, raftstore.Range{Prefix: reportPrefix + prefix, KeysOnly: true}, raftstore.Local()) {
+			if err != nil {
+				return err
+			}
+			due(kv.Key[len(reportPrefix+prefix):])
+		}
+		<-ctx.Done()
+		return ctx.Err()
+	}
+}
