@@ -1,3 +1,15 @@
 package apiserver
 
-func (w *wiring) wireWorkloads() error { return nil }
+import (
+	"context"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
+)
+
+func (w *wiring) wireWorkloads() error {
+	views, err := setview.New(w.types, &w.node.Tables)
+	if err == nil {
+		w.controllers["hidden sets"] = func(ctx context.Context) error { return views.ReportHidden(ctx, w.registry) }
+	}
+	return err
+}

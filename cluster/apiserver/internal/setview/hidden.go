@@ -1,0 +1,57 @@
+package setview
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// ReportHidden writes an event for each Set and manifest that have one kind and name, of which only the older is shown. It runs until ctx
+// ends or it fails.
+func (v *Views) ReportHidden(ctx context.Context, r *registry.Registry) error {
+	var prefixes []string
+	for _, k := range v.shared {
+		prefixes = append(prefixes, k.prefixesBelow("")...)
+	}
+	slices.Sort(prefixes)
+	prefixes = slices.Compact(prefixes)
+	hidden := &kube.View{Name: "hidden sets", Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: v.readHidden}
+	return r.Each(ctx, hidden, func(change storage.Event) {
+		if event := kube.Typed[corev1.Event](change.New); event != nil {
+			event.Name, event.ResourceVersion = fmt.Sprintf("%s.hidden%x", event.Name, change.New.Version.Revision()), ""
+			event.FirstTimestamp, event.LastTimestamp = metav1.Now(), metav1.Now()
+			_, _ = r.Create(ctx, v.events, kube.From(event)) // like any event it may be lost, and each write also warns
+		}
+	})
+}
+
+// readHidden returns the event, under the name of its object.
+func (v *Views) readHidden(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+	for _, k := range v.shared {
+		if _, hasManifest := r.Get(k.table.Prefix + name.String()); !hasManifest {
+			continue
+		}
+		if shown, hidden := k.findRows(r, name); hidden.Key != "" {
+			return kube.EntryOf(kube.From(&corev1.Event{
+				ObjectMeta: metav1.ObjectMeta{Namespace: name.Namespace, Name: name.Name},
+				InvolvedObject: corev1.ObjectReference{
+					APIVersion: k.GroupVersion().String(), Kind: k.Kind, Namespace: name.Namespace, Name: name.Name, UID: kube.UID(shown.Key, shown.Create, ""),
+				},
+				Type: corev1.EventTypeWarning, Reason: "NameConflict", Message: describeHidden(hidden), Count: 1, Source: corev1.EventSource{Component: "apiserver"},
+			}), hidden.Create), nil
+		}
+	}
+	return nil, nil
+}
+
+func describeHidden(row raftstore.KV) string {
+	return "the row " + row.Key + " has the same kind and name; its pods run too, but it is not shown"
+}

@@ -1,0 +1,84 @@
+package setview
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	batchv1 "k8s.io/api/batch/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// selectJobPods adds what Kubernetes does when a Job is created. Here its UID is known only afterwards.
+func (s *source) selectJobPods(o *kube.Object) {
+	if kube.Field[bool](o, "spec", "manualSelector") {
+		return
+	}
+	uid := string(s.uid())
+	kube.SetField(o, map[string]any{"matchLabels": map[string]any{batchv1.ControllerUidLabel: uid}}, "spec", "selector")
+	pod := &kube.Object{Object: kube.Field[map[string]any](o, "spec", "template")}
+	if pod.Object["metadata"] == nil {
+		delete(pod.Object, "metadata") // nothing can be set within null
+	}
+	pod.SetLabels(labels.Merge(pod.GetLabels(), labels.Set{
+		batchv1.ControllerUidLabel: uid, "controller-uid": uid, batchv1.JobNameLabel: s.name.Name, "job-name": s.name.Name,
+	}))
+}
+
+// findCronJob returns the one that has made a job, if any. A Set may belong to a row of any kind, on which the view cannot depend.
+func (s *source) findCronJob(job workload.Set) []metav1.OwnerReference {
+	name := job.Annotations[workload.AnnotationCronJob]
+	if name == "" || !strings.HasPrefix(job.Owner, workload.Prefix) { // the rows of an application's Owner are no CronJobs here
+		return nil
+	}
+	meta := &metav1.ObjectMeta{Name: name, UID: kube.UID(job.Owner, job.OwnerCreated, "")}
+	return []metav1.OwnerReference{*metav1.NewControllerRef(meta, batchv1.SchemeGroupVersion.WithKind("CronJob"))}
+}
+
+func describeJob(s *source, o *kube.Object) any {
+	st := &s.status
+	status := &batchv1.JobStatus{
+		Active: int32(st.Active), Succeeded: int32(st.Succeeded), Failed: int32(st.Failed), Ready: new(int32(st.Ready)), Terminating: new(int32(st.Stopping)),
+		StartTime: optionalTime(st.Started), CompletedIndexes: st.SucceededIndexes, UncountedTerminatedPods: &batchv1.UncountedTerminatedPods{},
+	}
+	if kube.Field[any](o, "spec", "backoffLimitPerIndex") != nil {
+		status.FailedIndexes = &st.FailedIndexes
+	}
+	add := func(name batchv1.JobConditionType, holds bool, reason, message string) {
+		status.Conditions = append(status.Conditions, batchv1.JobCondition{
+			Type: name, Status: conditionStatus(holds), Reason: reason, Message: message, LastProbeTime: s.lastTransition(), LastTransitionTime: s.lastTransition(),
+		})
+	}
+	addOutcome := func(decided, ended batchv1.JobConditionType, usualReason, message string) {
+		if add(decided, true, cmp.Or(st.Reason, usualReason), message); !st.Finished.IsZero() {
+			add(ended, true, cmp.Or(st.Reason, usualReason), message)
+		}
+	}
+	if created := s.newestTemplate().Created; st.State == workload.Paused {
+		status.StartTime = nil
+		add(batchv1.JobSuspended, true, "JobSuspended", "it runs no pods")
+	} else if !created.IsZero() && st.Started.After(created) {
+		add(batchv1.JobSuspended, false, "JobResumed", "it has been resumed")
+	}
+	if st.Memory.Failure != "" {
+		addOutcome(batchv1.JobFailureTarget, batchv1.JobFailed, batchv1.JobReasonBackoffLimitExceeded, st.Memory.Failure)
+	} else if status.CompletionTime = optionalTime(st.Finished); status.CompletionTime != nil || st.Reason != "" {
+		addOutcome(batchv1.JobSuccessCriteriaMet, batchv1.JobComplete, batchv1.JobReasonCompletionsReached, "enough pods have succeeded")
+	}
+	return status
+}
+
+func describeCronJob(s *source, _ *kube.Object) any {
+	status := &batchv1.CronJobStatus{LastScheduleTime: optionalTime(s.status.Scheduled), LastSuccessfulTime: optionalTime(s.status.LastSuccess)}
+	for _, name := range slices.Sorted(maps.Keys(s.status.Jobs)) {
+		uid := kube.UID(s.sets.Prefix()+s.name.Namespace+"/"+name, s.status.Jobs[name], "")
+		status.Active = append(status.Active, corev1.ObjectReference{APIVersion: "batch/v1", Kind: "Job", Namespace: s.name.Namespace, Name: name, UID: uid})
+	}
+	return status
+}

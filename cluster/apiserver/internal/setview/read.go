@@ -1,0 +1,233 @@
+package setview
+
+import (
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+const annotationRevision = "deployment.kubernetes.io/revision"
+
+// source is what the store has of one object.
+type source struct {
+	*kind
+	reader      kube.Reader
+	name        kube.Name
+	row, hidden raftstore.KV
+
+	status   workload.Status    // of a kind with pods
+	report   keys.Report        // of another
+	statusAt raftstore.Revision // 0 until the leader has seen the row
+
+	side  storage.Side
+	notes notes
+}
+
+// notes are the Rest of a side row.
+type notes struct {
+	// SpecPuts is the row's KV.Version from which on it has had the side row's generation. Until the leader has seen that, Observed is
+	// the observed generation.
+	SpecPuts uint64 `json:"specPuts,omitempty"`
+	Observed int64  `json:"observed,omitempty"`
+	// Status is what a client has written. All of it is shown while the cluster's own has the revision StatusAt.
+	Status   json.RawMessage    `json:"status,omitempty"`
+	StatusAt raftstore.Revision `json:"statusAt,omitempty"`
+}
+
+// findRows returns the older of a manifest and a Set, and the other. One that is missing has no Key.
+func (k *kind) findRows(r kube.Reader, name kube.Name) (shown, hidden raftstore.KV) {
+	manifest, hasManifest := r.Get(k.table.Prefix + name.String())
+	if k.sets == nil {
+		return manifest, hidden
+	}
+	var head struct{ Kind string }
+	switch set, hasSet := r.Get(k.sets.Prefix() + name.String()); {
+	case !hasSet || json.Unmarshal(set.Value, &head) != nil || cmp.Or(head.Kind, "Deployment") != k.Kind:
+		return manifest, hidden
+	case hasManifest && manifest.Create <= set.Create:
+		return manifest, set
+	default:
+		return set, manifest
+	}
+}
+
+func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool) {
+	s := &source{kind: k, reader: r, name: name}
+	if s.row, s.hidden = k.findRows(r, name); s.row.Key == "" {
+		return s, false
+	}
+	s.side = storage.ReadSide(r, s.row, name)
+	_ = json.Unmarshal(s.side.Rest, &s.notes) // there may be none
+	var into any = &s.report
+	if k.hasPods() {
+		into = &s.status
+	}
+	kv, _ := r.Get(k.statusPrefix + s.row.Key)
+	if isDryRun := s.row.Mod == 0; json.Unmarshal(kv.Value, into) == nil && (isDryRun || cmp.Or(s.status.Created, s.report.Created) == s.row.Create) {
+		s.statusAt = kv.Mod
+	} else {
+		s.status, s.report = workload.Status{}, keys.Report{}
+	}
+	return s, true
+}
+
+func (s *source) isSet() bool { return s.sets != nil && strings.HasPrefix(s.row.Key, s.sets.Prefix()) }
+
+// uid is also right in a dry run, whose row has no revisions.
+func (s *source) uid() types.UID {
+	return kube.UID(s.row.Key, cmp.Or(s.row.Create, s.status.Created), "")
+}
+
+func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+	s, exists := k.readSource(r, name)
+	if !exists {
+		return nil, nil
+	}
+	o := s.decodeRow(s.row.Value)
+	if o == nil {
+		return nil, nil
+	}
+	status := s.describeStatus(o)
+	if written, invalid := kube.Decode(s.notes.Status); invalid == nil {
+		if status = k.withClientsPart(status, written); s.notes.StatusAt == s.statusAt {
+			status = written
+		}
+	}
+	o.Object["status"] = status.Object
+	return kube.NewEntry(s.describeMeta(o), max(s.row.Mod, s.statusAt, s.side.Revision), kube.Encode(kube.Without(o, "metadata"))), nil
+}
+
+// decodeRow returns a version of the row as a normalized object without a status, or nil.
+func (s *source) decodeRow(data []byte) *kube.Object {
+	var set workload.Set
+	switch {
+	case s.isSet():
+		if json.Unmarshal(data, &set) != nil {
+			return nil
+		}
+		data, _ = workload.ToManifest(s.name.String(), set) // nothing does not decode
+	case s.Kind == "PodDisruptionBudget":
+		data = s.encodeBudget()
+	}
+	written, err := kube.Decode(data)
+	if err != nil {
+		return nil
+	}
+	o := s.trimToRow(written) // the owners and finalizers of an exported manifest are those of another cluster
+	switch {
+	case written.GetAPIVersion() == "autoscaling/v1":
+		upgradeAutoscaler(o)
+	case s.Kind == "Job":
+		s.selectJobPods(o)
+		o.SetOwnerReferences(s.findCronJob(set))
+	case s.isScalable():
+		s.showScaledReplicas(o)
+	}
+	if _, err := s.Normalize(o); err != nil {
+		return nil
+	}
+	return o
+}
+
+// trimToRow returns a copy of those parts of an object that belong in its row.
+func (s *source) trimToRow(o *kube.Object) *kube.Object {
+	row := s.Empty()
+	row.SetNamespace(s.name.Namespace)
+	row.SetName(s.name.Name)
+	kube.SetField(row, o.Object["spec"], "spec")
+	annotations := o.GetAnnotations()
+	if delete(annotations, corev1.LastAppliedConfigAnnotation); s.Kind == "Deployment" {
+		delete(annotations, annotationRevision)
+	}
+	if len(annotations) > 0 {
+		row.SetAnnotations(annotations)
+	}
+	row.SetLabels(o.GetLabels())
+	return row
+}
+
+// showScaledReplicas gives the spec the number that is in effect, since Kubernetes' autoscaler writes it there.
+func (s *source) showScaledReplicas(o *kube.Object) {
+	written := kube.Field[any](o, "spec", "replicas")
+	isInEffect := s.status.Observed == s.row.Mod || written == nil || s.isAutoscaled() && written != int64(0)
+	if isInEffect && len(s.status.Templates) > 0 && s.status.Retirement == "" {
+		kube.SetField(o, int64(s.status.Replicas), "spec", "replicas")
+	}
+}
+
+func (s *source) isAutoscaled() bool { return !s.status.Memory.Evaluated.IsZero() }
+
+func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
+	meta := new(s.side.Metadata)
+	meta.Labels, meta.Annotations = o.GetLabels(), labels.Merge(o.GetAnnotations(), meta.Annotations)
+	meta.Generation = s.generationAt(s.row.Version)
+	if newest := s.newestTemplate(); s.Kind == "Deployment" && newest.Number > 0 {
+		meta.Annotations[annotationRevision] = strconv.Itoa(newest.Number)
+	}
+	for _, owner := range o.GetOwnerReferences() {
+		if !slices.ContainsFunc(meta.OwnerReferences, func(other metav1.OwnerReference) bool { return other.UID == owner.UID }) {
+			meta.OwnerReferences = append(meta.OwnerReferences, owner)
+		}
+	}
+	if meta.CreationTimestamp.IsZero() {
+		if meta.CreationTimestamp.Time = cmp.Or(s.status.Started, s.report.Started); s.Kind == "Job" { // which starts again after a pause
+			meta.CreationTimestamp.Time = cmp.Or(s.newestTemplate().Created, s.status.Started)
+		}
+	}
+	return meta
+}
+
+func (s *source) newestTemplate() (t workload.TemplateStatus) {
+	if n := len(s.status.Templates); n > 0 {
+		t = s.status.Templates[n-1]
+	}
+	return t
+}
+
+// generationAt counts each write from Go, since nothing tells whether that has changed the spec.
+func (s *source) generationAt(puts uint64) int64 {
+	return s.side.Metadata.Generation + int64(max(puts, s.side.Puts)-s.side.Puts)
+}
+
+func (s *source) observedGeneration() int64 {
+	seen := cmp.Or(s.status.Puts, s.report.Puts)
+	if s.row.Mod != 0 && s.status.Observed == s.row.Mod { // a leader of an earlier release writes only this
+		seen = s.row.Version
+	}
+	if seen < s.notes.SpecPuts {
+		return s.notes.Observed
+	}
+	return s.generationAt(seen)
+}
+
+func (s *source) describeStatus(o *kube.Object) *kube.Object {
+	if s.statusAt == 0 {
+		return &kube.Object{Object: kube.Field[map[string]any](kube.From(s.New()), "status")}
+	}
+	return kube.From(s.describe(s, o))
+}
+
+// withClientsPart adds to the cluster's status what a client has written and the cluster never does.
+func (k *kind) withClientsPart(status, written *kube.Object) *kube.Object {
+	for _, c := range kube.Field[[]any](written, "conditions") {
+		fields, _ := c.(map[string]any)
+		if name, _ := fields["type"].(string); !slices.Contains(k.conditions, name) {
+			status.Object["conditions"] = append(kube.Field[[]any](status, "conditions"), c)
+		}
+	}
+	kube.SetField(status, written.Object["disruptedPods"], "disruptedPods")
+	return status
+}

@@ -1,0 +1,84 @@
+// Package setview shows the rows of Tables.Manifests, Sets and Budgets as Kubernetes' workloads, autoscalers and disruption budgets, and
+// their templates as ReplicaSets and ControllerRevisions.
+package setview
+
+import (
+	"cmp"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Views are those of one server.
+type Views struct {
+	shared []*kind // those that a Set can have
+	events *kube.Type
+}
+
+// kind is one whose objects are rows.
+type kind struct {
+	*kube.Type
+	table        state.Kind
+	sets         *workload.Table[workload.Set] // nil unless a Set can have this kind
+	statusPrefix string
+	// describe returns the cluster's status in its Go type. conditions are all the types that it may have.
+	describe   func(*source, *kube.Object) any
+	conditions []string
+}
+
+// New gives the types their views.
+func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
+	deployments := &kind{Type: catalog.Kind("apps", "Deployment"), describe: describeDeployment, conditions: []string{"Available", "Progressing"}}
+	statefulSets := &kind{Type: catalog.Kind("apps", "StatefulSet"), describe: describeStatefulSet}
+	daemonSets := &kind{Type: catalog.Kind("apps", "DaemonSet"), describe: describeDaemonSet}
+	v := &Views{events: catalog.Kind("", "Event"), shared: []*kind{
+		deployments, statefulSets, daemonSets,
+		{Type: catalog.Kind("batch", "Job"), describe: describeJob, conditions: []string{"Suspended", "SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"}},
+		{Type: catalog.Kind("batch", "CronJob"), describe: describeCronJob},
+	}}
+	for _, k := range v.shared {
+		k.sets = tables.Sets
+	}
+	replicaSets, autoscalers := catalog.Kind("apps", "ReplicaSet"), catalog.Kind("autoscaling", "HorizontalPodAutoscaler")
+	for _, k := range append([]*kind{
+		{Type: replicaSets, describe: describeReplicaSet},
+		{Type: catalog.Kind("", "ReplicationController"), describe: describeReplicationController},
+		{Type: autoscalers, statusPrefix: keys.Reports, describe: describeAutoscaler, conditions: []string{"AbleToScale", "ScalingActive"}},
+		{Type: catalog.Kind("policy", "PodDisruptionBudget"), statusPrefix: keys.Reports, describe: describeBudget, conditions: []string{"DisruptionAllowed"}},
+	}, v.shared...) {
+		if k.table, err = tables.Kind(k.Kind); err != nil {
+			return nil, err
+		}
+		k.statusPrefix = cmp.Or(k.statusPrefix, keys.Statuses)
+		prefixes := k.prefixesBelow("", k.statusPrefix, storage.SidePrefix)
+		k.View = &kube.View{Name: k.table.Prefix, Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: k.readEntry, Write: k.writeChange}
+	}
+	catalog.Find("autoscaling", "v1", autoscalers.Plural).View = autoscalers.View
+	addTemplates(replicaSets, asReplicaSet, deployments)
+	addTemplates(catalog.Kind("apps", "ControllerRevision"), asControllerRevision, statefulSets, daemonSets)
+	return v, nil
+}
+
+// prefixesBelow returns those of the kind's rows, within each of some others that are keyed by the store keys of rows.
+func (k *kind) prefixesBelow(outer ...string) (all []string) {
+	for _, prefix := range outer {
+		if all = append(all, prefix+k.table.Prefix); k.sets != nil {
+			all = append(all, prefix+k.sets.Prefix())
+		}
+	}
+	return all
+}
+
+func (k *kind) hasPods() bool { return k.statusPrefix == keys.Statuses }
+
+func (k *kind) isScalable() bool { return k.Subresources["scale"] != nil }
+
+func (k *kind) templatePath() []string {
+	if k.Kind == "CronJob" {
+		return []string{"spec", "jobTemplate", "spec", "template"}
+	}
+	return []string{"spec", "template"}
+}

@@ -1,0 +1,129 @@
+package setview
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/intstr"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+func conditionStatus(holds bool) corev1.ConditionStatus {
+	if holds {
+		return corev1.ConditionTrue
+	}
+	return corev1.ConditionFalse
+}
+
+func optionalTime(t time.Time) *metav1.Time {
+	if t.IsZero() {
+		return nil
+	}
+	return &metav1.Time{Time: t}
+}
+
+func (s *source) lastTransition() metav1.Time {
+	return metav1.NewTime(cmp.Or(s.report.Changed, s.status.Changed, s.status.Started))
+}
+
+func describeDeployment(s *source, o *kube.Object) any {
+	st, wanted := &s.status, 0
+	for _, t := range st.Templates {
+		wanted += t.Replicas
+	}
+	needed := st.Replicas - countDispensable(o, st.Replicas)
+	available := appsv1.DeploymentCondition{
+		Type: appsv1.DeploymentAvailable, Status: conditionStatus(st.Available >= needed), Reason: "MinimumReplicasAvailable",
+		Message: fmt.Sprintf("%d of its pods must be available", needed), LastUpdateTime: s.lastTransition(), LastTransitionTime: s.lastTransition(),
+	}
+	if st.Available < needed {
+		available.Reason = "MinimumReplicasUnavailable"
+	}
+	return &appsv1.DeploymentStatus{
+		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active), UpdatedReplicas: int32(st.Updated), ReadyReplicas: int32(st.Ready),
+		AvailableReplicas: int32(st.Available), UnavailableReplicas: int32(max(wanted-st.Available, 0)), TerminatingReplicas: new(int32(st.Stopping)),
+		Conditions: []appsv1.DeploymentCondition{available, s.describeProgress()},
+	}
+}
+
+// countDispensable returns how many pods a Deployment may lack and yet be available.
+func countDispensable(o *kube.Object, replicas int) int {
+	rolling := kube.As[appsv1.DeploymentStrategy](&kube.Object{Object: kube.Field[map[string]any](o, "spec", "strategy")}).RollingUpdate
+	if rolling == nil {
+		return 0
+	}
+	surge, _ := intstr.GetScaledValueFromIntOrPercent(rolling.MaxSurge, replicas, true) // the row is valid
+	unavailable, _ := intstr.GetScaledValueFromIntOrPercent(rolling.MaxUnavailable, replicas, false)
+	if surge == 0 {
+		unavailable = max(unavailable, 1)
+	}
+	return min(unavailable, replicas)
+}
+
+func (s *source) describeProgress() appsv1.DeploymentCondition {
+	st := &s.status
+	c := appsv1.DeploymentCondition{
+		Type: appsv1.DeploymentProgressing, Status: corev1.ConditionTrue, LastTransitionTime: s.lastTransition(), LastUpdateTime: s.lastTransition(),
+	}
+	switch name := s.nameTemplate(s.newestTemplate().Hash); {
+	case st.State == workload.Paused:
+		c.Status, c.Reason, c.Message = corev1.ConditionUnknown, "DeploymentPaused", "the rollout is paused"
+	case st.State == workload.Stalled:
+		c.Status, c.Reason = corev1.ConditionFalse, "ProgressDeadlineExceeded"
+	case st.State == workload.Invalid:
+		c.Status, c.Reason = corev1.ConditionFalse, "ReplicaSetCreateError"
+	case st.Progressed.IsZero():
+		c.Reason, c.Message = "NewReplicaSetAvailable", name+" is rolled out"
+	default:
+		c.Reason, c.Message, c.LastUpdateTime.Time = "ReplicaSetUpdated", name+" is being rolled out", st.Progressed
+	}
+	c.Message = cmp.Or(st.Message, c.Message)
+	return c
+}
+
+func describeReplicaSet(s *source, _ *kube.Object) any {
+	st := &s.status
+	return &appsv1.ReplicaSetStatus{
+		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active), FullyLabeledReplicas: int32(st.Active), ReadyReplicas: int32(st.Ready),
+		AvailableReplicas: int32(st.Available), TerminatingReplicas: new(int32(st.Stopping)),
+	}
+}
+
+func describeReplicationController(s *source, _ *kube.Object) any {
+	st := &s.status
+	return &corev1.ReplicationControllerStatus{
+		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active), FullyLabeledReplicas: int32(st.Active), ReadyReplicas: int32(st.Ready),
+		AvailableReplicas: int32(st.Available),
+	}
+}
+
+func describeStatefulSet(s *source, _ *kube.Object) any {
+	st := &s.status
+	return &appsv1.StatefulSetStatus{
+		ObservedGeneration: s.observedGeneration(), Replicas: int32(st.Active + st.Stopping), ReadyReplicas: int32(st.Ready), AvailableReplicas: int32(st.Available),
+		CurrentRevision: s.nameTemplate(st.Memory.Settled), CurrentReplicas: int32(s.findTemplate(st.Memory.Settled).Active),
+		UpdateRevision: s.nameTemplate(s.newestTemplate().Hash), UpdatedReplicas: int32(st.Updated), CollisionCount: new(int32(0)),
+	}
+}
+
+// describeDaemonSet makes numbers of nodes out of those of pods. While it surges, a node with two pods counts by its older one.
+func describeDaemonSet(s *source, _ *kube.Object) any {
+	st := &s.status
+	nodes := func(pods int) int32 { return int32(min(max(pods, 0), st.Replicas)) }
+	status := &appsv1.DaemonSetStatus{
+		ObservedGeneration: s.observedGeneration(), DesiredNumberScheduled: int32(st.Replicas), CurrentNumberScheduled: nodes(st.Active),
+		UpdatedNumberScheduled: nodes(st.Updated), NumberReady: nodes(st.Ready), NumberAvailable: nodes(st.Available), NumberUnavailable: nodes(st.Replicas - st.Available),
+	}
+	if extra := max(st.Active-st.Replicas, 0); st.State == workload.Complete || st.Updated == st.Active {
+		status.NumberMisscheduled = int32(extra)
+	} else {
+		status.UpdatedNumberScheduled = nodes(st.Updated - extra)
+	}
+	return status
+}

@@ -1,0 +1,165 @@
+package setview
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"strings"
+
+	appsv1 "k8s.io/api/apps/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+// annotationTemplate tells an earlier template from others that look the same.
+const annotationTemplate = "clusterparts.github.io/template"
+
+// template is one of a set's.
+type template struct {
+	workload.TemplateStatus
+	row []byte       // the last version of the set's row that had it
+	set *kube.Object // of that row
+}
+
+func (s *source) readRevision(hash string) (r struct{ Row, Manifest json.RawMessage }) {
+	kv, _ := s.reader.Get(keys.Revisions + s.row.Key + "|" + hash)
+	_ = json.Unmarshal(kv.Value, &r) // one that is missing has no Row
+	return r
+}
+
+// readTemplate returns nil if it is not stored. Two templates look the same if they differ in what only Go can say, or by Set.RollOn. Then
+// clients would take the older for the current one, and could not go back to it.
+func (s *source) readTemplate(status workload.TemplateStatus) *template {
+	r, newest := s.readRevision(status.Hash), s.newestTemplate().Hash
+	t := &template{status, r.Row, s.decodeRow(r.Row)}
+	if s.templateOf(t.set) == nil {
+		return nil
+	}
+	if status.Hash != newest && (s.isSet() || bytes.Equal(r.Manifest, s.readRevision(newest).Manifest)) {
+		kube.SetField(t.set, status.Hash, append(s.templatePath(), "metadata", "annotations", annotationTemplate)...)
+	}
+	return t
+}
+
+// templateView has the objects that clients have stored, and under all other names the templates of some kinds, as NAME-HASH.
+type templateView struct {
+	stored   *kube.View
+	owners   []*kind
+	setOfKey func(kube.Reader, string) []kube.Name
+	// encode completes the metadata, and returns the other members.
+	encode func(*source, *template, *metav1.ObjectMeta) []byte
+}
+
+func addTemplates(t *kube.Type, encode func(*source, *template, *metav1.ObjectMeta) []byte, owners ...*kind) {
+	var prefixes []string
+	for _, k := range owners {
+		prefixes = append(prefixes, k.prefixesBelow("", keys.Statuses)...) // a revision changes only with the status
+	}
+	slices.Sort(prefixes)
+	prefixes = slices.Compact(prefixes)
+	v := templateView{t.View, owners, storage.NamesBelow(prefixes...), encode}
+	t.View = &kube.View{
+		Name: t.View.Name + " and templates", Prefixes: slices.Concat(t.View.Prefixes, prefixes), Names: v.listNames, Read: v.readEntry, Write: v.writeChange,
+	}
+}
+
+func (v templateView) listNames(r kube.Reader, key string) []kube.Name {
+	names := v.stored.Names(r, key)
+	for _, set := range v.setOfKey(r, key) {
+		for _, k := range v.owners {
+			s, _ := k.readSource(r, set)
+			for _, t := range s.status.Templates {
+				names = append(names, kube.Name{Namespace: set.Namespace, Name: s.nameTemplate(t.Hash)})
+			}
+		}
+	}
+	return names
+}
+
+func (s *source) nameTemplate(hash string) string {
+	if hash == "" {
+		return ""
+	}
+	return s.name.Name + "-" + hash
+}
+
+func (s *source) findTemplate(hash string) (none workload.TemplateStatus) {
+	for _, t := range s.status.Templates {
+		if t.Hash == hash {
+			return t
+		}
+	}
+	return none
+}
+
+func (v templateView) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
+	dash := strings.LastIndexByte(name.Name, '-')
+	if e, err := v.stored.Read(r, name); e != nil || err != nil || dash < 0 {
+		return e, err
+	}
+	for _, k := range v.owners {
+		s, _ := k.readSource(r, kube.Name{Namespace: name.Namespace, Name: name.Name[:dash]})
+		t := s.readTemplate(s.findTemplate(name.Name[dash+1:]))
+		if t == nil {
+			continue
+		}
+		meta := &metav1.ObjectMeta{
+			Namespace: name.Namespace, Name: name.Name, UID: kube.UID(s.row.Key, s.row.Create, t.Hash), Annotations: t.set.GetAnnotations(),
+			CreationTimestamp: metav1.NewTime(cmp.Or(t.Created, s.status.Started)),
+			OwnerReferences:   []metav1.OwnerReference{*metav1.NewControllerRef(&s.side.Metadata, k.GroupVersionKind)},
+		}
+		members := v.encode(s, t, meta)
+		e := kube.NewEntry(meta, s.statusAt, members)
+		e.Derived = true
+		return e, nil
+	}
+	return nil, nil
+}
+
+func (v templateView) writeChange(tx *raftstore.Tx, c *kube.Change) error {
+	if e, err := v.stored.Read(kube.TxReader{Tx: tx}, c.Name); err != nil {
+		return err
+	} else if e == nil && c.Old != nil {
+		owner := c.Old.GetOwnerReferences()[0]
+		return c.Forbid("it is derived from the %s %s, and is read-only; change that instead", owner.Kind, owner.Name)
+	}
+	return v.stored.Write(tx, c)
+}
+
+func asReplicaSet(s *source, t *template, meta *metav1.ObjectMeta) []byte {
+	kube.SetField(t.set, t.Hash, "spec", "selector", "matchLabels", appsv1.DefaultDeploymentUniqueLabelKey)
+	kube.SetField(t.set, t.Hash, "spec", "template", "metadata", "labels", appsv1.DefaultDeploymentUniqueLabelKey)
+	spec := kube.As[appsv1.Deployment](t.set).Spec
+	meta.Generation, meta.Labels, meta.Annotations = 1, spec.Template.Labels, labels.Merge(meta.Annotations, labels.Set{
+		annotationRevision:                          strconv.Itoa(t.Number),
+		"deployment.kubernetes.io/desired-replicas": strconv.Itoa(s.status.Replicas),
+		"deployment.kubernetes.io/max-replicas":     strconv.Itoa(s.status.Memory.Ceiling),
+	})
+	return kube.Encode(map[string]any{
+		"apiVersion": "apps/v1", "kind": "ReplicaSet",
+		"spec": appsv1.ReplicaSetSpec{Replicas: new(int32(t.Replicas)), MinReadySeconds: spec.MinReadySeconds, Selector: spec.Selector, Template: spec.Template},
+		"status": appsv1.ReplicaSetStatus{
+			ObservedGeneration: 1, Replicas: int32(t.Active), FullyLabeledReplicas: int32(t.Active), ReadyReplicas: int32(t.Ready), AvailableReplicas: int32(t.Available),
+		},
+	})
+}
+
+func asControllerRevision(s *source, t *template, meta *metav1.ObjectMeta) []byte {
+	pod, label := &kube.Object{Object: kube.Field[map[string]any](t.set, "spec", "template")}, appsv1.DefaultDaemonSetUniqueLabelKey
+	if s.Kind == "StatefulSet" {
+		label = "controller.kubernetes.io/hash"
+	}
+	meta.Labels, pod.Object["$patch"] = labels.Merge(pod.GetLabels(), labels.Set{label: t.Hash}), "replace"
+	members, _ := json.Marshal(map[string]any{ // kubectl compares the bytes of data with its own, which have escapes for HTML
+		"apiVersion": "apps/v1", "kind": "ControllerRevision", "revision": t.Number, "data": map[string]any{"spec": map[string]any{"template": pod.Object}},
+	})
+	return members
+}
