@@ -106,7 +106,7 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 
 	// These reads are beside the transaction, which would never commit in a busy namespace.
 	then, decode := raftstore.AtRevision(tx.Revision()), NewPodDecoder()
-	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + p.Namespace + "/"}, raftstore.Local(), then) {
+	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: podPrefix + p.Namespace + "/"}, then) {
 		if err != nil {
 			return err
 		}
@@ -115,7 +115,7 @@ func (t *Pods) checkBudgetsTx(ctx context.Context, tx *raftstore.Tx, p *Pod) err
 		}
 	}
 	for owner := range l.budgetsByOwner {
-		kv, err := t.store.Get(ctx, statusPrefix+owner, raftstore.Local(), then)
+		kv, err := t.store.Get(ctx, statusPrefix+owner, then)
 		if s := new(Status); ignoreNotFound(err) != nil {
 			return err
 		} else if json.Unmarshal(kv.Value, s) == nil {
