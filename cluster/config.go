@@ -196,5 +196,6 @@ func (c *Config) agreedSettings() schema.Agreed {
 
 func (c *Config) runtime() workload.Runtime {
 	images := slices.ContainsFunc(c.Addons, runsImages)
-	return workload.Runtime{Containers: images, Namespaces: images && c.PodNetwork.Mode == Namespaces}
+	tokens := slices.ContainsFunc(c.Addons, func(a Addon) bool { return a.Name == schema.TokenAddon })
+	return workload.Runtime{Containers: images, Namespaces: images && c.PodNetwork.Mode == Namespaces, Tokens: tokens}
 }

@@ -18,6 +18,7 @@ func (w *wiring) newPodFiles(dirs poddir.Root) *podfiles.Files {
 	images := slices.ContainsFunc(w.cfg.Addons, runsImages)
 	return podfiles.New(podfiles.Config{
 		Dirs: dirs, Read: w.readConfiguration, Isolates: func(p *workload.Pod) bool { return images && p.Image != "" }, Logger: w.log,
+		HasSupplier: w.cfg.runtime().Tokens,
 		Machine: func() podfiles.Machine {
 			own := w.currentAttributes()
 			return podfiles.Machine{Addrs: own.Addrs, Resources: own.Resources}

@@ -9,7 +9,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-// openAccessKinds has ServiceAccounts and roles. They are only stored: nothing here speaks Kubernetes' API, so they permit nothing.
+// openAccessKinds has ServiceAccounts and roles. They are only stored, for package cluster/apiserver.
 func openAccessKinds(f tableFactory) []Kind {
 	const rbac = "rbac.authorization.k8s.io/v1"
 	rows := newTable(f, workload.Prefix+"access/", func(*raftstore.Tx, string, *json.RawMessage, *json.RawMessage) error { return nil })

@@ -331,19 +331,23 @@ func (t *Secrets) RotateKey(ctx context.Context) error {
 		return err
 	}
 	var skipped error
-	for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: schema.Secrets}) {
-		if err == nil {
-			_, err = t.update(ctx, func(tx *raftstore.Tx) error { return t.resealTx(tx, kv.Key) })
-		}
-		if errors.Is(err, ErrSecretLocked) {
-			skipped = err
-		} else if err != nil {
-			return err
+	for _, prefix := range sealedPrefixes {
+		for kv, err := range t.store.Range(ctx, raftstore.Range{Prefix: prefix}) {
+			if err == nil {
+				_, err = t.update(ctx, func(tx *raftstore.Tx) error { return t.resealTx(tx, kv.Key) })
+			}
+			if errors.Is(err, ErrSecretLocked) {
+				skipped = err
+			} else if err != nil {
+				return err
+			}
 		}
 	}
 	_, err = t.update(ctx, dropUnusedKeys)
 	return errors.Join(skipped, err)
 }
+
+var sealedPrefixes = []string{schema.Secrets, schema.Private}
 
 func (t *Secrets) resealTx(tx *raftstore.Tx, storeKey string) error {
 	key := strings.TrimPrefix(storeKey, schema.Secrets)
@@ -378,10 +382,12 @@ func dropUnusedKeys(tx *raftstore.Tx) error {
 		return err
 	}
 	used := map[string]bool{ring.Current().Public: true}
-	for kv := range tx.Range(raftstore.Range{Prefix: schema.Secrets}) {
-		var row struct{ Status struct{ Key string } }
-		if json.Unmarshal(kv.Value, &row) == nil {
-			used[row.Status.Key] = true
+	for _, prefix := range sealedPrefixes {
+		for kv := range tx.Range(raftstore.Range{Prefix: prefix}) {
+			var row struct{ Status struct{ Key string } }
+			if json.Unmarshal(kv.Value, &row) == nil {
+				used[row.Status.Key] = true
+			}
 		}
 	}
 	ring.Keys = slices.DeleteFunc(ring.Keys, func(k keyring.Key) bool { return !used[k.Public] })

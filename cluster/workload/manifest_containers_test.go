@@ -62,6 +62,7 @@ func TestAllOfAPodIsRead(t *testing.T) {
 	}
 	expectSameJSON(t, "the pod", p, Pod{
 		Namespace: "default", Name: "p", HostPID: true, SharePID: true, RuntimeClass: "gvisor", Priority: 2_000_001_000, ServiceAccount: "app",
+		API:         APIAccess{MountToken: new(false)},
 		PullSecrets: []string{"hub"}, HostAliases: []HostAlias{{"10.0.0.1", []string{"a.example"}}},
 		Resolver: Resolver{Search: []string{"example.org"}, Options: []string{"ndots:2", "rotate"}},
 		Requests: map[string]int64{"cpu": 250, "memory": 5 << 10}, HostPorts: p.HostPorts[:1], PortMappings: []PortMapping{{8080, 80, clusterparts.TCP}},

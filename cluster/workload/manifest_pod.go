@@ -97,6 +97,7 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	p.Grace = spec.takeTimeLimit("terminationGracePeriodSeconds")
 	r.readHostname(spec)
 	r.readStayOnNode(path)
+	r.readAutomount(spec)
 	if r.whole {
 		r.readSharedFields(spec)
 		r.readResolver(spec)

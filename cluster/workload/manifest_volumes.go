@@ -62,7 +62,8 @@ func (r podReader) readVolume(o jsonObject) {
 		v.HostPath, v.HostPathType = source.takeString("path"), source.takeString("type")
 	case "projected":
 		mode := takeMode(source, "defaultMode", nil)
-		for _, projection := range source.takeObjects("sources") { // a token stays unread
+		for _, projection := range source.takeObjects("sources") {
+			files.readAPIFile(projection, mode)
 			if kind, source := projection.takeUnion("configMap", "secret", "downwardAPI"); kind != "" {
 				files.readFiles(kind, source, "name", mode)
 			}

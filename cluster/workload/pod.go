@@ -97,8 +97,9 @@ type Pod struct {
 	PortMappings []PortMapping `json:"portMappings,omitempty"`
 	// RuntimeClass names the runtime for its containers, such as a sandbox. It is the guard "runtimeClassName". Default: the node's usual one.
 	RuntimeClass string `json:"runtimeClass,omitempty"`
-	// ServiceAccount is only stored: no pod gets a token.
-	ServiceAccount string `json:"serviceAccount,omitempty"`
+	// ServiceAccount is who the pod is to Kubernetes' API. Default "default".
+	ServiceAccount string    `json:"serviceAccount,omitempty"`
+	API            APIAccess `json:"api,omitzero"`
 
 	// Restart says when the pod is run again on its node. Default: Always, and in a Job Never.
 	Restart Restart `json:"restart,omitempty"`

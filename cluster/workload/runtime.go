@@ -15,6 +15,7 @@ import (
 type Runtime struct {
 	Containers bool // pods with an Image go to a runner that honours all of a Pod, as that of package cluster/container does
 	Namespaces bool // each of these has a network namespace, which host ports and Pod.Resolver need
+	Tokens     bool // they get what Pod.API asks for
 }
 
 // storedRuntime returns that of the node which last joined, if any.
@@ -28,6 +29,9 @@ func storedRuntime(ctx context.Context, store *raftstore.Store) Runtime {
 type leftOut struct{ always, withoutNamespaces []string }
 
 func (rt Runtime) list(left leftOut) []string {
+	if rt.Tokens {
+		left.always = slices.DeleteFunc(slices.Clone(left.always), needsTokens)
+	}
 	if rt.Namespaces {
 		return left.always
 	}

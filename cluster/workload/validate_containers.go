@@ -27,6 +27,7 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		}
 		volumes = append(volumes, volume.Name)
 	}
+	v.checkAPIFiles(prefix, p)
 	v.Check(prefix+"container", manifest.DNSLabel(p.MainName()))
 	main := p.mainContainer()
 	v.checkContainer(prefix, p, main, volumes)

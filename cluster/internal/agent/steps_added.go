@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/events"
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
 	"github.com/clusterparts/clusterparts/cluster/runner"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -31,7 +32,7 @@ func (w *worker) prepareAdded(ctx context.Context, s runner.Step, r *runner.Runn
 		defer close(said)
 		w.changeStatus(func(s *workload.PodStatus) { s.Message = waiting })
 	})
-	err := w.callStep(s, func() error { return s.Prepare(ctx, r) })
+	err := w.callStep(s, func() error { return s.Prepare(podfiles.NewContext(ctx, w.agent.cfg.Files), r) })
 	if !slow.Stop() {
 		<-said
 		w.changeStatus(func(s *workload.PodStatus) { s.Message = "" })

@@ -31,7 +31,9 @@ type Config struct {
 	Machine func() Machine
 	// Isolates reports whether a pod's runner mounts its volumes, so that only the node has to reach them on the machine.
 	Isolates func(*workload.Pod) bool
-	Logger   *slog.Logger
+	// HasSupplier means that any pod may have files, from [Supply].
+	HasSupplier bool
+	Logger      *slog.Logger
 }
 
 // Machine is what a pod can learn of its node.
@@ -55,8 +57,9 @@ type followedPod struct {
 	pod   *workload.Pod // under Files.mu, like stale
 	stale bool
 
-	writing sync.Mutex // held across I/O
-	dirs    map[string]string
+	writing  sync.Mutex // held across I/O
+	dirs     map[string]string
+	supplied map[string]suppliedVolume
 }
 
 // New does no I/O.
@@ -162,11 +165,15 @@ func (f *Files) writeVolumes(ctx context.Context, followed *followedPod, keepOld
 	f.mu.Unlock()
 	for _, v := range p.Volumes {
 		dir := followed.dirs[v.Name]
-		if len(v.Files) == 0 || dir == "" {
+		supplied, isSupplied := followed.supplied[v.Name]
+		if isSupplied && dir != "" {
+			dir = supplied.dir
+		} else if len(v.Files) == 0 || dir == "" {
 			continue
 		}
 		files, err := f.readFiles(ctx, p, v)
 		if err == nil {
+			maps.Copy(files, supplied.files)
 			if err = writeFiles(dir, files, p.Security.FSGroup); err != nil {
 				err = fmt.Errorf("volume %s: %w", v.Name, err)
 			}
@@ -248,7 +255,7 @@ func (f *Files) Release(p *workload.Pod) {
 		followed.dirs = nil
 		followed.writing.Unlock()
 	}
-	if len(p.Volumes)+len(p.EnvFrom)+len(p.Init)+len(p.Containers) == 0 {
+	if len(p.Volumes)+len(p.EnvFrom)+len(p.Init)+len(p.Containers) == 0 && !f.cfg.HasSupplier {
 		return
 	}
 	if err := f.removeSecretDir(p); err != nil {

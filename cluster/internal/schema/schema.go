@@ -49,6 +49,8 @@ const (
 	Keyring           = SecretsAndKeyring + "keys"
 	Secrets           = SecretsAndKeyring + "s/"
 
+	Private = prefix + "private/" // encrypted like Secrets, and only for servers
+
 	Trust     = prefix + "trust/"
 	Authority = Trust + "authority"
 	Grants    = Trust + "grants/"  // by the ID of a key
@@ -104,7 +106,11 @@ type Agreed struct {
 type Runtime struct {
 	Containers bool `json:"containers,omitempty"`
 	Namespaces bool `json:"namespaces,omitempty"`
+	Tokens     bool `json:"tokens,omitempty"`
 }
+
+// TokenAddon is the name of the addon that Runtime.Tokens stands for.
+const TokenAddon = "podtoken"
 
 // DecodeAgreed reads the stored settings. The error wraps raftstore.ErrVersion.
 func DecodeAgreed(data []byte) (stored Agreed, err error) {

@@ -1,0 +1,88 @@
+package podfiles
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Supplied is a file that an addon adds to a volume.
+type Supplied struct {
+	Volume string `json:"volume"`
+	Path   string `json:"path"`
+	Mode   *int   `json:"mode,omitempty"`
+	Data   []byte `json:"data"` // nil: what the file has already, or nothing
+}
+
+// suppliedVolume has a directory of its own, so that Prepare, which comes before the addon, takes no file from a pod that is resumed.
+type suppliedVolume struct {
+	dir   string
+	files map[string]file
+}
+
+type contextKey struct{}
+
+// NewContext is for a runner.Step of this repository's addons.
+func NewContext(ctx context.Context, f *Files) context.Context {
+	return context.WithValue(ctx, contextKey{}, f)
+}
+
+// Supply adds files to the volumes of r, and makes the volumes that it lacks. They are kept as Secrets are. ctx is that of a step. update
+// takes the same files with other data, and does nothing after the pod's Release.
+func Supply(ctx context.Context, r *runner.Running, all []Supplied) (update func(context.Context, []Supplied) error, _ error) {
+	f, isStep := ctx.Value(contextKey{}).(*Files)
+	if !isStep {
+		return nil, errors.New("files can be supplied only in a step of a node")
+	}
+	p := new(r.Pod)
+	root, err := f.privateDir(p, true)
+	if err != nil {
+		return nil, err
+	}
+	p.Volumes, r.Pod.Volumes = slices.Clone(p.Volumes), slices.Clone(p.Volumes)
+	dirs := map[string]string{}
+	maps.Copy(dirs, r.VolumeDirs)
+	for _, s := range all {
+		i := slices.IndexFunc(p.Volumes, func(v workload.Volume) bool { return v.Name == s.Volume })
+		if added := (workload.Volume{Name: s.Volume}); i < 0 {
+			i, p.Volumes, r.Pod.Volumes = len(p.Volumes), append(p.Volumes, added), append(r.Pod.Volumes, added)
+		}
+		shown := &r.Pod.Volumes[i] // with Files, runners mount it read-only
+		shown.Files, dirs[s.Volume] = append(slices.Clip(shown.Files), workload.FileSource{Path: s.Path}), filepath.Join(root, s.Volume+".supplied")
+	}
+	r.VolumeDirs = dirs
+	followed := f.follow(p, dirs)
+	write := func(ctx context.Context, all []Supplied, keepOld bool) error {
+		followed.writing.Lock()
+		followed.supplied = sortSupplied(p, dirs, all)
+		followed.writing.Unlock()
+		return f.writeVolumes(ctx, followed, keepOld)
+	}
+	return func(ctx context.Context, all []Supplied) error { return write(ctx, all, true) }, write(ctx, all, r.Resumed)
+}
+
+func sortSupplied(p *workload.Pod, dirs map[string]string, all []Supplied) map[string]suppliedVolume {
+	volumes := map[string]suppliedVolume{}
+	for _, s := range all {
+		if volumes[s.Volume].files == nil {
+			volumes[s.Volume] = suppliedVolume{dirs[s.Volume], map[string]file{}}
+		}
+		mode := *cmp.Or(s.Mode, new(0o644))
+		if p.Security.FSGroup != nil {
+			mode |= 0o440
+		}
+		if s.Data == nil {
+			s.Data, _ = os.ReadFile(filepath.Join(dirs[s.Volume], s.Path)) // a reboot has taken it
+		}
+		volumes[s.Volume].files[path.Clean(s.Path)] = file{s.Data, mode}
+	}
+	return volumes
+}

@@ -1,0 +1,87 @@
+package workload
+
+import (
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts"
+)
+
+// APIAccess is what a pod gets from Kubernetes' API. It has an effect only on a node with the addon of package cluster/apiserver/podtoken.
+type APIAccess struct {
+	// MountToken says whether the containers have /var/run/secrets/kubernetes.io/serviceaccount. Default: unless its account says no.
+	MountToken *bool     `json:"mountToken,omitempty"`
+	Files      []APIFile `json:"files,omitempty"`
+}
+
+// APIFile is a token of the pod's ServiceAccount or, with Bundle or Signer, has the certificates of ClusterTrustBundles.
+type APIFile struct {
+	Volume string `json:"volume"`         // one of Pod.Volumes that is empty or has Files; required
+	Path   string `json:"path"`           // within it; required
+	Mode   *int   `json:"mode,omitempty"` // permissions, 0 to 0o777; default 0o644
+
+	Audience string        `json:"audience,omitempty"` // default: the API
+	Lifetime time.Duration `json:"lifetime,omitempty"` // of each token, from 10 min; default 1 h
+
+	// Bundle names one. Signer takes those of its bundles that Selector matches. Unless Optional, the pod waits until there is one.
+	Bundle   string                 `json:"bundle,omitempty"`
+	Signer   string                 `json:"signer,omitempty"`
+	Selector *clusterparts.Selector `json:"selector,omitempty"`
+	Optional bool                   `json:"optional,omitempty"`
+}
+
+func (v *validator) checkAPIFiles(prefix string, p *Pod) {
+	for i, f := range p.API.Files {
+		at := fmt.Sprintf("%sapi.files[%d].", prefix, i)
+		if in, found := p.Volume(f.Volume); !found || in.Claim != "" || in.HostPath != "" || in.Other != "" {
+			v.Addf(at+"volume", "is %q; must be one of the pod's that is empty or has files", f.Volume)
+		}
+		if clean := path.Clean(f.Path); leavesDirectory(f.Path) || clean == "." || strings.HasPrefix(clean, "..") {
+			v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, f.Path)
+		}
+		if f.Mode != nil {
+			checkRange(v, at+"mode", *f.Mode, 0, 0o777)
+		}
+		if f.Lifetime != 0 && f.Lifetime < 10*time.Minute {
+			v.Addf(at+"lifetime", "is %v; must be at least 10m", f.Lifetime)
+		}
+		if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 || f.Selector != nil && f.Signer == "" {
+			v.Add(strings.TrimSuffix(at, "."), "must be for only one of a token, a bundle by its name, and a signer with its selector")
+		}
+	}
+}
+
+// needsTokens reports whether a field that the reader has marked as unread takes effect with Runtime.Tokens.
+func needsTokens(path string) bool {
+	ends := []string{"spec.serviceAccountName", "spec.automountServiceAccountToken", "].serviceAccountToken", "].clusterTrustBundle"}
+	return slices.ContainsFunc(ends, func(end string) bool { return strings.HasSuffix(path, end) })
+}
+
+func (r podReader) readAutomount(spec jsonObject) {
+	if mount, given := spec.fields["automountServiceAccountToken"].(bool); given {
+		r.pod.API.MountToken = &mount
+	}
+}
+
+// readAPIFile reads a source of a projected volume.
+func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
+	kind, source := projection.takeUnion("serviceAccountToken", "clusterTrustBundle")
+	if kind == "" {
+		return
+	}
+	projection.markUnread(kind)
+	r.pathsOfConvertedField[fmt.Sprintf("%sapi.files[%d]", r.prefix[:strings.LastIndex(r.prefix, "volumes[")], len(r.pod.API.Files))] = source.path
+	f := APIFile{Volume: r.into.Name, Path: source.takeString("path"), Mode: mode}
+	if kind == "serviceAccountToken" {
+		f.Audience, f.Lifetime = source.takeString("audience"), time.Duration(source.takeInt("expirationSeconds", 0, 600, 1<<31-1))*time.Second
+	} else {
+		if f.Signer = source.takeString("signerName"); f.Signer == "" {
+			source.requireFields("name")
+		}
+		f.Bundle, f.Selector, f.Optional = source.takeString("name"), source.takeSelector("labelSelector"), source.takeBool("optional")
+	}
+	r.pod.API.Files = append(r.pod.API.Files, f)
+}
