@@ -3,6 +3,7 @@ package apiserver
 import (
 	"cmp"
 	"context"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -18,12 +19,19 @@ type Config struct {
 	Node *cluster.Node
 	// Listen is host:port, such as ":6443". Default: there is only [Server.Handler].
 	Listen string
+	// Hosts are DNS names or IP addresses by which clients reach the server, such as a load balancer's. Its certificate has them, and
+	// kubeconfigs name the first. Default: only the node's addresses, loopback, and the service default/kubernetes.
+	Hosts []string
 	// Network is what Listen is on, and where webhooks with a URL are. Default: the operating system's.
 	Network clusterparts.Network
 
 	// Authenticate knows users beside those of certificates and service accounts. It is asked for each request without one of these,
 	// concurrently, and returns nil if it does not know the request's credentials. Its error refuses the request. Default: none.
 	Authenticate func(*http.Request) (*User, error)
+	// Audit gets a line of JSON for each request but health checks and those beyond Limits, without bodies. Writes do not overlap, and
+	// requests wait for them. A failure is logged, and refuses nothing. Default: none.
+	Audit  io.Writer
+	Limits Limits
 
 	// Kinds are the application's tables: see [KindOf]. Default: none.
 	Kinds []Kind
@@ -56,6 +64,7 @@ func (cfg *Config) defaultAndValidate() error {
 	if _, _, err := net.SplitHostPort(cfg.Listen); cfg.Listen != "" && err != nil {
 		errs.Addf("Listen", "is %.80q; must be host:port", cfg.Listen)
 	}
+	cfg.checkAccess(&errs)
 	if cfg.Network == nil {
 		cfg.Network = clusterparts.SystemNetwork{}
 	}

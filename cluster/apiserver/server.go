@@ -18,6 +18,7 @@ type Server struct {
 // serverWiring is a *wiring, which importers need not compile the generic types of.
 type serverWiring interface {
 	http.Handler
+	credentialWiring
 	waitReady(context.Context) error
 	stop(why error)
 	cause() error

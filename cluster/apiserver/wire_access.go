@@ -1,32 +1,108 @@
 package apiserver
 
 import (
+	"cmp"
 	"context"
 	"net/http"
+	"net/netip"
 	"slices"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-
+	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/accounts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/audit"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/guard"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/reviews"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/signing"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 func (w *wiring) wireAccess() error {
-	w.authorize = func(_ context.Context, q *kube.Request) error {
-		if !slices.Contains(q.User.Groups, "system:masters") {
-			return kube.NewError(http.StatusForbidden, metav1.StatusReasonForbidden, "forbidden")
-		}
-		return nil
+	r, store, limits := w.registry, w.node.Store, w.cfg.Limits
+	w.issuer = &authn.Issuer{Keys: &pki.Keys{Store: store, Vault: w.node.Secrets}, URL: "https://" + authn.ServiceName(w.node.Zone)}
+	w.routes[".well-known"], w.routes["openid"] = w.issuer.ServeDiscovery, w.issuer.ServeDiscovery
+	roles := rbac.New(r, w.types)
+	g := &guard.Guard{
+		Issuer: w.issuer, Authorize: roles.Authorize, Authenticate: w.askApplication, Audit: audit.New(w.cfg.Audit, w.cfg.Logger), Logger: w.cfg.Logger,
+		Users:     &ratelimit.Limiter{Rate: limits.Rate, Requests: limits.Requests, Streams: limits.Streams},
+		Strangers: &ratelimit.Limiter{Rate: limits.AnonymousRate, Requests: -1, Streams: -1},
 	}
-	w.guard = func(out http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {
-		if w.cfg.Authenticate != nil {
-			if user, err := w.cfg.Authenticate(r); err == nil && user != nil {
-				q.User = kube.User(*user)
-			}
-		}
-		if err := w.authorize(r.Context(), q); err != nil {
-			return err
-		}
-		return next(out, r, q)
-	}
+	w.tls, w.guard, w.authorize = w.issuer.ServerTLS(w.listHosts), g.Serve, roles.Authorize
+	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
+	w.controllers["aggregated roles"] = func(ctx context.Context) error { return roles.AggregateRoles(ctx, store) }
+
+	w.types = (&reviews.Reviews{Registry: r, Issuer: w.issuer, Authorizer: roles, Authenticate: g.AuthenticateToken}).Install(w.types)
+	signer := &signing.Signer{Registry: r, Issuer: w.issuer, Authorize: roles.Authorize}
+	signer.Install(w.types)
+	w.controllers["certificates"] = signer.SignApproved
+
+	forPods := w.wireAccounts()
+	w.preparations = append(slices.Insert(w.preparations, 0, w.ensureAuthority), func(ctx context.Context) error { // a new namespace needs the authority
+		rev, err := store.Update(ctx, func(tx *raftstore.Tx) error { return cmp.Or(roles.PutDefaultsTx(tx), forPods.PutServiceTx(tx)) })
+		return cmp.Or(err, store.WaitRevision(ctx, rev))
+	})
 	return nil
+}
+
+func (w *wiring) wireAccounts() *accounts.Accounts {
+	r, node := w.registry, w.node.Config()
+	a := &accounts.Accounts{Keys: w.issuer.Keys, Registry: r, Types: w.types, Logger: w.cfg.Logger, Port: 443}
+	a.HasTokens = slices.ContainsFunc(node.Addons, func(addon cluster.Addon) bool { return addon.Name == schema.TokenAddon })
+	if w.node.Proxy != nil && node.PodNetwork.Mode != cluster.Namespaces {
+		a.Port = 16443 // the proxy listens on the machine, where 443 needs root and is the gateway's
+	}
+	r.Mutate = append(r.Mutate, a.Admit)
+	r.InTransaction = append(r.InTransaction, func(tx *raftstore.Tx, c *kube.Change) error { return a.FurnishNew(w.life, tx, c) })
+	w.controllers["default accounts"], w.controllers["the API's service"] = a.KeepFurnished, a.KeepService
+	if w.listener != nil {
+		w.loops["endpoint"] = func(ctx context.Context) error {
+			if err := w.waitReady(ctx); err != nil {
+				return err
+			}
+			return a.Announce(ctx, w.advertisedAddr(), node.Failover/2)
+		}
+	}
+	return a
+}
+
+// ensureAuthority waits for the node's row, by which the others give it the key of Secrets.
+func (w *wiring) ensureAuthority(ctx context.Context) error {
+	if err := w.node.WaitReady(ctx); err != nil {
+		return err
+	}
+	return w.issuer.Ensure(ctx)
+}
+
+func (w *wiring) askApplication(r *http.Request) (*kube.User, error) {
+	if w.cfg.Authenticate == nil {
+		return nil, nil
+	}
+	user, err := w.cfg.Authenticate(r)
+	return (*kube.User)(user), err
+}
+
+func (w *wiring) advertisedAddr() netip.AddrPort {
+	addr := w.addr.Addr().Unmap()
+	if !addr.IsValid() || addr.IsUnspecified() {
+		addr = w.node.Addr().Addr()
+	}
+	return netip.AddrPortFrom(addr, w.addr.Port())
+}
+
+// listHosts returns those of the server's certificate. A row that cannot be read adds none.
+func (w *wiring) listHosts(ctx context.Context) []string {
+	hosts := slices.Concat(w.cfg.Hosts, []string{"localhost", "127.0.0.1", "::1", "kubernetes", "kubernetes.default", "kubernetes.default.svc", authn.ServiceName(w.node.Zone)})
+	service, _ := w.node.Services.Get(ctx, "default/kubernetes", raftstore.Local())
+	node, _ := w.node.Nodes.Get(ctx, w.node.Name(), raftstore.Local())
+	for _, addr := range slices.Concat([]netip.Addr{w.advertisedAddr().Addr(), w.node.Addr().Addr()}, node.Value.Status.Addrs, service.Value.VIPs) {
+		if addr.IsValid() {
+			hosts = append(hosts, addr.String())
+		}
+	}
+	return hosts
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
@@ -40,7 +41,8 @@ type wiring struct {
 	registry *registry.Registry
 	routes   map[string]kube.Handler // by the first segment of the path
 
-	tls *tls.Config
+	tls    *tls.Config
+	issuer *authn.Issuer
 	// guard lets a request through to next, with its User, if it may be served.
 	guard     func(w http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error
 	authorize func(context.Context, *kube.Request) error

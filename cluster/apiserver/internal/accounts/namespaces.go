@@ -1,0 +1,115 @@
+// Package accounts keeps what pods need to reach the API: in each namespace an account and the authority's certificate, and the service
+// default/kubernetes.
+package accounts
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"net/http"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/clusterparts/clusterparts"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/pki"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+const (
+	defaultAccount = "default"
+	rootCA         = "kube-root-ca.crt"
+)
+
+// Accounts is safe for concurrent use.
+type Accounts struct {
+	Keys     *pki.Keys
+	Registry *registry.Registry
+	Types    kube.Catalog
+	Logger   *slog.Logger
+	// HasTokens means that the nodes give pods tokens.
+	HasTokens bool
+	// Port is that of the service.
+	Port int32
+}
+
+// FurnishNew is admission in the transaction, so no client has to wait after it has created a namespace.
+func (a *Accounts) FurnishNew(ctx context.Context, tx *raftstore.Tx, c *kube.Change) error {
+	if c.Old != nil || c.Type.Kind != "Namespace" || c.Type.Group != "" {
+		return nil
+	}
+	return a.furnishNamespace(ctx, tx, c.Name.Name)
+}
+
+func (a *Accounts) furnishNamespace(ctx context.Context, tx *raftstore.Tx, name string) error {
+	authority, err := a.Keys.Current(ctx)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(
+		registry.EnsureTx(tx, a.Types.Kind("", "ServiceAccount"), kube.Name{Namespace: name, Name: defaultAccount}, func(*corev1.ServiceAccount) bool { return false }),
+		registry.EnsureTx(tx, a.Types.Kind("", "ConfigMap"), kube.Name{Namespace: name, Name: rootCA}, func(m *corev1.ConfigMap) bool {
+			had := m.Data
+			m.Data, m.BinaryData = map[string]string{corev1.ServiceAccountRootCAKey: string(authority.PEM)}, nil
+			return !maps.Equal(had, m.Data)
+		}))
+}
+
+// KeepFurnished is the controller that puts back what is deleted or changed. It goes by keys, and so decodes no other ConfigMap.
+func (a *Accounts) KeepFurnished(ctx context.Context) error {
+	return followKeys(ctx, a.Keys.Store, pki.StoreKey, func(key string) error {
+		if key == pki.StoreKey {
+			return a.mendNamespaces(ctx)
+		}
+		for _, around := range [][2]string{{schema.Namespaces, ""}, {authn.Accounts, "/" + defaultAccount}, {schema.ConfigMaps, "/" + rootCA}} {
+			if rest, isBelow := strings.CutPrefix(key, around[0]); isBelow && strings.HasSuffix(rest, around[1]) {
+				return a.mendNamespace(ctx, strings.TrimSuffix(rest, around[1]))
+			}
+		}
+		return nil
+	})
+}
+
+// followKeys calls changed with first, and then with each key of the cluster's that changes.
+func followKeys(ctx context.Context, store *raftstore.Store, first string, changed func(key string) error) error {
+	from := store.Revision() + 1
+	if err := changed(first); err != nil {
+		return err
+	}
+	for batch, err := range store.History(ctx, raftstore.Range{Prefix: workload.Prefix, KeysOnly: true}, from) {
+		for i := 0; err == nil && i < len(batch.Changes); i++ {
+			err = changed(batch.Changes[i].KV.Key)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return clusterparts.ErrWatchEnded
+}
+
+func (a *Accounts) mendNamespaces(ctx context.Context) error {
+	all, err := a.Registry.List(ctx, a.Types.Kind("", "Namespace").View, "")
+	return cmp.Or(err, registry.ForEach(all, func(e *kube.Entry) error { return a.mendNamespace(ctx, e.Meta.Name) }))
+}
+
+func (a *Accounts) mendNamespace(ctx context.Context, name string) error {
+	_, err := a.Keys.Store.Update(ctx, func(tx *raftstore.Tx) error {
+		if e, err := a.Types.Kind("", "Namespace").View.Read(kube.TxReader{Tx: tx}, kube.Name{Name: name}); e == nil || e.Meta.DeletionTimestamp != nil {
+			return err
+		}
+		return a.furnishNamespace(ctx, tx, name)
+	})
+	if err != nil && kube.StatusOf(err).Code < http.StatusInternalServerError && !errors.Is(err, raftstore.ErrConflict) {
+		// Somebody has made the ConfigMap immutable, say. That must not hold up the other namespaces.
+		a.Logger.Warn("a namespace does not get its default account and "+rootCA, "namespace", name, "error", err)
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,99 @@
+// Package guard is what each request passes: authentication, limits, the audit log and authorization, in this order.
+package guard
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"log/slog"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/audit"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
+)
+
+// Guard is safe for concurrent use.
+type Guard struct {
+	Issuer    *authn.Issuer
+	Authorize func(context.Context, *kube.Request) error
+	// Authenticate is the application's. It returns nil for credentials that it does not know.
+	Authenticate     func(*http.Request) (*kube.User, error)
+	Users, Strangers *ratelimit.Limiter
+	Audit            *audit.Log
+	Logger           *slog.Logger
+}
+
+// Serve lets a request through to next, with its User and without its credentials, if it may be served.
+func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {
+	isRead := q.Resource == "" && (q.Verb == "get" || q.Verb == "head")
+	isPublic := isRead && slices.Contains([]string{"/healthz", "/livez", "/readyz", "/version"}, strings.TrimSuffix(q.Path, "/"))
+	limited := func(l *ratelimit.Limiter, who string, serve func() error) error {
+		done, err := l.Admit(who, q.IsStream())
+		if err != nil {
+			return err
+		}
+		defer done()
+		return serve()
+	}
+	if isPublic { // counted apart, so that a client with a stale token does not make its machine's probes fail
+		return limited(g.Strangers, "probe "+ratelimit.Origin(r), func() error { return next(w, r, q) })
+	}
+	user, credential, err := g.identifyUser(r)
+	if err != nil {
+		return limited(g.Strangers, ratelimit.Origin(r), func() error {
+			return g.Audit.Serve(w, r, q, kube.User{}, func(http.ResponseWriter, *http.Request, *kube.Request) error { return err })
+		})
+	}
+	p := &pass{Guard: g, credential: credential, next: next}
+	if q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user); !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
+		p.needed = append(p.needed, new(*q))
+	}
+	if q.Verb == "get" && q.Resource == "pods" && slices.Contains([]string{"exec", "attach", "portforward"}, q.Subresource) { // a WebSocket
+		p.needed = append(p.needed, new(*q))
+		p.needed[len(p.needed)-1].Verb = "create"
+	}
+	serve := func() error { return g.Audit.Serve(w, r, q, user, p.serveIfAllowed) }
+	if slices.Contains(user.Groups, authn.Masters) {
+		return serve()
+	}
+	// A DaemonSet's pods have one account.
+	return limited(g.Users, user.Name+" "+strings.Join(user.Extra[authn.ExtraPrefix+"pod-uid"], ""), serve)
+}
+
+// identifyUser returns no credential for a user of the application's.
+func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential, err error) {
+	ctx, token := r.Context(), authn.BearerToken(r.Header)
+	if err = authn.ErrInvalid; len(r.TLS.PeerCertificates) > 0 {
+		c, err = g.Issuer.VerifyCertificate(ctx, r.TLS.PeerCertificates[0])
+	}
+	if err != nil && token != "" {
+		c, err = g.Issuer.VerifyToken(ctx, token, g.Issuer.URL)
+	}
+	if err == nil {
+		return c.User, c, nil
+	}
+	user, refusal := g.Authenticate(r)
+	if refusal == nil && user != nil && user.Name != "" { // no name would stand for the server itself
+		return authn.WithGroup(*user, authn.Authenticated), nil, nil
+	}
+	g.Logger.Debug("a request to the API is not authenticated", "from", r.RemoteAddr, "error", cmp.Or(refusal, err))
+	if !errors.Is(err, authn.ErrInvalid) {
+		return kube.User{}, nil, apierrors.NewServiceUnavailable("credentials cannot be verified now")
+	}
+	return kube.User{}, nil, apierrors.NewUnauthorized("Unauthorized")
+}
+
+// AuthenticateToken returns who a request with only this token would be.
+func (g *Guard) AuthenticateToken(ctx context.Context, token string) (kube.User, error) {
+	r := &http.Request{Method: http.MethodGet, URL: &url.URL{Path: "/"}, Header: http.Header{"Authorization": {"Bearer " + token}}, Body: http.NoBody, TLS: &tls.ConnectionState{}}
+	user, _, err := g.identifyUser(r.WithContext(ctx))
+	return user, err
+}

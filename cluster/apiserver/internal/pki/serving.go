@@ -1,0 +1,80 @@
+package pki
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const servingTTL = 30 * 24 * time.Hour
+
+type serving struct {
+	keys  *Keys
+	hosts func(context.Context) []string
+	// standIn lets probes through while the server has no authority. Nobody trusts it.
+	standIn func() (*Authority, error)
+	last    atomic.Pointer[issued]
+}
+
+type issued struct {
+	by     *Authority
+	hosts  []string
+	at     time.Time // by the wall clock, which may be set
+	config *tls.Config
+}
+
+// ServerTLS returns a configuration whose certificate is made anew, in a handshake, once a third of its life is over or the authority or
+// the hosts have changed. It asks for a client's certificate, and leaves its verification to the handler.
+func (k *Keys) ServerTLS(hosts func(context.Context) []string) *tls.Config {
+	s := &serving{keys: k, hosts: hosts, standIn: sync.OnceValues(func() (*Authority, error) {
+		data, err := generateAuthority()
+		if err != nil {
+			return nil, err
+		}
+		return parseAuthority(data)
+	})}
+	return &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: s.configureHandshake}
+}
+
+func (s *serving) configureHandshake(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	a, err := s.keys.Current(hello.Context())
+	if err != nil {
+		if a, err = s.standIn(); err != nil {
+			return nil, err
+		}
+	}
+	return s.ensureCertificate(a, s.hosts(hello.Context()))
+}
+
+func (s *serving) ensureCertificate(a *Authority, hosts []string) (*tls.Config, error) {
+	last := s.last.Load()
+	if last != nil && last.by == a && slices.Equal(last.hosts, hosts) && time.Since(last.at) >= 0 && time.Since(last.at) < servingTTL/3 {
+		return last.config, nil
+	}
+	template := x509.Certificate{Subject: pkix.Name{CommonName: "apiserver"}, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
+	for _, host := range slices.Compact(slices.Sorted(slices.Values(hosts))) {
+		if addr, err := netip.ParseAddr(host); err == nil {
+			template.IPAddresses = append(template.IPAddresses, addr.AsSlice())
+		} else {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+	cert, key, err := a.Issue(template, servingTTL)
+	pair, pairErr := tls.X509KeyPair(cert, key)
+	if err = cmp.Or(err, pairErr); err != nil {
+		return nil, err
+	}
+	config := &tls.Config{
+		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"},
+		ClientAuth: tls.RequestClientCert, ClientCAs: a.Pool, // so a browser offers none of its own
+	}
+	s.last.Store(&issued{a, hosts, time.Now().Round(0), config})
+	return config, nil
+}

@@ -1,0 +1,99 @@
+package reviews
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	authenticationv1 "k8s.io/api/authentication/v1"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/validation/field"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+)
+
+func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *authenticationv1.TokenReview) error {
+	token, asked := review.Spec.Token, review.Spec.Audiences
+	if token == "" {
+		return field.Required(field.NewPath("spec", "token"), "")
+	} else if len(asked) == 0 {
+		asked = []string{r.Issuer.URL}
+	}
+	c, err := r.Issuer.VerifyToken(ctx, token, asked...)
+	if errors.Is(err, authn.ErrInvalid) && slices.Contains(asked, r.Issuer.URL) {
+		if u, unknown := r.Authenticate(ctx, token); unknown == nil {
+			c, err = &authn.Credential{User: u, Audiences: []string{r.Issuer.URL}}, nil
+		}
+	}
+	if errors.Is(err, authn.ErrInvalid) {
+		review.Status.Error, err = err.Error(), nil
+	} else if err == nil {
+		shared := slices.DeleteFunc(slices.Clone(asked), func(audience string) bool { return !slices.Contains(c.Audiences, audience) })
+		review.Status = authenticationv1.TokenReviewStatus{Authenticated: true, User: describeUser(c.User), Audiences: shared}
+	}
+	return err
+}
+
+func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *authenticationv1.TokenRequest) (err error) {
+	spec, holder := &request.Spec, authn.Holder{Namespace: q.Namespace}
+	if spec.ExpirationSeconds = cmp.Or(spec.ExpirationSeconds, new(int64(3600))); *spec.ExpirationSeconds < 600 || *spec.ExpirationSeconds > 1<<32 {
+		return field.Invalid(field.NewPath("spec", "expirationSeconds"), *spec.ExpirationSeconds, "must be 600 to 2^32")
+	} else if len(spec.Audiences) == 0 {
+		spec.Audiences = []string{r.Issuer.URL}
+	}
+	if holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name}, request.UID); err != nil {
+		return err
+	}
+	if err := r.bindToken(ctx, &holder, spec.BoundObjectRef); err != nil {
+		return err
+	}
+	ends := time.Now().Add(time.Duration(*spec.ExpirationSeconds) * time.Second)
+	request.Name, request.UID, request.CreationTimestamp, request.Status.ExpirationTimestamp = q.Name, holder.Account.UID, metav1.Now(), metav1.NewTime(ends)
+	request.Status.Token, err = r.Issuer.AccountToken(ctx, holder, spec.Audiences, ends)
+	return err
+}
+
+func (r *Reviews) bindToken(ctx context.Context, h *authn.Holder, to *authenticationv1.BoundObjectReference) error {
+	if to == nil {
+		return nil
+	}
+	into, path := map[string]*authn.Ref{"Pod": &h.Pod, "Secret": &h.Secret, "Node": &h.Node}[to.Kind], field.NewPath("spec", "boundObjectRef")
+	if into == nil {
+		return field.NotSupported(path.Child("kind"), to.Kind, []string{"Pod", "Secret", "Node"})
+	}
+	ref, e, err := r.findObject(ctx, to.Kind, kube.Name{Namespace: h.Namespace, Name: to.Name}, to.UID)
+	if *into, to.UID = ref, ref.UID; err != nil || to.Kind != "Pod" {
+		return err
+	}
+	spec := kube.Typed[corev1.Pod](e).Spec
+	if cmp.Or(spec.ServiceAccountName, "default") != h.Account.Name {
+		return field.Invalid(path.Child("name"), to.Name, "this pod has another service account")
+	}
+	h.Node, _, _ = r.findObject(ctx, "Node", kube.Name{Name: spec.NodeName}, "") // it only informs
+	return nil
+}
+
+func (r *Reviews) findObject(ctx context.Context, kind string, name kube.Name, uid types.UID) (authn.Ref, *kube.Entry, error) {
+	catalog, err := r.Registry.Catalog(ctx)
+	if err != nil {
+		return authn.Ref{}, nil, err
+	}
+	t := catalog.Kind("", kind)
+	if !t.Namespaced {
+		name.Namespace = ""
+	}
+	e, err := r.Registry.Get(ctx, t, name)
+	if err != nil {
+		return authn.Ref{}, nil, err
+	} else if uid != "" && uid != e.Meta.UID {
+		return authn.Ref{}, nil, apierrors.NewConflict(t.GroupResource(), name.Name, fmt.Errorf("its UID is not %.40q", uid))
+	}
+	return authn.Ref{Name: name.Name, UID: e.Meta.UID}, e, nil
+}

@@ -1,0 +1,70 @@
+package podtoken
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/clusterparts/clusterparts/cluster/internal/podfiles"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+)
+
+// request says nothing of what the pod is to get: the server reads that in its own rows. Without a Pod it asks only for the Epoch.
+type request struct {
+	Pod       string `json:"pod,omitempty"`
+	Placement uint64 `json:"placement,omitempty"`
+}
+
+// grant is also what a node keeps in a pod's directory, but for the data of tokens.
+type grant struct {
+	// Epoch changes when grants should be renewed before their time.
+	Epoch   string              `json:"epoch"`
+	RenewIn time.Duration       `json:"renewIn,omitempty"` // 0: never
+	Service netip.AddrPort      `json:"service,omitzero"`
+	Mount   string              `json:"mount,omitempty"` // the volume for the usual path, if any
+	Files   []podfiles.Supplied `json:"files,omitempty"`
+	Tokens  []podfiles.Supplied `json:"tokens,omitempty"`
+	Refusal string              `json:"refusal,omitempty"`
+}
+
+const (
+	callTimeout     = 5 * time.Second
+	maxRequestBytes = 4 << 10
+)
+
+func askServer(ctx context.Context, dial func(ctx context.Context, node, addon string) (net.Conn, error), q request) (g grant, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	c, err := dial(ctx, "", schema.TokenAddon)
+	if err != nil {
+		return g, err
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	if err = json.NewEncoder(c).Encode(q); err == nil {
+		err = json.NewDecoder(c).Decode(&g)
+	}
+	if g.Refusal != "" {
+		err = errors.New(g.Refusal)
+	}
+	return g, err
+}
+
+func (s granter) serveWorker(ctx context.Context, worker string, c net.Conn) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	var q request
+	if json.NewDecoder(io.LimitReader(c, maxRequestBytes)).Decode(&q) != nil {
+		return
+	}
+	g, err := s.answerNode(ctx, worker, q)
+	if err != nil {
+		g = grant{Refusal: err.Error()}
+	}
+	_ = json.NewEncoder(c).Encode(g) // the worker asks again
+}
