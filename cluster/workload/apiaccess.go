@@ -85,3 +85,20 @@ func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
 	}
 	r.pod.API.Files = append(r.pod.API.Files, f)
 }
+
+// addSources is the inverse of readAPIFile.
+func (a APIAccess) addSources(projected sparse, volume string) sparse {
+	for _, f := range a.Files {
+		kind, source := "serviceAccountToken", sparse{"audience": f.Audience, "expirationSeconds": secondsUp(f.Lifetime)}
+		if f.Volume != volume {
+			continue
+		} else if f.Bundle != "" || f.Signer != "" {
+			kind, source = "clusterTrustBundle", sparse{"name": f.Bundle, "signerName": f.Signer, "labelSelector": f.Selector, "optional": f.Optional}
+		}
+		if source["path"] = f.Path; f.Mode != nil {
+			projected["defaultMode"] = f.Mode
+		}
+		projected.addTo("sources", sparse{kind: source})
+	}
+	return projected
+}

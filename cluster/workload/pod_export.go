@@ -55,7 +55,7 @@ func (p *Pod) exportSpec() sparse {
 	spec := sparse{
 		"restartPolicy": p.Restart, "activeDeadlineSeconds": secondsUp(p.Deadline), "hostname": p.Hostname, "subdomain": p.Service,
 		"hostNetwork": p.HostNetwork, "hostPID": p.HostPID, "shareProcessNamespace": p.SharePID, "runtimeClassName": p.RuntimeClass,
-		"serviceAccountName": p.ServiceAccount, "securityContext": p.Security.exportShared(),
+		"serviceAccountName": p.ServiceAccount, "automountServiceAccountToken": p.API.MountToken, "securityContext": p.Security.exportShared(),
 	}
 	if p.Grace != 0 {
 		spec["terminationGracePeriodSeconds"] = new(secondsUp(p.Grace - atOnce))
@@ -320,8 +320,8 @@ func (p *Pod) exportVolumes(spec sparse) {
 			o["persistentVolumeClaim"] = sparse{"claimName": v.Claim, "readOnly": !slices.ContainsFunc(p.AllContainers(), isWritable)}
 		case v.HostPath != "":
 			o["hostPath"] = sparse{"path": v.HostPath, "type": v.HostPathType}
-		case len(v.Files) > 0:
-			o["projected"] = p.exportFiles(v.Files)
+		case len(v.Files) > 0 || slices.ContainsFunc(p.API.Files, func(f APIFile) bool { return f.Volume == v.Name }):
+			o["projected"] = p.API.addSources(p.exportFiles(v.Files), v.Name)
 		case v.Memory && v.SizeLimit > 0:
 			o["emptyDir"] = sparse{"medium": "Memory", "sizeLimit": scheduler.FormatQuantity("memory", v.SizeLimit)}
 		case v.Memory:

@@ -67,6 +67,7 @@ func keepSecondReading(stored, s *Set) {
 	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) || json.Unmarshal(s.converted.pod, &then) != nil {
 		return
 	}
+	then.API = APIAccess{}
 	then.Deadline, then.NoServiceLinks, then.MessagePath, then.MessageFromLog, then.Security.Sysctls = 0, false, "", false, nil
 	for _, list := range [][]Container{then.Init, then.Containers} {
 		for i := range list {

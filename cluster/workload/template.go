@@ -164,7 +164,10 @@ func keepStoredReading(stored, s *Set) {
 		asRead = s.converted.pod
 	}
 	editsThen := diffMembers(flattenJSON(asRead), flattenJSON(encodeTree(stored.Pod)))
-	if delete(editsThen, `"container"`); maps.Equal(editsThen, s.listEdits()) {
+	for _, readSince := range []string{`"container"`, `"noServiceLinks"`, `"api""mountToken"`} {
+		delete(editsThen, readSince)
+	}
+	if maps.Equal(editsThen, s.listEdits()) {
 		s.Pod = stored.Pod
 	}
 }
