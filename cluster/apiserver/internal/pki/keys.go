@@ -48,7 +48,7 @@ func (k *Keys) Current(ctx context.Context) (*Authority, error) {
 		return last.Authority, nil
 	}
 	var a *Authority
-	data, err := k.Vault.GetPrivate(ctx, privateName, raftstore.Local(), raftstore.AtRevision(k.Store.Revision()))
+	data, err := k.Vault.GetPrivate(ctx, privateName, raftstore.AtRevision(k.Store.Revision()))
 	if err == nil {
 		a, err = parseAuthority(data)
 	}
