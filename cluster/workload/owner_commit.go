@@ -122,7 +122,7 @@ func (c *ownerController) findPredecessor(m *managedSet) string {
 func withoutCounts(s Status) Status {
 	s.PodCounts, s.Progressed, s.Memory.Evaluated, s.Memory.Recommendations = PodCounts{}, time.Time{}, time.Time{}, nil
 	s.Message, s.Memory.Peak, s.Memory.Current, s.SucceededIndexes = "", [2]int{}, nil, ""
-	s.Templates = slices.Clone(s.Templates)
+	s.Templates, s.Memory.Numbered = slices.Clone(s.Templates), 0
 	for i := range s.Templates {
 		t := &s.Templates[i]
 		t.Active, t.Ready, t.Available = 0, 0, 0

@@ -165,6 +165,7 @@ func (p *planner) planChanges(in Input, disrupt func(*Pod) string) Changes {
 	r.status.rewindTo(in.Now)
 	r.planAgainAt(p.pods.matureUntil(in.Now))
 	r.beginStatus()
+	r.skipUsedNumbers()
 	switch kind := r.status.Kind; {
 	case r.status.Retirement != "":
 		r.planRetirement()
@@ -204,6 +205,16 @@ func (r *plan) beginStatus() {
 	s.Updated, _ = r.pods.countTemplate(r.hash)
 	if s.Started.IsZero() {
 		s.Started = r.in.Now
+	}
+}
+
+// skipUsedNumbers keeps a manifest's first million pods from getting the name of an earlier one: Kubernetes' clients wait for the name
+// of a deleted pod to go.
+func (r *plan) skipUsedNumbers() {
+	if m := &r.status.Memory; r.set.Manifest != nil && r.set.Kind != StatefulSet {
+		if m.Numbered = max(m.Numbered, r.pods.numbers.lastBelow(math.MaxInt)+1); m.Numbered < maxPods {
+			r.nextNumber = m.Numbered
+		}
 	}
 }
 

@@ -190,3 +190,13 @@ func TestAddToRuns(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestAManifestsPodDoesNotGetTheNameOfAnEarlierOne(t *testing.T) {
+	m := newModelCluster(t, 1, Set{Replicas: 1, Manifest: []byte("{}")})
+	m.settle()
+	first := m.listPods(anyPod)[0].Name
+	m.removePod(first)
+	if m.settle(); len(m.pods) != 1 || m.pods[first] != nil {
+		m.failf("after %s: %v", first, namesOf(m.listPods(anyPod)))
+	}
+}

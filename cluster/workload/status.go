@@ -100,6 +100,8 @@ type Memory struct {
 	Claims []string `json:"claims,omitempty"` // StatefulSet: the names of Set.Claims, sorted
 	Peak   [2]int   `json:"peak,omitzero"`    // the most pods that were ready, and available, since the rollout's last step
 
+	Numbered int `json:"numbered,omitempty"` // with a Set.Manifest: pods have had the numbers below this
+
 	Autoscaler string `json:"autoscaler,omitempty"` // the key of the manifest that scales it, or did until it named another
 
 	// For Set.RollOn: the versions last seen, by kind/name, and how often they have changed.
