@@ -1,0 +1,86 @@
+//go:build linux
+
+// Command conformance runs Kubernetes' official conformance tests on the orchestrator, and compares the results with tests.tsv.
+// .ci/conformance builds what it needs, and calls it.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"slices"
+	"syscall"
+	"time"
+)
+
+type options struct {
+	orchestrator, tools, source, cache, list, logs string
+
+	processes, clusters      int
+	limit                    time.Duration
+	passing, failing, record bool
+	script                   string
+}
+
+func main() {
+	var o options
+	flag.StringVar(&o.orchestrator, "orchestrator", "", "the `program` to test")
+	flag.StringVar(&o.tools, "tools", "", "the `directory` with e2e.test, agnhost and kubectl")
+	flag.StringVar(&o.source, "source", "", "the `directory` of the module k8s.io/kubernetes")
+	flag.StringVar(&o.cache, "cache", "", "a `directory` for the images and the machines")
+	flag.StringVar(&o.list, "list", "", "the `file` tests.tsv")
+	flag.StringVar(&o.logs, "logs", "", "a `directory` for the output of each test and node")
+	flag.IntVar(&o.processes, "p", 20, "at most so many tests run at once on the shared cluster")
+	flag.IntVar(&o.clusters, "clusters", 4, "at most so many serial tests run at once, each alone on a further cluster")
+	flag.DurationVar(&o.limit, "limit", time.Minute, "how much longer than usual a test may take; usual is up to 1.5 times its seconds in the list")
+	flag.BoolVar(&o.passing, "passing", false, "only the tests that the list has as passing")
+	flag.BoolVar(&o.failing, "failing", false, "only the others")
+	flag.BoolVar(&o.record, "record", false, "add new passes to the list, with their seconds")
+	flag.StringVar(&o.script, "sh", "", "run this `script` on the server of such a cluster, in place of tests")
+	flag.Parse()
+	ctx, _ := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGPIPE)
+	if err := runSuite(ctx, o, flag.Args()); err != nil {
+		fmt.Fprintln(os.Stderr, "conformance:", err)
+		os.Exit(1)
+	}
+}
+
+func runSuite(ctx context.Context, o options, patterns []string) error {
+	all, err := readList(o.list)
+	if err != nil {
+		return err
+	}
+	chosen, err := chooseTests(all, patterns)
+	if err != nil {
+		return err
+	} else if o.processes < 1 || o.clusters < 1 {
+		return errors.New("-p and -clusters must be at least 1")
+	}
+	chosen = slices.DeleteFunc(chosen, func(t *test) bool { return o.passing && t.listed != passes || o.failing && t.listed == passes })
+	r := &run{options: o}
+	if r.images, err = prepareImages(ctx, o); err != nil {
+		return fmt.Errorf("making the images: %w", err)
+	} else if o.script != "" {
+		return r.runScript(ctx)
+	}
+	began := time.Now()
+	err = r.runTests(ctx, chosen)
+	passed, added := 0, 0
+	for _, t := range chosen {
+		if t.passed {
+			if passed++; t.listed != passes {
+				added, t.listed, t.seconds = added+1, passes, int(t.took.Seconds())+1
+			}
+		} else if t.listed == passes && ctx.Err() == nil {
+			err = errors.Join(err, fmt.Errorf("%s is listed as passing, and has not passed", t.source))
+		}
+	}
+	fmt.Printf("%d of %d passed in %v, %d of them new; the logs are in %s\n", passed, len(chosen), time.Since(began).Round(time.Second), added, o.logs)
+	if o.record {
+		err = errors.Join(err, writeList(o.list, all))
+	}
+	return errors.Join(err, ctx.Err())
+}
