@@ -23,7 +23,7 @@ func TestContainerForDebugging(t *testing.T) {
 	m.start()
 	m.put("a", "exec sleep 3600", workload.Pod{})
 	m.awaitPod("a", isReady)
-	m.ok(m.KV.Update(m.ctx(), func(tx *raftstore.Tx) error {
+	m.ok(m.Store.Update(m.ctx(), func(tx *raftstore.Tx) error {
 		return m.Pods.AmendTx(tx, "default/a", func(p *workload.Pod) {
 			p.Debug = []workload.Container{{Name: "d", Image: p.Image, Command: []string{"sleep", "3600"}, Env: map[string]string{"WHO": "d"}}}
 		})
