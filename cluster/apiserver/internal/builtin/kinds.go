@@ -22,9 +22,11 @@ import (
 	resourcev1 "k8s.io/api/resource/v1"
 	schedulingv1 "k8s.io/api/scheduling/v1"
 	storagev1 "k8s.io/api/storage/v1"
+	storagemigrationv1 "k8s.io/api/storagemigration/v1"
 	apiextensionsv1 "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	apiregistrationv1 "k8s.io/kube-aggregator/pkg/apis/apiregistration/v1"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -154,6 +156,12 @@ var groups = []struct {
 		{&flowcontrolv1.FlowSchema{}, "", status | generation | inert},
 		{&flowcontrolv1.PriorityLevelConfiguration{}, "", status | generation | inert},
 	}},
+	{apiregistrationv1.SchemeGroupVersion, []kind{
+		{&apiregistrationv1.APIService{}, "", status | inert},
+	}},
+	{storagemigrationv1.SchemeGroupVersion, []kind{
+		{&storagemigrationv1.StorageVersionMigration{}, "", status | inert},
+	}},
 }
 
 // NewCatalog returns the kinds, all stored whole. The caller gives other views to those that the cluster has rows for.
@@ -168,7 +176,7 @@ func NewCatalog() (catalog kube.Catalog) {
 
 func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	has := func(trait traits) bool { return k.traits&trait != 0 }
-	t := kube.TypeOf(version, k.zero, nil)
+	t := kube.TypeOf(version, k.zero, SetDefaults)
 	t.View, t.ShortNames, t.Namespaced = storage.Whole(t.GroupResource()), strings.Fields(k.shortNames), has(namespaced)
 	t.HasGeneration, t.ReturnsDeleted, t.CreatesOnPut, t.HasFirstStatus = has(generation), has(returnsDeleted), has(createsOnPut), has(firstStatus)
 	if has(status) {
@@ -181,9 +189,18 @@ func (k kind) newType(version schema.GroupVersion) *kube.Type {
 	}
 	if has(inAll) {
 		t.Categories = []string{"all"}
+	} else if t.Group == admissionregistrationv1.GroupName || t.Group == apiextensionsv1.GroupName || t.Group == apiregistrationv1.GroupName {
+		t.Categories = []string{"api-extensions"}
 	}
 	if has(inert) {
 		t.NoEffect = t.Plural + " are stored, and have no effect in this cluster"
+	}
+	t.ValidateName, t.Fields = nameRules[t.Kind], fieldsOf(selectableFields[t.GroupResource().String()])
+	if check := kindRules[t.Kind]; check != nil {
+		t.Validate = check.validate
+	}
+	if columns := tables()[t.Kind]; columns != nil {
+		setColumns(t, columns)
 	}
 	return t
 }
