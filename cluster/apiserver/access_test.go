@@ -3,6 +3,7 @@ package apiserver_test
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -14,6 +15,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -25,6 +27,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
+	clusterschema "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/internal/memnet"
 )
 
@@ -277,6 +280,38 @@ func TestAccessIsLimitedAndRecorded(t *testing.T) {
 	} {
 		if n := strings.Count(log.String(), text); n != want {
 			t.Errorf("%s is %d times in %s", text, n, &log)
+		}
+	}
+}
+
+func TestAccessComesBackAfterTheKeyOfSecretsIsLost(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		l := accessLab{Cluster: c}
+		_, err := c.Node("n1").Store.Delete(t.Context(), clusterschema.Keyring)
+		l.check(cmp.Or(err, c.Server.Close()))
+		server, err := apiserver.Open(apiserver.Config{Node: c.Node("n1")})
+		l.check(err)
+		defer server.Close()
+		brief, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		defer cancel()
+		if server.WaitReady(brief) == nil {
+			t.Error("it has replaced an authority that it cannot open")
+		}
+		l.check(server.RotateAuthority(t.Context()))
+		l.check(server.WaitReady(t.Context()))
+	})
+}
+
+// BenchmarkAccess has the cost of a token and of roles: the request is for a path that is not served.
+func BenchmarkAccess(b *testing.B) {
+	c := servertest.Start(b, servertest.Config{Server: func(cfg *apiserver.Config) { cfg.Limits.Rate = -1 }})
+	grantRules(c.Client, "system:serviceaccount:default:default", "{verbs: [get], nonResourceURLs: [/nothing]}")
+	r := httptest.NewRequest("GET", "https://api/nothing", nil)
+	r.Header.Set("Authorization", "Bearer "+c.Do("POST", accessAccounts+"/default/token", "{}").At("status.token"))
+	for b.Loop() {
+		w := httptest.NewRecorder()
+		if c.Server.Handler().ServeHTTP(w, r); w.Code != 404 {
+			b.Fatal(w.Body)
 		}
 	}
 }

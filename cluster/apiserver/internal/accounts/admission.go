@@ -5,6 +5,7 @@ import (
 	"context"
 	"path"
 	"slices"
+	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 	utilrand "k8s.io/apimachinery/pkg/util/rand"
@@ -16,6 +17,9 @@ import (
 // Admit is mutating admission. A pod that is created through the API shows the volume of its token, as clients and webhooks expect. Any
 // other pod gets that from its node.
 func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
+	if c.Type.Kind == "Namespace" {
+		warnOfPodSecurity(c)
+	}
 	if c.Old != nil || c.Type.Group != "" {
 		return nil
 	} else if c.Type.Kind == "Secret" && c.New.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
@@ -24,6 +28,14 @@ func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 		return a.admitPod(ctx, c)
 	}
 	return nil
+}
+
+func warnOfPodSecurity(c *kube.Change) {
+	for key, level := range c.New.GetLabels() {
+		if c.Delete == nil && strings.HasPrefix(key, "pod-security.kubernetes.io/") && (level == "baseline" || level == "restricted") {
+			c.Warnings.Addf("the labels of Pod Security have no effect in this cluster: a pod in this namespace can be privileged")
+		}
+	}
 }
 
 func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
@@ -48,7 +60,12 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 }
 
 func mountToken(spec *corev1.PodSpec) {
-	name, isNeeded := "kube-api-access-"+utilrand.String(5), false
+	const prefix = "kube-api-access-"
+	name, isNeeded := prefix+utilrand.String(5), false
+	existing := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return strings.HasPrefix(v.Name, prefix) })
+	if existing >= 0 { // a webhook has added a container
+		name = spec.Volumes[existing].Name
+	}
 	for _, containers := range [][]corev1.Container{spec.InitContainers, spec.Containers} {
 		for i, c := range containers {
 			if !slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { return path.Clean(m.MountPath) == authn.MountPath }) {
@@ -56,7 +73,7 @@ func mountToken(spec *corev1.PodSpec) {
 			}
 		}
 	}
-	if !isNeeded {
+	if !isNeeded || existing >= 0 {
 		return
 	}
 	namespace := corev1.DownwardAPIVolumeFile{Path: "namespace", FieldRef: &corev1.ObjectFieldSelector{APIVersion: "v1", FieldPath: "metadata.namespace"}}
