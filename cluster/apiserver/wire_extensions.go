@@ -4,10 +4,9 @@ import (
 	"context"
 	"fmt"
 
-	"k8s.io/apimachinery/pkg/util/managedfields"
-
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/crd"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/openapi"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rowview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/tablekind"
@@ -24,9 +23,7 @@ func (w *wiring) wireExtensions() error {
 	client := &webhook.Client{DialURL: w.cfg.Network.DialContext, DialService: w.node.Dialer.DialContext}
 	w.closers = append(w.closers, client.Close)
 
-	definitions := &crd.Definitions{Registry: w.registry, Client: client, Rules: engine, Fixed: func() kube.Catalog { return w.types }, Structure: func(*kube.Type) (managedfields.TypeConverter, error) {
-		return managedfields.NewDeducedTypeConverter(), nil
-	}}
+	definitions := &crd.Definitions{Registry: w.registry, Client: client, Rules: engine, Fixed: func() kube.Catalog { return w.types }, Structure: openapi.Structure}
 	definitions.Install()
 	w.controllers["definitions"] = definitions.CleanUp
 
