@@ -115,7 +115,7 @@ func (r *reader) Get(key string) (raftstore.KV, bool) {
 	if r.rev == 0 {
 		return raftstore.KV{}, false
 	}
-	kv, err := r.kv.Get(r.ctx, key, raftstore.Local(), raftstore.AtRevision(r.rev))
+	kv, err := r.kv.Get(r.ctx, key, raftstore.AtRevision(r.rev))
 	if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		r.err = err
 	}
@@ -127,7 +127,7 @@ func (r *reader) Range(keys raftstore.Range) iter.Seq[raftstore.KV] {
 		if r.rev == 0 {
 			return
 		}
-		for kv, err := range r.kv.Range(r.ctx, keys, raftstore.Local(), raftstore.AtRevision(r.rev)) {
+		for kv, err := range r.kv.Range(r.ctx, keys, raftstore.AtRevision(r.rev)) {
 			if r.err = cmp.Or(r.err, err); err != nil || !yield(kv) {
 				return
 			}
