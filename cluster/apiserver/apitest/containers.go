@@ -1,0 +1,107 @@
+package apitest
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/clusterparts/clusterparts/cluster/runner"
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+// Container is one run of a pod's container. Do not modify its maps and slices.
+type Container struct {
+	Namespace, Pod, Name string
+	Node                 string
+	Labels               map[string]string // of the pod
+	Image                string
+	Command              []string          // with its args, as written
+	Env                  map[string]string // also those from ConfigMaps and Secrets
+	// Mounts has, for each mountPath, where that is on this machine.
+	Mounts   map[string]string
+	Restarts int
+	// Completes means that it is meant to end: it is an init container, or its pod's restartPolicy is not Always.
+	Completes bool
+
+	// Log is what kubectl logs shows.
+	Log io.Writer
+	// Listen opens one of the pod's ports, by name or number. Dial connects as the pod, also to a service such as "db.default:5432".
+	Listen func(port string) (net.Listener, error)
+	Dial   func(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Pretend is a Config.Run. A container that completes succeeds at once, and any other runs until it is stopped.
+func Pretend(ctx context.Context, c Container) error {
+	if fmt.Fprintln(c.Log, "pretending to run", c.Image); !c.Completes {
+		<-ctx.Done()
+	}
+	return nil
+}
+
+// Exit is the error of a container that ends with that code. Any other error is the code 1.
+type Exit int
+
+func (e Exit) Error() string { return fmt.Sprint("exit status ", int(e)) }
+
+// ExitCode returns it.
+func (e Exit) ExitCode() int { return int(e) }
+
+// containers is the runner of the cluster.
+type containers struct {
+	run   func(context.Context, Container) error
+	ready func(Container) bool
+}
+
+func (all *containers) runPod(ctx context.Context, pod runner.Running) error {
+	return runner.RunContainers(ctx, pod, func(ctx context.Context, r runner.Running) error {
+		c, err := describeContainer(r)
+		if err != nil || ctx.Err() != nil {
+			return err
+		}
+		c.Completes = cmp.Or(pod.Restart, workload.Always) != workload.Always
+		if i := slices.IndexFunc(pod.Init, func(init workload.Container) bool { return init.Name == c.Name }); i >= 0 {
+			c.Completes = !pod.Init[i].Sidecar
+		}
+		if r.Agent.Started(nil); all.run == nil {
+			return Pretend(ctx, c)
+		}
+		return all.run(ctx, c)
+	})
+}
+
+func (all *containers) probeReadiness(_ context.Context, r runner.Running) error {
+	if all.ready == nil {
+		return nil
+	}
+	c, err := describeContainer(r)
+	if err == nil && !all.ready(c) {
+		err = errors.New("the test says that it is not ready")
+	}
+	return err
+}
+
+func describeContainer(r runner.Running) (Container, error) {
+	c := Container{
+		Namespace: r.Namespace, Pod: r.Name, Name: cmp.Or(r.Container, "main"), Node: r.Status.Node, Labels: r.Labels, Image: r.Image,
+		Command: slices.Concat(r.Command, r.Args), Env: map[string]string{}, Mounts: map[string]string{}, Restarts: r.Status.Restarts,
+		Log: r.Log, Listen: r.Listen, Dial: r.Network.DialContext,
+	}
+	for _, m := range r.Mounts {
+		c.Mounts[m.Path] = filepath.Join(r.VolumeDir(m.Volume), m.SubPath)
+	}
+	env, err := r.Environ(nil)
+	if err != nil {
+		return c, err
+	}
+	for _, pair := range env.Entries() {
+		name, value, _ := strings.Cut(pair, "=")
+		c.Env[name] = value
+	}
+	return c, nil
+}
