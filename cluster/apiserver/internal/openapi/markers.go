@@ -64,4 +64,26 @@ var atomicStructs = []string{
 }
 
 // optionalMembers lack omitempty, and still are not required.
-var optionalMembers = []string{}
+var optionalMembers = []string{
+	"apiextensions/v1.CustomResourceDefinitionStatus.acceptedNames", "apiextensions/v1.CustomResourceDefinitionStatus.conditions",
+	"apiextensions/v1.CustomResourceDefinitionStatus.storedVersions", "apps/v1.ControllerRevision.revision",
+	"apps/v1.DaemonSetCondition.status", "apps/v1.DaemonSetCondition.type", "apps/v1.DeploymentCondition.status",
+	"apps/v1.DeploymentCondition.type", "apps/v1.ReplicaSetCondition.status", "apps/v1.ReplicaSetCondition.type",
+	"apps/v1.StatefulSetCondition.status", "apps/v1.StatefulSetCondition.type", "apps/v1.StatefulSetOrdinals.start",
+	"apps/v1.StatefulSetSpec.serviceName", "apps/v1.StatefulSetStatus.availableReplicas",
+	"autoscaling/v2.HorizontalPodAutoscalerStatus.currentMetrics", "batch/v1.PodFailurePolicyOnPodConditionsPattern.status",
+	"core/v1.AzureFilePersistentVolumeSource.secretNamespace", "core/v1.ContainerImage.names", "core/v1.Event.reportingComponent",
+	"core/v1.Event.reportingInstance", "core/v1.GRPCAction.service", "core/v1.NodeRuntimeHandler.name", "core/v1.ProjectedVolumeSource.sources",
+	"core/v1.TypedLocalObjectReference.apiGroup", "core/v1.TypedObjectReference.apiGroup", "discovery/v1.EndpointSlice.endpoints",
+	"discovery/v1.EndpointSlice.ports", "events/v1.Event.metadata", "flowcontrol/v1.FlowSchemaSpec.matchingPrecedence",
+	"flowcontrol/v1.LimitedPriorityLevelConfiguration.nominalConcurrencyShares", "flowcontrol/v1.QueuingConfiguration.handSize",
+	"flowcontrol/v1.QueuingConfiguration.queueLengthLimit", "flowcontrol/v1.QueuingConfiguration.queues",
+	"flowcontrol/v1.ResourcePolicyRule.namespaces", "networking/v1.IngressClassParametersReference.scope",
+	"networking/v1.NetworkPolicySpec.podSelector", "policy/v1.PodDisruptionBudgetStatus.currentHealthy",
+	"policy/v1.PodDisruptionBudgetStatus.desiredHealthy", "policy/v1.PodDisruptionBudgetStatus.disruptionsAllowed",
+	"policy/v1.PodDisruptionBudgetStatus.expectedPods", "rbac/v1.ClusterRole.rules", "rbac/v1.Role.rules", "rbac/v1.RoleRef.apiGroup",
+	"resource/v1.AllocatedDeviceStatus.conditions", "resource/v1.CapacityRequestPolicy.default", "resource/v1.DeviceClaim.requests",
+	"resource/v1.DeviceClass.spec", "resource/v1.ResourceClaim.spec", "resource/v1.ResourceClaimSpec.devices",
+	"resource/v1.ResourceClaimTemplate.spec", "resource/v1.ResourceClaimTemplateSpec.spec", "scheduling/v1.PriorityClass.value",
+	"storage/v1.CSINodeDriver.topologyKeys",
+}
