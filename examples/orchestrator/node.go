@@ -101,8 +101,10 @@ func chooseCluster(s *settings, given []string) (servers []string, token string,
 		err = fmt.Errorf(`this node has started a cluster; use "orchestrator up", or remove %s to join another`, s.Dir)
 	case s.Token == "" && !s.has("credentials/authority.json") && !s.has("worker/joined.json"):
 		err = fmt.Errorf(`set %s to what "orchestrator token worker" or "token server" prints on a server`, tokenVariable)
+	default:
+		return servers, s.Token, nil
 	}
-	return servers, s.Token, err
+	return nil, "", err
 }
 
 func (n *node) open(cfg cluster.Config) (err error) {
