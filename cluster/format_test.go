@@ -31,6 +31,7 @@ func TestFormat1OpensUnchanged(t *testing.T) {
 	check(t, errors.Join(os.CopyFS(dir, archive), archive.Close()))
 	var before map[string]string
 	check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(dir, "summary.json")))(t), &before))
+	before["/cluster/reports//cluster/budgets/default/web"] = "exists" // the leader adds it
 	simulate(t, oneNodeOnDisk(dir), func(s *simulation) {
 		time.Sleep(2 * failover)
 		after := s.summarizeNode(s.Node("n1"))
