@@ -18,10 +18,12 @@ import (
 	"github.com/clusterparts/clusterparts/examples/orchestrator/internal/site"
 )
 
-// A machine that is busy with tests must not be taken for dead. The tests of runtime classes expect that handler.
+// A machine that is busy with tests must not be taken for dead. The tests of runtime classes expect that handler. Those of volumes set a level
+// of SELinux, which a kubelet ignores on a machine without it, and a node here refuses.
 const configuration = `
 failover: 2m
 logLevel: info
+waive: [seLinuxOptions]
 containers: {runtimeClasses: {test-handler: runc}}
 `
 

@@ -32,7 +32,7 @@ func (r *run) runProcess(ctx context.Context, c testCluster, tests []*test) erro
 		"-ginkgo.v", "-ginkgo.no-color", "-ginkgo.silence-skips", "-ginkgo.grace-period=2s", "-ginkgo.timeout=24h", "-ginkgo.label-filter=Conformance",
 	}
 	for _, t := range tests {
-		words = append(words, "-ginkgo.focus="+regexp.QuoteMeta(t.name)+"$")
+		words = append(words, "-ginkgo.focus=^Kubernetes e2e suite "+regexp.QuoteMeta(t.name)+"$")
 	}
 	output, input := io.Pipe()
 	defer output.Close()
@@ -103,7 +103,7 @@ func explainFailure(text string) string {
 	if failure := failureText.FindStringSubmatch(text); failure != nil {
 		return failure[2] + ": " + shorten(failure[1])
 	}
-	if before, _, isOverdue := strings.Cut(text, "Interrupted by User"); isOverdue {
+	if before, _, isOverdue := strings.Cut(text, "[INTERRUPTED]"); isOverdue {
 		lines := strings.Split(strings.TrimRight(before, "- \n"), "\n")
 		step := "its start"
 		if steps := stepLine.FindAllStringSubmatch(before, -1); steps != nil {

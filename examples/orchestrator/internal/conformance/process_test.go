@@ -28,6 +28,7 @@ func TestOnlyAVerdictMakesAPass(t *testing.T) {
 [a] hangs [a]
   STEP: waiting @ 01/01/26 10:00:00.1
   still pending
+  [INTERRUPTED] in [It]
   ------------------------------
   Interrupted by User
 `
