@@ -23,6 +23,7 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/cel"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/podtoken"
 	"github.com/clusterparts/clusterparts/cluster/container"
 	"github.com/clusterparts/clusterparts/cluster/container/image"
@@ -165,7 +166,7 @@ func (n *node) openAddons() (addons []cluster.Addon, err error) {
 
 func (n *node) openAPI() (err error) {
 	s := n.settings
-	cfg := apiserver.Config{Node: n.Node, Listen: s.API.Listen, Hosts: s.API.Hosts}
+	cfg := apiserver.Config{Node: n.Node, Listen: s.API.Listen, Hosts: s.API.Hosts, Rules: cel.Rules}
 	if s.API.AuditLog != "" {
 		file, err := os.OpenFile(s.API.AuditLog, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 		if err != nil {
