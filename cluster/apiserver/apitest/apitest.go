@@ -143,9 +143,10 @@ func (p *parts) close() (err error) {
 
 func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, env *Env) error {
 	pods := &containers{run: cfg.Run, ready: cfg.Ready}
+	images := cluster.Addon{Name: "apitest", RunImage: pods.runPod, Open: func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil }}
 	nodes, err := cluster.Local(ctx, cluster.LocalConfig{Nodes: cfg.Nodes, InMemory: true,
 		Node: cluster.Config{
-			Run: pods.runPod, Probe: pods.probeReadiness, Logger: cfg.Logger, Failover: failover, PodNetwork: cluster.PodNetwork{NodeBits: 12},
+			Addons: []cluster.Addon{images}, Probe: pods.probeReadiness, Logger: cfg.Logger, Failover: failover, PodNetwork: cluster.PodNetwork{NodeBits: 12},
 			Resources: scheduler.Resources{"cpu": 64_000, "memory": 256 << 30, "ephemeral-storage": 1 << 40},
 			Tune:      func(p *cluster.Parts) { p.PretendChecks = true },
 		},

@@ -104,7 +104,7 @@ func Serve(t testing.TB, node *cluster.Node, configure func(*apiserver.Config)) 
 		server.Handler().ServeHTTP(w, r)
 	})}
 	go func() { _ = front.Serve(listener) }()
-	transport := &http.Transport{DialContext: network.Host("client").DialContext}
+	transport := &http.Transport{DialContext: network.Host("client").DialContext, ExpectContinueTimeout: time.Second}
 	t.Cleanup(func() { transport.CloseIdleConnections(); front.Close(); network.Close() })
 	c := &Client{T: t, Server: server, HTTP: &http.Client{Transport: transport}, URL: "http://" + network.Host("api").Addr().String(), Header: http.Header{}}
 	return c.As("admin", "system:masters")
