@@ -45,7 +45,8 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 }
 
 // PersistentVolumeFromManifest converts the JSON manifest of a v1 PersistentVolume. Its results are as those of [ClaimFromManifest].
-// A source other than hostPath, local and csi becomes Other, as does the volumeMode Block.
+// A source other than hostPath, local and csi becomes Other, as does the volumeMode Block. With one of the built-in drivers as its csi
+// driver, its nodeAffinity must name one host.
 func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unread []string, err error) {
 	r, err := openManifest(data, map[string][]string{"PersistentVolume": {"v1"}})
 	if err != nil {
@@ -71,7 +72,10 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: takeRequirements(term, "matchExpressions"), Names: takeRequirements(term, "matchFields")})
 	}
 	policy := takeOneOf(spec, "persistentVolumeReclaimPolicy", "Retain", "Delete", "Recycle")
-	readPersistentSource(spec, &v)
+	if readPersistentSource(spec, &v); isBuiltIn(v.Driver) {
+		spec.convertsTo("nodeAffinity", "node")
+		v.Node = findOnlyNode(v.Nodes)
+	}
 	if v.DeleteWithClaim = policy == "Delete" && v.Driver != ""; !v.DeleteWithClaim && policy != "Retain" {
 		spec.markUnread("persistentVolumeReclaimPolicy")
 	}
@@ -79,6 +83,20 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		return PersistentVolume{}, nil, err
 	}
 	return v, unread, nil
+}
+
+// findOnlyNode returns the host name that all terms demand, or "".
+func findOnlyNode(terms []scheduler.NodeTerm) (node string) {
+	for _, t := range terms {
+		i := slices.IndexFunc(t.Labels, func(r clusterparts.Requirement) bool {
+			return r.Key == clusterparts.LabelHostname && r.Operator == clusterparts.OpIn && len(r.Values) == 1 && (node == "" || node == r.Values[0])
+		})
+		if i < 0 {
+			return ""
+		}
+		node = t.Labels[i].Values[0]
+	}
+	return node
 }
 
 func takeRequirements(term jsonObject, name string) (all []clusterparts.Requirement) {
