@@ -35,6 +35,14 @@ func configMapFromRow(in *reading) (*kube.Object, error) {
 	return in.withMutable(pickMembers(in.Row.Value, configMapMembers)), nil
 }
 
+func putConfigMap(v *view, tx *raftstore.Tx, c *kube.Change) error {
+	m := kube.As[corev1.ConfigMap](manifestOf(c.New))
+	delete(m.Annotations, lastApplied)
+	return v.tables.ConfigMaps.PutTx(tx, c.Name.String(), state.ConfigMap{
+		Labels: m.Labels, Annotations: m.Annotations, Data: m.Data, Binary: m.BinaryData, Immutable: kube.Field[bool](c.New, "immutable"),
+	})
+}
+
 // withMutable restores "immutable: false", which rows leave out. Without it, each apply of such a manifest would be a change.
 func (in *reading) withMutable(o *kube.Object) *kube.Object {
 	if o != nil && in.rest.Mutable && o.Object["immutable"] == nil {

@@ -34,6 +34,8 @@ type traits struct {
 	prepare func(*kube.Change) // before that of the type
 	// beforePut and afterPut surround the write of the manifest. putStatus takes into the row a status that a client has written.
 	beforePut, afterPut, putStatus func(*view, *raftstore.Tx, *kube.Change) error
+	// putSmall writes the row of a small object without its manifest. Reading and keeping that is a third of a creation.
+	putSmall func(*view, *raftstore.Tx, *kube.Change) error
 	// honoured has the fields that the tables call unread, and that the API server acts on.
 	honoured []string
 
@@ -96,7 +98,7 @@ func traitsOf(kind state.Kind) (_ traits, found bool) {
 }
 
 var traitsByKind = map[string]traits{
-	"ConfigMap": {fromRow: configMapFromRow, isExact: true},
+	"ConfigMap": {fromRow: configMapFromRow, isExact: true, putSmall: putConfigMap},
 	"Secret":    {fromRow: secretFromRow, isExact: true, sealsLastApplied: true, afterPut: sealLastApplied},
 	"Namespace": {rowLacks: []string{"annotations"}, specInSide: true, complete: completeNamespace},
 

@@ -82,11 +82,16 @@ func (v *view) writeRow(tx *raftstore.Tx, c *kube.Change) (err error) {
 	return err
 }
 
+// maxSmall fits a transaction also when a table's Put writes each "<" as six bytes.
+const maxSmall = 256 << 10
+
 // putManifest leaves the row alone if the change is only to what the side row has.
 func (v *view) putManifest(tx *raftstore.Tx, c *kube.Change) error {
 	before, after := v.encodeManifest(c.Old), v.encodeManifest(c.New)
 	if bytes.Equal(before, after) {
 		return nil
+	} else if v.putSmall != nil && len(after) <= maxSmall {
+		return v.putSmall(v, tx, c)
 	}
 	if v.beforePut != nil {
 		if err := v.beforePut(v, tx, c); err != nil {
