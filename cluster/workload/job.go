@@ -194,8 +194,8 @@ func (r *plan) backsOff() bool {
 	var last time.Time
 	var wait time.Duration
 	r.pods.finished.Reverse(func(p *indexedPod) bool {
-		if p.Status.Phase == Succeeded {
-			return false
+		if p.Status.Phase == Succeeded { // on a clock that stands still, ignored failures would otherwise follow it without end
+			return r.failures != nil && r.failures.ignored > 0 && wait == 0 && p.exitTime().Equal(r.in.Now)
 		}
 		if wait *= 2; wait == 0 {
 			last, wait = p.exitTime(), r.set.effectiveBackoff()
