@@ -84,7 +84,7 @@ func (s *source) putRow(tx *raftstore.Tx, c *kube.Change, row *kube.Object) erro
 	}
 	unread, err := put(tx, c, row)
 	for _, path := range unread {
-		c.Warnings.Addf("%s has no effect in this cluster", path)
+		c.Warnings.Addf("%s has no effect in this cluster, or is left to what runs its pods", path)
 	}
 	before, after := kube.Field[int64](c.Old, "spec", "replicas"), kube.Field[int64](row, "spec", "replicas")
 	if s.isAutoscaled() && after != before && (after != 0 || s.status.Memory.Autoscaler == "") {
