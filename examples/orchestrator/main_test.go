@@ -10,7 +10,7 @@ import (
 
 // The test binary is also the program, its keeper, and the demo's shop.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-test.") {
+	if len(os.Args) > 1 && !strings.HasPrefix(os.Args[1], "-test.") && os.Args[1] != "-long" {
 		main()
 	}
 	os.Exit(m.Run())

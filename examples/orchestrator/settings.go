@@ -108,7 +108,9 @@ func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 			Mode: cluster.Namespaces, Masquerade: true, Pods: s.Network.Pods, Services: s.Network.Services, VXLAN: state.VXLAN{Mode: s.Network.VXLAN},
 		},
 		Probe: func(context.Context, cluster.Running) error { return nil }, // as in Kubernetes, a pod without a probe is ready once it runs
-		Tune:  func(p *cluster.Parts) { p.Worker.Namespaces = s.Network.Namespaces },
+		Tune: func(p *cluster.Parts) {
+			p.Worker.Namespaces, p.Scheduler.Scheduler.Objective = s.Network.Namespaces, scheduler.LeastAllocated
+		},
 	}
 	if cfg.Failover, err = time.ParseDuration(cmp.Or(s.Failover, "30s")); err != nil {
 		return cfg, fmt.Errorf("failover: %w", err)
