@@ -18,21 +18,36 @@ import (
 // watch can resume amid a transaction.
 type Version uint64
 
+// After a restore the revision is the time in microseconds. That leaves fewer bits for the place, since clients parse a version as an int64.
 const (
-	placeBits = 20
-	lastPlace = 1<<placeBits - 1
+	placeBits, latePlaceBits = 20, 11
+	lateRevision             = 1 << 40
+	lateVersion              = lateRevision << placeBits
 )
 
-// ListVersion is after all changes of a revision.
-func ListVersion(rev raftstore.Revision) Version { return Version(rev<<placeBits | lastPlace) }
-
-// VersionOf returns that of an object. The one before it is for the deletion of its predecessor.
-func VersionOf(rev raftstore.Revision, name Name) Version {
-	return Version(rev<<placeBits | uint64(crc32.ChecksumIEEE([]byte(name.String())))%(lastPlace-1) | 1)
+func firstVersion(rev raftstore.Revision) Version {
+	if rev >= lateRevision {
+		return Version(lateVersion + (rev-lateRevision)<<latePlaceBits)
+	}
+	return Version(rev << placeBits)
 }
 
 // Revision returns that of the store.
-func (v Version) Revision() raftstore.Revision { return uint64(v) >> placeBits }
+func (v Version) Revision() raftstore.Revision {
+	if v >= lateVersion {
+		return lateRevision + uint64(v-lateVersion)>>latePlaceBits
+	}
+	return uint64(v) >> placeBits
+}
+
+// ListVersion is after all changes of a revision.
+func ListVersion(rev raftstore.Revision) Version { return firstVersion(rev+1) - 1 }
+
+// VersionOf returns that of an object. The one before it is for the deletion of its predecessor.
+func VersionOf(rev raftstore.Revision, name Name) Version {
+	first := firstVersion(rev)
+	return first | Version(crc32.ChecksumIEEE([]byte(name.String())))%(ListVersion(rev)-first-1) | 1
+}
 
 func (v Version) String() string { return strconv.FormatUint(uint64(v), 10) }
 
