@@ -111,8 +111,8 @@ func (a *fleetArea) rows() []row {
 			againstSmall(r, group+": that worker receives, while 2 % of all pods come and go elsewhere", "B/s", 2, "cost", "receivedBytesPerSecond", 1),
 		}
 	}
-	harm := func(what, step string) row {
-		return fleetRow("largest: "+what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0), large(step, "harmed"))
+	harm := func(r *fleetRun, what, step string) row {
+		return fleetRow(what+", workers that count as down and pods that move", "harmed", "", figureAtMost(0), fleetFigure{r, step, "harmed", 1})
 	}
 	deaths := func(group string, r *fleetRun) row {
 		return fleetRow(group+": a tenth of the workers die, until their pods are ready elsewhere", "s", "twice Failover", ratioAtMost(1),
@@ -137,10 +137,10 @@ func (a *fleetArea) rows() []row {
 	return slices.Concat([]row{ready}, costs("largest", &a.large), []row{
 		fleetRow("largest: the busiest server's CPU for a pod", "ms", "", target{}, large("fill", "busiestCPUMillisPerPod")),
 		fleetRow("largest: one worker stalls, starts of other pods that wait", "starts", "", figureAtMost(0), large("stall", "delayed")),
-		harm("a server is killed", "kill-server"), harm("the leader is killed", "kill-leader"), harm("all servers are killed and restart", "restart-servers"),
-		deaths("largest", &a.large),
+		harm(&a.large, "largest: a server is killed", "kill-server"), harm(&a.large, "largest: the leader is killed", "kill-leader"),
+		harm(&a.large, "largest: all servers are killed and restart", "restart-servers"), deaths("largest", &a.large),
 	}, costs("middle", &a.middle), []row{
-		deaths("middle", &a.middle),
+		harm(&a.middle, "middle: all servers are killed and restart", "restart-servers"), deaths("middle", &a.middle),
 		fleetRow("crowded: the server's live memory for a pod", "KiB", "", figureAtMost(4), fleetFigure{&a.crowded, "fill", "serverBytesPerPod", 1.0 / 1024}),
 		fleetRow("crowded: all pods are ready", "s", "", target{}, fleetFigure{&a.crowded, "fill", "seconds", 1}),
 		againstKube("compared: the servers' CPU for a pod, from Put to ready", "ms", ratioAtMost(0.05), "serversCPUMillisPerPod"),

@@ -13,10 +13,8 @@ var knownLimits = []struct {
 	{selector{"netpolicy", "^TCP connect under", "no policy"}, "The first packet takes one rule with six hash lookups."},
 	{selector{"netpolicy", "stress: load", ""}, "Sending while encoding would save only 31 ms."},
 	{selector{"fleet", "^largest: the servers. CPU", ""}, "Garbage collection, and the leases of all workers while the pods start."},
-	{selector{"fleet", "all servers are killed", ""}, "Two cores do not load three servers and take all workers back within the time that the leader waits."},
-	{selector{"fleet", "a tenth of the workers die", ""}, "Servers and workers share two cores, which bound the rate of starts."},
-	{selector{"fleet", "^crowded", ""}, "The run had a limit of 13 minutes. By then a pod took 4.02 KiB."},
-	{selector{"fleet", "^restart", ""}, "A server decodes and indexes every pod before it is ready."},
+	{selector{"fleet", "^largest: all servers are killed", ""}, "Two cores do not load three servers and take all workers back within the time that the leader waits."},
+	{selector{"fleet", "^largest: a tenth of the workers die", ""}, "Servers and workers share two cores, which bound the rate of starts."},
 }
 
 // formatMissed returns the table of the rows that missed their targets, or failed.
