@@ -20,7 +20,7 @@ const (
 )
 
 // userModules are the folders of the modules that users fetch.
-var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard"}
+var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver"}
 
 // checkAPI prints each change that would break a program written against a release, and fails if there is one.
 func checkAPI(out io.Writer) error {

@@ -14,7 +14,7 @@ const (
 	root   = "../../.."
 )
 
-var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard"}
+var userModules = []string{".", "prom", "raftstore/etcdapi", "cluster/container", "cluster/csi", "cluster/wireguard", "cluster/apiserver", "examples/orchestrator"}
 
 func run(t *testing.T, dir, program string, args ...string) string {
 	t.Helper()
@@ -47,12 +47,14 @@ func TestInstall(t *testing.T) {
 	}
 	bin := t.TempDir()
 	t.Setenv("GOBIN", bin)
-	run(t, bin, withOrigin, "go", "install", "-ldflags=-s -w", module+"/raftstore/etcdapi/etcdkv@latest")
-	if info := run(t, bin, "go", "version", "-m", "etcdkv"); !strings.Contains(info, "\tdep\t"+module+"\tv") || strings.Contains(info, "=>") {
-		t.Errorf("etcdkv is not built from a version of the main module:\n%s", info)
+	for _, program := range []string{"raftstore/etcdapi/etcdkv", "examples/orchestrator"} {
+		run(t, bin, withOrigin, "go", "install", "-ldflags=-s -w", module+"/"+program+"@latest")
+		if info := run(t, bin, "go", "version", "-m", filepath.Base(program)); !strings.Contains(info, "\tdep\t"+module+"\tv") || strings.Contains(info, "=>") {
+			t.Errorf("%s is not built from a version of the main module:\n%s", program, info)
+		}
 	}
 
-	for _, pkg := range []string{module + "/prom", module + "/cluster/container/image", module + "/cluster/csi", module + "/cluster/wireguard"} {
+	for _, pkg := range []string{module + "/prom", module + "/cluster/container/image", module + "/cluster/csi", module + "/cluster/wireguard", module + "/cluster/apiserver"} {
 		user := t.TempDir()
 		if err := os.WriteFile(filepath.Join(user, "user.go"), []byte("package user\nimport _ \""+pkg+"\"\n"), 0o600); err != nil {
 			t.Fatal(err)
