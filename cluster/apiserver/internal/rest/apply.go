@@ -51,6 +51,10 @@ func (c *call) trackFields(old, o *kube.Object) (*kube.Object, error) {
 	if err != nil {
 		return nil, err
 	}
+	if old == nil && c.t.New != nil { // nobody manages what each object of the kind has, such as an empty spec
+		old = kube.From(c.t.New())
+		old.SetGroupVersionKind(c.t.GroupVersionKind)
+	}
 	tracked, err := fields.Update(cmp.Or(old, c.t.Empty()), o, c.managerName())
 	if err != nil { // it does not fit its schema, which validation explains better
 		kube.SetField(o, kube.Field[any](old, "metadata", "managedFields"), "metadata", "managedFields")

@@ -76,7 +76,11 @@ func (c *call) listObjects(ctx context.Context) error {
 type cursor struct {
 	Revision raftstore.Revision `json:"rev"` // 0: the latest
 	From     string             `json:"from"`
+	Began    int64              `json:"began,omitempty"` // the first page, in Unix seconds
 }
+
+// cursorLifetime is Kubernetes'. The history of a quiet store reaches back for weeks, and a client must not take that for the present.
+const cursorLifetime = 5 * time.Minute
 
 func (c cursor) String() string { return base64.RawURLEncoding.EncodeToString(kube.Encode(c)) }
 
@@ -97,7 +101,7 @@ func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 			at.Revision = version.Revision()
 		}
 	}
-	at.Revision = cmp.Or(at.Revision, c.Registry.Revision())
+	at.Revision, at.Began = cmp.Or(at.Revision, c.Registry.Revision()), cmp.Or(at.Began, time.Now().Unix())
 	return at, err
 }
 
@@ -113,10 +117,11 @@ func (c *call) findObjects(ctx context.Context) (found []*kube.Entry, meta metav
 		return slices.DeleteFunc(found, func(e *kube.Entry) bool { return !selector.matchesMeta(e) || !selector.matchesFields(e) }), meta, err
 	}
 	at, err := c.findCursor(ctx)
-	if err == nil {
+	isStale := err == nil && at.Revision < c.Registry.Revision() && time.Since(time.Unix(at.Began, 0)) > cursorLifetime
+	if err == nil && !isStale {
 		found, meta, err = c.readPage(ctx, selector, at, limit)
 	}
-	if kube.IsCompacted(err) && at.From != "" {
+	if isStale || kube.IsCompacted(err) && at.From != "" {
 		expired := apierrors.NewResourceExpired("the continue token is too old; begin again, or go on with the token in this answer and get a list of several revisions")
 		expired.ErrStatus.Continue = cursor{From: at.From}.String()
 		err = expired
@@ -149,7 +154,7 @@ func (c *call) readPage(ctx context.Context, selector *selector, at cursor, limi
 		}
 	}
 	if meta.ResourceVersion = kube.ListVersion(at.Revision).String(); remaining > 0 {
-		meta.Continue = cursor{at.Revision, kube.NameOf(found[len(found)-1].Meta).String() + "\x00"}.String()
+		meta.Continue = cursor{at.Revision, kube.NameOf(found[len(found)-1].Meta).String() + "\x00", at.Began}.String()
 		if remaining <= maxRemaining && selector.isEmpty() {
 			meta.RemainingItemCount = &remaining
 		}
