@@ -31,6 +31,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/ingress"
 	"github.com/clusterparts/clusterparts/cluster/loadbalancer"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/membership"
 )
 
 // node is all that runs on a machine.
@@ -50,11 +51,8 @@ type node struct {
 // runNode is both "up" and "join".
 func runNode(ctx context.Context, c *call) (err error) {
 	s := c.settings
-	cfg, err := s.clusterConfig()
-	if err == nil {
-		cfg.Join, cfg.Token, err = chooseCluster(s, c.args)
-	}
-	if err != nil {
+	cfg, _ := s.clusterConfig() // loadSettings has tried it
+	if cfg.Join, cfg.Token, err = chooseCluster(s, c.args); err != nil {
 		return err
 	} else if runtime.GOOS != "linux" || os.Geteuid() != 0 {
 		return errors.New("a node needs Linux and root, for the network of its pods")
@@ -132,7 +130,8 @@ func (n *node) open(cfg cluster.Config) (err error) {
 			return fmt.Errorf("metrics: %w", err)
 		}
 	}
-	return n.openControlSocket()
+	// The node has 253 addresses for pods.
+	return errors.Join(n.SetAttributes(func(a *membership.Attributes) { a.Resources["pods"] = 250 }), n.openControlSocket())
 }
 
 func (n *node) openAddons() (addons []cluster.Addon, err error) {
@@ -224,8 +223,7 @@ func (n *node) saveWhenReady(ctx context.Context, hasJoined bool) error {
 	text, err := n.api.Kubeconfig(ctx, administrator, 365*24*time.Hour)
 	if err != nil {
 		return err
-	}
-	if err = atomicwriter.WriteFile(n.settings.path(kubeconfigFile), text, 0o600); err != nil && n.settings.has(kubeconfigFile) {
+	} else if err = atomicwriter.WriteFile(n.settings.path(kubeconfigFile), text, 0o600); err != nil && n.settings.has(kubeconfigFile) {
 		n.log.Warn("the kubeconfig is not renewed", "error", err) // a full disk must not keep a server from starting
 		return nil
 	}
@@ -234,19 +232,16 @@ func (n *node) saveWhenReady(ctx context.Context, hasJoined bool) error {
 
 // runUntilStopped leaves the containers running.
 func (n *node) runUntilStopped(ctx context.Context) error {
-	var part interface {
-		Done() <-chan struct{}
-		Err() error
-	} = n.Node
+	done, cause := n.Done(), n.Err
 	if n.api != nil {
-		part = n.api // it stops with the node
+		done, cause = n.api.Done(), n.api.Err // it stops with the node
 	}
 	select {
-	case <-part.Done():
+	case <-done:
 		if n.leaving.Load() {
 			return nil
 		}
-		return cmp.Or(n.Err(), part.Err())
+		return cmp.Or(n.Err(), cause())
 	case <-ctx.Done():
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Minute)

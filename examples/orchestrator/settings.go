@@ -109,7 +109,7 @@ func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 		},
 		Probe: func(context.Context, cluster.Running) error { return nil }, // as in Kubernetes, a pod without a probe is ready once it runs
 		Tune: func(p *cluster.Parts) {
-			p.Worker.Namespaces, p.Scheduler.Scheduler.Objective = s.Network.Namespaces, scheduler.LeastAllocated
+			p.Worker.Namespaces, p.Scheduler.Scheduler.Score = s.Network.Namespaces, scoreByUse
 		},
 	}
 	if cfg.Failover, err = time.ParseDuration(cmp.Or(s.Failover, "30s")); err != nil {
@@ -123,6 +123,14 @@ func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 		cfg.Taints = append(cfg.Taints, taint)
 	}
 	return cfg, nil
+}
+
+// scoreByUse also counts pods, or those that request nothing would all go to one node.
+func scoreByUse(_ *scheduler.Pod, n *scheduler.Node, left func(string) int64) float64 {
+	free := func(resource string) float64 {
+		return float64(left(resource)) / float64(max(n.Allocatable[resource], 1))
+	}
+	return min(1-(free("cpu")+free("memory")+free("pods"))/3, 1)
 }
 
 // In the node's directory:

@@ -50,5 +50,17 @@ func TestTutorial(t *testing.T) {
 			t.Fatalf("the tutorial shows:\n%s", step.output)
 		}
 	}
-	machines[0].succeeds("cat answers", "hello from")
+	first := machines[0]
+	first.succeeds("cat answers", "hello from")
+
+	// In place of the handover to systemd.
+	first.succeeds("until [ $(kubectl get pods -o name | wc -l) = 3 ]; do sleep 0.2; done", "")
+	for _, m := range machines {
+		const listProcesses = "grep -slx hello /proc/[0-9]*/comm || true"
+		before := m.succeeds(listProcesses, "")
+		m.stop()
+		m.start("orchestrator up")
+		m.succeeds("curl -fsS --retry 5 --retry-all-errors -H 'Host: hello.example.com' http://"+m.Addr.String(), "hello from version 1")
+		m.succeeds(listProcesses, before)
+	}
 }
