@@ -2,7 +2,6 @@ package cluster_test
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/membership"
 )
@@ -30,7 +30,7 @@ func openInRealTime(t *testing.T, cfg cluster.LocalConfig) (context.Context, *cl
 
 func TestPageInChromium(t *testing.T) {
 	const hostile = `<img/src=x/onerror="window.hacked=1">&amp;</td><script>window.hacked=1</script>`
-	b, cfg := startBrowser(t), shopConfig()
+	b, cfg := browsertest.Start(t), shopConfig()
 	rooms := workload.Owner[string]{Prefix: "/rooms/", Set: func(image string) (workload.Set, error) {
 		return workload.Set{Kind: workload.Job, Pod: workload.Pod{Image: image}}, nil
 	}}
@@ -58,25 +58,25 @@ func TestPageInChromium(t *testing.T) {
 	defer server.Close()
 
 	t.Log("all sections show the cluster, under a prefix")
-	b.emulateScreen(1280, 800, "light")
-	b.callMethod("Page.navigate", nil, "url", server.URL+"/admin/n1")
-	b.awaitText("header", "cluster / n1", "Ready", "Live")
-	b.awaitText("#summary", "3 of 3 up", "4 of 5 ready", "1 pending", "2 of 2 complete", "1 of 1 served", "Controllers n", "Store n")
-	b.awaitText("#nodes", "n1 this node", "n2", "n3", "store leader", "store voter", "gossip alive", "cpu", "/ 4", "/ 8 GiB")
-	b.awaitScript(`document.querySelectorAll(".node .tile.Ready").length === 4`)
-	b.awaitText("#sets", "shop/web Deployment 3/3 ready ✓ Complete", "shop/db StatefulSet")
-	b.awaitText("#pods", "ml/train", "Pending", "cpu", "shop/db-0 ● Ready", "127.")
-	b.awaitText("#services", "shop/web ClusterIP 127.96.", "8080/TCP", "3/3 ready")
-	b.awaitText("#reach", "1 policy", "Checked in user space", "shop/web 3 pods 5432 ✓ all", "other addresses ✕")
-	b.awaitText("#events", "Ready pod shop/db-0")
-	b.awaitText("#store", "3 voters", "Leader n", "Revision", "KiB", "n3")
-	b.evaluateScript(`window.neverReloaded = true`)
+	b.EmulateScreen(1280, 800, "light")
+	b.Call("Page.navigate", nil, "url", server.URL+"/admin/n1")
+	b.AwaitText("header", "cluster / n1", "Ready", "Live")
+	b.AwaitText("#summary", "3 of 3 up", "4 of 5 ready", "1 pending", "2 of 2 complete", "1 of 1 served", "Controllers n", "Store n")
+	b.AwaitText("#nodes", "n1 this node", "n2", "n3", "store leader", "store voter", "gossip alive", "cpu", "/ 4", "/ 8 GiB")
+	b.Await(`document.querySelectorAll(".node .tile.Ready").length === 4`)
+	b.AwaitText("#sets", "shop/web Deployment 3/3 ready ✓ Complete", "shop/db StatefulSet")
+	b.AwaitText("#pods", "ml/train", "Pending", "cpu", "shop/db-0 ● Ready", "127.")
+	b.AwaitText("#services", "shop/web ClusterIP 127.96.", "8080/TCP", "3/3 ready")
+	b.AwaitText("#reach", "1 policy", "Checked in user space", "shop/web 3 pods 5432 ✓ all", "other addresses ✕")
+	b.AwaitText("#events", "Ready pod shop/db-0")
+	b.AwaitText("#store", "3 voters", "Leader n", "Revision", "KiB", "n3")
+	b.Evaluate(`window.neverReloaded = true`)
 
 	t.Log("trouble comes first with its reason, and what has succeeded is not counted as unready")
 	must(n.Sets.Put(ctx, "z/done", workload.Set{Kind: workload.Job, Pod: workload.Pod{Image: "finish"}}))(t)
 	must(n.Sets.Put(ctx, "z/huge", workload.Set{Kind: workload.Job, Pod: workload.Pod{Requests: map[string]int64{"memory": 1 << 40}}}))(t)
-	b.awaitText("#sets tbody tr", "z/huge Job 0/1 done · 1 pending", "memory", "In trouble")
-	b.awaitText("#summary", "4 of 6 ready", "1 succeeded")
+	b.AwaitText("#sets tbody tr", "z/huge Job 0/1 done · 1 pending", "memory", "In trouble")
+	b.AwaitText("#summary", "4 of 6 ready", "1 succeeded")
 	for _, key := range []string{"z/done", "z/huge"} {
 		must(n.Sets.Delete(ctx, key))(t)
 	}
@@ -84,53 +84,64 @@ func TestPageInChromium(t *testing.T) {
 	t.Log("hostile names and messages are text")
 	must(rooms.Table(n.Store).Put(ctx, hostile+"/games/lobby", "fail "+hostile))(t)
 	check(t, n.Members.Set(func(a *membership.Attributes) { a.Conditions = map[string]string{"Odd": hostile} }))
-	b.awaitText("#sets td.name:has([data-filter*=rooms])", "/rooms/"+hostile)
+	b.AwaitText("#sets td.name:has([href*=rooms])", "/rooms/"+hostile)
 	for _, section := range []string{"#nodes", "#pods", "#events"} {
-		b.awaitText(section, hostile)
+		b.AwaitText(section, hostile)
 	}
-	b.expectScript(`!window.hacked && !$("main img, main script")`)
+	b.Expect(`!window.hacked && !$("main img, main script")`)
 	check(t, n.Members.Set(func(a *membership.Attributes) { a.Conditions = nil }))
 
+	t.Log("a set, its pod and a node have views, without logs or actions")
+	b.Click("#sets [href*=rooms]")
+	b.AwaitText("#subject", "Job", "/rooms/"+hostile)
+	b.Click("#pods [href^='#pod/']")
+	b.AwaitText("#parts", "Containers", hostile)
+	b.Expect(`!window.hacked && !$("main img, main script, #logs, #actions")`)
+	b.Evaluate(`location.hash = "node/n2"`)
+	b.AwaitText("main", "Node n2", "/ 8 GiB", "shop/web")
+	b.Click("#subject a")
+	b.Await(`!$("#summary").hidden && $("#subject").hidden`)
+
 	t.Log("a rollout appears, while the filter keeps its focus and the page its place")
-	b.evaluateScript(`$("#filter").focus(); window.place = $("#events ol"); place.style.height = "60px"; place.scrollTop = 40`)
-	b.callMethod("Input.insertText", nil, "text", "shop/web")
-	b.awaitScript(`text("#pod-count").startsWith("3 of") && !text("#pod-list").includes("db-0")`)
+	b.Evaluate(`scrollTo(0, 200); $("#filter").focus(); window.place = $("#events ol"); place.style.height = "60px"; place.scrollTop = 40`)
+	b.Call("Input.insertText", nil, "text", "shop/web")
+	b.Await(`text("#pod-count").startsWith("3 of") && !text("#pod-list").includes("db-0")`)
 	web := shopSet("web", 3, 8080)
 	web.Pod.Image = "hang"
 	must(n.Sets.Put(ctx, "shop/web", web))(t)
-	b.awaitText("#sets", "revision 2 3/3 ready · 1 updated")
+	b.AwaitText("#sets", "revision 2 3/3 ready · 1 updated")
 	web.Pod.Image = "v3"
 	must(n.Sets.Put(ctx, "shop/web", web))(t)
-	b.awaitText("#sets", "revision 3 3/3 ready ✓ Complete")
-	b.expectScript(`document.activeElement === $("#filter") && $("#filter").value === "shop/web"`)
-	b.expectScript(`scrollY > 0 && place.isConnected && place.scrollTop > 0`)
-	b.evaluateScript(`$("[data-filter='state=Pending']").click()`)
-	b.awaitScript(`text("#pod-list").includes("ml/train") && !text("#pod-list").includes("shop/")`)
+	b.AwaitText("#sets", "revision 3 3/3 ready ✓ Complete")
+	b.Expect(`document.activeElement === $("#filter") && $("#filter").value === "shop/web"`)
+	b.Expect(`scrollY > 0 && place.isConnected && place.scrollTop > 0`)
+	b.Evaluate(`$("[data-filter='state=Pending']").click()`)
+	b.Await(`text("#pod-list").includes("ml/train") && !text("#pod-list").includes("shop/")`)
 
 	t.Log("a cut node appears")
 	c.Partition("n3")
-	b.awaitScript(`/Down|Lost/.test(text("[data-node=n3] .badge")) && text("#summary").includes("2 of 3 up")`)
+	b.Await(`/Down|Lost/.test(text("[data-node=n3] .badge")) && text("#summary").includes("2 of 3 up")`)
 
 	t.Log("it fits a phone, and has dark colours")
-	b.evaluateScript(`window.light = getComputedStyle(document.body).backgroundColor`)
-	b.emulateScreen(360, 740, "dark")
-	b.awaitScript(`document.documentElement.scrollWidth === 360 && getComputedStyle(document.body).backgroundColor !== light`)
-	b.expectQuietConsole()
+	b.Evaluate(`window.light = getComputedStyle(document.body).backgroundColor`)
+	b.EmulateScreen(360, 740, "dark")
+	b.Await(`document.documentElement.scrollWidth === 360 && getComputedStyle(document.body).backgroundColor !== light`)
+	b.ExpectQuietConsole()
 
 	t.Log("it says when it has lost its node, and recovers")
 	unplugged.Store(true)
-	b.awaitText("body", "Disconnected", "No answer from n1", "shop/web")
+	b.AwaitText("body", "Disconnected", "No answer from n1", "shop/web")
 	unplugged.Store(false)
-	b.awaitScript(`text("header").includes("Live") && !text("header").includes("No answer")`)
-	b.problems = slices.DeleteFunc(b.problems, func(p string) bool { return strings.Contains(p, "net::ERR_") })
+	b.Await(`text("header").includes("Live") && !text("header").includes("No answer")`)
+	b.Problems = slices.DeleteFunc(b.Problems, func(p string) bool { return strings.Contains(p, "net::ERR_") })
 	check(t, n.Close())
-	b.awaitText("header", "Not ready", "it has stopped", "may be out of date")
-	b.expectScript(`neverReloaded`)
+	b.AwaitText("header", "Not ready", "it has stopped", "may be out of date")
+	b.Expect(`neverReloaded`)
 
 	t.Log("a node without a store, at the root")
-	b.callMethod("Page.navigate", nil, "url", server.URL)
-	b.awaitText("body", "cluster / n4", "n2 ● alive", "Store This node has no store.")
-	b.expectQuietConsole()
+	b.Call("Page.navigate", nil, "url", server.URL)
+	b.AwaitText("body", "cluster / n4", "n2 ● alive", "Store This node has no store.")
+	b.ExpectQuietConsole()
 }
 
 // TestPageScreenshots draws a lively cluster into the directory that CLUSTERPARTS_SCREENSHOTS names. docs/page.png is its light.png.
@@ -139,7 +150,7 @@ func TestPageScreenshots(t *testing.T) {
 	if dir == "" {
 		t.Skip("CLUSTERPARTS_SCREENSHOTS is not set")
 	}
-	b, cfg := startBrowser(t), shopConfig()
+	b, cfg := browsertest.Start(t), shopConfig()
 	cfg.Nodes, cfg.Node.Cluster, cfg.Node.Failover = 5, "production", 20*time.Second
 	cfg.Configure = func(c *cluster.Config) {
 		c.Labels = clusterparts.Labels{clusterparts.LabelZone: "zone-" + string('a'+(c.Name[1]-'1')%3)}
@@ -165,20 +176,18 @@ func TestPageScreenshots(t *testing.T) {
 
 	server := httptest.NewServer(n.Handler())
 	defer server.Close()
-	b.callMethod("Page.navigate", nil, "url", server.URL)
-	b.callMethod("Emulation.setScrollbarsHidden", nil, "hidden", true)
-	b.awaitText("#sets", "8 updated")
+	b.Call("Page.navigate", nil, "url", server.URL)
+	b.Call("Emulation.setScrollbarsHidden", nil, "hidden", true)
+	b.AwaitText("#sets", "8 updated")
 	c.Partition("n5")
-	b.awaitText("[data-node=n5]", "Down")
-	b.awaitScript(`!!$("[data-node=n5] .tile.NotReady")`)
+	b.AwaitText("[data-node=n5]", "Down")
+	b.Await(`!!$("[data-node=n5] .tile.NotReady")`)
 	for _, shot := range []struct {
 		name, scheme  string
 		width, height int
 	}{{"light", "light", 1440, 1038}, {"dark", "dark", 1440, 1900}, {"phone", "light", 390, 4200}} {
-		b.emulateScreen(shot.width, shot.height, shot.scheme)
-		var image struct{ Data []byte }
-		b.callMethod("Page.captureScreenshot", &image)
-		check(t, os.WriteFile(filepath.Join(dir, fmt.Sprint(shot.name, ".png")), image.Data, 0o644))
+		b.EmulateScreen(shot.width, shot.height, shot.scheme)
+		b.SaveScreenshot(filepath.Join(dir, shot.name+".png"))
 	}
-	b.expectQuietConsole()
+	b.ExpectQuietConsole()
 }

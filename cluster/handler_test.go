@@ -219,7 +219,7 @@ func TestHandlerServesState(t *testing.T) {
 				t.Errorf("filter %q: want %d pods: %+v", filter, want, pods)
 			}
 		}
-		for _, path := range []string{"/state.json", "/metrics"} {
+		for _, path := range []string{"/state.json", "/metrics", "/state.json?view=pod/shop/db-0", "/state.json?view=set/shop/web", "/state.json?view=node/n1"} {
 			if body := askHandler(n.Handler(), "GET", path).Body.String(); strings.Contains(body, shopSecret) {
 				t.Errorf("%s shows the secret: %s", path, body)
 			}
@@ -258,7 +258,7 @@ func TestHandlerRoutes(t *testing.T) {
 			}
 		}
 		for request, code := range map[string]int{
-			"POST /state.json": 405, "DELETE /": 405, "GET /page/": 404, "GET /index.html": 404, "GET /bare?x=/": 307,
+			"POST /state.json": 405, "DELETE /": 405, "GET /page/": 404, "GET /index.html": 404, "GET /bare?x=/": 307, "GET /state.json?view=x/y": 400,
 			"GET /state.json?filter=" + strings.Repeat("x", 1025): 400, "GET /state.json?filter=" + strings.Repeat("x+", 9): 400,
 		} {
 			method, target, _ := strings.Cut(request, " ")

@@ -59,6 +59,7 @@ var rooms = map[string]string{
 
 	"kerneltest":           "",
 	"internal/upgradetest": "",
+	"internal/browsertest": "",
 }
 
 // addons are the folders of cluster that stand above it, and import it.

@@ -51,6 +51,7 @@ type pageExit struct {
 	Reason  string    `json:"reason,omitempty"`
 	Message string    `json:"message,omitempty"`
 	Time    time.Time `json:"time"`
+	Output  string    `json:"output,omitempty"` // only with a login, since it may be a part of the log
 }
 
 type setDetail struct {
@@ -60,8 +61,11 @@ type setDetail struct {
 }
 
 type pageRevision struct {
-	Number int    `json:"number"`
-	Hash   string `json:"hash"`
+	Number  int       `json:"number"`
+	Hash    string    `json:"hash"`
+	Created time.Time `json:"created,omitzero"`
+	Active  int       `json:"active"`
+	Ready   int       `json:"ready"`
 }
 
 // describeDetail does not tell what is hidden from what does not exist.
@@ -73,7 +77,7 @@ func (s *snapshot) describeDetail(q query) *pageDetail {
 			d.Pod, labels = s.pods[i].describeWhole(q.hasLogin), s.pods[i].whole().Labels
 		}
 	case "set":
-		if found := keepIf(s.sets.Items, func(set *pageSet) bool { return set.Name == q.name && q.showsSet(set) }); len(found) > 0 {
+		if found := s.visibleSets(q); len(found) > 0 {
 			d.Set = found[0].describeWhole()
 		}
 	case "node":
@@ -101,12 +105,12 @@ func (s *snapshot) describeDetail(q query) *pageDetail {
 func (set *pageSet) describeWhole() *setDetail {
 	d := &setDetail{pageSet: *set, Started: set.started}
 	for _, t := range slices.Backward(set.templates[max(len(set.templates)-maxShownInView, 0):]) {
-		d.Revisions = append(d.Revisions, pageRevision{t.Number, t.Hash})
+		d.Revisions = append(d.Revisions, pageRevision{t.Number, t.Hash, t.Created, t.Active, t.Ready})
 	}
 	return d
 }
 
-func (p *listedPod) describeWhole(showsImages bool) *podDetail {
+func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 	pod := p.whole()
 	d := &podDetail{
 		pagePod: p.describe(), ReadySince: pod.Status.ReadySince, Claims: clipDetails(pod.Claims, clipText),
@@ -130,11 +134,13 @@ func (p *listedPod) describeWhole(showsImages bool) *podDetail {
 		case i == len(pod.Init):
 			item.Role = "main"
 		}
-		if showsImages {
-			item.Image = clipText(c.Image)
-		}
 		if exit != nil {
-			item.Exit = &pageExit{exit.Code, clipText(exit.Reason), clipText(exit.Message), exit.Time}
+			item.Exit = &pageExit{Code: exit.Code, Reason: clipText(exit.Reason), Message: clipText(exit.Message), Time: exit.Time}
+		}
+		if hasLogin {
+			if item.Image = clipText(c.Image); exit != nil {
+				item.Exit.Output = clipText(exit.Output)
+			}
 		}
 		d.Containers = append(d.Containers, item)
 	}

@@ -112,13 +112,21 @@ func (s scope) showsSet(set *pageSet) bool {
 	return s.showsGlobal(anyResource)
 }
 
+func (s *snapshot) visibleSets(q query) []pageSet {
+	all := keepIf(s.sets.Items, func(set *pageSet) bool { return (q.kind == "" || set.Name == q.name) && q.showsSet(set) })
+	for i := 0; i < len(all) && !q.mayList(podResource); i++ {
+		all[i].Message = "" // it quotes those of pods
+	}
+	return all
+}
+
 func (s *snapshot) describeSets(q query) pageList[pageSet] {
 	if !q.mayListAny(setResources) {
 		return forbiddenList[pageSet]()
 	} else if s.sets.Unavailable != "" {
 		return s.sets
 	}
-	all := keepIf(s.sets.Items, q.showsSet)
+	all := s.visibleSets(q)
 	list := newPageList(len(all), keepUrgent(all, maxShownSets, func(s pageSet) bool { return s.Trouble || s.State != workload.Complete }))
 	list.States = map[string]int{}
 	for i := range all {

@@ -22,6 +22,9 @@ func listVolumes(v *view.View) (all []pageVolume) {
 	for _, row := range v.Claims.All() {
 		c, s := &row.Value, &row.Value.Status
 		item := pageVolume{Claim: row.Key, Volume: s.Volume, State: "Pending", Class: cmp.Or(s.Class, c.Class), Size: c.Size, Node: s.Node, Message: clipText(s.Message)}
+		if item.Class == workload.NoClass {
+			item.Class = ""
+		}
 		if s.Deleting {
 			item.State = string(workload.VolumeDeleting)
 		} else if c.Shared || s.Node != "" || s.Volume != "" {

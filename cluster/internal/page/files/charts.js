@@ -4,6 +4,7 @@
 const longestSpan = 30 * 60000; // ms
 const shortestSpan = 60000;
 const longestGap = 30000; // that a line bridges
+const longestRepeat = 7000; // of one measurement in the states that follow it
 const maxHistories = 20;
 const histories = new Map(); // by selection, the last used last
 
@@ -24,7 +25,11 @@ function chart({ samples, time }, title, tones, format, unit, note) {
   const [field] = Object.keys(tones), known = samples.filter((s) => s[field] !== undefined), now = Date.parse(time);
   if (!known.length) return false;
   const span = Math.max(now - samples[0].time, shortestSpan), peak = Math.max(...known.map((s) => s[field])), stretches = [];
-  known.forEach((s, i) => i > 0 && s.time - known[i - 1].time <= longestGap ? stretches.at(-1).push(s) : stretches.push([s]));
+  for (const s of known) {
+    const last = stretches.at(-1)?.at(-1), pause = s.time - last?.time;
+    if (!last || pause > longestGap) stretches.push([s]);
+    else if (pause > longestRepeat || s === known.at(-1) || Object.keys(tones).some((name) => s[name] !== last[name])) stretches.at(-1).push(s);
+  }
   const x = (s) => (1000 - 1000 * (now - s.time) / span).toFixed(1);
   const paths = Object.entries(tones).filter(([name]) => name === field || known.some((s) => s[name] > 0)).map(([name, tone]) => {
     const line = (stretch) => `M${stretch.map((s) => `${x(s)},${(100 - 100 * s[name] / (peak || 1)).toFixed(1)}`).join("L")}h0`;

@@ -41,7 +41,8 @@ function containerRow(state, { name, role, image, message, exit, restarts, state
   return element("tr",
     element("td.name", name, " ", role && role !== "main" && tag(role), image && element("p.address", image), message && element("p.message", message),
       exit && element(exit.code ? "p.message" : "p.detail", `Ended ${formatAge(state, exit.time)} ago with code ${exit.code}`,
-        exit.reason && ` (${exit.reason})`, exit.message && `: ${exit.message}`)),
+        exit.reason && ` (${exit.reason})`, exit.message && `: ${exit.message}`),
+      exit?.output && element("p.address", exit.output)),
     element("td", badge(word)), element("td.number", formatCount(restarts)));
 }
 
@@ -50,8 +51,11 @@ function drawParts(state) {
   if (pod) {
     draw("parts", heading("Containers"), table([["Container"], ["State"], ["Restarts", "number"]], pod.containers.map((c) => containerRow(state, c))));
   } else if (set) {
-    draw("parts", heading("Revisions"), table([["Revision"], ["Template"], [""]], set.revisions.map((revision, i) => element("tr",
+    const columns = [["Revision"], ["Template"], ["Pods"], ["Age", "wide"], [""]];
+    draw("parts", heading("Revisions"), table(columns, set.revisions.map((revision, i) => element("tr",
       element("td.name", revision.number), element("td.address", revision.hash),
+      element("td", revision.active ? `${formatCount(revision.ready)}/${formatCount(revision.active)} ready` : muted("–")),
+      element("td.wide.muted", formatAge(state, revision.created)),
       element("td.number", i === 0 ? tag("current", "busy") : hooks.revisionAction(revision))))));
   } else {
     draw("parts", heading("Labels"), labelList(labels));

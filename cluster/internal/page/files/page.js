@@ -47,7 +47,7 @@ function drawState(state) {
     if (!state.detail) document.querySelector(`nav [href="#${id}"]`)?.toggleAttribute("hidden", !isShown(state));
   }
   byId("facts").classList.toggle("alone", byId("parts").hidden);
-  byId("events").classList.toggle("alone", byId("pods").hidden);
+  byId("events").classList.toggle("alone", Boolean(state.detail));
   hooks.drawn(state);
   anchor?.scrollIntoView();
   anchor = undefined;

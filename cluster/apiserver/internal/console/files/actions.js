@@ -1,7 +1,7 @@
 // Scale, restart, roll back, cordon and drain. They make the requests that kubectl would.
 "use strict";
 
-const drainPause = 2000; // ms
+const drainPause = 1000; // ms
 
 const setKinds = {
   Deployment: { group: "apps", resource: "deployments", scales: true, revisions: "replicasets" },
@@ -55,7 +55,7 @@ function actionsOfNode({ name, cordoned, draining }) {
       { label: "Cordon", question: `Cordon ${name}?`, text: "It keeps its pods, and gets no new ones.", run: () => cordon(true) },
     drain: may("list", { resource: "pods" }) && may("create", { resource: "pods", subresource: "eviction" }) && {
       label: "Drain", question: `Drain ${name}?`, run: (signal) => cordon(true).then(() => evictPods(name, signal)),
-      text: "It is cordoned, and its pods are evicted within their budgets, but for those of DaemonSets. Their emptyDir volumes are lost, " +
+      text: "It is cordoned, and all pods except those of DaemonSets are evicted within their budgets. Their emptyDir volumes are lost, " +
         "and a pod without a set may not come back. The drain goes on while this dialog is open.",
     },
   };
