@@ -312,3 +312,14 @@ func TestAutoscalersAndBudgetsReportOnASetFromGo(t *testing.T) {
 		}
 	})
 }
+
+func TestTheClaimsOfAStatefulSetKeepItsLabels(t *testing.T) {
+	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
+		const claims = "/api/v1/namespaces/default/persistentvolumeclaims?labelSelector=app=web,a=b"
+		c.Do("POST", setsApps+"statefulsets", setManifest("apps/v1", "StatefulSet", "replicas: 2, "+setsSelected+
+			", volumeClaimTemplates: [{metadata: {name: my-data, labels: {a: b}}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Ki}}}}]"))
+		c.Await(claims, "items.#", "2")
+		c.Do("DELETE", setsApps+"statefulsets/web", "")
+		expectOfSet(t, settledSet(c, claims), "items.#=2")
+	})
+}

@@ -14,8 +14,9 @@ import (
 
 // Views are those of one server.
 type Views struct {
-	shared []*kind // those that a Set can have
-	events *kube.Type
+	shared       []*kind // those that a Set can have
+	statefulSets *kind
+	events       *kube.Type
 }
 
 // kind is one whose objects are rows.
@@ -34,7 +35,7 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 	deployments := &kind{Type: catalog.Kind("apps", "Deployment"), describe: describeDeployment, conditions: []string{"Available", "Progressing"}}
 	statefulSets := &kind{Type: catalog.Kind("apps", "StatefulSet"), describe: describeStatefulSet}
 	daemonSets := &kind{Type: catalog.Kind("apps", "DaemonSet"), describe: describeDaemonSet}
-	v := &Views{events: catalog.Kind("", "Event"), shared: []*kind{
+	v := &Views{events: catalog.Kind("", "Event"), statefulSets: statefulSets, shared: []*kind{
 		deployments, statefulSets, daemonSets,
 		{Type: catalog.Kind("batch", "Job"), describe: describeJob, conditions: []string{"Suspended", "SuccessCriteriaMet", "Complete", "FailureTarget", "Failed"}},
 		{Type: catalog.Kind("batch", "CronJob"), describe: describeCronJob},
