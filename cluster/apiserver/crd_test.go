@@ -1,10 +1,12 @@
 package apiserver_test
 
 import (
+	"context"
 	"encoding/json"
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 
 	"github.com/clusterparts/clusterparts/cluster"
+	"github.com/clusterparts/clusterparts/cluster/apiserver"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 )
@@ -118,6 +121,7 @@ func TestCustomResourceFollowsItsSchema(t *testing.T) {
 		a = c.Do("MERGE", gizmosV2+"/b", `spec: {size: 2}`)
 		expectMembers(t, a, "apiVersion=shop.example/v2", "spec.size=2")
 		expectWarned(t, a, "deprecated")
+		c.Refused(409, ".spec.size", "APPLY", gizmosV1+"/b?fieldManager=other", `{apiVersion: shop.example/v1, kind: Gizmo, spec: {size: 3}}`)
 	})
 }
 
@@ -225,5 +229,27 @@ func TestCustomRulesWarnWithoutCEL(t *testing.T) {
 	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
 		expectWarned(t, c.Do("POST", crdPath, strings.Replace(gizmoDefinition, "maximum: 9", "x-kubernetes-validations: [{rule: self < 2}]", 1)), "Config.Rules")
 		expectWarned(t, c.Do("POST", gizmosV1, `{metadata: {name: a}, spec: {size: 3}}`), "Config.Rules")
+	})
+}
+
+func TestCustomResourceKeepsTheFieldsOfANewerSchema(t *testing.T) {
+	admit := func(_ context.Context, a *apiserver.Admission) error {
+		if a.User.Name == "slow" {
+			time.Sleep(10 * time.Second)
+		}
+		return nil
+	}
+	servertest.Run(t, servertest.Config{Server: func(c *apiserver.Config) { c.Admit = admit }}, func(t *testing.T, c *servertest.Cluster) {
+		c.Do("POST", crdPath, gizmoDefinition)
+		c.Do("POST", gizmosV1, `metadata: {name: a}`)
+		var slow sync.WaitGroup
+		slow.Go(func() {
+			c.As("slow", "system:masters").Refused(503, "try again", "MERGE", gizmosV1+"/a", `spec: {size: 2}`)
+		})
+		time.Sleep(time.Second)
+		c.Do("JSONPATCH", gizmoCRD, `[{op: add, path: `+gizmoProps+`/added, value: {type: string}}]`)
+		c.Do("MERGE", gizmosV1+"/a", `spec: {added: kept}`)
+		slow.Wait()
+		expectMembers(t, c.Get(gizmosV1+"/a"), "spec.added=kept")
 	})
 }

@@ -141,6 +141,12 @@ func TestWebhooksSeeTheirVersion(t *testing.T) {
 		expectMembers(t, c.Do("MERGE", gizmosV1+"/a/scale", `spec: {replicas: 5}`), "spec.replicas=2")
 		c.Do("STRATEGIC", mutatingHooks+"/h", `webhooks: [{name: h.shop.example, matchPolicy: Exact}]`)
 		expectMembers(t, c.Do("POST", gizmosV2, `metadata: {name: b}`), "metadata.annotations=<nil>")
+
+		hooks.answer("deep", func(servertest.Answer) hookAnswer {
+			return hookAdds("/deep", json.RawMessage(strings.Repeat("[", 600)+strings.Repeat("]", 600)))
+		})
+		c.Do("POST", mutatingHooks, hooks.configuration("deep", `rules: [{operations: ["*"], apiGroups: ["*"], apiVersions: [v2], resources: [gizmos]}]`))
+		c.Refused(500, "levels", "POST", gizmosV2, `metadata: {name: c}`)
 	})
 }
 

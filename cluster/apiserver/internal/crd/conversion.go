@@ -87,7 +87,7 @@ func takeConverted(o *kube.Object, data []byte, apiVersion string) error {
 	if err == nil {
 		_, err = normalizeMetadata(converted.Object, nil)
 	}
-	if err != nil {
+	if err = cmp.Or(err, kube.CheckDepth(converted.Object)); err != nil {
 		return err
 	} else if converted.GetAPIVersion() != apiVersion || converted.GetKind() != o.GetKind() || kube.NameOf(converted) != kube.NameOf(o) || converted.GetUID() != o.GetUID() {
 		return fmt.Errorf("the result must have the apiVersion %s, and the same kind, namespace, name and uid", apiVersion)

@@ -12,6 +12,8 @@ import (
 
 	"k8s.io/apiextensions-apiserver/pkg/apihelpers"
 	apiextensionsv1 "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/util/managedfields"
 	"k8s.io/apimachinery/pkg/util/validation/field"
@@ -30,7 +32,7 @@ type customResource struct {
 	whole   *kube.View
 	stored  string                                   // the apiVersion that is written
 	schemas map[string]func() (*objectSchema, error) // by apiVersion
-	openAt  atomic.Uint64                            // a revision of the definition that takes new objects
+	openAt  atomic.Uint64                            // a revision of the definition that has this spec, and takes new objects
 }
 
 func namedType(def *definition, version string) *kube.Type {
@@ -161,21 +163,30 @@ func (r *customResource) fitSchema(o *kube.Object) error {
 }
 
 func (r *customResource) writeObject(tx *raftstore.Tx, c *kube.Change) error {
-	if c.Old == nil && !r.isOpen(kube.TxReader{Tx: tx}) {
-		return c.Forbid("its CustomResourceDefinition is being deleted")
+	if !c.Remove {
+		if err := r.checkDefinition(kube.TxReader{Tx: tx}, c); err != nil {
+			return err
+		}
 	}
 	return r.whole.Write(tx, c)
 }
 
-// isOpen is asked in the transaction, so that no object outlives its definition.
-func (r *customResource) isOpen(tx kube.Reader) bool {
-	if kv, found := tx.Get(r.key); !found || kv.Mod == r.openAt.Load() {
-		return found
+// checkDefinition runs in the transaction, so that no object outlives its definition, or loses fields to an earlier schema.
+func (r *customResource) checkDefinition(tx kube.Reader, c *kube.Change) error {
+	if kv, found := tx.Get(r.key); found && kv.Mod == r.openAt.Load() {
+		return nil
 	}
-	e, _ := r.own.View.Read(tx, kube.Name{Name: r.def.Name}) // an error of the store fails the transaction
-	if e == nil || e.Meta.UID != r.def.UID || e.Meta.DeletionTimestamp != nil {
-		return false
+	switch e, err := r.own.View.Read(tx, kube.Name{Name: r.def.Name}); {
+	case err != nil:
+		return err
+	case e == nil || specID(e.Meta) != specID(&r.def.ObjectMeta):
+		changed := apierrors.NewServiceUnavailable("the definition of " + r.def.Name + " has just changed; try again")
+		changed.ErrStatus.Details = &metav1.StatusDetails{RetryAfterSeconds: 1} // client-go then does so by itself
+		return changed
+	case e.Meta.DeletionTimestamp == nil:
+		r.openAt.Store(e.Version.Revision())
+	case c.Old == nil:
+		return c.Forbid("its CustomResourceDefinition is being deleted")
 	}
-	r.openAt.Store(e.Version.Revision())
-	return true
+	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"io"
 	"mime"
 	"net/http"
-	"slices"
 	"strings"
 
 	goyaml "go.yaml.in/yaml/v2"
@@ -76,27 +75,10 @@ func decodeJSON(data []byte) (o *kube.Object, complaints []string, _ error) {
 	}
 	if err == nil && o.Object == nil {
 		err = errors.New("it is no object")
-	} else if err == nil && isDeeperThan(o.Object, maxDepth) {
-		err = fmt.Errorf("it has more than %d levels", maxDepth)
+	} else if err == nil {
+		err = kube.CheckDepth(o.Object)
 	}
 	return o, complaints, err
-}
-
-// maxDepth is far below the limit of JSON's decoders, which an object would otherwise exceed within its row or a list.
-const maxDepth = 500
-
-func isDeeperThan(value any, levels int) bool {
-	switch v := value.(type) {
-	case map[string]any:
-		for _, member := range v {
-			if levels == 0 || isDeeperThan(member, levels-1) {
-				return true
-			}
-		}
-	case []any:
-		return slices.ContainsFunc(v, func(item any) bool { return levels == 0 || isDeeperThan(item, levels-1) })
-	}
-	return false
 }
 
 func decodeYAML(data []byte) (_ *kube.Object, complaints []string, _ error) {
@@ -148,8 +130,8 @@ func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
 	}
 	into.GetObjectKind().SetGroupVersionKind(envelope.GroupVersionKind())
 	members, err := runtime.DefaultUnstructuredConverter.ToUnstructured(into)
-	if err == nil && isDeeperThan(members, maxDepth) {
-		err = fmt.Errorf("it has more than %d levels", maxDepth)
+	if err == nil {
+		err = kube.CheckDepth(members)
 	}
 	return &kube.Object{Object: members}, err
 }

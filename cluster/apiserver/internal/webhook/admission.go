@@ -184,7 +184,7 @@ func (r *Request) Replace(o *kube.Object) error {
 	t := cmp.Or(r.posted, r.Type)
 	o.SetGroupVersionKind(t.GroupVersionKind)
 	unknown, err := t.Normalize(o)
-	if err != nil {
+	if err = cmp.Or(err, kube.CheckDepth(o.Object)); err != nil {
 		return err
 	}
 	for _, path := range unknown {
