@@ -3,6 +3,7 @@ package garbage
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"slices"
 
@@ -98,10 +99,29 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 	owner, err := p.Registry.Read(ctx, t.View, name)
 	if err != nil {
 		return "", err
-	} else if p.fates[id] = gone; owner != nil && owner.Meta.UID == id.uid {
+	} else if owner != nil && owner.Meta.UID == id.uid {
 		p.fates[id] = policyOf(owner.Meta)
+	} else if p.fates[id] = ""; !p.mayHaveRow(ctx, t.View, name, id.uid) {
+		p.fates[id] = gone
 	}
 	return p.fates[id], nil
+}
+
+// mayHaveRow is for an owner that its view does not show. That is also so while its row does not decode, as in an upgrade of the application.
+func (c *Collector) mayHaveRow(ctx context.Context, v *kube.View, name kube.Name, uid types.UID) bool {
+	keys := []string{name.String()}
+	if name.Namespace == metav1.NamespaceDefault { // an application's key may leave it out
+		keys = append(keys, name.Name)
+	}
+	for _, prefix := range v.Prefixes {
+		for _, key := range keys {
+			row, err := c.Store.Get(ctx, prefix+key, raftstore.Local())
+			if !errors.Is(err, raftstore.ErrNotFound) && (err != nil || kube.UID(row.Key, row.Create, "") == uid) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func (p *collection) attendToLink(ctx context.Context, link *kube.Entry) error {
