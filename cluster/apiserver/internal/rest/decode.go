@@ -194,10 +194,26 @@ func (c *call) readDeleteOptions() (how metav1.DeleteOptions, _ error) {
 	} else if o, _, undecodable := decodeBody(media, data, func() runtime.Object { return &metav1.DeleteOptions{} }); undecodable != nil {
 		return how, undecodable
 	} else {
-		err = runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, &how)
+		how, err = c.decodeDeleteOptions(o)
 	}
 	if err != nil {
 		return how, badRequest("DeleteOptions: %v", err)
 	}
 	return how, nil
+}
+
+// decodeDeleteOptions takes from the query what the body does not say. A policy that was dropped would delete what is to be orphaned.
+func (c *call) decodeDeleteOptions(body *kube.Object) (how metav1.DeleteOptions, _ error) {
+	var inQuery metav1.DeleteOptions
+	unknown, err := kube.DecodeStrictly(kube.Encode(body.Object), &how)
+	err = cmp.Or(err, metav1.Convert_url_Values_To_v1_DeleteOptions(&c.q.Query, &inQuery, nil))
+	for _, path := range unknown {
+		c.opts.Warnings.Addf("unknown field %q", path)
+	}
+	how.GracePeriodSeconds = cmp.Or(how.GracePeriodSeconds, inQuery.GracePeriodSeconds)
+	//nolint:staticcheck // old clients send OrphanDependents
+	if how.PropagationPolicy == nil && how.OrphanDependents == nil {
+		how.PropagationPolicy, how.OrphanDependents = inQuery.PropagationPolicy, inQuery.OrphanDependents
+	}
+	return how, err
 }

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"net/url"
 	"slices"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -88,6 +89,9 @@ func (c *call) dispatchVerb(ctx context.Context) (err error) {
 	isMisplaced := q.Verb == "create" && q.Name != "" && q.Subresource == "" || (q.Verb == "update" || q.Verb == "patch") && q.Name == ""
 	if !slices.Contains(verbs, q.Verb) || isMisplaced {
 		return apierrors.NewMethodNotSupported(c.t.GroupResource(), cmp.Or(q.Verb, c.r.Method))
+	}
+	if _, err := url.ParseQuery(c.r.URL.RawQuery); err != nil { // without its selector, a DELETE would take all
+		return badRequest("the query cannot be decoded: %v", err)
 	}
 	if c.format, err = negotiateFormat(c.r, q, posted.Answer == nil && c.scale == nil); err != nil {
 		return err

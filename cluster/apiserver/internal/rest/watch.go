@@ -3,9 +3,9 @@ package rest
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"net/http"
-	"slices"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -13,6 +13,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/internal/retry"
+	"github.com/clusterparts/clusterparts/raftstore"
 )
 
 const (
@@ -33,6 +34,9 @@ type eventStream struct {
 	hasColumns bool
 	bookmarked time.Time
 	broken     error
+
+	// The type was served at typeCheckedAt. If it is no longer, goneAt is the last change that the watch has to send.
+	typeCheckedAt, goneAt raftstore.Revision
 }
 
 func (c *call) watchObjects(ctx context.Context) error {
@@ -80,10 +84,16 @@ func (c *call) beginWatch(ctx context.Context, selector *selector) (initial []*k
 
 func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error {
 	for batch, err := range s.Registry.Watch(ctx, s.t.View, after) {
+		if err == nil {
+			err = s.checkType(ctx, batch.Through.Revision())
+		}
+		if errors.Is(err, errRedefined) {
+			return nil
+		}
 		for i := 0; err == nil && i < len(batch.Events); i++ {
 			err = s.addChange(ctx, batch.Events[i])
 		}
-		if err = cmp.Or(err, s.broken); err != nil {
+		if err = cmp.Or(err, s.broken); err != nil || s.goneAt > 0 && batch.Through.Revision() >= s.goneAt {
 			return err
 		} else if batch.More {
 			continue
@@ -95,13 +105,27 @@ func (s *eventStream) sendChanges(ctx context.Context, after kube.Version) error
 			s.flushEvents()
 			retry.Sleep(ctx, flushInterval)
 		}
-		if s.t.New == nil { // the client comes back for a definition that has changed
-			if catalog, err := s.Registry.Catalog(ctx); !slices.Contains(catalog, s.t) {
-				return err
-			}
-		}
 	}
 	return nil
+}
+
+var errRedefined = errors.New("the definition has changed")
+
+// checkType comes before the events of a revision. The client comes back for a definition that has changed, whose new fields this watch
+// would prune. It cannot for one that is gone, so it first gets the deletions of the objects.
+func (s *eventStream) checkType(ctx context.Context, rev raftstore.Revision) error {
+	if s.t.New != nil || rev <= s.typeCheckedAt || s.goneAt > 0 {
+		return nil
+	}
+	s.typeCheckedAt = s.Registry.Revision()
+	catalog, err := s.Registry.Catalog(ctx)
+	if now := catalog.Find(s.t.Group, s.t.Version, s.t.Plural); err != nil || now == s.t {
+		return err
+	} else if now != nil {
+		return errRedefined
+	}
+	s.goneAt, err = s.Registry.LastChange(ctx, s.t.View)
+	return err
 }
 
 func (s *eventStream) addChange(ctx context.Context, ev storage.Event) error {
