@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"net"
 	"net/http"
 	"net/netip"
@@ -91,27 +92,32 @@ func (w *wiring) serveRequest(out http.ResponseWriter, r *http.Request, q *kube.
 	if q.IsStream() {
 		w.requests.streams.Add(1)
 		defer w.requests.streams.Add(-1)
+		if q.Verb == "watch" { // the other streams free themselves
+			defer cutOffWhenLate(w.life, out, math.MaxInt64)()
+		}
 	} else {
 		ctx, cancel = context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		defer cutOffWhenLate(out)()
+		defer cutOffWhenLate(w.life, out, requestTimeout+5*time.Second)()
 	}
 	return w.guard(out, r.WithContext(ctx), q, w.routeRequest)
 }
 
-// cutOffWhenLate frees the request of a client that does not send or read. With HTTP/2, setting deadlines at once would cost each request
-// two messages to its connection's goroutine.
-func cutOffWhenLate(out http.ResponseWriter) (finish func()) {
-	done := make(chan struct{})
-	timer := time.AfterFunc(requestTimeout+5*time.Second, func() {
-		defer close(done)
-		c := http.NewResponseController(out)
-		_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now()) // an application's own server may have none
+// cutOffWhenLate frees the request of a client that does not send or read: after limit, or a second after life has ended. With HTTP/2,
+// setting deadlines at once would cost each request two messages to its connection's goroutine.
+func cutOffWhenLate(life context.Context, out http.ResponseWriter, limit time.Duration) (finish func()) {
+	var once sync.Once // out must not be used after its handler
+	timer := time.AfterFunc(limit, func() {
+		once.Do(func() {
+			c := http.NewResponseController(out)
+			_, _ = c.SetReadDeadline(time.Now()), c.SetWriteDeadline(time.Now()) // an application's own server may have none
+		})
 	})
+	stop := context.AfterFunc(life, func() { timer.Reset(time.Second) })
 	return func() {
-		if !timer.Stop() {
-			<-done
-		}
+		stop()
+		timer.Stop()
+		once.Do(func() {})
 	}
 }
 

@@ -113,7 +113,7 @@ func (i *Issuer) Check(ctx context.Context, c *Credential) error {
 		return cmp.Or(err, readErr)
 	case !time.Now().Before(c.Ends):
 		return invalid("it has expired")
-	case c.keyID != a.TokenKey.KeyID || c.revocation < revocation:
+	case c.keyID != a.TokenKey.KeyID || c.revocation != revocation: // a restore may have set the revisions back
 		return invalid("it has been revoked")
 	}
 	for _, b := range c.bound {

@@ -80,7 +80,7 @@ func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential,
 	if err == nil {
 		return c.User, c, nil
 	}
-	user, refusal := g.Authenticate(r)
+	user, refusal := g.Authenticate(withoutForeignCookies(r))
 	if refusal == nil && user != nil && user.Name != "" { // no name would stand for the server itself
 		return authn.WithGroup(*user, authn.Authenticated), nil, nil
 	}
@@ -89,6 +89,15 @@ func (g *Guard) identifyUser(r *http.Request) (_ kube.User, c *authn.Credential,
 		return kube.User{}, nil, apierrors.NewServiceUnavailable("credentials cannot be verified now")
 	}
 	return kube.User{}, nil, apierrors.NewUnauthorized("Unauthorized")
+}
+
+// withoutForeignCookies keeps another site's script from acting as the user of a browser, which asks no permission for a WebSocket or a plain POST.
+func withoutForeignCookies(r *http.Request) *http.Request {
+	if origin := r.Header.Get("Origin"); origin != "" && origin != "https://"+r.Host && r.Header.Get("Sec-Fetch-Site") != "same-origin" {
+		r = r.Clone(r.Context())
+		r.Header.Del("Cookie")
+	}
+	return r
 }
 
 // AuthenticateToken returns who a request with only this token would be.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -53,6 +54,8 @@ func explainError(err error) error {
 		return apierrors.NewServiceUnavailable(err.Error())
 	case errors.As(err, new(*clusterparts.FieldError)):
 		return apierrors.NewBadRequest(err.Error())
+	case strings.Contains(err.Error(), "\ngoroutine "): // a panic with its stack, perhaps of Config.Authenticate for a stranger
+		err = errors.New("a panic; the server's log has it")
 	}
 	return apierrors.NewInternalError(err)
 }
