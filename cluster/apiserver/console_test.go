@@ -111,6 +111,20 @@ func TestConsoleShowsOnlyWhatRolesPermit(t *testing.T) {
 	})
 }
 
+func TestConsoleAnswersWithoutAMajority(t *testing.T) {
+	servertest.Run(t, consoleConfig(3), func(t *testing.T, c *servertest.Cluster) {
+		grantInDefault(c, "reader", `{apiGroups: [""], resources: [pods], verbs: [list]}`)
+		token, err := c.Server.Token(t.Context(), apiserver.User{Name: "reader"}, time.Hour)
+		c.Partition("n1")
+		time.Sleep(time.Minute)
+		reader, began := c.As().With("Authorization", "Bearer "+token), time.Now()
+		reader.Await("/ui/session.json", "namespaces", "[default]")
+		if a := reader.Get("/ui/state.json?namespace=default"); err != nil || a.At("ready") != "false" || time.Since(began) >= time.Second {
+			t.Errorf("after %v: %s, %v", time.Since(began), a.Body, err)
+		}
+	})
+}
+
 func logInToConsole(b *browsertest.Browser, c *servertest.Cluster, name string, groups ...string) {
 	token, err := c.Server.Token(c.T.Context(), apiserver.User{Name: name, Groups: groups}, time.Hour)
 	if err != nil {

@@ -79,6 +79,12 @@ func (*talker) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case "/redirect":
 		w.Header().Set("Location", r.FormValue("to"))
 		w.WriteHeader(http.StatusTemporaryRedirect)
+	case "/slow":
+		for i := range 5 {
+			time.Sleep(time.Second)
+			fmt.Fprint(w, "part", i)
+			w.(http.Flusher).Flush()
+		}
 	case "/broken":
 		w.(http.Flusher).Flush()
 		panic(http.ErrAbortHandler)
@@ -188,6 +194,10 @@ func TestStreamsOfOlderWebSockets(t *testing.T) {
 		conn := dialStream(c, "/portforward?ports=8080", "v4.channel.k8s.io")
 		conn.WriteMessage(websocket.BinaryMessage, []byte("\x00GET /a HTTP/1.0\r\n\r\n"))
 		expectMessages(t, conn, `.*\x00HTTP/1.0 200.*GET /a.*`)
+		conn = dialStream(c, "/portforward?ports=8080", "v5.channel.k8s.io")
+		conn.WriteMessage(websocket.BinaryMessage, []byte("\x00GET /slow HTTP/1.1\r\nHost: a\r\n\r\n"))
+		conn.WriteMessage(websocket.BinaryMessage, []byte{255, 0}) // the input ends before the answer
+		expectMessages(t, conn, `.*part4.*`)
 	})
 }
 
@@ -241,6 +251,8 @@ func TestStreamsAreGuarded(t *testing.T) {
 			c.As("barred", "system:masters").Refused(403, "no Pod"+kind+"Options", "GET", talkerPath+path, "")
 		}
 		c.As("reader").Get(talkerPath + ":8080/proxy/")
+		c.Do("POST", "/api/v1/namespaces/default/services", `{metadata: {name: inner}, spec: {selector: {app: talker}, ports: [{port: 9}]}}`)
+		c.As("reader").Await("/api/v1/namespaces/default/services/inner/proxy/", "code", "403")
 		for path, text := range map[string]string{
 			"/exec?stdout=1": "command", "/attach": "stdin", "/attach?stdout=1": "upgrade", "/attach?container=x": "container",
 			"/portforward?ports=65536": "port", ":a:b:c/proxy/": "NAME:PORT",

@@ -5,11 +5,13 @@ import (
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/console"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/internal/page"
 )
 
 func (w *wiring) wireConsole() error {
-	c := &console.Server{Page: w.node.Handler().(*page.Handler), Store: w.registry.Store, Namespaces: w.types.Kind("", "Namespace"), Authorize: w.authorize}
+	roles := rbac.New(w.registry, w.types)
+	c := &console.Server{Page: w.node.Handler().(*page.Handler), Store: w.registry.Store, Namespaces: w.types.Kind("", "Namespace"), Roles: roles}
 	w.routes["ui"] = c.ServeData
 	guard := w.guard
 	w.guard = func(out http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {

@@ -72,8 +72,16 @@ func packPods(pods []listedPod) {
 
 // listPods returns all pods by the urgency of their states, and then by key.
 func listPods(v *view.View) []listedPod {
-	var byState [len(shownPodStates)][]listedPod
-	for _, row := range v.Pods.All() {
+	rows := v.Pods.All()
+	var next [len(shownPodStates) + 1]int // by state, the place of its next pod
+	for _, row := range rows {
+		next[slices.Index(shownPodStates[:], summarizePodState(&row.Value.Status))+1]++
+	}
+	for i := range shownPodStates {
+		next[i+1] += next[i]
+	}
+	all := make([]listedPod, len(rows))
+	for _, row := range rows {
 		state := summarizePodState(&row.Value.Status)
 		i := slices.Index(shownPodStates[:], state)
 		p := listedPod{Pod: row.Value, key: row.Key, state: state, node: row.Value.Status.Node, set: clipText(setNameOfPod(row.Value))}
@@ -81,9 +89,10 @@ func listPods(v *view.View) []listedPod {
 		if packed, _ := table.GetPacked(v.Pods, row.Key); packed.Revision == row.Revision {
 			p.unpack = packed.Value
 		}
-		byState[i] = append(byState[i], p)
+		all[next[i]] = p
+		next[i]++
 	}
-	return slices.Concat(byState[:]...)
+	return all
 }
 
 func (s *snapshot) describePods(q query) (pageList[pagePod], *pageLoad) {

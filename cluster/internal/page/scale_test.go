@@ -26,7 +26,8 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 			for i := from; i < min(from+500, pods); i++ {
 				p := workload.Pod{
 					Namespace: "big", Name: fmt.Sprintf("app%d-%d", i/100, i%100), Owner: fmt.Sprint(workload.Prefix, "sets/big/app", i/100),
-					Image: fmt.Sprint("app", i/100), Requests: map[string]int64{"cpu": 100, "memory": 1 << 27}, Origin: workload.Origin{Kind: workload.Deployment},
+					Image: fmt.Sprint("app", i/100), Requests: map[string]int64{"cpu": 100, "memory": 1 << 27},
+					Origin: workload.Origin{Kind: workload.Deployment, Created: 1, Template: "0123456789", Number: i % 100},
 					Status: workload.PodStatus{Node: fmt.Sprint("w", i%nodes), Phase: workload.Running, Ready: true},
 				}
 				if put(tables.Pods.Prefix()+p.Key(), p); i%100 == 0 {

@@ -13,6 +13,7 @@ import (
 	apivalidation "k8s.io/apimachinery/pkg/api/validation"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rbac"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/internal/page"
 )
@@ -43,14 +44,16 @@ type Server struct {
 	Page       *page.Handler
 	Store      *storage.Store
 	Namespaces *kube.Type
-	Authorize  func(context.Context, *kube.Request) error
+	Roles      *rbac.Authorizer
 }
 
 // ServeData is the kube.Handler of all else below /ui/.
 func (s *Server) ServeData(w http.ResponseWriter, r *http.Request, q *kube.Request) error {
 	viewer := page.Viewer{Name: q.User.Name, Namespace: q.Query.Get("namespace"), MayList: func(resource, namespace string) bool {
 		resource, group, _ := strings.Cut(resource, ".")
-		return s.Authorize(r.Context(), &kube.Request{User: q.User, Verb: "list", Group: group, Resource: resource, Namespace: namespace}) == nil
+		// Unlike Authorize, this needs no majority, without which the page is needed most.
+		grant, err := s.Roles.FindGrant(r.Context(), &kube.Request{User: q.User, Verb: "list", Group: group, Resource: resource, Namespace: namespace})
+		return grant != nil && err == nil
 	}}
 	switch {
 	case viewer.Namespace != "" && len(apivalidation.ValidateNamespaceName(viewer.Namespace, false)) > 0:

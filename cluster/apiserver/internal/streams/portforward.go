@@ -24,8 +24,11 @@ const (
 
 	maxForwarded    = 1024 // connections of one session
 	maxChannelPorts = 32
-	// lastAnswer is how long a pod may go on sending after its client's input has ended. DialPod cannot pass on the end of one direction.
-	lastAnswer = 2 * time.Second
+
+	// DialPod cannot pass on the end of one direction, and kubectl does not tell it from the end of both. So after its client's input, a pod
+	// may go on until it pauses for lastPause, and at most for lastAnswer.
+	lastPause  = 2 * time.Second
+	lastAnswer = time.Minute
 )
 
 // forwarder connects to the ports of one pod.
@@ -147,11 +150,18 @@ func (f forwarder) joinPort(ctx context.Context, port uint16, input io.Reader, o
 	}
 	defer pod.Close()
 	defer context.AfterFunc(ctx, func() { pod.Close() })()
+	var inputEnded atomic.Pointer[time.Time]
+	renewDeadline := func() {
+		if ended := inputEnded.Load(); ended != nil {
+			_ = pod.SetReadDeadline(time.Now().Add(min(lastPause, lastAnswer-time.Since(*ended))))
+		}
+	}
 	running.Go(func() {
 		if _, err := io.Copy(pod, input); err == nil {
-			_ = pod.SetReadDeadline(time.Now().Add(lastAnswer))
+			inputEnded.Store(new(time.Now()))
+			renewDeadline()
 		}
 	})
-	_, _ = io.Copy(output, pod)
+	_, _ = io.Copy(writerFunc(func(b []byte) (int, error) { defer renewDeadline(); return output.Write(b) }), pod)
 	return nil
 }

@@ -37,6 +37,9 @@ func (s *Server) serveProxy(w http.ResponseWriter, r *http.Request, q *kube.Requ
 		return err
 	}
 	to, err := find(r.Context(), q, name, port)
+	if err == nil {
+		err = s.authorizeTarget(r.Context(), q, to)
+	}
 	if err != nil {
 		return err
 	}

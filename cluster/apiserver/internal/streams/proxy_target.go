@@ -31,13 +31,18 @@ func (s *Server) findPodPort(ctx context.Context, q *kube.Request, name, port st
 			return target{t.pod, p.Port}, nil
 		}
 	}
-	if t.port, err = parsePort(cmp.Or(port, "80")); err != nil {
-		return t, err
+	t.port, err = parsePort(cmp.Or(port, "80"))
+	return t, err
+}
+
+// authorizeTarget asks for more if the port is not declared: it may be private to the pod's localhost, which DialPod reaches.
+func (s *Server) authorizeTarget(ctx context.Context, q *kube.Request, t target) error {
+	if slices.ContainsFunc(t.pod.Ports, func(p clusterparts.PodPort) bool { return isTCP(p.Protocol) && p.Port == t.port }) {
+		return nil
 	}
-	// A port that is not declared may be private to the pod's localhost, which DialPod reaches.
 	forward := *q
-	forward.Verb, forward.Name, forward.Subresource = "create", name, "portforward"
-	return t, s.Authorize(ctx, &forward)
+	forward.Verb, forward.Resource, forward.Name, forward.Subresource = "create", "pods", t.pod.Name, "portforward"
+	return s.Authorize(ctx, &forward)
 }
 
 // findEndpoint chooses among the ready endpoints that are pods. The default port is the service's first.

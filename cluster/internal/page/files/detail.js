@@ -53,7 +53,7 @@ function drawParts(state) {
   } else if (set) {
     const columns = [["Revision"], ["Template"], ["Pods"], ["Age", "wide"], [""]];
     draw("parts", heading("Revisions"), table(columns, set.revisions.map((revision, i) => element("tr",
-      element("td.name", revision.number), element("td.address", revision.hash),
+      element("td", revision.number), element("td.address", revision.hash),
       element("td", revision.active ? `${formatCount(revision.ready)}/${formatCount(revision.active)} ready` : muted("–")),
       element("td.wide.muted", formatAge(state, revision.created)),
       element("td.number", i === 0 ? tag("current", "busy") : hooks.revisionAction(revision))))));

@@ -63,9 +63,12 @@ const draw = (id, ...children) => patchChildren(byId(id), children);
 
 // Formats
 
-const formatCount = (n) => n.toLocaleString("en-US");
+// toLocaleString would make a formatter for each number.
+const numberFormat = (options) => new Intl.NumberFormat("en-US", options).format;
+const decimalFormats = [0, 1, 2].map((maximumFractionDigits) => numberFormat({ maximumFractionDigits }));
+const formatCount = numberFormat();
 const countOf = (n, noun, nouns = `${noun}s`) => `${formatCount(n)} ${n === 1 ? noun : nouns}`;
-const formatDecimal = (n) => n.toLocaleString("en-US", { maximumFractionDigits: n < 10 ? 2 : n < 100 ? 1 : 0 });
+const formatDecimal = (n) => decimalFormats[n < 10 ? 2 : n < 100 ? 1 : 0](n);
 const formatCores = (millicores) => (millicores / 1000).toLocaleString("en-US", { maximumSignificantDigits: 3 });
 const formatClock = (time) => new Date(time).toLocaleTimeString("en-GB");
 const spellState = (state) => state.replace(/(?<=[a-z])[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
