@@ -89,6 +89,9 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		err = errors.Join(err, tools.AddProgram(to, path.Base(to)))
 	}
 
+	shell := imagefile.Layer{"bin/sh": {Link: "bash"}} // that of busybox 1.35 drops variables with names such as data-1
+	err = errors.Join(err, shell.AddProgram("bin/bash", "bash"))
+
 	agnhost := sourceFiles("agnhost/porter", "localhost.crt", "localhost.key")
 	agnhost["agnhost-2"], agnhost["uploads/"] = imagefile.File{Link: "agnhost"}, imagefile.File{Mode: 0o755}
 	agnhost["etc/passwd"] = text(users + "user-defined-in-image:x:1000:1000::/home:/bin/sh\n")
@@ -115,7 +118,7 @@ func describeImages(o options) (map[string]imagefile.Image, error) {
 		"e2e-test-images/nautilus:1.8":            agnhostWith("test-webserver", sourceFiles("nautilus/html", "data.json", "nautilus.jpg")),
 		"e2e-test-images/nginx:1.27.0-2":          nginx("1.27"),
 		"e2e-test-images/nginx:1.28.0-2":          nginx("1.28"),
-		"e2e-test-images/busybox:1.37.0-2":        {Cmd: []string{"sh"}, Layers: layers{base}},
+		"e2e-test-images/busybox:1.37.0-2":        {Cmd: []string{"sh"}, Layers: layers{base, shell}},
 		"e2e-test-images/glibc-dns-testing:2.1.1": {Cmd: []string{"sh"}, Layers: layers{base, tools}},
 		"e2e-test-images/nonewprivs:1.4":          {Cmd: []string{"nnp"}, Layers: layers{base, setuid}},
 	}
