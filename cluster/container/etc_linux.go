@@ -53,7 +53,7 @@ func (c *containerRun) addEtc(ctx context.Context, b *bundle) {
 		}
 	}
 	for _, alias := range c.pod.HostAliases {
-		hosts = fmt.Appendln(hosts, alias.IP, strings.Join(alias.Names, " "))
+		hosts = fmt.Appendf(hosts, "%s\t%s\n", alias.IP, strings.Join(alias.Names, "\t"))
 	}
 	if resolver == nil && !c.pod.HostNetwork {
 		hosts = append(hosts, c.pod.ServiceHosts(ctx)...)

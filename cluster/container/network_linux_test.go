@@ -43,7 +43,7 @@ func TestNamespacesMode(t *testing.T) {
 			m.equal("what the pod has", m.exec("web", fetch+"get 127.0.0.1:81; hostname; hostname -i"), fmt.Sprintf("side\nweb\n%s\n", addr))
 		}
 		wantConnected()
-		m.equal("another's localhost", m.exec("client", "nc 127.0.0.1 81 2>&- || nc 127.0.0.1 7000 2>&- || grep alias /etc/hosts"), "10.1.2.3 alias\n")
+		m.equal("another's localhost", m.exec("client", "nc 127.0.0.1 81 2>&- || nc 127.0.0.1 7000 2>&- || grep alias /etc/hosts"), "10.1.2.3\talias\n")
 		network := m.exec("web", "readlink /proc/self/ns/net")
 		if network == must(os.Readlink("/proc/self/ns/net"))+"\n" {
 			m.Error("the pod has the machine's network")

@@ -58,6 +58,11 @@ func keepFirstReading(p Pod) Pod {
 
 // ReadPod is [PodFromManifest] with the unread fields of this runtime.
 func (rt Runtime) ReadPod(data json.RawMessage) (p Pod, unread []string, err error) {
+	if rt.Containers { // it has no use for the first reading
+		if p, left, err := readPodManifest(data, true); err == nil && p.Image != "" {
+			return p, rt.list(left), nil
+		}
+	}
 	return rt.readPod(data)
 }
 

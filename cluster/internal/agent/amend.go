@@ -56,6 +56,19 @@ func (s *runSupervisor) obeyAmendments() {
 		spec := row.Debug[s.debugged]
 		s.beside.Go(func() { s.runDebug(spec) })
 	}
+	if s.imagesDue == nil {
+		s.imagesDue = time.After(imageDelay)
+	}
+}
+
+// imageDelay lets changes that follow each other cost one restart.
+const imageDelay = time.Second
+
+func (s *runSupervisor) followImages() {
+	row := s.liveRow(s.placed)
+	if s.imagesDue = nil; row == nil || s.stopping {
+		return
+	}
 	s.mu.Lock()
 	g := s.group
 	s.mu.Unlock()

@@ -39,11 +39,12 @@ type runSupervisor struct {
 	ended, unhealthy chan error
 	withdrawn        chan struct{} // nil until the withdrawal begins
 
-	stopping bool
-	grace    <-chan time.Time
-	failure  error     // the probe that the pod was stopped for
-	killAt   time.Time // the end of grace
-	debugged int       // how many of Pod.Debug it has begun
+	stopping  bool
+	grace     <-chan time.Time
+	failure   error            // the probe that the pod was stopped for
+	killAt    time.Time        // the end of grace
+	imagesDue <-chan time.Time // nil unless the row may have others
+	debugged  int              // how many of Pod.Debug it has begun
 }
 
 // beginRun makes the call of bindRunner once, and passes the results of endRun to then, in another goroutine. The caller has to wake the
@@ -186,13 +187,15 @@ func (w *worker) setRun(run *podrun.Run) {
 // supervise returns Run's result. Until then it stops the pod when the row, the lease, a probe or the node's end says so.
 func (s *runSupervisor) supervise() error {
 	detach, closed := s.agent.ctx.Done(), s.agent.open.Done()
-	for {
-		s.obeyAmendments()
+	for s.obeyAmendments(); ; {
 		select {
 		case err := <-s.ended:
 			return err
 		case <-s.changed:
 			s.obeyVerdict()
+			s.obeyAmendments()
+		case <-s.imagesDue:
+			s.followImages()
 		case <-s.withdrawn:
 			s.beginStop(context.Canceled)
 		case failure := <-s.unhealthy:
