@@ -26,9 +26,7 @@ import (
 // startKubernetes starts its control plane without nodes, and reports each pod as running.
 func startKubernetes(t *testing.T) *shell {
 	s := newShell(t)
-	if s.runScript("kubernetes"); t.Failed() {
-		t.FailNow()
-	}
+	s.runScript("kubernetes")
 	cfg, err := clientcmd.BuildConfigFromFlags("", s.home+"/kubeconfig")
 	must(t, err)
 	pods := dynamic.NewForConfigOrDie(cfg).Resource(schema.GroupVersionResource{Version: "v1", Resource: "pods"}).Namespace("default")
@@ -90,6 +88,9 @@ func TestAsKubernetes(t *testing.T) {
 		s.runScript("both")
 		theirs = readFields(s)
 	})
+	if t.Failed() {
+		return
+	}
 	s, _ := startCluster(t)
 	s.runScript("both")
 	ours = readFields(s)

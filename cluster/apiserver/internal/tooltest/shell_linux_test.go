@@ -95,8 +95,8 @@ func (s *shell) check(line string, patterns ...string) string {
 			s.t.Logf("ok %s", line)
 			return string(out)
 		} else if line[0] != '~' || time.Since(began) > *patience {
-			s.t.Errorf("%s\nerror %v; no match for %q in:\n%s", line, err, missed, out)
-			return string(out)
+			state, _ := s.command(s.t.Context(), "test -e kubeconfig; kubectl get all,pvc,events --request-timeout=30s").Output()
+			s.t.Fatalf("%s\nerror %v; no match for %q in:\n%s\nthe cluster has:\n%s", line, err, missed, out, state)
 		}
 	}
 }

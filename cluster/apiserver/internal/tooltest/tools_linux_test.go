@@ -21,17 +21,18 @@ import (
 	"github.com/clusterparts/clusterparts/scheduler"
 )
 
-// Beside a chart, NAME.yaml may have values. If it has no podAnnotations, NAME.upgrade.yaml has others that put "the-second" into a pod.
-var charts = flag.String("charts", "", "a directory of Helm charts, each with its dependencies")
+var charts = flag.String("charts", "", "a directory of Helm charts, each with its dependencies; see testdata/charts.txt")
 
-// startCluster has three nodes. Pods pretend, but for those with the label run=process.
+// startCluster has three nodes. Pods with an image pretend, and the others are processes.
 func startCluster(t *testing.T) (*shell, *cluster.Node) {
 	s := newShell(t)
 	balancer := loadbalancer.Config{Pool: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}, Announce: func(context.Context, []netip.Addr) error { return nil }}
+	images := cluster.Addon{Name: "images", RunImage: pretend, Open: func(*cluster.Node) (cluster.Attachment, error) { return cluster.Attachment{}, nil }}
 	nodes, err := cluster.Local(t.Context(), cluster.LocalConfig{Node: cluster.Config{
-		Run: runPod, Probe: func(context.Context, cluster.Running) error { return nil }, Tune: func(p *cluster.Parts) { p.PretendChecks = true },
+		Run:   cluster.Processes{EndWithNode: true}.Run,
+		Probe: func(context.Context, cluster.Running) error { return nil }, Tune: func(p *cluster.Parts) { p.PretendChecks = true },
 		Resources: scheduler.Resources{"cpu": 64_000, "memory": 256 << 30, "ephemeral-storage": 1 << 40},
-		Addons:    []cluster.Addon{podtoken.Addon(), loadbalancer.Addon(balancer)}, Failover: time.Minute,
+		Addons:    []cluster.Addon{images, podtoken.Addon(), loadbalancer.Addon(balancer)}, Failover: time.Minute,
 	}})
 	must(t, err)
 	t.Cleanup(func() { nodes.Close() })
@@ -46,10 +47,7 @@ func startCluster(t *testing.T) (*shell, *cluster.Node) {
 	return s, node
 }
 
-func runPod(ctx context.Context, r cluster.Running) error {
-	if r.Labels["run"] == "process" {
-		return cluster.Processes{EndWithNode: true}.Run(ctx, r)
-	}
+func pretend(ctx context.Context, r cluster.Running) error {
 	return runner.RunContainers(ctx, r, func(ctx context.Context, c cluster.Running) error {
 		c.Agent.Started(nil)
 		fmt.Fprintln(c.Log, "pretending to run", c.Image)
@@ -73,7 +71,7 @@ func TestScripts(t *testing.T) {
 func TestSetFromGo(t *testing.T) {
 	s, node := startCluster(t)
 	const key, data = "default/game", `{"map":"desert"}`
-	set := workload.Set{Replicas: 2, Pod: workload.Pod{Data: []byte(data)}}
+	set := workload.Set{Replicas: 2, Pod: workload.Pod{Command: []string{"sleep", "3600"}, Data: []byte(data)}}
 	_, err := node.Sets.Put(t.Context(), key, set)
 	must(t, err)
 	expectRow := func(variable string) {
