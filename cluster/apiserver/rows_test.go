@@ -229,16 +229,3 @@ func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 		c.Await(volumes+"/v", "code", "404")
 	})
 }
-
-func TestClaimsOfAStatefulSetHaveItsLabels(t *testing.T) {
-	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
-		c.Do("POST", "/apis/apps/v1/namespaces/default/statefulsets", `
-metadata: {name: my-db}
-spec:
-  selector: {matchLabels: {app: db}}
-  template: {metadata: {labels: {app: db}}, spec: {containers: [{name: c, image: db}]}}
-  volumeClaimTemplates:
-  - {metadata: {name: the-data, labels: {tier: fast}}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}`)
-		c.Await(rowsCore+"persistentvolumeclaims?labelSelector=app=db,tier=fast", "items.0.status.phase", "Bound")
-	})
-}

@@ -12,7 +12,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore"
 )
 
-const stampsPerWrite = 48 // a transaction has 4,096 reads and writes, and a claim may take 66
+const stampsPerWrite = 256
 
 // Stamp gives each row below the prefixes that has no side row one with the present time as that of its creation, until ctx ends or it fails.
 func Stamp(ctx context.Context, store *raftstore.Store, prefixes ...string) error {
@@ -49,7 +49,7 @@ func stampTx(tx *raftstore.Tx, keys []string) {
 	for _, key := range keys {
 		row, _ := r.Get(key)
 		if side, _ := r.Get(storage.SidePrefix + key); side.Mod < row.Create {
-			storage.Side{Metadata: metav1.ObjectMeta{CreationTimestamp: metav1.Now(), Labels: inheritedLabels(r, key)}}.PutTx(tx, key)
+			storage.Side{Metadata: metav1.ObjectMeta{CreationTimestamp: metav1.Now()}}.PutTx(tx, key)
 		}
 	}
 }

@@ -2,15 +2,12 @@ package rowview
 
 import (
 	"cmp"
-	"strconv"
 	"strings"
 
-	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	storagev1 "k8s.io/api/storage/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/labels"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -58,28 +55,6 @@ func claimFromRow(in *reading) (*kube.Object, error) {
 		spec.Selector = decodeOrZero[*metav1.LabelSelector](kube.Encode(selector))
 	}
 	return kube.From(&corev1.PersistentVolumeClaim{Spec: spec}), nil
-}
-
-// inheritedLabels returns those that the manifest of a StatefulSet gives the row of a claim, or nil for any other row. Only its name,
-// TEMPLATE-SET-ORDINAL, says whose a claim is.
-func inheritedLabels(r kube.Reader, rowKey string) map[string]string {
-	key, isClaim := strings.CutPrefix(rowKey, keys.Claims)
-	name := kube.ParseName(key)
-	words := strings.Split(name.Name, "-")
-	last := len(words) - 1
-	if _, err := strconv.Atoi(words[last]); !isClaim || err != nil {
-		return nil
-	}
-	for i := 1; i < last; i++ {
-		row, _ := r.Get(workload.Prefix + "manifests/StatefulSet/" + name.Namespace + "/" + strings.Join(words[i:last], "-"))
-		spec := decodeOrZero[appsv1.StatefulSet](row.Value).Spec
-		for _, t := range spec.VolumeClaimTemplates {
-			if t.Name == strings.Join(words[:i], "-") && spec.Selector != nil {
-				return labels.Merge(t.Labels, spec.Selector.MatchLabels)
-			}
-		}
-	}
-	return nil
 }
 
 func completeClaim(in *reading, o *kube.Object) {
