@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/base64"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -24,9 +23,9 @@ const rowsCore = "/api/v1/namespaces/default/"
 // rowsWant takes paths and values in turn.
 func rowsWant(t *testing.T, a servertest.Answer, pairs ...string) {
 	t.Helper()
-	for pair := range slices.Chunk(pairs, 2) {
-		if got := a.At(pair[0]); got != pair[1] {
-			t.Errorf("%s is %s; want %s in %.3000s", pair[0], got, pair[1], a.Body)
+	for ; len(pairs) > 0; pairs = pairs[2:] {
+		if got := a.At(pairs[0]); got != pairs[1] {
+			t.Errorf("%s is %s; want %s in %.3000s", pairs[0], got, pairs[1], a.Body)
 		}
 	}
 }
@@ -125,6 +124,9 @@ func TestWritesKeepWhatOnlyTheOtherSideCanSay(t *testing.T) {
 		if got := rowsMust(n.Services.Get(ctx, "default/x")).Value; got.Owner != "/app/x" || len(got.Ports) != 1 {
 			t.Errorf("%+v", got)
 		}
+
+		rowsMust(n.Store.Put(ctx, n.Secrets.Prefix()+"default/x", []byte("damaged")))
+		c.Refused(409, "exists", "POST", rowsCore+"secrets", "metadata: {name: x}")
 
 		lease := rowsMust(n.Store.GrantLease(ctx, 0, 5*time.Second))
 		rowsMust(n.ConfigMaps.Put(ctx, "default/x", state.ConfigMap{}, raftstore.OnLease(lease.ID)))

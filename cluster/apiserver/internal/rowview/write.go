@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/clusterparts/clusterparts"
@@ -25,7 +26,10 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		return c.Forbid("it mirrors Endpoints; change those")
 	}
 	r, key := kube.TxReader{Tx: tx}, v.rowKey(c.Name)
-	before, _ := r.Get(key)
+	before, existed := r.Get(key)
+	if existed && c.Old == nil && c.User.Name != "" { // it does not decode; the server may replace one that it needs to start
+		return apierrors.NewAlreadyExists(v.t.GroupResource(), c.Name.Name)
+	}
 	if err := v.writeRow(tx, c); err != nil {
 		return err
 	}
