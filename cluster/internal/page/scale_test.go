@@ -5,8 +5,10 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http/httptest"
+	"runtime"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/clusterparts/clusterparts/cluster/internal/browsertest"
 	"github.com/clusterparts/clusterparts/cluster/internal/view"
@@ -16,7 +18,7 @@ import (
 	"github.com/clusterparts/clusterparts/raftstore/raftstoretest"
 )
 
-// largeCluster has only rows: workers, and their pods in sets of 100.
+// largeCluster has only rows: workers, and their pods in sets of 100. Those have what the cache needs to pack them.
 func largeCluster(t testing.TB, nodes, pods int) Sources {
 	store := raftstoretest.New(t, 1).Leader()
 	tables := state.NewTables(state.Config{Store: store})
@@ -28,7 +30,7 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 					Namespace: "big", Name: fmt.Sprintf("app%d-%d", i/100, i%100), Owner: fmt.Sprint(workload.Prefix, "sets/big/app", i/100),
 					Image: fmt.Sprint("app", i/100), Requests: map[string]int64{"cpu": 100, "memory": 1 << 27},
 					Origin: workload.Origin{Kind: workload.Deployment, Created: 1, Template: "0123456789", Number: i % 100},
-					Status: workload.PodStatus{Node: fmt.Sprint("w", i%nodes), Phase: workload.Running, Ready: true},
+					Status: workload.PodStatus{Created: time.Now().UTC(), Node: fmt.Sprint("w", i%nodes), Phase: workload.Running, Ready: true},
 				}
 				if put(tables.Pods.Prefix()+p.Key(), p); i%100 == 0 {
 					put(workload.Statuses(store).Prefix()+p.Owner, workload.Status{Kind: workload.Deployment, State: workload.Complete, Replicas: 100})
@@ -81,6 +83,9 @@ func BenchmarkTenThousandNodes(b *testing.B) {
 	s := h.node.takeSnapshot(h.node.View())
 	b.Run("snapshot", func(b *testing.B) {
 		for b.Loop() {
+			b.StopTimer()
+			runtime.GC() // otherwise the pods are still unpacked
+			b.StartTimer()
 			h.node.takeSnapshot(h.node.View())
 		}
 	})
