@@ -3,7 +3,10 @@ package apiserver_test
 import (
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -21,9 +24,18 @@ func BenchmarkCreate(b *testing.B) {
 		b.Run(plural, func(b *testing.B) {
 			unscheduled := cluster.Config{Failover: time.Minute, Tune: func(p *cluster.Parts) { p.Scheduler = nil }}
 			c := servertest.Start(b, servertest.Config{Cluster: cluster.LocalConfig{Node: unscheduled}}).With("Content-Type", "application/json")
-			for i := 0; b.Loop(); i++ {
-				c.Do("POST", coreNS+plural, fmt.Sprintf(body, i))
-			}
+			var count atomic.Int64
+			b.SetParallelism(16)
+			b.ResetTimer()
+			b.RunParallel(func(pb *testing.PB) {
+				for pb.Next() {
+					r, w := httptest.NewRequest("POST", "https://api"+coreNS+plural, strings.NewReader(fmt.Sprintf(body, count.Add(1)))), httptest.NewRecorder()
+					r.Header = c.Header.Clone()
+					if c.Server.Handler().ServeHTTP(w, r); w.Code != http.StatusCreated {
+						b.Error(w.Body)
+					}
+				}
+			})
 		})
 	}
 }

@@ -202,3 +202,15 @@ func TestOpenNamesAllInvalidFields(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// A new manager has nothing in the cache of shapes, and so is the oracle.
+func TestLikeObjectsGetTheirOwnManagedFields(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		for i, spec := range []string{"ports: [{port: 1}]", "ports: [{port: 2}]", "ports: [{port: 2}], selector: {a: b}", "ports: [{port: 2}], selector: {a: c}", "ports: [{port: 1}]"} {
+			time.Sleep(time.Second)
+			body := "{metadata: {generateName: a}, spec: {" + spec + "}}"
+			want := c.Do("POST", fmt.Sprint(coreNS, "services?fieldManager=fresh", i), body).At("metadata.managedFields")
+			wantAt(t, c.Do("POST", coreNS+"services?fieldManager=same", body), "metadata.managedFields", strings.Replace(want, fmt.Sprint("fresh", i), "same", 1))
+		}
+	})
+}

@@ -24,7 +24,7 @@ func (c *call) postObject(ctx context.Context, t *kube.Type) error {
 		}
 		return c.sendJSON(http.StatusCreated, kube.Encode(o.Object))
 	}
-	if o, err = c.trackFields(nil, o); err != nil {
+	if o, err = c.trackCreation(o); err != nil {
 		return err
 	}
 	e, err := c.Registry.Post(ctx, t, o, c.opts)
