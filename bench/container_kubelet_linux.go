@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/rsa"
@@ -49,12 +50,14 @@ const kubePodManifest = `{"metadata": {"name": %q}, "spec": {"automountServiceAc
 // DNS, which our node includes. In ours, its API has TLS.
 type kubernetes struct {
 	*podMachine
-	peers string
-	api   *http.Transport
+	peers  string
+	api    *http.Transport
+	token  string
+	accept string // default: anything
 }
 
 func prepareKubernetes(ctx context.Context, m *podMachine) (_ *kubernetes, err error) {
-	k := &kubernetes{podMachine: m, api: &http.Transport{
+	k := &kubernetes{podMachine: m, token: "bench", api: &http.Transport{
 		DialContext: m.net.DialContext, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // it makes its own certificate
 		MaxIdleConnsPerHost: 256,
 	}}
@@ -81,6 +84,10 @@ func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) 
 	if err := k.boot(ctx); err != nil {
 		return nil, err
 	}
+	return k.watchPods(ctx, podImage)
+}
+
+func (k *kubernetes) watchPods(ctx context.Context, image string) (startPodsFunc, error) {
 	events, err := k.call(ctx, "GET", "api/v1/namespaces/default/pods?watch=1&resourceVersion=0", "")
 	if err != nil {
 		return nil, err
@@ -88,7 +95,7 @@ func startKubernetes(ctx context.Context, m *podMachine) (startPodsFunc, error) 
 	ready := make(chan error)
 	go func() { tell(ctx, ready, followKubePods(ctx, events, ready)) }()
 	return startPodsBy(ready, func(ctx context.Context, name string) error {
-		_, err := k.fetch(ctx, "POST", "api/v1/namespaces/default/pods", fmt.Sprintf(kubePodManifest, name, podImage, podProgram))
+		_, err := k.fetch(ctx, "POST", "api/v1/namespaces/default/pods", fmt.Sprintf(kubePodManifest, name, image, podProgram))
 		return err
 	}), nil
 }
@@ -110,8 +117,9 @@ func (k *kubernetes) writeFiles() error {
 }
 
 const (
-	kubeClientFlags = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
-	kubeControllers = "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"
+	kubeClientFlags   = " --kubeconfig kubeconfig --leader-elect=false --secure-port 0"
+	kubeWithoutLimits = " --enable-priority-and-fairness=false --max-requests-inflight 0 --max-mutating-requests-inflight 0"
+	kubeControllers   = "kube-controller-manager --flex-volume-plugin-dir /var/lib/plugins"
 )
 
 func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
@@ -126,7 +134,11 @@ func (k *kubernetes) startAPIServer(ctx context.Context, flags string) error {
 	if err != nil {
 		return err
 	}
-	return k.await(ctx, "kube-apiserver", func() error {
+	return k.awaitReadiness(ctx, "kube-apiserver")
+}
+
+func (k *kubernetes) awaitReadiness(ctx context.Context, program string) error {
+	return k.await(ctx, program, func() error {
 		_, err := k.fetch(ctx, "GET", "readyz", "")
 		return err
 	})
@@ -163,7 +175,7 @@ func (k *kubernetes) boot(ctx context.Context) error {
 
 func (k *kubernetes) startAll(commands ...string) error {
 	for _, command := range commands {
-		cmd := exec.Command("sh", "-c", "exec "+command+" >log/"+strings.Fields(command)[0]+" 2>&1")
+		cmd := exec.Command("sh", "-c", "exec "+command+" >log/"+filepath.Base(strings.Fields(command)[0])+" 2>&1")
 		cmd.Dir, cmd.Env = k.dir, []string{fmt.Sprintf("PATH=%s/kubernetes/bin:%[1]s/containerd/usr/bin:%s", k.peers, os.Getenv("PATH"))}
 		if _, err := k.Start(cmd); err != nil {
 			return err
@@ -175,8 +187,8 @@ func (k *kubernetes) startAll(commands ...string) error {
 func (k *kubernetes) await(ctx context.Context, program string, check func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	for err := check(); err != nil; err = check() {
-		if !retry.Sleep(ctx, 500*time.Millisecond) {
+	for began, err := time.Now(), check(); err != nil; err = check() {
+		if !retry.Sleep(ctx, min(10*time.Millisecond+time.Since(began)/20, 500*time.Millisecond)) {
 			log, _ := os.ReadFile(k.dir + "/log/" + program)
 			return fmt.Errorf("waiting for %s: %w; its log ends with: %s", program, err, outputTail(log))
 		}
@@ -189,7 +201,7 @@ func (k *kubernetes) call(ctx context.Context, method, path, body string) (io.Re
 	if err != nil {
 		return nil, err
 	}
-	request.Header = http.Header{"Authorization": {"Bearer bench"}, "Content-Type": {"application/json"}}
+	request.Header = http.Header{"Authorization": {"Bearer " + k.token}, "Content-Type": {"application/json"}, "Accept": {cmp.Or(k.accept, "*/*")}}
 	if method == "PATCH" {
 		request.Header.Set("Content-Type", "application/strategic-merge-patch+json") // as a kubelet's
 	}

@@ -48,7 +48,7 @@ func fillKubernetes(ctx context.Context, size fleetSize) (_ fleetFigures, err er
 		return nil, err
 	}
 	const unlimited = kubeClientFlags + " --kube-api-qps 100000 --kube-api-burst 100000"
-	if err := k.startAPIServer(ctx, " --enable-priority-and-fairness=false --max-requests-inflight 0 --max-mutating-requests-inflight 0"); err != nil {
+	if err := k.startAPIServer(ctx, kubeWithoutLimits); err != nil {
 		return nil, err
 	}
 	if err := k.startAll("kube-scheduler"+unlimited, kubeControllers+unlimited); err != nil {

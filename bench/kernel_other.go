@@ -51,3 +51,8 @@ func measurePolicyProgram(context.Context) (policyProgram, error) { return polic
 func measurePolicyStress(context.Context) (policyStress, error)   { return policyStress{}, errLinux }
 
 func fillKubernetes(context.Context, fleetSize) (fleetFigures, error) { return nil, errLinux }
+
+func measureAPIServers(context.Context) (r [2]apiCosts, _ error)      { return r, errLinux }
+func measureOrchestrators(context.Context) (r [2]wholeCosts, _ error) { return r, errLinux }
+
+var measureWatchedRollout = kernelBoth

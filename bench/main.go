@@ -25,7 +25,7 @@ import (
 )
 
 // rows are all comparisons, by area.
-var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows(), fleet.rows())
+var rows = slices.Concat(embedRows, raftstoreRows, leaseRows(), watchRows, clientRows, etcdAPIRows, raftstoreStateRows, raftstoreFailoverRows, membershipRows, virtualRows, schedulerRows, serviceRows, eventRows(), podConnectRows(), memoryRows(), kubeProxyRows(), trackerRows(), dnsRows(), netpolicyRows, policyPathRows(), policyEventRows(), policyProgramRows(), policyStressRows(), policyDecideRows(), clusterRows(), gatewayRows(), containerRows(), apiServerRows(), fleet.rows())
 
 // quickRounds is the number of rounds with -quick.
 const quickRounds = 3

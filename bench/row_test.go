@@ -148,7 +148,7 @@ func testTimeLimit(t *testing.T) {
 
 // Every area has rows, and every target can be met, can be missed, and means the same on another machine.
 func TestRows(t *testing.T) {
-	if want := []string{"embed", "raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state", "membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker", "dns", "netpolicy", "cluster", "gateway", "container", "fleet"}; !slices.Equal(areaNames(rows), want) {
+	if want := []string{"embed", "raftstore", "raftstore-watch", "raftstore-client", "raftstore-etcdapi", "raftstore-state", "membership", "membership-serf", "membership-paused", "scheduler", "service", "service-kube", "service-tracker", "dns", "netpolicy", "cluster", "gateway", "container", "apiserver", "fleet"}; !slices.Equal(areaNames(rows), want) {
 		t.Errorf("areas %v, want %v", areaNames(rows), want)
 	}
 	names := map[string]bool{}

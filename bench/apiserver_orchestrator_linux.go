@@ -1,0 +1,67 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// measureOrchestrators starts each on an empty machine, gives it an image and a pod, and waits until that is ready. Ours runs on crun,
+// and includes a proxy, DNS, a gateway and a registry, which the peer lacks.
+func measureOrchestrators(ctx context.Context) (r [2]wholeCosts, _ error) {
+	program, err := buildProgram(ctx, "../examples/orchestrator")
+	if err != nil {
+		return r, err
+	}
+	for i, boot := range []func(context.Context, *kubernetes) (image string, _ error){
+		func(ctx context.Context, k *kubernetes) (string, error) { return k.bootOrchestrator(ctx, program) },
+		func(ctx context.Context, k *kubernetes) (string, error) { return podImage, k.boot(ctx) },
+	} {
+		err := onNewMachine(ctx, func(ctx context.Context, k *kubernetes) error {
+			if err := writePodImage(k.dir + "/image.tar"); err != nil {
+				return err
+			}
+			began := time.Now()
+			image, err := boot(ctx, k)
+			if err != nil {
+				return err
+			}
+			startPods, err := k.watchPods(ctx, image)
+			if err == nil {
+				err = startPods(ctx, []string{"first"})
+			}
+			r[i].firstPod = toMillis(time.Since(began))
+			retry.Sleep(ctx, settleDelay)
+			r[i].idleRSS, r[i].idlePSS, _ = k.readMemory()
+			return err
+		})
+		if err != nil {
+			return r, prefixError([]string{"ours", kubelet}[i], err)
+		}
+	}
+	return r, nil
+}
+
+func (k *kubernetes) bootOrchestrator(ctx context.Context, program string) (image string, _ error) {
+	config := k.dir + "/orchestrator.yaml"
+	if err := os.WriteFile(config, fmt.Appendf(nil, "{name: box, dir: %q, advertise: %s}", k.dir+"/node", boxAddr), 0o600); err != nil {
+		return "", err
+	}
+	if err := k.startAll(program + " up -config orchestrator.yaml"); err != nil {
+		return "", err
+	}
+	if err := k.awaitReadiness(ctx, filepath.Base(program)); err != nil {
+		return "", err
+	}
+	token, err1 := k.Run(program, "token", "login", "-config", config)
+	names, err2 := k.Run(program, "image", "push", "-config", config, k.dir+"/image.tar", "busybox:1")
+	k.token = strings.TrimSpace(token)
+	image, _, _ = strings.Cut(names, "\n")
+	return image, errors.Join(err1, err2)
+}
