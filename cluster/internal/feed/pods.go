@@ -31,6 +31,7 @@ type podSpec struct {
 	names       []string // store keys
 	ports       []clusterparts.PodPort
 	service     string
+	hostname    string // only with HostnameInDNS
 	hostNetwork bool
 }
 
@@ -48,6 +49,9 @@ func readPod(p *workload.Pod) any {
 	s, spec := &p.Status, &podSpec{labels: p.Labels, ports: p.Ports, service: p.Service, hostNetwork: p.HostNetwork}
 	if s.Node == "" {
 		return nil
+	}
+	if p.HostnameInDNS {
+		spec.hostname = p.Hostname
 	}
 	listNamedRows(p, func(key string) { spec.names = append(spec.names, key) })
 	return &pod{podSpec: spec, node: s.Node, finished: p.Finished(), ready: s.Ready, stop: s.Stop, addrs: s.Addrs, nodePorts: s.Ports}
@@ -92,7 +96,8 @@ func templateKey(p *workload.Pod) string {
 }
 
 func (a *podSpec) equalsSpec(b *podSpec) bool {
-	return maps.Equal(a.labels, b.labels) && slices.Equal(a.names, b.names) && slices.Equal(a.ports, b.ports) && a.service == b.service && a.hostNetwork == b.hostNetwork
+	return maps.Equal(a.labels, b.labels) && slices.Equal(a.names, b.names) && slices.Equal(a.ports, b.ports) &&
+		a.service == b.service && a.hostname == b.hostname && a.hostNetwork == b.hostNetwork
 }
 
 func (p *pod) isOnNetwork() bool { return len(p.addrs) > 0 && !p.finished }
@@ -102,6 +107,7 @@ func (p *pod) cutDown() []byte {
 	if p.encoded == nil {
 		p.encoded, _ = json.Marshal(&workload.Pod{ // plain fields
 			Namespace: p.identity.namespace, Name: path.Base(p.key), Labels: p.labels, Ports: p.ports, Service: p.service, HostNetwork: p.hostNetwork,
+			Hostname: p.hostname, HostnameInDNS: p.hostname != "",
 			Status: workload.PodStatus{Node: p.node, Addrs: p.addrs, Ports: p.nodePorts, Ready: p.ready, Stop: p.stop},
 		})
 	}

@@ -1,0 +1,22 @@
+package feed
+
+import (
+	"encoding/json"
+	"testing"
+
+	"github.com/clusterparts/clusterparts/cluster/workload"
+)
+
+func TestAnotherNodesPodKeepsItsNameInDNS(t *testing.T) {
+	x := &Index{identities: map[string]*identity{"default": {namespace: "default"}}}
+	for _, inDNS := range []bool{false, true} {
+		whole := workload.Pod{Namespace: "default", Name: "p", Service: "db", Hostname: "first", HostnameInDNS: inDNS, Status: workload.PodStatus{Node: "n"}}
+		p := readPod(&whole).(*pod)
+		p.key, p.podSpec = whole.Key(), x.internSpec("default", p.podSpec)
+		var sent workload.Pod
+		err := json.Unmarshal(p.cutDown(), &sent)
+		if got, want := sent.ForNetwork().Hostname, whole.ForNetwork().Hostname; err != nil || got != want {
+			t.Errorf("a worker knows it as %q, and a server as %q: %v", got, want, err)
+		}
+	}
+}
