@@ -39,18 +39,22 @@ func (v *validator) checkAPIFiles(prefix string, p *Pod) {
 		if in, found := p.Volume(f.Volume); !found || in.Claim != "" || in.HostPath != "" || in.Other != "" {
 			v.Addf(at+"volume", "is %q; must be one of the pod's that is empty or has files", f.Volume)
 		}
-		if clean := path.Clean(f.Path); leavesDirectory(f.Path) || clean == "." || strings.HasPrefix(clean, "..") {
-			v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, f.Path)
-		}
-		if f.Mode != nil {
-			checkRange(v, at+"mode", *f.Mode, 0, 0o777)
-		}
-		if f.Lifetime != 0 && f.Lifetime < 10*time.Minute {
-			v.Addf(at+"lifetime", "is %v; must be at least 10m", f.Lifetime)
-		}
-		if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 || f.Selector != nil && f.Signer == "" {
-			v.Add(strings.TrimSuffix(at, "."), "must be for only one of a token, a bundle by its name, and a signer with its selector")
-		}
+		v.checkAPIFile(at, f)
+	}
+}
+
+func (v *validator) checkAPIFile(at string, f APIFile) {
+	if clean := path.Clean(f.Path); leavesDirectory(f.Path) || clean == "." || strings.HasPrefix(clean, "..") {
+		v.Addf(at+"path", `is %q; must name a file within the volume, and not begin with ".."`, f.Path)
+	}
+	if f.Mode != nil {
+		checkRange(v, at+"mode", *f.Mode, 0, 0o777)
+	}
+	if f.Lifetime != 0 && f.Lifetime < 10*time.Minute {
+		v.Addf(at+"lifetime", "is %v; must be at least 10m", f.Lifetime)
+	}
+	if countTrue(f.Audience != "" || f.Lifetime != 0, f.Bundle != "", f.Signer != "") > 1 || f.Selector != nil && f.Signer == "" {
+		v.Add(strings.TrimSuffix(at, "."), "must be for only one of a token, a bundle by its name, and a signer with its selector")
 	}
 }
 
@@ -68,13 +72,21 @@ func (r podReader) readAutomount(spec jsonObject) {
 
 // readAPIFile reads a source of a projected volume.
 func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
-	kind, source := projection.takeUnion("serviceAccountToken", "clusterTrustBundle")
-	if kind == "" {
-		return
+	kinds, f := []string{"serviceAccountToken", "clusterTrustBundle"}, APIFile{Volume: r.into.Name, Mode: mode}
+	read := func(o jsonObject) {
+		if kind, source := o.takeUnion(kinds...); kind != "" {
+			o.markUnread(kind)
+			f.takeSource(kind, source)
+			o.r.checkAPIFile(source.path+".", f)
+		}
 	}
-	projection.markUnread(kind)
-	r.pathsOfConvertedField[fmt.Sprintf("%sapi.files[%d]", r.prefix[:strings.LastIndex(r.prefix, "volumes[")], len(r.pod.API.Files))] = source.path
-	f := APIFile{Volume: r.into.Name, Path: source.takeString("path"), Mode: mode}
+	if projection.readLearntFields(read, kinds...) && f.Path != "" {
+		r.pod.API.Files = append(r.pod.API.Files, f)
+	}
+}
+
+func (f *APIFile) takeSource(kind string, source jsonObject) {
+	f.Path = source.takeString("path")
 	if kind == "serviceAccountToken" {
 		f.Audience, f.Lifetime = source.takeString("audience"), time.Duration(source.takeInt("expirationSeconds", 0, 600, 1<<31-1))*time.Second
 	} else {
@@ -83,7 +95,6 @@ func (r volumeReader) readAPIFile(projection jsonObject, mode *int) {
 		}
 		f.Bundle, f.Selector, f.Optional = source.takeString("name"), source.takeSelector("labelSelector"), source.takeBool("optional")
 	}
-	r.pod.API.Files = append(r.pod.API.Files, f)
 }
 
 // addSources is the inverse of readAPIFile.

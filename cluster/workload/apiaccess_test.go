@@ -32,3 +32,17 @@ func TestAPIAccessIsReadAndExported(t *testing.T) {
 		t.Error("the same manifest replaces the pods that an earlier version has stored")
 	}
 }
+
+// Earlier releases have stored such rows.
+func TestAFaultyTokenSourceRefusesOnlyAWrite(t *testing.T) {
+	for field, source := range map[string]string{"expirationSeconds": "{path: t, expirationSeconds: 60}", "path": "{path: /t}"} {
+		volumes := "volumes: [{name: v, projected: {sources: [{serviceAccountToken: " + source + "}, {configMap: {name: c}}]}}]"
+		s, err := FromManifest(yamlToJSON(t, manifestText("Deployment", "", "initContainers: [{name: i, image: i}], "+volumes, "image: web")))
+		if err != nil || len(s.Pod.Init) != 1 || len(s.Pod.Volumes) != 1 || s.Pod.API.Files != nil {
+			t.Errorf("%s is read as %s, %v", source, encodeTree(s.Pod), err)
+		}
+		if faults := s.nearMisses(); len(faults) != 1 || !strings.HasSuffix(faults[0].Path, "sources[0].serviceAccountToken."+field) {
+			t.Errorf("%s has the faults %v", source, faults)
+		}
+	}
+}
