@@ -102,8 +102,8 @@ func mergeChange(own, before, after any) any {
 		kept, _ := own.([]any)
 		from, _ := before.([]any)
 		for i, element := range after {
-			name := pickFields(element, "name")["name"]
-			named := func(other any) bool { return name != nil && pickFields(other, "name")["name"] == name }
+			name, _ := pickFields(element, "name")["name"].(string)
+			named := func(other any) bool { return name != "" && pickFields(other, "name")["name"] == name }
 			if k, f := slices.IndexFunc(kept, named), slices.IndexFunc(from, named); k >= 0 && f >= 0 {
 				after[i] = mergeChange(kept[k], from[f], element)
 			}
