@@ -31,7 +31,7 @@ func runScriptedPods(t *testing.T, nodes int, test func(*testing.T, *servertest.
 		r.Agent.Started(nil)
 		switch r.Image {
 		case "succeeds":
-			r.Agent.SetOutput(r.Sourced["UID"])
+			r.Agent.SetTerminationMessage(r.Sourced["UID"])
 		case "fails":
 			fmt.Fprint(r.Log, "last words")
 			return errors.New("it has failed")

@@ -13,9 +13,9 @@ func TestTerminationMessageAndSysctls(t *testing.T) {
 	m.put("a", "cat /proc/sys/kernel/shm_rmid_forced > /dev/termination-log", workload.Pod{
 		Restart: workload.Never, Security: workload.Security{ReadOnlyRoot: true, Sysctls: map[string]string{"kernel.shm_rmid_forced": "1"}},
 	})
-	m.put("b", "echo last; false", workload.Pod{Restart: workload.Never, MessageFromLog: true})
-	m.equal("the message in the file", m.awaitPod("a", hasSucceeded).Exit.Output, "1\n")
-	m.equal("the message in the log", m.awaitPod("b", hasFailed).Exit.Output, "last\n")
+	m.put("b", "echo last; false", workload.Pod{Restart: workload.Never, TerminationMessageFromLog: true})
+	m.equal("the message in the file", m.awaitPod("a", hasSucceeded).Exit.TerminationMessage, "1\n")
+	m.equal("the message in the log", m.awaitPod("b", hasFailed).Exit.TerminationMessage, "last\n")
 }
 
 func TestContainerForDebugging(t *testing.T) {

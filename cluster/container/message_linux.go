@@ -12,12 +12,12 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 )
 
-// messageFile, in the directory of a run, is what the container has at workload.Pod.MessagePath.
+// messageFile, in the directory of a run, is what the container has at workload.Pod.TerminationMessagePath.
 const messageFile = "termination-log"
 
 // addMessageFile leaves the machine's directories and read-only volumes alone, since the runtime would have to make a file there.
 func (c *containerRun) addMessageFile(b *bundle) {
-	at := path.Join("/", cmp.Or(c.pod.MessagePath, "/dev/termination-log"))
+	at := path.Join("/", cmp.Or(c.pod.TerminationMessagePath, "/dev/termination-log"))
 	isInTheWay := func(m workload.Mount) bool {
 		v, _ := c.pod.Volume(m.Volume)
 		dir := path.Join("/", m.Path)

@@ -99,7 +99,7 @@ func (c *containerRun) resume(ctx context.Context) (err error) {
 	if c.record.Exit == nil || counted {
 		return errAgain
 	}
-	c.pod.Agent.SetOutput(c.record.Output)
+	c.pod.Agent.SetTerminationMessage(c.record.Output)
 	return errorOf(*c.record.Exit, c.pod.Limits["memory"])
 }
 
@@ -153,7 +153,7 @@ func (c *containerRun) conclude(o outcome) error {
 		c.record.Restarts = c.pod.Status.Restarts
 	}
 	c.record.Output = c.readMessageFile()
-	c.pod.Agent.SetOutput(c.record.Output)
+	c.pod.Agent.SetTerminationMessage(c.record.Output)
 	noted := c.record.write(c.pod.StateDir)
 	c.reach("concluded")
 	if o.Exit == nil && !o.NotStarted { // it is stuck; the next call or the pod's release tries again

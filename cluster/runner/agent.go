@@ -28,8 +28,8 @@ type Agent interface {
 	// AttachWith says how to connect to the input and output of the pod's own process. The Exec has no Command, and the function returns
 	// when that process or ctx ends. A later call replaces it. Default: nobody can attach.
 	AttachWith(attach ExecFunc)
-	// SetOutput gives the termination message of a run that has ended, for workload.Exit.Output. Its last 4 KiB are kept.
-	SetOutput(text string)
+	// SetTerminationMessage gives the termination message of a run that has ended, for workload.Exit.TerminationMessage. Its last 4 KiB are kept.
+	SetTerminationMessage(text string)
 
 	// EndsWithNode says that the pod cannot outlive the node process. Shutdown then takes it out of its services and moves it,
 	// before it closes the node. [Running.Listen] says so too.

@@ -44,8 +44,8 @@ type Container struct {
 	// does not keep the pod from finishing, and is stopped after all that started later. Only a sidecar among them has probes or hooks.
 	Sidecar bool `json:"sidecar,omitempty"`
 
-	MessageFromLog bool   `json:"messageFromLog,omitempty"`
-	MessagePath    string `json:"messagePath,omitempty"`
+	TerminationMessageFromLog bool   `json:"messageFromLog,omitempty"`
+	TerminationMessagePath    string `json:"messagePath,omitempty"`
 }
 
 // PullPolicy says when a registry is asked for an image. Default: PullAlways for the tag "latest" or none, else PullIfNotPresent.
@@ -155,7 +155,7 @@ func (p *Pod) mainContainer() Container {
 		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
 		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
 		Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup, PostStart: p.PostStart, PreStop: p.PreStop,
-		Requests: p.mainRequests(), MessagePath: p.MessagePath, MessageFromLog: p.MessageFromLog,
+		Requests: p.mainRequests(), TerminationMessagePath: p.TerminationMessagePath, TerminationMessageFromLog: p.TerminationMessageFromLog,
 	}
 }
 
@@ -177,7 +177,7 @@ func (p *Pod) mainRequests() map[string]int64 {
 
 // Only returns the pod as it would be with c as its main container, and no other.
 func (p Pod) Only(c Container) Pod {
-	p.Init, p.Containers, p.Debug, p.Requests, p.MessagePath, p.MessageFromLog = nil, nil, nil, c.Requests, c.MessagePath, c.MessageFromLog
+	p.Init, p.Containers, p.Debug, p.Requests, p.TerminationMessagePath, p.TerminationMessageFromLog = nil, nil, nil, c.Requests, c.TerminationMessagePath, c.TerminationMessageFromLog
 	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom = c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
 	p.WorkDir, p.Mounts, p.Stdin, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.TTY, c.Limits, c.Security
 	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop

@@ -124,9 +124,9 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	c.PullPolicy, c.Stdin, c.TTY = PullPolicy(o.takeString("imagePullPolicy")), o.takeBool("stdin"), o.takeBool("tty")
 	c.PostStart, c.PreStop = r.readHook(lifecycle.takeObject("postStart"), "postStart"), r.readHook(preStop, "preStop")
 	if _, isText := o.fields["terminationMessagePath"].(string); isText { // a stored row may have any value
-		c.MessagePath = o.takeString("terminationMessagePath")
+		c.TerminationMessagePath = o.takeString("terminationMessagePath")
 	}
-	if c.MessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"; c.MessageFromLog {
+	if c.TerminationMessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"; c.TerminationMessageFromLog {
 		o.dropFields("terminationMessagePolicy")
 	}
 	r.readMounts()

@@ -62,10 +62,10 @@ type Pod struct {
 	// Stdin keeps a container's input open for who attaches to it, and TTY gives it a terminal.
 	Stdin bool `json:"stdin,omitempty"`
 	TTY   bool `json:"tty,omitempty"`
-	// MessageFromLog takes the end of the log for Exit.Output if the container has failed and left nothing at MessagePath.
-	MessageFromLog bool `json:"messageFromLog,omitempty"`
-	// MessagePath is the file in a container whose content becomes Exit.Output. Default "/dev/termination-log".
-	MessagePath string `json:"messagePath,omitempty"`
+	// TerminationMessageFromLog takes the end of the log for Exit.TerminationMessage if the container has failed and left nothing at TerminationMessagePath.
+	TerminationMessageFromLog bool `json:"messageFromLog,omitempty"`
+	// TerminationMessagePath is the file in a container whose content becomes Exit.TerminationMessage. Default "/dev/termination-log".
+	TerminationMessagePath string `json:"messagePath,omitempty"`
 	// PostStart follows the start, and the probes wait for it. If it fails, the container is stopped as if it had failed.
 	PostStart *Hook `json:"postStart,omitempty"`
 	// PreStop precedes the request to stop, within Grace. Its failure changes nothing.
@@ -127,8 +127,8 @@ type Pod struct {
 	// cut off. It moves when that node is drained, forgotten or replaced. An update of its set may still replace it. A manifest says
 	// so with [AnnotationStayOnNode]. Default: it moves within Failover.
 	StayOnNode bool `json:"stayOnNode,omitempty"`
-	// Once deletes the pod when it is evicted or its node is lost, as Kubernetes does. Default: it is placed anew.
-	Once bool `json:"once,omitempty"`
+	// DeleteOnEviction deletes the pod when it is evicted or its node is lost, as Kubernetes does. Default: it is placed anew.
+	DeleteOnEviction bool `json:"once,omitempty"`
 
 	// Requests is what the pod needs of its node: "cpu" in millicores, "memory" in bytes, others in units. It and the
 	// following fields are those of [scheduler.Pod]. Without a Spread, the pods of a set prefer different nodes.
@@ -221,8 +221,8 @@ type Exit struct {
 	Reason string `json:"reason,omitempty"`
 	// Started is when the run began, to the second.
 	Started time.Time `json:"started,omitzero"`
-	// Output is the container's termination message, of at most 4 KiB: see Pod.MessagePath.
-	Output string `json:"output,omitempty"`
+	// TerminationMessage is what the container has said of its end, in at most 4 KiB: see Pod.TerminationMessagePath.
+	TerminationMessage string `json:"output,omitempty"`
 }
 
 // Restart says after which ends a pod is run again on the same node, after Pod.Backoff.

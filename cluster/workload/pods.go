@@ -218,7 +218,7 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
 		errUnusual := errors.New("it takes the whole pod")
 		err := t.updateStatusTx(tx, p.Key(), func(s *PodStatus, _ []string) error {
-			if p.Once || s.Node == "" || s.Placement != p.Status.Placement || s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
+			if p.DeleteOnEviction || s.Node == "" || s.Placement != p.Status.Placement || s.Stop != "" && s.Stop != Move || s.Phase == Succeeded || s.Phase == Failed {
 				return errUnusual
 			}
 			s.endPlacementTx(tx, p.Key(), why)
@@ -232,7 +232,7 @@ func (t *Pods) Release(ctx context.Context, p *Pod, why string, opts ...raftstor
 		if err != nil || s.Node == "" || s.Placement != p.Status.Placement {
 			return ignoreNotFound(err)
 		}
-		if s.Stop == Delete || (s.Stop == Fail || s.Stop == "" && row.Value.Once) && !row.Value.Finished() {
+		if s.Stop == Delete || (s.Stop == Fail || s.Stop == "" && row.Value.DeleteOnEviction) && !row.Value.Finished() {
 			return t.deletePodTx(tx, p.Key(), func(p *Pod) bool { return !p.Finished() || p.Origin.Kind != Job })
 		}
 		return t.raw.UpdateTx(tx, p.Key(), func(stored *Pod) error {

@@ -73,10 +73,10 @@ func keepSecondReading(stored, s *Set) {
 		return
 	}
 	then.API = APIAccess{}
-	then.Deadline, then.NoServiceLinks, then.MessagePath, then.MessageFromLog, then.Security.Sysctls = 0, false, "", false, nil
+	then.Deadline, then.NoServiceLinks, then.TerminationMessagePath, then.TerminationMessageFromLog, then.Security.Sysctls = 0, false, "", false, nil
 	for _, list := range [][]Container{then.Init, then.Containers} {
 		for i := range list {
-			list[i].MessagePath, list[i].MessageFromLog, list[i].Security.Sysctls = "", false, nil
+			list[i].TerminationMessagePath, list[i].TerminationMessageFromLog, list[i].Security.Sysctls = "", false, nil
 		}
 	}
 	if maps.Equal(diffMembers(flattenJSON(encodeTree(then)), flattenJSON(encodeTree(stored.Pod))), s.listEdits()) {

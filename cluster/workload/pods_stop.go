@@ -15,7 +15,7 @@ func (s *PodStatus) askToStop(how Stop) {
 }
 
 func (p *Pod) markEvicted(why string) {
-	if p.Status.Evicted, p.Status.Message = true, why; p.Once {
+	if p.Status.Evicted, p.Status.Message = true, why; p.DeleteOnEviction {
 		p.Status.askToStop(Delete)
 	} else {
 		p.Status.askToStop(Move)
@@ -67,7 +67,7 @@ func (p *Pod) endHeldTx(tx *raftstore.Tx) {
 // disruptionsKey is written with each eviction that a budget has allowed, so that two cannot both take its last pod.
 const disruptionsKey = Prefix + "disruptions"
 
-// DisruptTx evicts a pod within its disruption budgets, on any server. One of a set, one with Once, and one that does not run are deleted
+// DisruptTx evicts a pod within its disruption budgets, on any server. One of a set, one with DeleteOnEviction, and one that does not run are deleted
 // as by [Pods.DeleteWithinTx]; any other is rescheduled. why becomes its message.
 //
 // If a budget selects the pod, all pods of its namespace are read. A pod that the leader stops at the same moment, for an update or a
@@ -76,7 +76,7 @@ func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string,
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		runs := p.Status.Node != "" && !p.Finished()
-		if moves = runs && p.Origin.Kind == "" && !p.Once; !runs || p.Status.Stop != "" {
+		if moves = runs && p.Origin.Kind == "" && !p.DeleteOnEviction; !runs || p.Status.Stop != "" {
 			return nil
 		}
 		err := t.checkBudgetsTx(ctx, tx, p)

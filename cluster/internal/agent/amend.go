@@ -130,7 +130,7 @@ const forcedGrace = 2 * time.Second
 func (w *worker) gracePeriod(p *workload.Pod) time.Duration {
 	if row, here := w.agent.pods.Get(w.key); here && row.Value.Status.Placement == p.Status.Placement {
 		return cmp.Or(row.Value.Status.Grace, p.GracePeriod())
-	} else if p.Once {
+	} else if p.DeleteOnEviction {
 		return min(p.GracePeriod(), forcedGrace)
 	}
 	return p.GracePeriod()

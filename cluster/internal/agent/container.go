@@ -214,7 +214,7 @@ func (c *container) runOnce() (*workload.Exit, error) {
 		log.MarkEndOfRun()
 	}
 	exit := describeExit(err, failure)
-	exit.Output = run.Output(exit.Code != 0)
+	exit.TerminationMessage = run.TerminationMessage(exit.Code != 0)
 	run.End()
 	g.mu.Lock()
 	exit.Started = cmp.Or(c.status.Started, run.Since())

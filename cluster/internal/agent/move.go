@@ -50,7 +50,7 @@ func (w *worker) moveAway(ctx context.Context, p *workload.Pod, why string, note
 // can. One that is back on a node that it has left for that reason probably starts nowhere, so it stays longer.
 func (w *worker) pauseOrMove(ctx context.Context, p *workload.Pod, pause time.Duration) {
 	cfg, tried := &w.agent.cfg, &w.attempts
-	if tried.run != nil && !tried.run.IsStarting() || w.mayRun || p.Once || p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
+	if tried.run != nil && !tried.run.IsStarting() || w.mayRun || p.DeleteOnEviction || p.Origin.Kind == workload.DaemonSet || len(cfg.Volumes(p)) > 0 {
 		tried.failingSince = time.Time{}
 		retry.Sleep(ctx, pause)
 		return

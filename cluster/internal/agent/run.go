@@ -123,10 +123,10 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 		s.output.MarkEndOfRun()
 	}
 	exit = describeExit(err, s.failure)
-	exit.Started, exit.Output = cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.Output(exit.Code != 0)
+	exit.Started, exit.TerminationMessage = cmp.Or(w.currentStatus().Started, s.current.Since()), s.current.TerminationMessage(exit.Code != 0)
 	if w.group != nil && len(w.group.containers) == 1 && w.group.containers[0].record.Done {
 		own := w.group.containers[0].record.Exit // the status lists no single container
-		exit.Started, exit.Output = own.Started, own.Output
+		exit.Started, exit.TerminationMessage = own.Started, own.TerminationMessage
 	}
 	s.current.End()
 	w.setRun(nil)

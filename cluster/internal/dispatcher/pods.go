@@ -83,7 +83,7 @@ const maxTextBytes = 8 << 10 // in a status, for the pod and for each container
 func countTextBytes(s *workload.PodStatus) int {
 	count := func(message string, exit *workload.Exit) int {
 		exit = cmp.Or(exit, &workload.Exit{})
-		return len(message) + len(exit.Message) + len(exit.Reason) + len(exit.Output)
+		return len(message) + len(exit.Message) + len(exit.Reason) + len(exit.TerminationMessage)
 	}
 	n := count(s.Message, s.Exit) + len(s.Reason) + len(strings.Join(s.Unenforced, `","`))
 	for _, c := range slices.Concat(s.Containers, s.Debug) {

@@ -139,7 +139,7 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 		}
 		if hasLogin {
 			if item.Image = clipText(c.Image); exit != nil {
-				item.Exit.Output = clipText(exit.Output)
+				item.Exit.Output = clipText(exit.TerminationMessage)
 			}
 		}
 		d.Containers = append(d.Containers, item)

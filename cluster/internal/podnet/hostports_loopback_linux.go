@@ -40,6 +40,9 @@ func (p *podNamespaces) relayLoopbackPorts(all []hostPort) (err error) {
 			}},
 		})
 	}
+	if err := p.relay.Apply(context.Background(), services); err != nil {
+		return err
+	}
 	p.relayed = ports
-	return p.relay.Apply(context.Background(), services)
+	return nil
 }

@@ -113,14 +113,14 @@ func (r *Run) ContainerRunner() func(context.Context, runner.Running) error {
 // Since returns the second of Started, or else that of the call of the runner.
 func (r *Run) Since() time.Time { return time.Unix(r.since.Load(), 0).UTC() }
 
-// SetOutput is that of runner.Agent.
-func (r *Run) SetOutput(text string) { r.output.Store(&text) }
+// SetTerminationMessage is that of runner.Agent.
+func (r *Run) SetTerminationMessage(text string) { r.output.Store(&text) }
 
-// Output returns workload.Exit.Output, once the end of the run is marked in its log.
-func (r *Run) Output(failed bool) string {
+// TerminationMessage returns workload.Exit.TerminationMessage, once the end of the run is marked in its log.
+func (r *Run) TerminationMessage(failed bool) string {
 	const maxBytes, maxLogBytes = 4 << 10, 2 << 10 // as in Kubernetes
 	text := *cmp.Or(r.output.Load(), new(string))
-	if text == "" && failed && r.Pod().MessageFromLog {
+	if text == "" && failed && r.Pod().TerminationMessageFromLog {
 		text = r.log.EndOfLastRun(maxLogBytes)
 	}
 	return strings.ToValidUTF8(text[max(len(text)-maxBytes, 0):], "?")

@@ -108,11 +108,11 @@ func describeExit(exit *workload.Exit) *corev1.ContainerStateTerminated {
 		return nil
 	}
 	out := &corev1.ContainerStateTerminated{
-		ExitCode: int32(exit.Code), Reason: "Error", Message: exit.Output,
+		ExitCode: int32(exit.Code), Reason: "Error", Message: exit.TerminationMessage,
 		StartedAt: metav1.Time{Time: cmp.Or(exit.Started, exit.Time)}, FinishedAt: metav1.Time{Time: exit.Time},
 	}
 	if exit.Reason != "" {
-		out.Reason, out.Message = exit.Reason, cmp.Or(exit.Output, exit.Message)
+		out.Reason, out.Message = exit.Reason, cmp.Or(exit.TerminationMessage, exit.Message)
 	} else if exit.Code == 0 {
 		out.Reason = "Completed"
 	}

@@ -50,7 +50,7 @@ func graceOf(p *workload.Pod, how *metav1.DeleteOptions) time.Duration {
 		return time.Second
 	case seconds != nil:
 		return time.Duration(min(*seconds, math.MaxInt32)) * time.Second
-	case p.Once: // so a manifest's 0 removes it at once
+	case p.DeleteOnEviction: // so a manifest's 0 removes it at once
 		return cmp.Or(p.Status.Grace, p.GracePeriod()).Truncate(time.Second)
 	}
 	return cmp.Or(p.Status.Grace, p.GracePeriod())
@@ -77,7 +77,7 @@ func (v *view) createPod(tx *raftstore.Tx, c *kube.Change, pod *corev1.Pod) erro
 	}
 	warnOfUnread(c, unread)
 	// The reader has pinned it to that node. The scheduler is to check only what a kubelet would.
-	if p.Once = true; pod.Spec.NodeName != "" {
+	if p.DeleteOnEviction = true; pod.Spec.NodeName != "" {
 		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
 		p.Profile, p.PodAffinity, p.PodAntiAffinity, p.Spread = "", nil, nil, nil
 	}
