@@ -228,3 +228,23 @@ func TestPodPlacementAndNodes(t *testing.T) {
 		wantPodFields(t, c.Get(nodesAt), "items.#", "1")
 	})
 }
+
+func TestStdinOnceReplacesNoPodOfAnEarlierRelease(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		n, ctx := c.Node("n1"), t.Context()
+		const spec = `"spec":{"containers":[{"name":"c","image":"i","stdin":true,"stdinOnce":true}]}`
+		set := rowsMust(workload.FromManifest([]byte(`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a"},
+			"spec":{"selector":{"matchLabels":{"a":"a"}},"template":{"metadata":{"labels":{"a":"a"}},` + spec + `}}}`)))
+		if !set.Pod.StdinOnce {
+			t.Fatal("stdinOnce is not read")
+		}
+		for _, set.Pod.StdinOnce = range []bool{false, true} {
+			rowsMust(n.Sets.Put(ctx, "default/a", set))
+			rowsMust(n.Pods.Put(ctx, "default/single", set.Pod))
+			time.Sleep(5 * time.Second)
+		}
+		if rowsMust(n.Sets.Get(ctx, "default/a")).Value.Pod.StdinOnce || rowsMust(n.Pods.Get(ctx, "default/single")).Value.StdinOnce {
+			t.Error("a row has changed")
+		}
+	})
+}

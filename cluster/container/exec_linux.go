@@ -155,7 +155,7 @@ func (t *target) attach(ctx context.Context, e runner.Exec) error {
 		return errors.New("container: it takes no input, since its pod does not set Stdin")
 	}
 	_, err := t.connect(ctx, e, false, func(_, stdout, stderr *os.File) (*keeper.Call, error) {
-		return t.keeper.Attach(ctx, t.ref, stdout, stderr)
+		return t.keeper.Attach(ctx, t.ref, e.Stdin != nil, stdout, stderr)
 	})
 	return err
 }
@@ -186,7 +186,9 @@ func (t *target) connect(ctx context.Context, e runner.Exec, own bool, dial func
 	if to := cmp.Or(input, call.Input); e.Stdin != nil && to != nil {
 		go func() { // it ends with the next Read, which the contract leaves to the caller
 			_, _ = io.Copy(struct{ io.Writer }{to}, e.Stdin)
-			if input.Close(); own && call.IsTerminal {
+			if !call.IsTerminal {
+				to.Close() // without StdinOnce, others hold a container's own input open
+			} else if own {
 				_, _ = to.Write([]byte{4}) // a terminal's end of file
 			}
 		}()

@@ -126,6 +126,25 @@ func TestExecEndsWithItsProcess(t *testing.T) {
 	})
 }
 
+func TestStdinOnceEndsWithTheFirstInput(t *testing.T) {
+	onEachRuntime(t, func(m *machine) {
+		m.start()
+		m.put("a", "(while echo tick; do sleep 0.05; done) & cat; exit 5", workload.Pod{Stdin: true, StdinOnce: true})
+		m.awaitPod("a", isReady)
+		m.awaitExec("a")
+		onlooker := stalledWriter{make(chan struct{}, 1), make(chan struct{})}
+		defer close(onlooker.release)
+		go m.Exec(m.Context(), "default/a", cluster.ExecOptions{Stdout: onlooker})
+		m.await("the first output", func() bool { return len(onlooker.began) > 0 })
+		first := m.begin("a", cluster.ExecOptions{})
+		first.say("one")
+		first.expect("one")
+		first.input.Close()
+		m.equal("the exit code", m.awaitPod("a", hasFailed).Exit.Code, 5)
+		m.equal("the result", <-first.done, nil)
+	})
+}
+
 func TestAttach(t *testing.T) {
 	onEachRuntime(t, func(m *machine) {
 		m.start()

@@ -29,7 +29,7 @@ func (c *containerRun) newBundle() *bundle {
 	most := min(files.Max, 1<<20)                  // with more, programs that close each descriptor take minutes
 	b := &bundle{
 		files: map[string][]byte{},
-		plan:  keeper.Plan{Hostname: c.ownHostname(), Stdin: c.pod.Stdin, TTY: c.pod.TTY, Tethered: c.pod.AtMostOne, SharesPIDs: c.pod.HostPID || c.pod.SharePID},
+		plan:  keeper.Plan{Hostname: c.ownHostname(), Stdin: c.pod.Stdin, StdinOnce: c.pod.StdinOnce, TTY: c.pod.TTY, Tethered: c.pod.AtMostOne, SharesPIDs: c.pod.HostPID || c.pod.SharePID},
 		spec: specs.Spec{
 			Version: specVersion, Root: &specs.Root{Path: keeper.RootDir},
 			Process: &specs.Process{Terminal: c.pod.TTY, Rlimits: []specs.POSIXRlimit{{Type: "RLIMIT_NOFILE", Soft: most, Hard: most}}},

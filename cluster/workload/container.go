@@ -23,12 +23,13 @@ type Container struct {
 	EnvFrom    []EnvSource       `json:"envFrom,omitempty"`
 	WorkDir    string            `json:"workDir,omitempty"`
 	// Ports are the numbers of those among Pod.Ports that are this container's. The pod's default probe leaves them out.
-	Ports    []uint16         `json:"ports,omitempty"`
-	Mounts   []Mount          `json:"mounts,omitempty"`
-	Stdin    bool             `json:"stdin,omitempty"`
-	TTY      bool             `json:"tty,omitempty"`
-	Limits   map[string]int64 `json:"limits,omitempty"`
-	Security Security         `json:"security,omitzero"`
+	Ports     []uint16         `json:"ports,omitempty"`
+	Mounts    []Mount          `json:"mounts,omitempty"`
+	Stdin     bool             `json:"stdin,omitempty"`
+	StdinOnce bool             `json:"stdinOnce,omitempty"`
+	TTY       bool             `json:"tty,omitempty"`
+	Limits    map[string]int64 `json:"limits,omitempty"`
+	Security  Security         `json:"security,omitzero"`
 	// Requests are this container's part of Pod.Requests, which alone the scheduler counts. They set its weight for the CPU. The main
 	// container has what the sidecars and Pod.Containers leave.
 	Requests map[string]int64 `json:"requests,omitempty"`
@@ -153,7 +154,7 @@ func (p Pod) FindContainer(name string) (c Container, found bool) {
 func (p *Pod) mainContainer() Container {
 	return Container{
 		Name: p.MainName(), Image: p.Image, PullPolicy: p.PullPolicy, Command: p.Command, Args: p.Args, Env: p.Env, EnvFrom: p.EnvFrom,
-		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
+		WorkDir: p.WorkDir, Mounts: p.Mounts, Stdin: p.Stdin, StdinOnce: p.StdinOnce, TTY: p.TTY, Limits: p.Limits, Security: p.Security,
 		Readiness: p.Readiness, Liveness: p.Liveness, Startup: p.Startup, PostStart: p.PostStart, PreStop: p.PreStop,
 		Requests: p.mainRequests(), TerminationMessagePath: p.TerminationMessagePath, TerminationMessageFromLog: p.TerminationMessageFromLog,
 	}
@@ -179,7 +180,7 @@ func (p *Pod) mainRequests() map[string]int64 {
 func (p Pod) Only(c Container) Pod {
 	p.Init, p.Containers, p.Debug, p.Requests, p.TerminationMessagePath, p.TerminationMessageFromLog = nil, nil, nil, c.Requests, c.TerminationMessagePath, c.TerminationMessageFromLog
 	p.Container, p.Image, p.PullPolicy, p.Command, p.Args, p.Env, p.EnvFrom = c.Name, c.Image, c.PullPolicy, c.Command, c.Args, c.Env, c.EnvFrom
-	p.WorkDir, p.Mounts, p.Stdin, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.TTY, c.Limits, c.Security
+	p.WorkDir, p.Mounts, p.Stdin, p.StdinOnce, p.TTY, p.Limits, p.Security = c.WorkDir, c.Mounts, c.Stdin, c.StdinOnce, c.TTY, c.Limits, c.Security
 	p.Readiness, p.Liveness, p.Startup, p.PostStart, p.PreStop = c.Readiness, c.Liveness, c.Startup, c.PostStart, c.PreStop
 	return p
 }

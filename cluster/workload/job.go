@@ -228,6 +228,11 @@ func (r *plan) createJobPods(n int) {
 		if p.Restart = cmp.Or(p.Restart, Never); p.Restart == OnFailure {
 			p.Backoff = r.set.effectiveBackoff()
 		}
+		if r.set.Manifest != nil { // a CronJob's template cannot have them
+			for _, label := range jobNameLabels {
+				p.Labels[label] = cmp.Or(p.Labels[label], r.ref.Name)
+			}
+		}
 		if r.set.Indexed {
 			p.Origin.Index, p.Labels[LabelPodIndex] = index, strconv.Itoa(index)
 			p.Env = withEntry(p.Env, "JOB_COMPLETION_INDEX", strconv.Itoa(index))

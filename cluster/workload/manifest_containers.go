@@ -129,6 +129,9 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	if c.TerminationMessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"; c.TerminationMessageFromLog {
 		o.dropFields("terminationMessagePolicy")
 	}
+	if c.StdinOnce = o.fields["stdinOnce"] == true && !c.TTY; c.StdinOnce {
+		o.dropFields("stdinOnce")
+	}
 	r.readMounts()
 	o.dropFields("securityContext")
 }

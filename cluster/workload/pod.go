@@ -62,6 +62,8 @@ type Pod struct {
 	// Stdin keeps a container's input open for who attaches to it, and TTY gives it a terminal.
 	Stdin bool `json:"stdin,omitempty"`
 	TTY   bool `json:"tty,omitempty"`
+	// StdinOnce ends the input with that of the first who attaches to it, unless TTY is set. A Put that only adds it to a pod has no effect.
+	StdinOnce bool `json:"stdinOnce,omitempty"`
 	// TerminationMessageFromLog takes the end of the log for Exit.TerminationMessage if the container has failed and left nothing at TerminationMessagePath.
 	TerminationMessageFromLog bool `json:"messageFromLog,omitempty"`
 	// TerminationMessagePath is the file in a container whose content becomes Exit.TerminationMessage. Default "/dev/termination-log".

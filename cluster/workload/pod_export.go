@@ -155,7 +155,7 @@ func withHostPort(port sparse, h scheduler.HostPort) sparse {
 func (p *Pod) exportContainer(c Container) sparse {
 	o := sparse{
 		"name": c.Name, "image": c.Image, "imagePullPolicy": c.PullPolicy, "command": c.Command, "args": c.Args, "workingDir": c.WorkDir,
-		"stdin": c.Stdin, "tty": c.TTY, "terminationMessagePath": c.TerminationMessagePath, "securityContext": c.Security.exportOwn(),
+		"stdin": c.Stdin, "stdinOnce": c.StdinOnce, "tty": c.TTY, "terminationMessagePath": c.TerminationMessagePath, "securityContext": c.Security.exportOwn(),
 		"readinessProbe": p.exportProbe(c.Readiness), "livenessProbe": p.exportProbe(c.Liveness), "startupProbe": p.exportProbe(c.Startup),
 		"lifecycle": sparse{"postStart": p.exportHook(c.PostStart), "preStop": p.exportHook(c.PreStop)},
 		"resources": sparse{"requests": scheduler.Resources(c.Requests), "limits": scheduler.Resources(c.Limits)},

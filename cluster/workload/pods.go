@@ -58,6 +58,9 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 		before.Gates = p.Gates
 	}
 	changed := !bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p))
+	if changed && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(withoutStdinOnce(*p))) {
+		changed, *p = false, withoutStdinOnce(*p)
+	}
 	if before.Container = p.Container; changed && old.Container == "" && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p)) {
 		changed, p.Container = false, "" // earlier releases did not read that name from a manifest
 	}

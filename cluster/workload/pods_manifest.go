@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"maps"
+	"slices"
 
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -72,6 +73,7 @@ func keepSecondReading(stored, s *Set) {
 	if stored == nil || s == nil || s.writtenHash() == "" || !bytes.Equal(stored.Manifest, s.Manifest) || json.Unmarshal(s.converted.pod, &then) != nil {
 		return
 	}
+	then = withoutStdinOnce(then)
 	then.API = APIAccess{}
 	then.Deadline, then.NoServiceLinks, then.TerminationMessagePath, then.TerminationMessageFromLog, then.Security.Sysctls = 0, false, "", false, nil
 	for _, list := range [][]Container{then.Init, then.Containers} {
@@ -82,4 +84,15 @@ func keepSecondReading(stored, s *Set) {
 	if maps.Equal(diffMembers(flattenJSON(encodeTree(then)), flattenJSON(encodeTree(stored.Pod))), s.listEdits()) {
 		s.Pod = stored.Pod
 	}
+}
+
+// withoutStdinOnce returns a pod as the releases without that field have read it.
+func withoutStdinOnce(p Pod) Pod {
+	p.StdinOnce, p.Init, p.Containers = false, slices.Clone(p.Init), slices.Clone(p.Containers)
+	for _, list := range [][]Container{p.Init, p.Containers} {
+		for i := range list {
+			list[i].StdinOnce = false
+		}
+	}
+	return p
 }

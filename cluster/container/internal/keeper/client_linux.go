@@ -286,9 +286,9 @@ func (c *Client) Exec(ctx context.Context, ref Ref, process string, tty bool, st
 	return c.call(ctx, message{Op: opExec, Ref: ref, Process: process, TTY: tty, files: files{fileStdin: stdin, fileStdout: stdout, fileStderr: stderr}})
 }
 
-// Attach has the run's output copied to pipes, which may be nil.
-func (c *Client) Attach(ctx context.Context, ref Ref, stdout, stderr *os.File) (*Call, error) {
-	return c.call(ctx, message{Op: opAttach, Ref: ref, files: files{fileStdout: stdout, fileStderr: stderr}})
+// Attach has the run's output copied to pipes, which may be nil. With Plan.StdinOnce, only the first who writes gets the Input.
+func (c *Client) Attach(ctx context.Context, ref Ref, writes bool, stdout, stderr *os.File) (*Call, error) {
+	return c.call(ctx, message{Op: opAttach, Ref: ref, Writes: writes, files: files{fileStdout: stdout, fileStderr: stderr}})
 }
 
 // Remove kills a run, and removes all of it.

@@ -67,6 +67,7 @@ type Plan struct {
 	SharesPIDs bool        `json:"sharesPIDs,omitempty"` // so its other processes do not end with the first
 	PIDsOf     string      `json:"pidsOf,omitempty"`     // another run of the pod, whose PID namespace is "pid" in MountsDir
 	Stdin      bool        `json:"stdin,omitempty"`
+	StdinOnce  bool        `json:"stdinOnce,omitempty"`
 	TTY        bool        `json:"tty,omitempty"`
 	StopSignal string      `json:"stopSignal,omitempty"`
 	Tethered   bool        `json:"tethered,omitempty"` // it is killed at its deadline, and when its Watch ends

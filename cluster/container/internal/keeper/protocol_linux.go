@@ -52,6 +52,7 @@ type message struct {
 	Deadline Deadline        `json:"deadline,omitempty"`
 	Process  string          `json:"process,omitempty"` // of exec: the name of its description in the run's directory
 	TTY      bool            `json:"tty,omitempty"`
+	Writes   bool            `json:"writes,omitempty"`  // of attach: the client has input
 	Rotation podlog.Rotation `json:"rotation,omitzero"` // of fileLog
 	Event    Event           `json:"event,omitzero"`
 	Names    []string        `json:"files,omitempty"`

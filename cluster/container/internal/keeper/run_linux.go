@@ -140,6 +140,14 @@ func (r *run) create() (err error) {
 	if err := r.openFIFOs(); err != nil {
 		return err
 	}
+	if r.plan.StdinOnce && stdio[fileStdin] != nil { // with both ends it would never see the end
+		fd, err := unix.Open(r.path(fileStdin), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		stdio[fileStdin].Close()
+		stdio[fileStdin] = os.NewFile(uintptr(fd), fileStdin)
+	}
 	var terminal *os.File
 	if r.process, terminal, err = r.spawn(r.doomed, stdio, r.plan.TTY, "create", "--bundle", r.dir); terminal != nil {
 		r.streams.setInput(fileTerminal, terminal)
@@ -152,7 +160,7 @@ func (r *run) fifos() []string {
 	switch {
 	case r.plan.TTY:
 		return nil
-	case r.plan.Stdin:
+	case r.plan.Stdin && (!r.plan.StdinOnce || !r.adopted): // otherwise it has ended with the earlier keeper
 		return []string{fileStdout, fileStderr, fileStdin}
 	}
 	return []string{fileStdout, fileStderr}

@@ -297,7 +297,17 @@ func (s *server) serveAttach(c *net.UnixConn, m message) error {
 			return err
 		}
 	}
-	defer r.streams.attach(m.files, func(input files) { _ = send(c, message{Event: Event{PID: r.process.pid}, files: input}) })()
+	defer r.streams.attach(m.files, func(input files) {
+		if r.plan.StdinOnce && input[fileStdin] != nil {
+			handed := files{}
+			defer handed.close()
+			if m.Writes {
+				handed[fileStdin] = input.take(fileStdin)
+			}
+			input = handed
+		}
+		_ = send(c, message{Event: Event{PID: r.process.pid}, files: input})
+	})()
 	select {
 	case <-r.over:
 	case <-whileConnected(c).Done():
