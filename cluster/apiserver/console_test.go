@@ -198,6 +198,7 @@ func TestConsoleInChromium(t *testing.T) {
 	act("scale")
 	act("restart")
 	b.AwaitText("main", "Complete", "Revision 4", "2/2 ready")
+	b.AwaitText("#events", "Deployment default/web", "Scaled up replica set", "pod default/web-")
 
 	t.Log("a drain waits for a budget")
 	const budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets"

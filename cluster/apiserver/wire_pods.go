@@ -7,6 +7,7 @@ import (
 
 func (w *wiring) wirePods() error {
 	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods)
+	w.registry.Validate = append(w.registry.Validate, podview.WarnOfSelectors)
 	w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
 	return nil
 }
