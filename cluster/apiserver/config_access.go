@@ -20,6 +20,9 @@ type Limits struct {
 	Streams  int // watches, logs and connections to pods at one time. Default 1,000
 	// AnonymousRate is the Rate for each address, once for health checks and once for requests without valid credentials. Default 50.
 	AnonymousRate int
+	// AnonymousConnections is how many connections to Config.Listen each address may have that have not yet had a request with valid
+	// credentials. One more closes the oldest. Default 512.
+	AnonymousConnections int
 }
 
 func (cfg *Config) checkAccess(errs *validation.FieldErrors) {
@@ -32,6 +35,7 @@ func (cfg *Config) checkAccess(errs *validation.FieldErrors) {
 	check("Requests", &cfg.Limits.Requests, 100)
 	check("Streams", &cfg.Limits.Streams, 1000)
 	check("AnonymousRate", &cfg.Limits.AnonymousRate, 50)
+	check("AnonymousConnections", &cfg.Limits.AnonymousConnections, 512)
 	cfg.Hosts = slices.Clone(cfg.Hosts)
 	for i, host := range cfg.Hosts {
 		if _, err := netip.ParseAddr(host); err != nil && len(kubevalidation.IsDNS1123Subdomain(strings.ToLower(host))) > 0 {

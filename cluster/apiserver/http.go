@@ -17,6 +17,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/ratelimit"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -38,15 +39,18 @@ func (w *wiring) openListener() (err error) {
 func (w *wiring) serveListener() {
 	var connections sync.WaitGroup
 	defer connections.Wait()
+	strangers := &ratelimit.Connections{Max: w.cfg.Limits.AnonymousConnections}
 	server := &http.Server{
 		Handler: w, TLSConfig: w.tls, ReadHeaderTimeout: 30 * time.Second, IdleTimeout: 90 * time.Second, MaxHeaderBytes: 256 << 10,
 		HTTP2:       &http.HTTP2Config{MaxConcurrentStreams: 1000, SendPingTimeout: 2 * time.Minute, WriteByteTimeout: requestTimeout},
 		ErrorLog:    slog.NewLogLogger(w.cfg.Logger.Handler(), slog.LevelDebug), // anybody can fail a handshake
 		BaseContext: func(net.Listener) context.Context { return w.life },
-		ConnState: func(_ net.Conn, s http.ConnState) {
+		ConnContext: strangers.Add,
+		ConnState: func(c net.Conn, s http.ConnState) {
 			if s == http.StateNew {
 				connections.Add(1)
 			} else if s == http.StateClosed || s == http.StateHijacked {
+				strangers.Remove(c)
 				connections.Done()
 			}
 		},
@@ -126,12 +130,18 @@ func (w *wiring) routeRequest(out http.ResponseWriter, r *http.Request, q *kube.
 	if w.routes[first] == nil {
 		return kube.ErrNoRoute
 	}
-	if q.Resource != "" {
-		if err := w.waitReady(r.Context()); err != nil {
-			return err
+	serve := func(out http.ResponseWriter, r *http.Request, q *kube.Request) error {
+		if q.Resource != "" {
+			if err := w.waitReady(r.Context()); err != nil {
+				return err
+			}
 		}
+		return w.routes[first](out, r, q)
 	}
-	return w.routes[first](out, r, q)
+	if q.Verb == "watch" {
+		return w.watchWhileInTouch(out, r, q, serve)
+	}
+	return serve(out, r, q)
 }
 
 // requests counts them, and lets Close wait for those that came through Server.Handler or have taken their connection over.

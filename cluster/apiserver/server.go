@@ -53,7 +53,7 @@ func (s *Server) Addr() netip.AddrPort { return s.addr }
 func (s *Server) Handler() http.Handler { return s.wiring }
 
 // WaitReady waits until the server has caught up with the cluster, and that has what each has from its start: the default namespaces,
-// roles and so on. Errors: ctx's, and why the server stopped.
+// roles and so on, as far as there is room for them. Errors: ctx's, and why the server stopped.
 func (s *Server) WaitReady(ctx context.Context) error { return s.wiring.waitReady(ctx) }
 
 // Close ends all requests, and waits for them. The node goes on. It may be called any number of times.

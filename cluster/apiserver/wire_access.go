@@ -3,6 +3,7 @@ package apiserver
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -42,8 +43,12 @@ func (w *wiring) wireAccess() error {
 	w.controllers["certificates"] = signer.SignApproved
 
 	forPods := w.wireAccounts()
-	w.preparations = append(slices.Insert(w.preparations, 0, w.ensureAuthority), func(ctx context.Context) error { // a new namespace needs the authority
-		rev, err := store.Update(ctx, func(tx *raftstore.Tx) error { return cmp.Or(roles.PutDefaultsTx(tx), forPods.PutServiceTx(tx)) })
+	w.preparations = slices.Insert(w.preparations, 0, w.ensureAuthority)
+	w.defaults = append(w.defaults, func(ctx context.Context) error {
+		if _, err := store.Update(ctx, forPods.PutServiceTx); err != nil {
+			w.logFailure("the API's service", err) // its controller goes on trying
+		}
+		rev, err := store.Update(ctx, roles.PutDefaultsTx)
 		return cmp.Or(err, store.WaitRevision(ctx, rev))
 	})
 	return nil
@@ -70,12 +75,20 @@ func (w *wiring) wireAccounts() *accounts.Accounts {
 	return a
 }
 
-// ensureAuthority waits for the node's row, by which the others give it the key of Secrets.
+// ensureAuthority waits for the node's row, by which the others give it the key of Secrets. A node that restarts with a full store
+// cannot write its row, but has the key.
 func (w *wiring) ensureAuthority(ctx context.Context) error {
-	if err := w.node.WaitReady(ctx); err != nil {
-		return err
+	for {
+		brief, cancel := context.WithTimeout(ctx, w.node.Config().Failover/4)
+		err := w.node.WaitReady(brief)
+		if cancel(); err == nil {
+			return w.issuer.Ensure(ctx)
+		} else if !errors.Is(err, context.DeadlineExceeded) {
+			return err
+		} else if _, err := w.issuer.Current(ctx); err == nil {
+			return nil
+		}
 	}
-	return w.issuer.Ensure(ctx)
 }
 
 func (w *wiring) askApplication(r *http.Request) (*kube.User, error) {

@@ -14,7 +14,7 @@ import (
 func (w *wiring) wireControllers() error {
 	r, store := w.registry, w.node.Store
 	spaces := namespaces.Install(r, w.types.Kind("", "Namespace"))
-	w.preparations = slices.Insert(w.preparations, 1, spaces.CreateDefaults) // the others put objects into them
+	w.defaults = slices.Insert(w.defaults, 0, spaces.CreateDefaults) // the others put objects into them
 	w.controllers["deleted namespaces"] = spaces.EmptyDeleted
 	w.controllers["implied namespaces"] = func(ctx context.Context) error { return spaces.CreateImplied(ctx, store, w.namespacedPrefixes()) }
 	w.controllers["quotas"] = quota.Install(r, w.types.Kind("", "ResourceQuota"), w.node.Quotas).Count

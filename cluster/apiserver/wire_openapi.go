@@ -22,7 +22,7 @@ func (w *wiring) wireOpenAPI() error {
 		}
 	}
 	w.routes["openapi"] = (&openapi.Server{Catalog: w.registry.Catalog}).Serve
-	w.preparations = append(w.preparations, w.publishServiceRanges)
+	w.defaults = append(w.defaults, w.publishServiceRanges)
 	return nil
 }
 

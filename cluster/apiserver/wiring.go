@@ -51,6 +51,7 @@ type wiring struct {
 
 	// Each of these is repeated after a failure.
 	preparations []func(context.Context) error // once on each server, in order, before it is ready
+	defaults     []func(context.Context) error // the same, after those; but the server does not wait for room in the store
 	loops        loops                         // on each server
 	controllers  loops                         // on one server
 
@@ -58,13 +59,15 @@ type wiring struct {
 	ready    chan struct{}
 	requests requests
 	leading  atomic.Bool
+	inTouch  atomic.Pointer[period] // with the majority
 }
 
 func newWiring(cfg Config) *wiring {
 	w := &wiring{cfg: cfg, node: cfg.Node, types: builtin.NewCatalog(), controllers: loops{}, ready: make(chan struct{})}
 	w.life, w.cancel = context.WithCancelCause(context.Background())
 	w.registry = &registry.Registry{Store: storage.New(w.node.Store), Catalog: func(context.Context) (kube.Catalog, error) { return w.types, nil }}
-	w.loops = loops{"history": w.registry.Follow, "caches": w.registry.DropIdle, "election": w.leadControllers}
+	w.loops = loops{"history": w.registry.Follow, "caches": w.registry.DropIdle, "election": w.leadControllers, "majority": w.followMajority}
+	w.inTouch.Store(newPeriod())
 	w.preparations = append(w.preparations, w.registry.Sync)
 	api := &rest.Server{Registry: w.registry, Authorize: func(ctx context.Context, q *kube.Request) error { return w.authorize(ctx, q) }}
 	w.routes = map[string]kube.Handler{"api": api.Serve, "apis": api.Serve, "version": serveVersion, "healthz": serveLiveness, "livez": serveLiveness, "readyz": w.serveReadiness}
@@ -124,17 +127,21 @@ func (w *wiring) logFailure(part string, err error) {
 }
 
 func (w *wiring) prepareCluster() {
-	for _, prepare := range w.preparations {
+	markReady := sync.OnceFunc(func() { close(w.ready) })
+	for i, prepare := range slices.Concat(w.preparations, w.defaults) {
 		for pause := (retry.Backoff{First: 20 * time.Millisecond, Max: maxBackoff}); ; {
 			err := retry.CatchPanic(func() error { return prepare(w.life) })
 			if err == nil {
 				break
-			} else if w.logFailure("start", err); !retry.Sleep(w.life, pause.Next()) {
+			} else if i >= len(w.preparations) && kube.StatusOf(err).Code == http.StatusInsufficientStorage {
+				markReady() // for the deletions that make room
+			}
+			if w.logFailure("start", err); !retry.Sleep(w.life, pause.Next()) {
 				return
 			}
 		}
 	}
-	close(w.ready)
+	markReady()
 }
 
 // leadControllers has an election of its own, since the cluster's leader may have no API server.

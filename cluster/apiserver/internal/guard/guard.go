@@ -52,6 +52,7 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 			return g.Audit.Serve(w, r, q, kube.User{}, func(http.ResponseWriter, *http.Request, *kube.Request) error { return err })
 		})
 	}
+	ratelimit.TrustConnection(r.Context())
 	p := &pass{Guard: g, credential: credential, next: next}
 	if q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user); !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
 		p.needed = append(p.needed, new(*q))

@@ -5,13 +5,13 @@ import (
 	"slices"
 )
 
-// maxDepth is far below the limit of JSON's decoders, which an object would otherwise exceed within its row or a list.
-const maxDepth = 500
+// MaxDepth is far below the limit of JSON's decoders, which an object would otherwise exceed within its row or a list.
+const MaxDepth = 500
 
 // CheckDepth is for each object from outside.
 func CheckDepth(members map[string]any) error {
-	if isDeeperThan(members, maxDepth) {
-		return fmt.Errorf("it has more than %d levels", maxDepth)
+	if isDeeperThan(members, MaxDepth) {
+		return fmt.Errorf("it has more than %d levels", MaxDepth)
 	}
 	return nil
 }

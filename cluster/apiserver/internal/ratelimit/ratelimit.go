@@ -72,8 +72,10 @@ func (l *Limiter) findClient(who string) *client {
 }
 
 // Origin names a client by its address. With IPv6 one machine has a whole /64.
-func Origin(r *http.Request) string {
-	from, _ := netip.ParseAddrPort(r.RemoteAddr) // all others count as one
+func Origin(r *http.Request) string { return originOf(r.RemoteAddr) }
+
+func originOf(remote string) string {
+	from, _ := netip.ParseAddrPort(remote) // all others count as one
 	if addr := from.Addr().Unmap(); !addr.Is6() {
 		return addr.String()
 	}

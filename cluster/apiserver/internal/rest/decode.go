@@ -9,6 +9,7 @@ import (
 	"io"
 	"mime"
 	"net/http"
+	"reflect"
 	"strings"
 
 	goyaml "go.yaml.in/yaml/v2"
@@ -75,6 +76,8 @@ func decodeJSON(data []byte) (o *kube.Object, complaints []string, _ error) {
 	}
 	if err == nil && o.Object == nil {
 		err = errors.New("it is no object")
+	} else if err == nil && countItems(o.Object) > maxItems {
+		err = errTooManyItems
 	} else if err == nil {
 		err = kube.CheckDepth(o.Object)
 	}
@@ -125,6 +128,8 @@ func decodeProtobuf(data []byte, into runtime.Object) (*kube.Object, error) {
 	message, isMessage := into.(interface{ Unmarshal([]byte) error })
 	if data, found := bytes.CutPrefix(data, []byte("k8s\x00")); !found || !isMessage || envelope.Unmarshal(data) != nil {
 		return nil, errors.New("it is not Kubernetes' protobuf")
+	} else if err := new(messageCount).add(envelope.Raw, reflect.TypeOf(into).Elem(), 0); err != nil {
+		return nil, err
 	} else if err := message.Unmarshal(envelope.Raw); err != nil {
 		return nil, err
 	}
@@ -153,6 +158,9 @@ func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
 func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string) error {
 	if apiVersion := t.GroupVersion().String(); cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion && t == c.t {
 		return badRequest("the body is a %.80s of %.80s; must be a %s of %s", o.GetKind(), o.GetAPIVersion(), t.Kind, apiVersion)
+	}
+	if countItems(o.Object) > maxItems { // after a patch
+		return badRequest("the object cannot be decoded: %v", errTooManyItems)
 	}
 	o.SetGroupVersionKind(t.GroupVersionKind)
 	complaints, err := t.Normalize(o)

@@ -1,0 +1,50 @@
+package apiserver
+
+import (
+	"context"
+	"net/http"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/internal/retry"
+)
+
+// followMajority ends w.inTouch when the replica has known no leader for about Failover, and renews it afterwards. It asks no other node.
+func (w *wiring) followMajority(ctx context.Context) error {
+	const looks = 4
+	for missed := 0; retry.Sleep(ctx, w.node.Config().Failover/looks); {
+		if s := w.node.Store.Stats(); s.Leader != "" || s.DiskFull { // that is the only voter
+			if missed = 0; w.inTouch.Load().ctx.Err() != nil {
+				w.inTouch.Store(newPeriod())
+			}
+		} else if missed++; missed >= looks {
+			w.inTouch.Load().end()
+		}
+	}
+	return nil
+}
+
+type period struct {
+	ctx context.Context
+	end context.CancelFunc
+}
+
+func newPeriod() *period {
+	ctx, end := context.WithCancel(context.Background())
+	return &period{ctx, end}
+}
+
+// watchWhileInTouch keeps a client from taking the silence of a server that is cut off for that of the cluster.
+func (w *wiring) watchWhileInTouch(out http.ResponseWriter, r *http.Request, q *kube.Request, next kube.Handler) error {
+	inTouch := w.inTouch.Load().ctx
+	if inTouch.Err() != nil {
+		out.Header().Set("Connection", "close") // also with HTTP/2; only a new one can lead to another server
+		out.Header().Set("Retry-After", "1")
+		return apierrors.NewServiceUnavailable("this server is cut off from the majority")
+	}
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	defer context.AfterFunc(inTouch, cancel)()
+	return next(out, r.WithContext(ctx), q)
+}
