@@ -147,3 +147,20 @@ func TestQuotaHoldsAgainstConcurrentCreationsAndSets(t *testing.T) {
 		c.Await(appsNS+"deployments/web", "status.readyReplicas", "5")
 	})
 }
+
+func TestNamespaceWaitsForThePodsOfARowThatIsNotServed(t *testing.T) {
+	owner, cfg := workload.Owner[int]{Prefix: "/own/", Set: func(n int) (workload.Set, error) { return workload.Set{Replicas: n}, nil }}, servertest.Config{}
+	cfg.Cluster.Node.Controllers = []workload.Controller{owner}
+	servertest.Run(t, cfg, func(t *testing.T, c *servertest.Cluster) {
+		const shop = "/api/v1/namespaces/shop"
+		rows := owner.Table(c.Node("n1").Store)
+		rows.Put(t.Context(), "shop/a", 1)
+		c.Await(shop, "status.phase", "Active")
+		uid := c.Await(shop+"/pods", "items.#", "1").At("items.0.metadata.uid")
+		c.Do("DELETE", shop, "")
+		time.Sleep(time.Second)
+		wantAt(t, c.Get(shop+"/pods"), "items.0.metadata.uid", uid)
+		rows.Delete(t.Context(), "shop/a")
+		c.Await(shop, "code", "404")
+	})
+}

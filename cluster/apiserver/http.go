@@ -100,7 +100,7 @@ func (w *wiring) serveRequest(out http.ResponseWriter, r *http.Request, q *kube.
 			defer cutOffWhenLate(w.life, out, math.MaxInt64)()
 		}
 	} else {
-		ctx, cancel = context.WithTimeout(ctx, requestTimeout)
+		ctx, cancel = context.WithTimeout(ctx, w.chooseTimeout())
 		defer cancel()
 		defer cutOffWhenLate(w.life, out, requestTimeout+5*time.Second)()
 	}

@@ -105,7 +105,17 @@ func TestKindOfAnOwner(t *testing.T) {
 		if _, err := matches.Wait(t.Context(), "cup/first"); err != nil {
 			t.Fatal(err)
 		}
+		const first, cupPods = "/apis/game.example/v1/namespaces/cup/matches/first", "/api/v1/namespaces/cup/pods"
+		c.Refused(403, "cannot outlive", "DELETE", first, "propagationPolicy: Orphan")
+		held, before := c.Do("MERGE", first, "metadata: {finalizers: [game.example/save]}"), c.Get(cupPods)
+		wantAt(t, before, "items.0.metadata.ownerReferences.0.kind", "Match", "items.0.metadata.ownerReferences.0.uid", string(held.GetUID()))
 		c.Do("DELETE", "/api/v1/namespaces/cup", "")
+		for _, ev := range c.Watch(cupPods + "?resourceVersion=" + before.GetResourceVersion()) {
+			if ev.At("type") == "ADDED" {
+				t.Fatal("a deleted match gets new pods")
+			}
+		}
+		c.Do("MERGE", first, "metadata: {finalizers: null}")
 		c.Await("/apis/game.example/v1/matches", "items.#", "1")
 	})
 }

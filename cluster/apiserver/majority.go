@@ -3,6 +3,7 @@ package apiserver
 import (
 	"context"
 	"net/http"
+	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
@@ -23,6 +24,14 @@ func (w *wiring) followMajority(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// chooseTimeout spares a client the wait for a majority that has long been missing.
+func (w *wiring) chooseTimeout() time.Duration {
+	if w.inTouch.Load().ctx.Err() != nil && w.node.Store.Stats().Leader == "" {
+		return 5 * time.Second
+	}
+	return requestTimeout
 }
 
 type period struct {

@@ -1,6 +1,8 @@
 package apiserver_test
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"slices"
@@ -15,6 +17,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/servertest"
 	"github.com/clusterparts/clusterparts/cluster/state"
+	"github.com/clusterparts/clusterparts/internal/memnet"
 )
 
 func TestWritesAreConditional(t *testing.T) {
@@ -184,7 +187,7 @@ func TestServerWithoutMajorityServesOnlyWhatMayBeStale(t *testing.T) {
 		c.Partition("n1")
 		time.Sleep(10 * time.Second)
 		c.Clients[1].Do("DELETE", leasesNS+"/a", "")
-		c.Refused(504, "", "GET", leasesNS+"/a", "")
+		c.Refused(503, "no majority", "GET", leasesNS+"/a", "")
 		c.Refused(503, "not ready", "GET", "/readyz", "")
 		c.Get(leasesNS + "/a?resourceVersion=0")
 		c.Heal()
@@ -211,6 +214,32 @@ func TestLikeObjectsGetTheirOwnManagedFields(t *testing.T) {
 			body := "{metadata: {generateName: a}, spec: {" + spec + "}}"
 			want := c.Do("POST", fmt.Sprint(coreNS, "services?fieldManager=fresh", i), body).At("metadata.managedFields")
 			wantAt(t, c.Do("POST", coreNS+"services?fieldManager=same", body), "metadata.managedFields", strings.Replace(want, fmt.Sprint("fresh", i), "same", 1))
+		}
+	})
+}
+
+func TestCertificateOutlastsARestartWithoutMajority(t *testing.T) {
+	servertest.Run(t, servertest.Config{Cluster: cluster.LocalConfig{Nodes: 3}}, func(t *testing.T, c *servertest.Cluster) {
+		network, roots := memnet.New(memnet.Config{}), x509.NewCertPool()
+		defer network.Close()
+		ca, _ := c.Server.CA(t.Context())
+		roots.AppendCertsFromPEM(ca)
+		for range 2 {
+			host := network.Host("api")
+			server, err := apiserver.Open(apiserver.Config{Node: c.Node("n1"), Listen: host.Addr().String() + ":0", Network: host})
+			if err != nil {
+				t.Fatal(err)
+			}
+			raw, _ := host.DialContext(t.Context(), "tcp", server.Addr().String())
+			if err := tls.Client(raw, &tls.Config{RootCAs: roots, ServerName: "localhost"}).Handshake(); err != nil {
+				t.Error(err)
+			}
+			raw.Close()
+			server.Close()
+			for _, node := range c.Nodes() {
+				node.Close()
+			}
+			c.Start("n1")
 		}
 	})
 }

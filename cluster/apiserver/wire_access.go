@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"net/netip"
+	"path/filepath"
 	"slices"
 
 	"github.com/clusterparts/clusterparts/cluster"
@@ -33,7 +34,7 @@ func (w *wiring) wireAccess() error {
 		Users:     &ratelimit.Limiter{Rate: limits.Rate, Requests: limits.Requests, Streams: limits.Streams},
 		Strangers: &ratelimit.Limiter{Rate: limits.AnonymousRate, Requests: -1, Streams: -1},
 	}
-	w.tls, w.guard, w.authorize = w.issuer.ServerTLS(w.listHosts), g.Serve, roles.Authorize
+	w.tls, w.guard, w.authorize = w.issuer.ServerTLS(filepath.Join(w.node.Config().Dir, "apiserver.pem"), w.listHosts), g.Serve, roles.Authorize
 	r.Validate = append(r.Validate, audit.NameObject, roles.RefuseEscalation)
 	w.controllers["aggregated roles"] = func(ctx context.Context) error { return roles.AggregateRoles(ctx, store) }
 

@@ -1,12 +1,20 @@
 package apiserver
 
 import (
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodeview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 )
 
 func (w *wiring) wirePods() error {
-	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods)
+	owners := map[string]schema.GroupVersionKind{}
+	for _, k := range w.cfg.Kinds {
+		if k.rows != nil {
+			owners[k.rows.Prefix] = k.namedType().GroupVersionKind
+		}
+	}
+	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods, owners)
 	w.registry.Validate = append(w.registry.Validate, podview.WarnOfSelectors)
 	w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
 	return nil

@@ -48,9 +48,11 @@ func explainError(err error) error {
 		return NewError(http.StatusConflict, metav1.StatusReasonConflict, "%v", err)
 	case errors.Is(err, raftstore.ErrNotFound):
 		return NewError(http.StatusNotFound, metav1.StatusReasonNotFound, "%v", err)
+	case errors.Is(err, raftstore.ErrNoLeader) && !errors.Is(err, raftstore.ErrUnknownOutcome):
+		return apierrors.NewServiceUnavailable("this server reaches no majority of the cluster's servers")
 	case errors.Is(err, raftstore.ErrUnknownOutcome), errors.Is(err, context.DeadlineExceeded):
 		return apierrors.NewTimeoutError(err.Error(), 0)
-	case errors.Is(err, raftstore.ErrNoLeader), errors.Is(err, clusterparts.ErrClosed), errors.Is(err, context.Canceled):
+	case errors.Is(err, clusterparts.ErrClosed), errors.Is(err, context.Canceled):
 		return apierrors.NewServiceUnavailable(err.Error())
 	case errors.As(err, new(*clusterparts.FieldError)):
 		return apierrors.NewBadRequest(err.Error())

@@ -134,6 +134,9 @@ func (t *Type) Convert(ctx context.Context, entries ...*Entry) ([]*Entry, error)
 	return converted, nil
 }
 
+// UnservedOwner is the kind of a pod's owner that is a row of the application's, and no object.
+var UnservedOwner = schema.GroupVersionKind{Group: "clusterparts.github.io", Version: "v1", Kind: "Row"}
+
 // Catalog has the types that are served at one time. The preferred version of a resource comes before its others.
 type Catalog []*Type
 

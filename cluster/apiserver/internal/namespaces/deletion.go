@@ -11,6 +11,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
@@ -106,8 +107,9 @@ func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *ku
 		return err
 	}
 	return registry.ForEach(all, func(e *kube.Entry) (err error) {
-		isGone := false
-		if e.Meta.DeletionTimestamp == nil {
+		isGone, owner := false, cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{})
+		wouldReturn := stageOf(t) == pods && schema.FromAPIVersionAndKind(owner.APIVersion, owner.Kind) == kube.UnservedOwner
+		if e.Meta.DeletionTimestamp == nil && !wouldReturn {
 			_, isGone, err = n.registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, *metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
 		}
 		if !isGone {

@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,8 @@ const servingTTL = 30 * 24 * time.Hour
 type serving struct {
 	keys  *Keys
 	hosts func(context.Context) []string
+	// file has the last certificate with its key. After a restart the replica may lack the authority until there is a majority.
+	file string
 	// standIn lets probes through while the server has no authority. Nobody trusts it.
 	standIn func() (*Authority, error)
 	last    atomic.Pointer[issued]
@@ -32,8 +35,8 @@ type issued struct {
 
 // ServerTLS returns a configuration whose certificate is made anew, in a handshake, once a third of its life is over or the authority or
 // the hosts have changed. It asks for a client's certificate, and leaves its verification to the handler.
-func (k *Keys) ServerTLS(hosts func(context.Context) []string) *tls.Config {
-	s := &serving{keys: k, hosts: hosts, standIn: sync.OnceValues(func() (*Authority, error) {
+func (k *Keys) ServerTLS(file string, hosts func(context.Context) []string) *tls.Config {
+	s := &serving{keys: k, file: file, hosts: hosts, standIn: sync.OnceValues(func() (*Authority, error) {
 		data, err := generateAuthority()
 		if err != nil {
 			return nil, err
@@ -45,15 +48,24 @@ func (k *Keys) ServerTLS(hosts func(context.Context) []string) *tls.Config {
 
 func (s *serving) configureHandshake(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	a, err := s.keys.Current(hello.Context())
-	if err != nil {
-		if a, err = s.standIn(); err != nil {
-			return nil, err
-		}
+	if err == nil {
+		return s.ensureCertificate(a, s.hosts(hello.Context()), s.file)
+	} else if pair, err := tls.LoadX509KeyPair(s.file, s.file); err == nil {
+		return newServerConfig(pair, nil), nil
+	} else if a, err = s.standIn(); err != nil {
+		return nil, err
 	}
-	return s.ensureCertificate(a, s.hosts(hello.Context()))
+	return s.ensureCertificate(a, s.hosts(hello.Context()), "")
 }
 
-func (s *serving) ensureCertificate(a *Authority, hosts []string) (*tls.Config, error) {
+func newServerConfig(pair tls.Certificate, clients *x509.CertPool) *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"},
+		ClientAuth: tls.RequestClientCert, ClientCAs: clients, // so a browser offers none of its own
+	}
+}
+
+func (s *serving) ensureCertificate(a *Authority, hosts []string, saveAs string) (*tls.Config, error) {
 	last := s.last.Load()
 	if last != nil && last.by == a && slices.Equal(last.hosts, hosts) && time.Since(last.at) >= 0 && time.Since(last.at) < servingTTL/3 {
 		return last.config, nil
@@ -71,10 +83,10 @@ func (s *serving) ensureCertificate(a *Authority, hosts []string) (*tls.Config, 
 	if err = cmp.Or(err, pairErr); err != nil {
 		return nil, err
 	}
-	config := &tls.Config{
-		MinVersion: tls.VersionTLS12, Certificates: []tls.Certificate{pair}, NextProtos: []string{"h2", "http/1.1"},
-		ClientAuth: tls.RequestClientCert, ClientCAs: a.Pool, // so a browser offers none of its own
+	if saveAs != "" {
+		_ = os.WriteFile(saveAs, slices.Concat(cert, key), 0o600) // without it, or with half of it, there is the stand-in
 	}
+	config := newServerConfig(pair, a.Pool)
 	s.last.Store(&issued{a, hosts, time.Now().Round(0), config})
 	return config, nil
 }

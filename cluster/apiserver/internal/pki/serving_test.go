@@ -18,7 +18,7 @@ func TestTheServingCertificateIsRenewed(t *testing.T) {
 		s, serials := &serving{}, map[string]bool{}
 		for day := range 60 {
 			host := []string{"api.example", "192.0.2.1"}[day/55]
-			config, err := s.ensureCertificate(a, []string{host})
+			config, err := s.ensureCertificate(a, []string{host}, "")
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -47,7 +47,7 @@ func (v *view) findTemplate(r kube.Reader, p *workload.Pod) *template {
 		revision.Pod = *p
 	}
 	revision.Pod.Restart = p.Restart // a Job has another default
-	t = &template{meta: describeOwner(p), spec: v.completeSpec(revision.Manifest, &revision.Pod), isGuessed: !found}
+	t = &template{meta: v.describeOwner(p), spec: v.completeSpec(revision.Manifest, &revision.Pod), isGuessed: !found}
 	t.shown = showSpec(t.spec)
 	v.templates.put(key, t, 4*len(t.shown.JSON))
 	return t
@@ -78,7 +78,7 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 
 const manifestPrefix = workload.Prefix + "manifests/"
 
-func describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
+func (v *view) describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 	name, hash, uid := path.Base(p.Owner), p.Origin.Template, kube.UID(p.Owner, p.Origin.Created, "")
 	owner := metav1.OwnerReference{APIVersion: "apps/v1", Kind: string(p.Origin.Kind), Name: name, UID: uid, Controller: new(true), BlockOwnerDeletion: new(true)}
 	if rest, isManifest := strings.CutPrefix(p.Owner, manifestPrefix); isManifest {
@@ -97,6 +97,15 @@ func describeOwner(p *workload.Pod) (meta metav1.ObjectMeta) {
 	case "Job":
 		owner.APIVersion = "batch/v1"
 		meta.Labels = map[string]string{batchv1.ControllerUidLabel: string(uid), "controller-uid": string(uid), batchv1.JobNameLabel: name, "job-name": name}
+	}
+	if !strings.HasPrefix(p.Owner, workload.Prefix) {
+		kind := kube.UnservedOwner
+		for prefix, served := range v.owners {
+			if strings.HasPrefix(p.Owner, prefix) {
+				kind = served
+			}
+		}
+		owner.APIVersion, owner.Kind, owner.Name, owner.UID = kind.GroupVersion().String(), kind.Kind, name, uid
 	}
 	meta.GenerateName, meta.OwnerReferences = owner.Name+"-", []metav1.OwnerReference{owner}
 	return meta

@@ -12,6 +12,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -24,6 +25,7 @@ import (
 
 // view is safe for concurrent use.
 type view struct {
+	owners map[string]schema.GroupVersionKind // the application's kinds, by the prefix of their rows
 	kind   *kube.Type
 	pods   *workload.Pods
 	decode func([]byte) (*workload.Pod, error)
@@ -34,9 +36,9 @@ type view struct {
 }
 
 // Attach gives the type of pods its view, its rules and its subresources.
-func Attach(types kube.Catalog, reg *registry.Registry, store *raftstore.Store, pods *workload.Pods) {
+func Attach(types kube.Catalog, reg *registry.Registry, store *raftstore.Store, pods *workload.Pods, owners map[string]schema.GroupVersionKind) {
 	t := types.Kind("", "Pod")
-	v := &view{kind: t, pods: pods, decode: workload.NewPodDecoder()}
+	v := &view{kind: t, pods: pods, owners: owners, decode: workload.NewPodDecoder()}
 	prefixes := []string{keys.Pods, storage.SidePrefix + keys.Pods, keys.ObjectKey(keys.Pods)}
 	t.View = &kube.View{Name: keys.Pods, Prefixes: prefixes, Names: storage.NamesBelow(prefixes...), Read: v.readEntry, Write: v.writeChange}
 	t.Validate = validateWith(t.Validate)

@@ -33,8 +33,10 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	case !exists:
 		s.row.Key = k.table.Prefix + c.Name.String()
 	}
-	if err := s.retire(tx, c); err != nil {
-		return err
+	if s.hasPods() {
+		if err := Retire(tx, c, s.row.Key, s.status.Retirement); err != nil {
+			return err
+		}
 	}
 	// Putting the row makes the leader write its status again, as Kubernetes' controllers correct theirs.
 	isStatusWrong := c.Subresource == "status" && s.noteStatus(c)
@@ -46,21 +48,21 @@ func (k *kind) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	return s.putSide(tx, c)
 }
 
-// retire tells the leader of a deletion that finalizers hold.
-func (s *source) retire(tx *raftstore.Tx, c *kube.Change) error {
+// Retire tells the leader of a deletion that finalizers hold, given the store key of a row with pods and what its status says so far.
+func Retire(tx *raftstore.Tx, c *kube.Change, rowKey string, soFar workload.Retirement) error {
 	how := workload.KeepPods
 	switch finalizers := c.New.GetFinalizers(); {
-	case !s.hasPods() || c.New.GetDeletionTimestamp() == nil:
+	case c.New.GetDeletionTimestamp() == nil:
 		return nil
 	case slices.Contains(finalizers, metav1.FinalizerOrphanDependents):
 		return c.Forbid("pods cannot outlive their set in this cluster; use the propagationPolicy Background or Foreground, and not Orphan")
 	case slices.Contains(finalizers, metav1.FinalizerDeleteDependents):
 		how = workload.DeletePods
 	}
-	if s.status.Retirement == how || s.status.Retirement == workload.DeletePods {
+	if soFar == how || soFar == workload.DeletePods {
 		return nil
 	}
-	return workload.RetireTx(tx, s.row.Key, how)
+	return workload.RetireTx(tx, rowKey, how)
 }
 
 // noteStatus keeps a client's status, and reports whether that contradicts the cluster's.

@@ -13,7 +13,9 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/setview"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/internal/retry"
@@ -147,14 +149,19 @@ func (v *view) readObject(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 
 // readStatus never shows the state of an earlier spec, so that a client can wait for Complete right after its write.
 func (v *view) readStatus(r kube.Reader, row raftstore.KV) (status, raftstore.Revision) {
-	var s workload.Status
-	kv, found := r.Get(v.StatusPrefix + row.Key)
-	if !found || json.Unmarshal(kv.Value, &s) != nil || s.Created != row.Create {
-		return status{State: string(workload.Progressing)}, 0
-	} else if s.Observed < row.Mod {
+	s, rev := v.findStatus(r, row)
+	if s.Observed == 0 || s.Observed < row.Mod {
 		s.State, s.Message = workload.Progressing, ""
 	}
-	return status{string(s.State), s.Message, s.Replicas, s.Updated, s.Ready, s.Available, s.Succeeded, s.Failed}, kv.Mod
+	return status{string(s.State), s.Message, s.Replicas, s.Updated, s.Ready, s.Available, s.Succeeded, s.Failed}, rev
+}
+
+func (v *view) findStatus(r kube.Reader, row raftstore.KV) (s workload.Status, _ raftstore.Revision) {
+	kv, found := r.Get(v.StatusPrefix + row.Key)
+	if !found || json.Unmarshal(kv.Value, &s) != nil || s.Created != row.Create {
+		return workload.Status{}, 0
+	}
+	return s, kv.Mod
 }
 
 func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
@@ -163,6 +170,12 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 		return apierrors.NewAlreadyExists(v.t.GroupResource(), c.Name.Name)
 	}
 	key := cmp.Or(row.Key, v.Prefix+c.Name.String())
+	if v.StatusPrefix != "" && !c.Remove && c.New.GetDeletionTimestamp() != nil {
+		s, _ := v.findStatus(kube.TxReader{Tx: tx}, row)
+		if err := setview.Retire(tx, c, key, s.Retirement); err != nil {
+			return err
+		}
+	}
 	if c.Remove {
 		tx.Delete(storage.SidePrefix + key)
 	} else {
@@ -171,6 +184,8 @@ func (v *view) writeObject(tx *raftstore.Tx, c *kube.Change) error {
 	err := v.writeRow(tx, strings.TrimPrefix(key, v.Prefix), c)
 	if err != nil && len(kube.FieldErrors(err)) == 0 {
 		return c.Forbid("%w", err) // it is Admit's: one of the store fails the transaction by itself
+	} else if invalid, _ := errors.AsType[*clusterparts.FieldError](err); err != nil && v.StatusPrefix != "" && !strings.HasPrefix(invalid.Path, "spec") {
+		return &clusterparts.FieldError{Path: "spec", Reason: "gives no valid set: " + err.Error()} // whose fields the object lacks
 	}
 	return err
 }
