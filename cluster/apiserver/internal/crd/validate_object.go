@@ -89,9 +89,6 @@ func validateValue(s *spec.Schema, old, value any) (errs field.ErrorList) {
 	for _, err := range root.Validate(value).Errors {
 		errs = append(errs, explainFault(err))
 	}
-	if len(errs) == 0 && *root.faults > maxFaults {
-		return field.ErrorList{field.Invalid(nil, field.OmitValueType{}, "fails too many alternatives of its schema to be checked")}
-	}
 	slices.SortStableFunc(errs, func(a, b *field.Error) int { return cmp.Compare(a.Field, b.Field) })
 	return errs
 }
@@ -116,7 +113,7 @@ func (r *ratchet) Validate(value any) *validate.Result {
 		return &validate.Result{}
 	}
 	members, _ := old.(map[string]any)
-	findItem, before := indexItems(r.schema, old), *r.faults
+	findItem := indexItems(r.schema, old)
 	result := validate.NewSchemaValidator(r.schema, nil, r.path, strfmt.Default, func(o *validate.SchemaValidatorOptions) {
 		o.NewValidatorForField = func(name string, s *spec.Schema, _ any, path string, _ strfmt.Registry, _ ...validate.Option) validate.ValueValidator {
 			return &ratchet{s, path, func(any) any { return members[name] }, r.faults}
@@ -127,8 +124,6 @@ func (r *ratchet) Validate(value any) *validate.Result {
 	}).Validate(value)
 	if result.HasErrors() {
 		*r.faults++
-	} else if *r.faults <= maxFaults {
-		*r.faults = before // those since were of alternatives, as in anyOf
 	}
 	return result
 }
