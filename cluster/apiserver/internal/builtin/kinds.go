@@ -60,7 +60,7 @@ var groups = []struct {
 		{&corev1.Pod{}, "po", namespaced | status | generation | returnsDeleted | inAll},
 		{&corev1.ReplicationController{}, "rc", namespaced | status | generation | scale | inAll},
 		{&corev1.Service{}, "svc", namespaced | status | returnsDeleted | createsOnPut | inAll},
-		{&corev1.Endpoints{}, "ep", namespaced | createsOnPut},
+		{&corev1.Endpoints{}, "ep", namespaced | createsOnPut}, //nolint:staticcheck // clients still use it
 		{&corev1.ConfigMap{}, "cm", namespaced},
 		{&corev1.Secret{}, "", namespaced},
 		{&corev1.ServiceAccount{}, "sa", namespaced | returnsDeleted},

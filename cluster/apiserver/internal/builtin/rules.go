@@ -124,9 +124,9 @@ func atLeast(paths string, least int64) rule {
 	return satisfies(paths, func(n int64) []string { return unless(n >= least, "must be greater than or equal to %d", least) })
 }
 
-func between(paths string, least, most int64) rule {
+func fromOneTo(paths string, most int64) rule {
 	return satisfies(paths, func(n int64) []string {
-		return unless(n >= least && n <= most, "must be between %d and %d, inclusive", least, most)
+		return unless(n >= 1 && n <= most, "must be between 1 and %d, inclusive", most)
 	})
 }
 

@@ -104,9 +104,9 @@ var kindRules = map[string]rule{
 	"ResourceClaimTemplate": allOf(required("spec.spec.devices.requests.*.name"), immutable("spec")),
 	"ResourceSlice":         allOf(required("spec.driver spec.pool.name"), immutable("spec.driver spec.pool.name spec.nodeName")),
 
-	"FlowSchema":                 allOf(required("spec.priorityLevelConfiguration.name"), between("spec.matchingPrecedence", 1, 10_000)),
+	"FlowSchema":                 allOf(required("spec.priorityLevelConfiguration.name"), fromOneTo("spec.matchingPrecedence", 10_000)),
 	"PriorityLevelConfiguration": allOf(oneOf("spec.type", "Exempt", "Limited"), when(is("spec.type", "Limited"), required("spec.limited"))),
-	"APIService":                 allOf(required("spec.version"), between("spec.groupPriorityMinimum", 1, 20_000), between("spec.versionPriority", 1, 1000)),
+	"APIService":                 allOf(required("spec.version"), fromOneTo("spec.groupPriorityMinimum", 20_000), between("spec.versionPriority", 1, 1000)),
 	"StorageVersionMigration":    allOf(required("spec.resource.resource"), immutable("spec")),
 }
 
@@ -208,7 +208,7 @@ func checkLimitOrder(at *field.Path, value any) (errs field.ErrorList) {
 }
 
 func ports(path string) rule {
-	return allOf(between(path+".port", 1, 65535), oneOf(path+".protocol", "TCP", "UDP", "SCTP"), satisfies(path+".name", validation.IsDNS1123Label))
+	return allOf(fromOneTo(path+".port", 65535), oneOf(path+".protocol", "TCP", "UDP", "SCTP"), satisfies(path+".name", validation.IsDNS1123Label))
 }
 
 // keepsAddress is false for an update that leaves it to the cluster.
