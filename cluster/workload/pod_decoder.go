@@ -81,8 +81,8 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 	case c.failed || number > math.MaxInt32:
 		return nil
 	case ends && phase >= 0 && s.Stop == "" && hasUsualTimes(&s) && index == 0 && node == "":
-		k.created, k.node, k.placement, k.phase = s.Created, s.Node, s.Placement, uint8(phase)
-		k.addrs, k.ready, k.readySince = s.Addrs, s.Ready, s.ReadySince
+		k.created, k.node, k.placement, k.phase = packTime(s.Created), s.Node, s.Placement, uint8(phase)
+		k.addrs, k.ready, k.readySince = s.Addrs, s.Ready, packTime(s.ReadySince)
 		k.serial, k.waited, k.started = s.Serial, uint32(s.Waited/time.Second), packSecond(s.Started)
 	default:
 		if k.unusual = (&unusualFields{index, node, s}); !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {

@@ -13,7 +13,7 @@ type packedPod struct {
 
 	name, node          string
 	serial, placement   uint64
-	created, readySince time.Time
+	created, readySince int64 // by packTime
 	addrs               []netip.Addr
 	waited, started     uint32 // in seconds
 	number              int32
@@ -73,10 +73,24 @@ func (k *packedPod) fillOwnFields(p *Pod) {
 		p.Origin.Index, p.Origin.Node, p.Status = k.unusual.index, k.unusual.node, k.unusual.status
 	} else {
 		s := &p.Status
-		s.Created, s.Node, s.Placement, s.Phase = k.created, k.node, k.placement, usualPhases[k.phase]
-		s.Addrs, s.Ready, s.ReadySince = k.addrs, k.ready, k.readySince
+		s.Created, s.Node, s.Placement, s.Phase = unpackTime(k.created), k.node, k.placement, usualPhases[k.phase]
+		s.Addrs, s.Ready, s.ReadySince = k.addrs, k.ready, unpackTime(k.readySince)
 		s.Serial, s.Waited, s.Started = k.serial, time.Duration(k.waited)*time.Second, unpackSecond(k.started)
 	}
+}
+
+func packTime(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixNano()
+}
+
+func unpackTime(nanos int64) time.Time {
+	if nanos == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, nanos).UTC()
 }
 
 func packSecond(t time.Time) uint32 { return uint32(max(t.Unix(), 0)) }
@@ -90,6 +104,7 @@ func unpackSecond(second uint32) time.Time {
 
 // hasUsualTimes reports whether packing loses nothing of them.
 func hasUsualTimes(s *PodStatus) bool {
-	return s.Stopping.IsZero() && s.Waited == time.Duration(uint32(s.Waited/time.Second))*time.Second &&
+	packs := func(t time.Time) bool { return t.Location() == time.UTC && t.Equal(unpackTime(packTime(t))) }
+	return packs(s.Created) && packs(s.ReadySince) && s.Stopping.IsZero() && s.Waited == time.Duration(uint32(s.Waited/time.Second))*time.Second &&
 		s.Started.Location() == time.UTC && s.Started.Equal(unpackSecond(packSecond(s.Started)))
 }

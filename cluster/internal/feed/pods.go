@@ -21,7 +21,7 @@ type pod struct {
 	stop            workload.Stop
 	addrs           []netip.Addr
 	nodePorts       []uint16
-	encoded         []byte // by cutDown; nil until a worker needs it
+	encoded         *[]byte // by cutDown; nil until a worker needs it
 }
 
 // podSpec is what the pods of one template share.
@@ -105,13 +105,14 @@ func (p *pod) isOnNetwork() bool { return len(p.addrs) > 0 && !p.finished }
 // cutDown returns what services, names and policies need of another node's pod.
 func (p *pod) cutDown() []byte {
 	if p.encoded == nil {
-		p.encoded, _ = json.Marshal(&workload.Pod{ // plain fields
+		encoded, _ := json.Marshal(&workload.Pod{ // plain fields
 			Namespace: p.identity.namespace, Name: path.Base(p.key), Labels: p.labels, Ports: p.ports, Service: p.service, HostNetwork: p.hostNetwork,
 			Hostname: p.hostname, HostnameInDNS: p.hostname != "",
 			Status: workload.PodStatus{Node: p.node, Addrs: p.addrs, Ports: p.nodePorts, Ready: p.ready, Stop: p.stop},
 		})
+		p.encoded = &encoded
 	}
-	return p.encoded
+	return *p.encoded
 }
 
 // setPod takes nil for a pod that is gone, or has no node.

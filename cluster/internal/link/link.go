@@ -13,7 +13,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/clusterparts/clusterparts/internal/chans"
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -66,11 +65,11 @@ type Link struct {
 	conn   net.Conn
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	unsent chan struct{}
 	wg     sync.WaitGroup
 
 	mu                       sync.Mutex
 	out                      []byte
+	isRunning, isWriting     bool
 	lastID                   uint32 // odd at the dialer
 	calls                    map[uint32]chan []byte
 	streams                  map[uint32]*stream
@@ -80,7 +79,7 @@ type Link struct {
 
 // New returns a link that sends and receives nothing until Run is called.
 func New(conn net.Conn, cfg Config) *Link {
-	l := &Link{cfg: cfg, conn: conn, unsent: make(chan struct{}, 1), calls: map[uint32]chan []byte{}, streams: map[uint32]*stream{}}
+	l := &Link{cfg: cfg, conn: conn, calls: map[uint32]chan []byte{}, streams: map[uint32]*stream{}}
 	if l.ctx, l.cancel = context.WithCancelCause(context.Background()); cfg.Dialer {
 		l.lastID = 1
 	}
@@ -90,8 +89,9 @@ func New(conn net.Conn, cfg Config) *Link {
 // Run returns why the link has ended, once the connection is closed and all that it has served has returned.
 func (l *Link) Run(ctx context.Context) error {
 	defer context.AfterFunc(ctx, func() { l.End(context.Cause(ctx)) })()
-	l.wg.Go(func() { l.End(l.writeFrames()) })
+	l.setRunning(true)
 	l.End(l.readFrames())
+	l.setRunning(false)
 	l.wg.Wait()
 	return context.Cause(l.ctx)
 }
@@ -157,26 +157,38 @@ func (l *Link) nextID() uint32 {
 func (l *Link) queueFrame(kind byte, id uint32, body []byte) {
 	l.out = binary.BigEndian.AppendUint32(append(l.out, kind), id)
 	l.out = append(binary.BigEndian.AppendUint32(l.out, uint32(len(body))), body...)
-	chans.Signal(l.unsent)
+	l.startWriter()
 }
 
-func (l *Link) writeFrames() error {
+func (l *Link) setRunning(is bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.isRunning = is
+	l.startWriter()
+}
+
+// startWriter needs mu. Most links are idle, and have no goroutine for writing.
+func (l *Link) startWriter() {
+	if l.isRunning && !l.isWriting && len(l.out) > 0 {
+		l.isWriting = true
+		l.wg.Go(l.writeFrames)
+	}
+}
+
+func (l *Link) writeFrames() {
 	for {
-		select {
-		case <-l.unsent:
-		case <-l.ctx.Done():
-			return l.ctx.Err()
-		}
 		l.mu.Lock()
 		frames := l.out
-		if l.out = nil; len(frames) >= streamsYieldAt {
+		if l.out, l.isWriting = nil, len(frames) > 0; len(frames) >= streamsYieldAt {
 			for _, s := range l.streams {
 				s.wakeWaiters()
 			}
 		}
-		l.mu.Unlock()
-		if _, err := l.conn.Write(frames); err != nil {
-			return err
+		if l.mu.Unlock(); len(frames) == 0 {
+			return
+		} else if _, err := l.conn.Write(frames); err != nil {
+			l.End(err)
+			return
 		}
 	}
 }
