@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
@@ -59,9 +61,13 @@ func (k *kubernetes) bootOrchestrator(ctx context.Context, program string) (imag
 	if err := k.awaitReadiness(ctx, filepath.Base(program)); err != nil {
 		return "", err
 	}
-	token, err1 := k.Run(program, "token", "login", "-config", config)
-	names, err2 := k.Run(program, "image", "push", "-config", config, k.dir+"/image.tar", "busybox:1")
-	k.token = strings.TrimSpace(token)
+	var login errgroup.Group // the peer's token is in a file
+	login.Go(func() error {
+		token, err := k.Run(program, "token", "login", "-config", config)
+		k.token = strings.TrimSpace(token)
+		return err
+	})
+	names, err := k.Run(program, "image", "push", "-config", config, k.dir+"/image.tar", "busybox:1")
 	image, _, _ = strings.Cut(names, "\n")
-	return image, errors.Join(err1, err2)
+	return image, errors.Join(err, login.Wait())
 }

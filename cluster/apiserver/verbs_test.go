@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
+
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster"
 	"github.com/clusterparts/clusterparts/cluster/apiserver"
@@ -240,6 +242,17 @@ func TestCertificateOutlastsARestartWithoutMajority(t *testing.T) {
 				node.Close()
 			}
 			c.Start("n1")
+		}
+	})
+}
+
+func TestCreationAnswersWhatIsReadLater(t *testing.T) {
+	onOneServer(t, func(t *testing.T, c *servertest.Cluster) {
+		for _, rest := range []string{"}", "labels: {a: b}, annotations: {" + corev1.LastAppliedConfigAnnotation + ": x}}, data: {a: <}, binaryData: {b: AA==}", "}, immutable: false, data: {}"} {
+			created := c.Do("POST", coreNS+"configmaps", "{metadata: {generateName: a, "+rest+"}")
+			if read := c.Get(coreNS + "configmaps/" + created.GetName()); read.Body != created.Body {
+				t.Errorf("created %s, and read %s", created.Body, read.Body)
+			}
 		}
 	})
 }

@@ -189,7 +189,10 @@ func identifyObject(found manifest.Object, kind Kind) (*manifestObject, error) {
 		} `json:"metadata"`
 	}
 	errs, meta := validation.FieldErrors{Object: found.Kind}, &head.Metadata
-	errs.Faults = slices.DeleteFunc(manifest.Decode(found.Data, &head), func(f manifest.Fault) bool {
+	if !manifest.DecodeKnown(found.Data, &head) || kind.Namespaced && meta.Namespace == "" {
+		errs.Faults = manifest.Decode(found.Data, &head)
+	}
+	errs.Faults = slices.DeleteFunc(errs.Faults, func(f manifest.Fault) bool {
 		// Without its misspelled namespace, the object would be taken for one of "default". The kind's reader judges all else.
 		field, inMetadata := strings.CutPrefix(f.Path, "metadata.")
 		return f.IsUnknown() && !(inMetadata && meta.Namespace == "" && manifest.IsNearMiss(field, "namespace"))

@@ -46,6 +46,12 @@ func Decode(data []byte, into any) []Fault {
 	return faults
 }
 
+// DecodeKnown reports whether Decode would find nothing but unknown fields. It saves the second pass that those cost.
+func DecodeKnown(data []byte, into any) bool {
+	duplicates, err := k8sjson.UnmarshalStrict(data, into, k8sjson.DisallowDuplicateFields)
+	return requireObject(data) == nil && err == nil && len(duplicates) == 0
+}
+
 func requireObject(data []byte) *Fault {
 	if t := bytes.TrimLeft(data, " \t\r\n"); len(t) > 0 && t[0] != '{' {
 		return &Fault{Reason: "must be a JSON object"}

@@ -44,6 +44,9 @@ type View struct {
 	Read func(r Reader, name Name) (*Entry, error)
 	// Write makes the change. Its Old is what Read finds in the transaction. It may run several times, and must not modify the objects.
 	Write func(tx *raftstore.Tx, c *Change) error
+	// KeepsAsWritten begins the keys of the rows, if Read finds a new object just as it was written, with the UID of its row. That saves
+	// reading it back.
+	KeepsAsWritten string
 }
 
 // Options are what all writes have.
@@ -65,6 +68,16 @@ type Change struct {
 	Delete *metav1.DeleteOptions
 	// Remove means that the object goes now: it is being deleted, and nothing holds it any more. It is known only in the transaction.
 	Remove bool
+
+	meta *metav1.ObjectMeta
+}
+
+// NewMeta returns a copy of the metadata of New, which must not change any more.
+func (c *Change) NewMeta() *metav1.ObjectMeta {
+	if c.meta == nil {
+		c.meta = MetaOf(c.New)
+	}
+	return c.meta.DeepCopy()
 }
 
 // Forbid returns the error that refuses the change.

@@ -16,8 +16,9 @@ import (
 
 // AggregateRoles is the controller that gives each ClusterRole with an aggregationRule the rules of those that it selects.
 func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store) error {
-	isStale := true
-	for batch, err := range a.registry.Watch(ctx, a.clusterRoles.View, kube.ListVersion(a.registry.Revision())) {
+	from := kube.ListVersion(a.registry.Revision())
+	isStale := !a.hasOnlyDefaults(ctx, store)
+	for batch, err := range a.registry.Watch(ctx, a.clusterRoles.View, from) {
 		if isStale = isStale || len(batch.Events) > 0; err == nil && isStale && !batch.More {
 			isStale, err = false, a.writeAggregates(ctx, store)
 		}
@@ -26,6 +27,17 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 		}
 	}
 	return nil
+}
+
+// hasOnlyDefaults reports whether all ClusterRoles are of the one transaction that has put the defaults, which come aggregated.
+func (a *Authorizer) hasOnlyDefaults(ctx context.Context, store *raftstore.Store) bool {
+	revisions, count := map[raftstore.Revision]bool{}, 0
+	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: a.clusterRoles.View.Prefixes[0], KeysOnly: true}, raftstore.Local()) {
+		if revisions[kv.Create], revisions[kv.Mod], count = true, true, count+1; err != nil {
+			return false
+		}
+	}
+	return len(revisions) == 1 && count == len(defaultRoles())
 }
 
 func (a *Authorizer) writeAggregates(ctx context.Context, store *raftstore.Store) error {

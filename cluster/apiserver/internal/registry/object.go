@@ -120,8 +120,7 @@ func isHeld(t *kube.Type, o *kube.Object) bool {
 }
 
 func validateObject(ctx context.Context, c *kube.Change) field.ErrorList {
-	written := kube.Without(&kube.Object{Object: kube.Field[map[string]any](c.New, "metadata")}, "managedFields") // a field manager ignores invalid ones
-	t, meta, path := c.Type, kube.As[metav1.ObjectMeta](&kube.Object{Object: written}), field.NewPath("metadata")
+	t, meta, path := c.Type, c.NewMeta(), field.NewPath("metadata")
 	errs := apivalidation.ValidateObjectMeta(meta, t.Namespaced, func(name string, isPrefix bool) []string {
 		switch {
 		case c.Old != nil: // a row from Go may have any key

@@ -207,7 +207,7 @@ func (r *Registry) commitChange(ctx context.Context, c *kube.Change) (*kube.Entr
 		if err != nil {
 			return nil, err
 		}
-		stored.New, stored.Old = objects[0], append(objects, nil)[1]
+		stored = kube.Change{Options: c.Options, Type: t, Name: c.Name, New: objects[0], Old: append(objects, nil)[1], Delete: c.Delete, Remove: c.Remove}
 	}
 	e, err := r.Commit(ctx, &stored, func(tx *raftstore.Tx) error {
 		for _, admit := range r.InTransaction {

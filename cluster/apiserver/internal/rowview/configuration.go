@@ -7,6 +7,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -36,7 +37,11 @@ func configMapFromRow(in *reading) (*kube.Object, error) {
 }
 
 func putConfigMap(v *view, tx *raftstore.Tx, c *kube.Change) error {
-	m := kube.As[corev1.ConfigMap](manifestOf(c.New))
+	m := &corev1.ConfigMap{}
+	if m.Data, _, _ = unstructured.NestedStringMap(c.New.Object, "data"); c.New.Object["binaryData"] != nil {
+		m = kube.As[corev1.ConfigMap](c.New)
+	}
+	m.ObjectMeta = *c.NewMeta()
 	delete(m.Annotations, lastApplied)
 	return v.tables.ConfigMaps.PutTx(tx, c.Name.String(), state.ConfigMap{
 		Labels: m.Labels, Annotations: m.Annotations, Data: m.Data, Binary: m.BinaryData, Immutable: kube.Field[bool](c.New, "immutable"),

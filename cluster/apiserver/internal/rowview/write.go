@@ -38,7 +38,7 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		tx.Delete(storage.SidePrefix + key)
 		return nil
 	}
-	side := storage.Side{Metadata: v.metadataForSide(c.New), Puts: before.Version}
+	side := storage.Side{Metadata: v.metadataForSide(c.NewMeta()), Puts: before.Version}
 	if isPut := after.Mod == 0; isPut {
 		if side.Puts++; before.Lease != 0 {
 			tx.Put(key, after.Value, raftstore.OnLease(before.Lease))
@@ -129,8 +129,7 @@ func (v *view) encodeManifest(o *kube.Object) []byte {
 	return kube.Encode(o.Object)
 }
 
-func (v *view) metadataForSide(o *kube.Object) metav1.ObjectMeta {
-	meta := kube.MetaOf(o)
+func (v *view) metadataForSide(meta *metav1.ObjectMeta) metav1.ObjectMeta {
 	if !slices.Contains(v.rowLacks, "labels") {
 		meta.Labels = nil
 	}
