@@ -56,5 +56,27 @@ func TestEndpointsOfClientsAreMirrored(t *testing.T) {
 		c.Refused(403, "mirrors", "DELETE", endpointSlices+"/"+mirror.At("items.0.metadata.name"), "")
 		c.Do("DELETE", rowsCore+"endpoints/db", "")
 		c.Await(ofDB, "items.#", "0")
+		c.Refused(403, "mirrors", "POST", endpointSlices, `{addressType: IPv4, metadata: {name: db.endpoints-0-ipv4,
+			labels: {kubernetes.io/service-name: db, endpointslice.kubernetes.io/managed-by: clusterparts-endpoints}}}`)
+	})
+}
+
+func TestServiceChangesBetweenSelectorAndEndpoints(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		const mirrors = endpointSlices + "?labelSelector=kubernetes.io/service-name=db,endpointslice.kubernetes.io/managed-by=clusterparts-endpoints"
+		const outside = "{metadata: {name: db}, subsets: [{addresses: [{ip: 192.0.2.1}], ports: [{port: 1}]}]}"
+		c.Do("POST", rowsCore+"services", "{metadata: {name: db}, spec: {ports: [{port: 1}]}}")
+		for range 2 { // the second time, the copier is resting
+			c.Do("MERGE", rowsCore+"services/db", "spec: {selector: null}")
+			c.Do("PUT", rowsCore+"endpoints/db", outside)
+			time.Sleep(time.Second)
+			rowsWant(t, c.Get(rowsCore+"endpoints/db"), "subsets.0.addresses.0.ip", "192.0.2.1")
+			rowsWant(t, c.Get(mirrors), "items.#", "1")
+
+			c.Do("MERGE", rowsCore+"services/db", "spec: {selector: {app: db}}")
+			rowsWant(t, c.Get(mirrors), "items.#", "0")
+			c.Await(rowsCore+"endpoints/db", "kind", "Endpoints")
+			c.Refused(403, "selector", "PUT", rowsCore+"endpoints/db", outside)
+		}
 	})
 }

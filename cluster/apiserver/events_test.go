@@ -83,3 +83,20 @@ func TestEventsAreBoundedAndExpire(t *testing.T) {
 		rowsWant(t, c.Get("/api/v1/events"), "items.#", "1", "items.0.metadata.name", "again")
 	})
 }
+
+func TestEventsOfNodesOutrankWarningsOfPods(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		burst := func(ctx context.Context) iter.Seq2[state.Event, error] {
+			return func(yield func(state.Event, error) bool) {
+				time.Sleep(time.Second)
+				for i := range 300 {
+					yield(state.Event{Time: time.Now(), Object: fmt.Sprint("pod default/p", i), Reason: "Restarted", Warning: true}, nil)
+				}
+				yield(state.Event{Time: time.Now(), Object: "node far", Reason: "Down", Warning: true}, nil)
+				retry.Sleep(ctx, 3*time.Second)
+			}
+		}
+		_ = eventlog.Config{Store: c.Nodes()[0].Store, Events: burst}.Record(t.Context())
+		rowsWant(t, c.Get("/api/v1/events?fieldSelector=reason=NodeNotReady,involvedObject.name=far"), "items.#", "1")
+	})
+}

@@ -22,6 +22,7 @@ func (w *wiring) wireRows() error {
 		return err
 	}
 	endpoints.Install(w.types.Kind("", "Endpoints").View, w.types.Kind(discoveryv1.GroupName, "EndpointSlice").View)
+	endpoints.FollowSelectors(w.types.Kind("", "Service").View, w.types.Kind("", "Endpoints").View, written)
 	if tracker := w.node.Endpoints; tracker != nil {
 		w.controllers["endpoints"] = endpoints.Config{Store: store, Services: tracker.Watch, Written: written.Prefix}.Copy
 	}

@@ -185,14 +185,14 @@ func (c *copier) newRow(ctx context.Context, from source) *sliceRow {
 
 func (c *copier) putRows(tx *raftstore.Tx, rows map[string]*sliceRow) {
 	for key, row := range rows {
+		of := serviceOf(key)
+		head, missing := tx.Get(headPrefix + of)
 		if row == nil {
 			tx.Delete(key)
-		} else if !putSlice(tx, key, row) {
+		} else if !putSlice(tx, key, row) && missing == nil {
 			continue
 		}
-		of := serviceOf(key)
 		if c.copied[of] != nil {
-			head, _ := tx.Get(headPrefix + of)
 			tx.Put(headPrefix+of, kube.Encode(identityOf(head)))
 			continue
 		}

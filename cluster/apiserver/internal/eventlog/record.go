@@ -36,9 +36,9 @@ type Config struct {
 
 // backlog is what the next write takes. Its lists are bounded, and the first go first.
 type backlog struct {
-	ofSets          []record
-	urgent, routine []state.Event
-	gone            []string // namespaces
+	ofSets                     []record
+	ofNodes, warnings, routine []state.Event
+	gone                       []string // namespaces
 }
 
 type recorder struct {
@@ -62,13 +62,11 @@ func (cfg Config) Record(ctx context.Context) error {
 	return g.Wait()
 }
 
-var lastBatch = raftstore.Range{Prefix: batchPrefix, Reverse: true, Limit: 1}
-
 // followNode goes on from the last event that an earlier recorder has stored.
 func (w *recorder) followNode(ctx context.Context) error {
 	began := time.Now()
 	stored := began.Add(-lifetime)
-	for row, err := range w.Store.Range(ctx, lastBatch) {
+	for row, err := range w.Store.Range(ctx, raftstore.Range{Prefix: batchPrefix, Reverse: true}) {
 		if err != nil {
 			return err
 		}
@@ -76,6 +74,9 @@ func (w *recorder) followNode(ctx context.Context) error {
 			if e := new(record); json.Unmarshal(data, e) == nil && e.Time.After(stored) {
 				stored = e.Time
 			}
+		}
+		if len(bytes.TrimSpace(row.Value)) > 0 { // otherwise all its events have gone with their namespace
+			break
 		}
 	}
 	for e, err := range w.Events(ctx) {
@@ -86,8 +87,10 @@ func (w *recorder) followNode(ctx context.Context) error {
 		}
 		w.mu.Lock()
 		list := &w.due.routine
-		if e.Warning || !strings.HasPrefix(e.Object, "pod ") {
-			list = &w.due.urgent
+		if !strings.HasPrefix(e.Object, "pod ") {
+			list = &w.due.ofNodes
+		} else if e.Warning {
+			list = &w.due.warnings
 		}
 		if len(*list) < maxPerWrite {
 			*list = append(*list, e)
@@ -128,7 +131,7 @@ func (w *recorder) chooseRecords(ctx context.Context, due backlog) []record {
 		w.told, w.toldSince = map[record]bool{}, time.Now()
 	}
 	all := due.ofSets
-	for _, seen := range append(due.urgent, due.routine...) {
+	for _, seen := range slices.Concat(due.ofNodes, due.warnings, due.routine) {
 		if len(all) >= maxPerWrite {
 			break
 		}
@@ -145,7 +148,7 @@ func (w *recorder) chooseRecords(ctx context.Context, due backlog) []record {
 // appendBatch begins an empty log at a number that no earlier one can have reached.
 func appendBatch(tx *raftstore.Tx, all []record) {
 	serial := tx.Revision() * maxPerWrite
-	for last := range tx.Range(lastBatch) {
+	for last := range tx.Range(raftstore.Range{Prefix: batchPrefix, Reverse: true, Limit: 1}) {
 		if first, err := strconv.ParseUint(strings.TrimPrefix(last.Key, batchPrefix), 16, 64); err == nil {
 			serial = first + uint64(bytes.Count(last.Value, []byte("\n")))
 		}

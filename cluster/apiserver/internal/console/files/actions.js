@@ -25,11 +25,11 @@ async function rollBack(target, revision) {
 }
 
 // An action has a label, a question, a text and a function. What the user may not do is false.
-function actionsOfSet({ object, replicas, revisions = [] }) {
+function actionsOfSet({ object, state, replicas, revisions = [] }) {
   const kind = setKinds[object?.kind];
   if (!kind) return {};
   const target = targetOf(kind.group, kind.resource, object.key), scale = { ...target, subresource: "scale" };
-  const rolls = kind.revisions && may("patch", target), history = { ...target, resource: kind.revisions, name: undefined };
+  const rolls = kind.revisions && state !== "Paused" && may("patch", target), history = { ...target, resource: kind.revisions, name: undefined };
   return {
     scale: kind.scales && may("patch", scale) && {
       label: "Scale", question: `Scale ${object.key}`, text: `It wants ${countOf(replicas, "pod")} now.`, replicas,
