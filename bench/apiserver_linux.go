@@ -105,7 +105,8 @@ func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error)
 	}
 	c.firstList = inJSON[0]
 	c.list, c.compactList = median(inJSON), median(compact)
-	return nil
+	c.distinctPods, err = k.createObjects(ctx, apiPods, strings.Replace(apiPod, "-port", "%[1]s", 1), "distinct", apiObjects/4)
+	return err
 }
 
 func (k *kubernetes) createObjects(ctx context.Context, path, format, prefix string, count int) (perSecond float64, _ error) {

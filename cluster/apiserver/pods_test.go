@@ -248,3 +248,23 @@ func TestStdinOnceReplacesNoPodOfAnEarlierRelease(t *testing.T) {
 		}
 	})
 }
+
+func TestCreationAnswersWithWhatIsStored(t *testing.T) {
+	unplaced := cluster.LocalConfig{Node: cluster.Config{Tune: func(p *cluster.Parts) { p.Scheduler = nil }}}
+	servertest.Run(t, servertest.Config{Cluster: unplaced}, func(t *testing.T, c *servertest.Cluster) {
+		for i, variant := range [][2]string{
+			{"", ""}, {"labels: {a: b}", ""}, {"annotations: {a: b}", ""}, {"", "hostname: p3-a"}, {"", "nodeName: far"},
+			{"finalizers: [a.example/b], annotations: {kubectl.kubernetes.io/last-applied-configuration: '{}'}", ""},
+		} {
+			for _, twin := range []string{"-a", "-b"} {
+				name := fmt.Sprint("p", i, twin)
+				made := c.Do("POST", podsAt, fmt.Sprintf("{metadata: {name: %s, %s}, spec: {containers: [{name: a, image: b}], %s}}", name, variant[0], variant[1]))
+				wantPodFields(t, c.Get(podsAt+"/"+name), "metadata", made.At("metadata"), "spec", made.At("spec"), "status", made.At("status"))
+				row, err := c.Nodes()[0].Pods.Get(t.Context(), "default/"+name)
+				if p := row.Value; err != nil || (p.Labels["a"] == "b") != (i == 1) || (p.Annotations["a"] == "b") != (i == 2) || (p.Hostname == "p3-a") != (name == "p3-b") {
+					t.Errorf("%s is %+v: %v", name, p, err)
+				}
+			}
+		}
+	})
+}

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	utilrand "k8s.io/apimachinery/pkg/util/rand"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/authn"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -61,7 +60,7 @@ func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 
 func mountToken(spec *corev1.PodSpec) {
 	const prefix = "kube-api-access-"
-	name, isNeeded := prefix+utilrand.String(5), false
+	name, isNeeded := prefix+"token", false // not random as in Kubernetes, so that equal pods stay equal
 	existing := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return strings.HasPrefix(v.Name, prefix) })
 	if existing >= 0 { // a webhook has added a container
 		name = spec.Volumes[existing].Name

@@ -2,8 +2,6 @@
 package kube
 
 import (
-	"bytes"
-	"encoding/json"
 	"errors"
 	"maps"
 	"strings"
@@ -75,7 +73,18 @@ func From(typed any) *Object {
 
 // MetaOf returns a copy of a normalized object's metadata.
 func MetaOf(o *Object) *metav1.ObjectMeta {
-	return As[metav1.ObjectMeta](&Object{Object: Field[map[string]any](o, "metadata")})
+	members := &Object{Object: Field[map[string]any](o, "metadata")}
+	meta := As[metav1.ObjectMeta](&Object{Object: Without(members, "managedFields")})
+	for _, item := range Field[[]any](members, "managedFields") { // their sets of fields are large, and slow to convert
+		entry := &Object{}
+		entry.Object, _ = item.(map[string]any)
+		typed := As[metav1.ManagedFieldsEntry](&Object{Object: Without(entry, "fieldsV1")})
+		if fields := entry.Object["fieldsV1"]; fields != nil {
+			typed.FieldsV1 = metav1.NewFieldsV1(string(Encode(fields)))
+		}
+		meta.ManagedFields = append(meta.ManagedFields, *typed)
+	}
+	return meta
 }
 
 // Without returns the other members of an object, which share their values with it.
@@ -85,15 +94,6 @@ func Without(o *Object, members ...string) map[string]any {
 		delete(rest, member)
 	}
 	return rest
-}
-
-// Encode returns the JSON of a value that is known to have one.
-func Encode(value any) []byte {
-	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	_ = e.Encode(value)
-	return bytes.TrimSuffix(b.Bytes(), []byte("\n"))
 }
 
 // Decode reads a JSON object.

@@ -44,9 +44,6 @@ type View struct {
 	Read func(r Reader, name Name) (*Entry, error)
 	// Write makes the change. Its Old is what Read finds in the transaction. It may run several times, and must not modify the objects.
 	Write func(tx *raftstore.Tx, c *Change) error
-	// KeepsAsWritten begins the keys of the rows, if Read finds a new object just as it was written, with the UID of its row. That saves
-	// reading it back.
-	KeepsAsWritten string
 }
 
 // Options are what all writes have.
@@ -68,6 +65,8 @@ type Change struct {
 	Delete *metav1.DeleteOptions
 	// Remove means that the object goes now: it is being deleted, and nothing holds it any more. It is known only in the transaction.
 	Remove bool
+	// Result may be set by a view's Write, to save reading the object back. It returns what Read finds at the transaction's revision.
+	Result func(Reader) *Entry
 
 	meta *metav1.ObjectMeta
 }

@@ -30,9 +30,10 @@ type view struct {
 	pods   *workload.Pods
 	decode func([]byte) (*workload.Pod, error)
 
-	templates memo[templateKey, *template]
-	bareSpecs memo[bareKey, shownSpec]
-	hosts     memo[rowVersion, []corev1.HostIP]
+	templates   memo[templateKey, *template]
+	bareSpecs   memo[bareKey, shownSpec]
+	conversions memo[string, *converted]
+	hosts       memo[rowVersion, []corev1.HostIP]
 }
 
 // Attach gives the type of pods its view, its rules and its subresources.
@@ -98,7 +99,11 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	if s.template == nil {
 		applied, _ = r.Get(keys.ObjectKey(s.row.Key))
 	}
-	spec, meta, status := v.findSpec(s, applied), s.describeMeta(), describeStatus(s.Pod)
+	return v.encodeEntry(r, s, v.findSpec(s, applied), max(s.row.Mod, s.side.Revision, applied.Mod)), nil
+}
+
+func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftstore.Revision) *kube.Entry {
+	meta, status := s.describeMeta(), describeStatus(s.Pod)
 	if status.QOSClass = spec.QoS; s.Status.Node != "" {
 		if status.ObservedGeneration, status.HostIPs = meta.Generation, v.findHostIPs(r, s.Status.Node); len(status.HostIPs) > 0 {
 			status.HostIP = status.HostIPs[0].IP
@@ -112,13 +117,13 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 		body = append(append(body, `,"nodeName":`...), kube.Encode(node)...)
 	}
 	body = append(append(append(body, `},"status":`...), encoded...), '}')
-	e := kube.NewEntry(meta, max(s.row.Mod, s.side.Revision, applied.Mod), body)
+	e := kube.NewEntry(meta, rev, body)
 	e.Fields = map[string]string{
 		"spec.nodeName": node, "spec.restartPolicy": string(cmp.Or(s.Restart, workload.Always)), "spec.hostNetwork": strconv.FormatBool(s.HostNetwork),
 		"spec.schedulerName": spec.Scheduler, "spec.serviceAccountName": cmp.Or(s.ServiceAccount, "default"),
 		"status.phase": string(status.Phase), "status.podIP": status.PodIP, "status.nominatedNodeName": status.NominatedNodeName,
 	}
-	return e, nil
+	return e
 }
 
 // isGoing is true of a pod that moves too: it comes back as another object.

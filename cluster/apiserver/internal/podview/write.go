@@ -16,15 +16,13 @@ import (
 	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/raftstore"
-	"github.com/clusterparts/clusterparts/scheduler"
 )
 
 func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
-	pod := kube.As[corev1.Pod](c.New)
 	if c.Old == nil {
-		return v.createPod(tx, c, pod)
+		return v.createPod(tx, c)
 	}
-	s, key := v.readStored(kube.TxReader{Tx: tx}, c.Name), c.Name.String()
+	pod, s, key := kube.As[corev1.Pod](c.New), v.readStored(kube.TxReader{Tx: tx}, c.Name), c.Name.String()
 	var err error
 	if c.Delete == nil {
 		err = v.updatePod(tx, c, s, pod)
@@ -68,28 +66,6 @@ func warnOfUnread(c *kube.Change, paths []string) {
 	for _, path := range paths {
 		c.Warnings.Addf("%s has no effect in this cluster", path)
 	}
-}
-
-func (v *view) createPod(tx *raftstore.Tx, c *kube.Change, pod *corev1.Pod) error {
-	p, unread, err := readPod(tx, pod)
-	if err != nil {
-		return err
-	}
-	warnOfUnread(c, unread)
-	// The reader has pinned it to that node. The scheduler is to check only what a kubelet would.
-	if p.DeleteOnEviction = true; pod.Spec.NodeName != "" {
-		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
-		p.Profile, p.PodAffinity, p.PodAntiAffinity, p.Spread = "", nil, nil, nil
-	}
-	if err = v.pods.PutTx(tx, p.Key(), p); err == nil && len(pod.Finalizers) > 0 {
-		err = v.pods.HoldTx(tx, p.Key(), true)
-	}
-	if err != nil {
-		return err
-	}
-	row, err := v.pods.GetTx(tx, p.Key())
-	putSide(tx, pod.ObjectMeta, written{Spec: showSpec(pod.Spec), SpecOf: hashSpec(row.Value)})
-	return err
 }
 
 // putSide leaves out what the row has.

@@ -73,9 +73,20 @@ func prepareCreation(c *kube.Change) {
 	c.New.SetCreationTimestamp(metav1.Now())
 	if t := c.Type; t.HasStatus() && !t.HasFirstStatus {
 		if delete(c.New.Object, "status"); t.New != nil {
-			c.New.Object["status"] = kube.From(t.New()).Object["status"]
+			kube.SetField(c.New, emptyStatus(t), "status")
 		}
 	}
+}
+
+type emptyStatusKey struct{}
+
+func emptyStatus(t *kube.Type) any {
+	status, known := t.Memo.Load(emptyStatusKey{})
+	if !known {
+		status = kube.From(t.New()).Object["status"]
+		t.Memo.Store(emptyStatusKey{}, status)
+	}
+	return status
 }
 
 // keepOtherFields lets the subresources of built-in kinds write labels and annotations too, as Kubernetes does.

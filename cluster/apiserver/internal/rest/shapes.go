@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"encoding/binary"
 	"maps"
 	"slices"
 	"strconv"
@@ -38,7 +39,7 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 	entry := maps.Clone(known.fields[shape])
 	if known.mu.Unlock(); entry != nil {
 		entry["time"] = metav1.Now().ToUnstructured()
-		kube.SetField(o, []any{entry}, "metadata", "managedFields")
+		kube.Field[map[string]any](o, "metadata")["managedFields"] = []any{entry} // its set of fields is shared, and nobody edits that in place
 		return o, nil
 	}
 	o, err := c.trackFields(nil, o)
@@ -56,7 +57,7 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 // appendShape leaves out the texts, but for those in lists, which may be keys. An empty one may be that of the zero value, which nobody manages.
 func appendShape(shape []byte, members map[string]any) []byte {
 	for _, name := range slices.Sorted(maps.Keys(members)) {
-		shape = strconv.AppendQuote(shape, name)
+		shape = append(binary.BigEndian.AppendUint32(shape, uint32(len(name))), name...)
 		switch value := members[name].(type) {
 		case map[string]any:
 			shape = append(appendShape(append(shape, '{'), value), '}')

@@ -126,9 +126,6 @@ func (v *view) install() {
 	prefixes := []string{v.kind.Prefix, storage.SidePrefix + v.kind.Prefix}
 	own := storage.NamesBelow(prefixes...)
 	*v.t.View = kube.View{Name: v.kind.Prefix, Prefixes: prefixes, Names: own, Read: v.readEntry, Write: v.writeChange}
-	if v.putSmall != nil {
-		v.t.View.KeepsAsWritten = v.kind.Prefix
-	}
 	if v.dependsOn != "" {
 		v.t.View.Prefixes = append(prefixes, v.dependsOn)
 		v.t.View.Names = func(r kube.Reader, key string) []kube.Name {

@@ -22,7 +22,7 @@ var meaningfulAnnotations = []string{
 }
 
 func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
-	if c.Old != nil && isMirror(c.Old) {
+	if isMirror(c.New) || c.Old != nil && isMirror(c.Old) {
 		return c.Forbid("it mirrors Endpoints; change those")
 	}
 	r, key := kube.TxReader{Tx: tx}, v.rowKey(c.Name)
@@ -63,7 +63,13 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	if rest.Mutable = c.New.Object["immutable"] == false; rest.Mutable || rest.Spec != nil || rest.Status != nil {
 		side.Rest = kube.Encode(rest)
 	}
-	side.PutTx(tx, key)
+	if side.PutTx(tx, key); c.Old == nil && v.putSmall != nil { // such a row keeps the object as it is written
+		c.Result = func(r kube.Reader) *kube.Entry {
+			meta := c.NewMeta()
+			meta.UID = kube.UID(key, r.Revision(), "")
+			return kube.NewEntry(meta, r.Revision(), kube.Encode(kube.Without(c.New, "metadata")))
+		}
+	}
 	return nil
 }
 

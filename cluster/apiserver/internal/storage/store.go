@@ -82,10 +82,8 @@ func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstor
 	if err != nil {
 		return nil, err
 	}
-	if c.Old == nil && v.KeepsAsWritten != "" {
-		meta := c.NewMeta()
-		meta.UID = kube.UID(v.KeepsAsWritten+c.Name.String(), rev, "")
-		return kube.NewEntry(meta, rev, kube.Encode(kube.Without(c.New, "metadata"))), nil
+	if c.Result != nil {
+		return c.Result(s.readerAt(ctx, rev)), nil
 	}
 	return s.readerAt(ctx, rev).readEntry(v, c.Name)
 }

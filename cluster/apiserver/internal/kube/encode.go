@@ -1,0 +1,93 @@
+package kube
+
+import (
+	"bytes"
+	"encoding/json"
+	"slices"
+	"strconv"
+	"sync"
+)
+
+var encodeBuffers = sync.Pool{New: func() any { return new(bytes.Buffer) }}
+
+// Encode returns the JSON of a value that is known to have one: that of package json, without its escapes for HTML.
+func Encode(value any) []byte {
+	b := encodeBuffers.Get().(*bytes.Buffer)
+	defer encodeBuffers.Put(b)
+	b.Reset()
+	writeValue(b, value)
+	return bytes.Clone(b.Bytes())
+}
+
+// writeValue walks decoded JSON itself, since package json allocates for each member of a map.
+func writeValue(b *bytes.Buffer, value any) {
+	switch v := value.(type) {
+	case map[string]any:
+		writeMembers(b, v)
+	case []any:
+		writeItems(b, v)
+	case string:
+		writeString(b, v)
+	case int64:
+		b.Write(strconv.AppendInt(b.AvailableBuffer(), v, 10))
+	default:
+		writeByReflection(b, v)
+	}
+}
+
+func writeMembers(b *bytes.Buffer, members map[string]any) {
+	if members == nil {
+		b.WriteString("null")
+		return
+	}
+	names := make([]string, 0, 16)
+	for name := range members {
+		names = append(names, name)
+	}
+	slices.Sort(names)
+	b.WriteByte('{')
+	for i, name := range names {
+		if i > 0 {
+			b.WriteByte(',')
+		}
+		writeString(b, name)
+		b.WriteByte(':')
+		writeValue(b, members[name])
+	}
+	b.WriteByte('}')
+}
+
+func writeItems(b *bytes.Buffer, items []any) {
+	if items == nil {
+		b.WriteString("null")
+		return
+	}
+	b.WriteByte('[')
+	for i, item := range items {
+		if i > 0 {
+			b.WriteByte(',')
+		}
+		writeValue(b, item)
+	}
+	b.WriteByte(']')
+}
+
+// writeString leaves all escaping to package json.
+func writeString(b *bytes.Buffer, text string) {
+	for _, c := range []byte(text) {
+		if c < ' ' || c > '~' || c == '"' || c == '\\' {
+			writeByReflection(b, text)
+			return
+		}
+	}
+	b.WriteByte('"')
+	b.WriteString(text)
+	b.WriteByte('"')
+}
+
+func writeByReflection(b *bytes.Buffer, value any) {
+	e := json.NewEncoder(b)
+	if e.SetEscapeHTML(false); e.Encode(value) == nil {
+		b.Truncate(b.Len() - len("\n"))
+	}
+}
