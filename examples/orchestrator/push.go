@@ -14,7 +14,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/container/registry"
 )
 
-// stagedImage is an image's name on its way into the registry. The next push replaces what a crash has left.
+// stagedImage is an image's name on its way into the registry. It stays until the next push, so pods here need not unpack it again.
 const stagedImage = "orchestrator.invalid/push:staged"
 
 func sendImage(ctx context.Context, c *call) error {
@@ -32,12 +32,14 @@ func sendImage(ctx context.Context, c *call) error {
 func (n *node) pushImage(ctx context.Context, c *call) error {
 	n.pushing.Lock()
 	defer n.pushing.Unlock()
-	if err := n.stageImage(ctx, filepath.Base(c.args[0]), bufio.NewReader(c.in)); err != nil {
+	if err := n.images.Remove(ctx, stagedImage); err != nil && !errors.Is(err, image.ErrNotFound) {
+		return err
+	} else if err := n.stageImage(ctx, filepath.Base(c.args[0]), bufio.NewReader(c.in)); err != nil {
 		return err
 	}
 	name := strings.TrimPrefix(c.args[1], registry.Host+"/")
 	pinned, err := n.registry.Push(ctx, stagedImage, name)
-	if err := errors.Join(err, n.images.Remove(context.WithoutCancel(ctx), stagedImage)); err != nil {
+	if err != nil {
 		return err
 	}
 	return c.printf("%s/%s\n%s\n", registry.Host, name, pinned)

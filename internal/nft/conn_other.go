@@ -23,6 +23,10 @@ func Available(string) error { return errNotLinux }
 // TryPlan returns an error for which errors.Is(err, errors.ErrUnsupported).
 func TryPlan(string, *Plan) error { return errNotLinux }
 
+func openForTrial(string) (*Conn, error) { return nil, errNotLinux }
+
+func (*Conn) tryPlan(*Plan) error { return errNotLinux }
+
 func kernelRelease() string { return "" }
 
 func (*Conn) readHostFacts(context.Context, *os.File, *HostNeeds) *hostFacts {

@@ -23,7 +23,7 @@ type OwnerConfig struct {
 	NetNS     string // as in Config
 	Table     string
 
-	Trial *Plan // if not nil, OpenOwner calls TryPlan with it first
+	Trial *Plan // if not nil, OpenOwner first checks it as TryPlan does
 
 	Conntrack     bool // OpenOwner opens Owner.Conntrack
 	RemoveOnClose bool // Close deletes the table
@@ -85,12 +85,27 @@ type Owner struct {
 // OpenOwner locks the table and changes nothing in it. The error matches ErrInUse if another Owner has the table; see
 // [Error] for the others.
 func OpenOwner(cfg OwnerConfig) (*Owner, error) {
-	if cfg.Trial != nil {
-		if err := TryPlan(cfg.NetNS, cfg.Trial); err != nil {
-			return nil, err
-		}
-		cfg.Trial = nil // not kept in memory
+	if cfg.Trial == nil {
+		return openWithoutTrial(cfg)
 	}
+	trial, err := openForTrial(cfg.NetNS)
+	if err != nil {
+		return nil, err
+	}
+	var o *Owner
+	if err = trial.tryPlan(cfg.Trial); err == nil {
+		o, err = openWithoutTrial(cfg)
+	}
+	if err != nil {
+		trial.Close()
+		return nil, err
+	}
+	o.AddCloser(trial) // closing it now would wait some 15 ms for the kernel to free the trial's table
+	return o, nil
+}
+
+func openWithoutTrial(cfg OwnerConfig) (*Owner, error) {
+	cfg.Trial = nil // not kept in memory
 	conn, err := Open(Config{NetNS: cfg.NetNS, Table: cfg.Table, Exclusive: true})
 	if err != nil {
 		return nil, err

@@ -16,11 +16,19 @@ import (
 // is as in Config. If the kernel lacks a feature, the error matches errors.ErrUnsupported, and names the kernel's release and
 // the object that it refused.
 func TryPlan(netns string, p *Plan) error {
-	c, err := Open(Config{NetNS: netns, Table: "clusterparts-try-" + strconv.FormatUint(rand.Uint64(), 36)})
+	c, err := openForTrial(netns)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
+	return c.tryPlan(p)
+}
+
+func openForTrial(netns string) (*Conn, error) {
+	return Open(Config{NetNS: netns, Table: "clusterparts-try-" + strconv.FormatUint(rand.Uint64(), 36)})
+}
+
+func (c *Conn) tryPlan(p *Plan) error {
 	d := Diff(nil, p.withoutRepetition())
 	// Recent kernels do not report a rule in the wrong hook if the same unfinished transaction creates its table.
 	if c.createOwnedTable() == nil {
@@ -30,7 +38,7 @@ func TryPlan(netns string, p *Plan) error {
 	t := c.newBatch(0)
 	t.checkOnly = true
 	t.addDelta(d, nil)
-	err = c.sendBatch(t, "trying the rules")
+	err := c.sendBatch(t, "trying the rules")
 	for _, refusal := range []syscall.Errno{syscall.EOPNOTSUPP, syscall.ENOENT, syscall.EINVAL, syscall.ERANGE} {
 		if errors.Is(err, refusal) {
 			return fmt.Errorf("%w: %w on Linux %s", err, errors.ErrUnsupported, kernelRelease())
