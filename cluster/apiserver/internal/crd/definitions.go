@@ -41,9 +41,8 @@ type Definitions struct {
 // Install completes the type of definitions, and gives the Registry its Catalog.
 func (d *Definitions) Install() {
 	t := d.Fixed().Kind(apiextensionsv1.GroupName, "CustomResourceDefinition")
-	t.Normalize = kube.TypeOf(t.GroupVersion(), &definition{}, func(o runtime.Object) {
-		apiextensionsv1.SetObjectDefaults_CustomResourceDefinition(o.(*definition))
-	}).Normalize
+	t.SetDefaults = func(o runtime.Object) { apiextensionsv1.SetObjectDefaults_CustomResourceDefinition(o.(*definition)) }
+	t.Normalize = kube.TypeOf(t.GroupVersion(), &definition{}, t.SetDefaults).Normalize
 	t.Prepare, t.Validate, t.NeedsVersion, t.Categories = prepareDefinition, d.validateDefinition, true, []string{"api-extensions"}
 	write := t.View.Write
 	t.View.Write = func(tx *raftstore.Tx, c *kube.Change) error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"strings"
+	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
@@ -73,18 +74,32 @@ func From(typed any) *Object {
 
 // MetaOf returns a copy of a normalized object's metadata.
 func MetaOf(o *Object) *metav1.ObjectMeta {
-	members := &Object{Object: Field[map[string]any](o, "metadata")}
-	meta := As[metav1.ObjectMeta](&Object{Object: Without(members, "managedFields")})
-	for _, item := range Field[[]any](members, "managedFields") { // their sets of fields are large, and slow to convert
-		entry := &Object{}
-		entry.Object, _ = item.(map[string]any)
-		typed := As[metav1.ManagedFieldsEntry](&Object{Object: Without(entry, "fieldsV1")})
-		if fields := entry.Object["fieldsV1"]; fields != nil {
-			typed.FieldsV1 = metav1.NewFieldsV1(string(Encode(fields)))
-		}
-		meta.ManagedFields = append(meta.ManagedFields, *typed)
+	meta := &metav1.ObjectMeta{ // As takes several times as long
+		Name: o.GetName(), GenerateName: o.GetGenerateName(), Namespace: o.GetNamespace(), UID: o.GetUID(), ResourceVersion: o.GetResourceVersion(),
+		Generation: o.GetGeneration(), CreationTimestamp: o.GetCreationTimestamp(), DeletionTimestamp: o.GetDeletionTimestamp(),
+		DeletionGracePeriodSeconds: o.GetDeletionGracePeriodSeconds(), Labels: o.GetLabels(), Annotations: o.GetAnnotations(),
+		OwnerReferences: o.GetOwnerReferences(), Finalizers: o.GetFinalizers(),
+	}
+	for _, item := range Field[[]any](o, "metadata", "managedFields") {
+		members, _ := item.(map[string]any)
+		meta.ManagedFields = append(meta.ManagedFields, managedFieldsOf(members))
 	}
 	return meta
+}
+
+func managedFieldsOf(members map[string]any) metav1.ManagedFieldsEntry {
+	text := func(name string) string { return Field[string](&Object{Object: members}, name) }
+	entry := metav1.ManagedFieldsEntry{
+		Manager: text("manager"), Operation: metav1.ManagedFieldsOperationType(text("operation")), APIVersion: text("apiVersion"),
+		FieldsType: text("fieldsType"), Subresource: text("subresource"),
+	}
+	if at, err := time.Parse(time.RFC3339, text("time")); err == nil {
+		entry.Time = &metav1.Time{Time: at.Local()}
+	}
+	if fields := members["fieldsV1"]; fields != nil {
+		entry.FieldsV1 = metav1.NewFieldsV1(string(Encode(fields)))
+	}
+	return entry
 }
 
 // Without returns the other members of an object, which share their values with it.

@@ -39,6 +39,8 @@ type Type struct {
 	Schema json.RawMessage
 	// Normalize drops the unknown fields, returns their paths, and fills in defaults. It refuses metadata of the wrong shape. Required.
 	Normalize func(o *Object) (unknown []string, err error)
+	// SetDefaults is set if Normalize does nothing but call it with the object's Go value.
+	SetDefaults func(runtime.Object)
 	// Structure tells server-side apply how lists and maps merge. It is called when first needed. Default: lists are atomic.
 	Structure func() (managedfields.TypeConverter, error)
 	// Prepare changes New after mutating admission, for any write.

@@ -16,7 +16,7 @@ func TypeOf(version schema.GroupVersion, zero runtime.Object, setDefaults func(r
 	plural, singular := apimeta.UnsafeGuessKindToResource(kind)
 	return &Type{
 		GroupVersionKind: kind, Plural: plural.Resource, Singular: singular.Resource, ListKind: kind.Kind + "List",
-		New: zero.DeepCopyObject, Subresources: map[string]*Subresource{},
+		New: zero.DeepCopyObject, Subresources: map[string]*Subresource{}, SetDefaults: setDefaults,
 		Normalize: func(o *Object) ([]string, error) {
 			value := zero.DeepCopyObject()
 			unknown, err := DecodeStrictly(Encode(o.Object), value)

@@ -147,6 +147,9 @@ func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
 	if err != nil {
 		return nil, err
 	}
+	if o := decodeFlawless(t, media, data); o != nil {
+		return o, c.placeObject(o)
+	}
 	o, complaints, err := decodeBody(media, data, t.New)
 	if err != nil {
 		return nil, err
@@ -154,7 +157,26 @@ func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
 	return o, c.normalizeObject(t, o, complaints)
 }
 
-// normalizeObject also checks that the object is the one that the path names.
+// decodeFlawless normalizes a body in one pass instead of three. It returns nil if there might be anything to say about it.
+func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
+	if t.SetDefaults == nil || media != "application/json" || len(data) > maxItems || !bytes.HasPrefix(data, []byte("{")) {
+		return nil
+	}
+	value := t.New()
+	complaints, err := kjson.UnmarshalStrict(data, value)
+	if err != nil || len(complaints) > 0 {
+		return nil
+	}
+	t.SetDefaults(value)
+	o := kube.From(value)
+	if apiVersion := t.GroupVersion().String(); o.Object == nil || kube.CheckDepth(o.Object) != nil ||
+		cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion {
+		return nil
+	}
+	o.SetGroupVersionKind(t.GroupVersionKind)
+	return o
+}
+
 func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string) error {
 	if apiVersion := t.GroupVersion().String(); cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion && t == c.t {
 		return badRequest("the body is a %.80s of %.80s; must be a %s of %s", o.GetKind(), o.GetAPIVersion(), t.Kind, apiVersion)
@@ -177,9 +199,15 @@ func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string
 			c.opts.Warnings.Addf("%s", text)
 		}
 	}
-	switch name, namespace := o.GetName(), o.GetNamespace(); {
-	case err != nil:
+	if err != nil {
 		return badRequest("%s in version %q cannot be handled as a %[1]s: %.4000[3]v", t.Kind, t.Version, err)
+	}
+	return c.placeObject(o)
+}
+
+// placeObject checks that the object is the one that the path names, and gives it that namespace.
+func (c *call) placeObject(o *kube.Object) error {
+	switch name, namespace := o.GetName(), o.GetNamespace(); {
 	case c.name.Name != "" && name != "" && name != c.name.Name:
 		return badRequest("the name of the object (%.300s) does not match the name on the URL (%s)", name, c.name.Name)
 	case c.t.Namespaced && namespace != "" && namespace != c.name.Namespace:

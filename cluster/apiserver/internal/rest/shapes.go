@@ -29,7 +29,7 @@ type knownShapesKey struct{}
 
 // trackCreation is trackFields for a new object of a built-in kind.
 func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
-	shape := string(appendShape(strconv.AppendQuote(nil, c.managerName()), o.Object))
+	shape := string(appendShape(strconv.AppendQuote(make([]byte, 0, 512), c.managerName()), o.Object))
 	if c.t.New == nil || len(shape) > maxShapeBytes || kube.Field[any](o, "metadata", "managedFields") != nil {
 		return c.trackFields(nil, o)
 	}
@@ -56,7 +56,9 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 
 // appendShape leaves out the texts, but for those in lists, which may be keys. An empty one may be that of the zero value, which nobody manages.
 func appendShape(shape []byte, members map[string]any) []byte {
-	for _, name := range slices.Sorted(maps.Keys(members)) {
+	names := slices.AppendSeq(make([]string, 0, 16), maps.Keys(members))
+	slices.Sort(names)
+	for _, name := range names {
 		shape = append(binary.BigEndian.AppendUint32(shape, uint32(len(name))), name...)
 		switch value := members[name].(type) {
 		case map[string]any:

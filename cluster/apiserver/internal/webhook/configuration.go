@@ -28,6 +28,7 @@ const maxConditions = 64
 // completeType gives a kind of configuration its defaults and validation.
 func (a *Admission) completeType(t *kube.Type, isMutating bool) {
 	normalize := t.Normalize
+	t.SetDefaults = nil
 	t.Normalize = func(o *kube.Object) ([]string, error) {
 		unknown, err := normalize(o)
 		if err == nil {
