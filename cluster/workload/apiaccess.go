@@ -100,7 +100,7 @@ func (f *APIFile) takeSource(kind string, source jsonObject) {
 // addSources is the inverse of readAPIFile.
 func (a APIAccess) addSources(projected sparse, volume string) sparse {
 	for _, f := range a.Files {
-		kind, source := "serviceAccountToken", sparse{"audience": f.Audience, "expirationSeconds": secondsUp(f.Lifetime)}
+		kind, source := "serviceAccountToken", sparse{"audience": f.Audience, "expirationSeconds": roundUpToSeconds(f.Lifetime)}
 		if f.Volume != volume {
 			continue
 		} else if f.Bundle != "" || f.Signer != "" {

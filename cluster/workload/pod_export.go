@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/scheduler"
@@ -49,16 +48,14 @@ func (o sparse) addTo(list string, element sparse) {
 	o[list] = append(elements, element)
 }
 
-func secondsUp(d time.Duration) int64 { return int64((d + time.Second - 1) / time.Second) }
-
 func (p *Pod) exportSpec() sparse {
 	spec := sparse{
-		"restartPolicy": p.Restart, "activeDeadlineSeconds": secondsUp(p.Deadline), "hostname": p.Hostname, "subdomain": p.Service,
+		"restartPolicy": p.Restart, "activeDeadlineSeconds": roundUpToSeconds(p.Deadline), "hostname": p.Hostname, "subdomain": p.Service,
 		"hostNetwork": p.HostNetwork, "hostPID": p.HostPID, "shareProcessNamespace": p.SharePID, "runtimeClassName": p.RuntimeClass,
 		"serviceAccountName": p.ServiceAccount, "automountServiceAccountToken": p.API.MountToken, "securityContext": p.Security.exportShared(),
 	}
 	if p.Grace != 0 {
-		spec["terminationGracePeriodSeconds"] = new(secondsUp(p.Grace - atOnce))
+		spec["terminationGracePeriodSeconds"] = new(roundUpToSeconds(p.Grace - atOnce))
 	}
 	if p.NoServiceLinks {
 		spec["enableServiceLinks"] = new(false)
@@ -242,7 +239,7 @@ func (p *Pod) exportHook(h *Hook) sparse {
 	if h == nil {
 		return nil
 	} else if h.Sleep > 0 {
-		return sparse{"sleep": sparse{"seconds": secondsUp(h.Sleep)}}
+		return sparse{"sleep": sparse{"seconds": roundUpToSeconds(h.Sleep)}}
 	}
 	return p.exportProbe(new(h.AsProbe()))
 }
@@ -252,7 +249,7 @@ func (p *Pod) exportProbe(probe *Probe) sparse {
 		return nil
 	}
 	o := sparse{
-		"initialDelaySeconds": secondsUp(probe.Delay), "periodSeconds": secondsUp(probe.Period), "timeoutSeconds": secondsUp(probe.Timeout),
+		"initialDelaySeconds": roundUpToSeconds(probe.Delay), "periodSeconds": roundUpToSeconds(probe.Period), "timeoutSeconds": roundUpToSeconds(probe.Timeout),
 		"failureThreshold": probe.Failures, "successThreshold": probe.Successes,
 	}
 	check := sparse{"host": probe.Host, "port": probe.Port}
