@@ -51,6 +51,8 @@ var readmeClaims = []claim{
 		[]quote{timesBetter("netpolicy", "load 1,000", "")}},
 	{"`cluster/container`", "speed of starting 50 pods on one node", "%s on crun and %s on runc, against Kubernetes with containerd and runc",
 		[]quote{timesBetter("container", "50 pods to ready, on crun: time", ""), timesBetter("container", "50 pods to ready, on runc: time", "")}},
+	{"`cluster/apiserver`", "objects created per second by 32 clients", "%s kube-apiserver with etcd for ConfigMaps, %s for equal pods, %s for pods that all differ",
+		[]quote{timesBetter("apiserver", "ConfigMaps", ""), timesBetter("apiserver", "pods with one spec", ""), timesBetter("apiserver", "no two", "")}},
 	{"`cluster`", "the job runner above", "a stripped binary of %s",
 		[]quote{ourFigure("embed", "stripped")}},
 }
