@@ -159,7 +159,8 @@ func (c *call) readObject(t *kube.Type) (*kube.Object, error) {
 
 // decodeFlawless normalizes a body in one pass instead of three. It returns nil if there might be anything to say about it.
 func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
-	if t.SetDefaults == nil || media != "application/json" || len(data) > maxItems || !bytes.HasPrefix(data, []byte("{")) {
+	isWithinLimits := len(data) <= maxItems && bytes.Count(data, []byte("{"))+bytes.Count(data, []byte("[")) < kube.MaxDepth
+	if t.SetDefaults == nil || media != "application/json" || !isWithinLimits || !bytes.HasPrefix(data, []byte("{")) {
 		return nil
 	}
 	value := t.New()
@@ -169,8 +170,7 @@ func decodeFlawless(t *kube.Type, media string, data []byte) *kube.Object {
 	}
 	t.SetDefaults(value)
 	o := kube.From(value)
-	if apiVersion := t.GroupVersion().String(); o.Object == nil || kube.CheckDepth(o.Object) != nil ||
-		cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion {
+	if apiVersion := t.GroupVersion().String(); o.Object == nil || cmp.Or(o.GetKind(), t.Kind) != t.Kind || cmp.Or(o.GetAPIVersion(), apiVersion) != apiVersion {
 		return nil
 	}
 	o.SetGroupVersionKind(t.GroupVersionKind)
