@@ -76,7 +76,7 @@ await() { # NAME
 
 has_failed() { [ -e "$scratch/failed" ]; }
 
-# finish: lists the skipped tests, and ends the script if a step has failed.
+# finish: lists the skipped and the failed tests, and ends the script if a step has failed.
 finish() {
 	local results
 	echo

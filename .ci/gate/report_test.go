@@ -38,7 +38,8 @@ func TestReport(t *testing.T) {
 	}
 	for _, want := range []string{
 		"ok  \tm/good\t", "FAIL\tm/bad\t", "--- FAIL: TestFails/sub", "loud", "panic: in a goroutine", "undefined: missing", "no JSON\n",
-		"\nskipped m/good TestLong: only by night\n", "\nskipped m/good TestTool: exec: ", "\n1 passed, 2 failed, 2 skipped\n",
+		"\nskipped m/good TestLong: only by night\n", "\nskipped m/good TestTool: exec: ", "\n1 passed, 4 failed, 2 skipped\n",
+		"\nfailed m/bad TestCrashes\npanic: in a goroutine", "\nfailed m/broken \n", "\nfailed m/bad TestFails/sub\n",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("%q is missing from\n%s", want, &out)
