@@ -15,6 +15,9 @@ import (
 var (
 	testName = regexp.MustCompile(`^(Test|Fuzz|Example)([^a-z]|$)`)
 
+	// The packages whose functions run a test in a bubble.
+	bubbleMakers = []string{"synctest", "watchtest", "servertest"}
+
 	// No bubble holds the kernel or another process.
 	outsideBubbles = regexp.MustCompile(`^(nstest\.\w+|sitetest\.\w+|netns\.\w+|exec\.Command\w*|net\.(Listen|Dial)(Packet|Timeout|TCP|UDP|Unix)?|httptest\.New\w*Server)$`)
 
@@ -25,10 +28,10 @@ var (
 )
 
 // printClocks prints three words for a package: a pattern for the tests that cannot depend on the load of the machine, the number
-// of the others, and whether any test has a bubble of testing/synctest. It prints nothing for a package without tests.
+// of the others, and whether any test has a bubble of testing/synctest.
 func printClocks(out io.Writer, dir fs.FS) error {
 	p, err := readTests(dir)
-	if err != nil || len(p.tests) == 0 {
+	if err != nil {
 		return err
 	}
 	independent := slices.DeleteFunc(slices.Clone(p.tests), p.mayUseRealClock)
@@ -99,7 +102,7 @@ func (p *testPackage) addReferences(from string, n ast.Node) {
 			p.references[from] = append(p.references[from], "."+n.Sel.Name)
 			if qualifier, ok := n.X.(*ast.Ident); ok {
 				p.references[from] = append(p.references[from], qualifier.Name+"."+n.Sel.Name)
-				p.hasBubbles = p.hasBubbles || qualifier.Name == "synctest" || qualifier.Name == "watchtest"
+				p.hasBubbles = p.hasBubbles || slices.Contains(bubbleMakers, qualifier.Name)
 			} else {
 				p.addReferences(from, n.X)
 			}

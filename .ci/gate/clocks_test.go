@@ -32,7 +32,8 @@ func TestClocks(t *testing.T) {
 	}
 	expectClocks(t, "package main; func TestX(t *testing.T) {}", "^()$ 1 false\n")
 	expectClocks(t, "package p; func Example() {}; func FuzzX(f *testing.F) {}", "^(Example|FuzzX)$ 0 false\n")
-	expectClocks(t, "package p", "")
+	expectClocks(t, "package p; func TestX(t *testing.T) { servertest.Run(t) }", "^()$ 1 true\n")
+	expectClocks(t, "package p; func BenchmarkX(b *testing.B) {}", "^()$ 0 false\n")
 }
 
 func expectClocks(t *testing.T, source, want string) {
