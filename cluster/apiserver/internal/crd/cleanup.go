@@ -5,15 +5,14 @@ import (
 	"errors"
 	"slices"
 
-	"golang.org/x/sync/errgroup"
 	apiextensionsv1 "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
-	"github.com/clusterparts/clusterparts/internal/retry"
 )
 
 // CleanUp deletes the objects of deleted definitions, and then lets these go, until ctx ends or it fails.
@@ -42,7 +41,10 @@ func (d *Definitions) finishDeletion(ctx context.Context, def *definition) error
 		o.SetFinalizers(withoutCleanup(o.GetFinalizers()))
 		return nil
 	})
-	return ignoreGone(err)
+	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
+		return nil
+	}
+	return err
 }
 
 // deleteObjects takes them as they are stored, since a conversion webhook is often uninstalled first.
@@ -56,26 +58,12 @@ func (d *Definitions) deleteObjects(ctx context.Context, def *definition) (isEmp
 	if now, err := d.Registry.Read(ctx, d.own.View, kube.Name{Name: def.Name}); now == nil || now.Meta.UID != def.UID {
 		return false, err // they may be those of its successor
 	}
-	var g errgroup.Group
-	g.SetLimit(32) // they share the store's log entries
-	for _, e := range entries {
+	return len(entries) == 0, registry.ForEach(entries, func(e *kube.Entry) (err error) {
 		if e.Meta.DeletionTimestamp == nil {
-			g.Go(func() error {
-				return retry.CatchPanic(func() error {
-					_, _, err := d.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, *metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
-					return ignoreGone(err)
-				})
-			})
+			_, _, err = d.Registry.Delete(ctx, t, kube.NameOf(e.Meta), kube.Options{}, *metav1.NewPreconditionDeleteOptions(string(e.Meta.UID)))
 		}
-	}
-	return len(entries) == 0, g.Wait()
-}
-
-func ignoreGone(err error) error {
-	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
-		return nil
-	}
-	return err
+		return err
+	})
 }
 
 func withoutCleanup(finalizers []string) []string {
