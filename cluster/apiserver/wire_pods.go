@@ -4,6 +4,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/nodeview"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podsecurity"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/podview"
 )
 
@@ -16,6 +17,7 @@ func (w *wiring) wirePods() error {
 	}
 	podview.Attach(w.types, w.registry, w.node.Store, w.node.Pods, owners)
 	w.registry.Validate = append(w.registry.Validate, podview.WarnOfSelectors)
+	podsecurity.Install(w.registry, w.types)
 	w.types.Kind("", "Node").View = nodeview.New(w.node.Nodes)
 	return nil
 }

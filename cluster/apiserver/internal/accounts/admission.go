@@ -16,9 +16,6 @@ import (
 // Admit is mutating admission. A pod that is created through the API shows the volume of its token, as clients and webhooks expect. Any
 // other pod gets that from its node.
 func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
-	if c.Type.Kind == "Namespace" {
-		warnOfPodSecurity(c)
-	}
 	if c.Old != nil || c.Type.Group != "" {
 		return nil
 	} else if c.Type.Kind == "Secret" && c.New.Object["type"] == string(corev1.SecretTypeServiceAccountToken) {
@@ -27,14 +24,6 @@ func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 		return a.admitPod(ctx, c)
 	}
 	return nil
-}
-
-func warnOfPodSecurity(c *kube.Change) {
-	for key, level := range c.New.GetLabels() {
-		if c.Delete == nil && strings.HasPrefix(key, "pod-security.kubernetes.io/") && (level == "baseline" || level == "restricted") {
-			c.Warnings.Addf("the labels of Pod Security have no effect in this cluster: a pod in this namespace can be privileged")
-		}
-	}
 }
 
 func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {

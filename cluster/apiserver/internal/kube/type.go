@@ -95,6 +95,20 @@ func (t *Type) GroupResource() schema.GroupResource {
 	return schema.GroupResource{Group: t.Group, Resource: t.Plural}
 }
 
+// PodPath returns where the objects of a built-in kind have the metadata and the spec of the pods that they run. For a pod that is the root.
+func (t *Type) PodPath() (path []string, hasPod bool) {
+	if t.New == nil {
+		return nil, false
+	}
+	switch t.Kind {
+	case "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job":
+		return []string{"spec", "template"}, true
+	case "CronJob":
+		return []string{"spec", "jobTemplate", "spec", "template"}, true
+	}
+	return nil, t.Kind == "Pod"
+}
+
 // HasStatus reports whether it has that subresource.
 func (t *Type) HasStatus() bool { return t.Subresources["status"] != nil }
 

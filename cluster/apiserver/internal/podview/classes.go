@@ -38,18 +38,13 @@ func newClasses(types kube.Catalog, store *storage.Store) *classes {
 }
 
 func (a *classes) admitChange(ctx context.Context, c *kube.Change) error {
-	if c.Delete != nil || c.Subresource != "" || c.Type.New == nil {
-		return nil
-	}
-	switch c.Type.Kind {
-	case "Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet", "Job":
-		return a.admitTemplate(ctx, c, "spec", "template", "spec")
-	case "CronJob":
-		return a.admitTemplate(ctx, c, "spec", "jobTemplate", "spec", "template", "spec")
-	case "Pod":
-		if c.Old == nil {
-			return cmp.Or(a.admitPriority(ctx, c), a.admitRuntime(ctx, c))
-		}
+	switch path, hasPod := c.Type.PodPath(); {
+	case !hasPod || c.Delete != nil || c.Subresource != "":
+	case len(path) > 0:
+		return a.admitTemplate(ctx, c, append(path, "spec")...)
+	case c.Old == nil:
+		return cmp.Or(a.admitPriority(ctx, c), a.admitRuntime(ctx, c))
+	default:
 		keepPriority(kube.Field[map[string]any](c.Old, "spec"), kube.Field[map[string]any](c.New, "spec"))
 	}
 	return nil

@@ -139,7 +139,7 @@ func (a *Admission) askMutating(ctx context.Context, r *Request) error {
 			left[h] = r.New.DeepCopy()
 		}
 	}
-	if isPatched && r.change != nil { // a container that was added gets its limits and its token too
+	if isPatched && r.change != nil { // a container that was added gets its token too
 		for _, mutate := range a.ownMutations {
 			if err := mutate(ctx, r.change); err != nil {
 				return err

@@ -1,0 +1,144 @@
+// Package podsecurity holds pods to the Pod Security Standards that the labels of their namespace ask for. The checks are Kubernetes' own.
+package podsecurity
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"sync"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/pod-security-admission/api"
+	"k8s.io/pod-security-admission/policy"
+
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/registry"
+	"github.com/clusterparts/clusterparts/cluster/internal/schema"
+	"github.com/clusterparts/clusterparts/raftstore"
+)
+
+type admission struct {
+	registry   *registry.Registry
+	catalog    kube.Catalog
+	namespaces *kube.Type
+}
+
+// Install adds it to admission.
+func Install(r *registry.Registry, catalog kube.Catalog) {
+	a := admission{r, catalog, catalog.Kind("", "Namespace")}
+	r.Validate, r.InTransaction = append(r.Validate, a.checkLabels), append(r.InTransaction, a.checkPod)
+}
+
+var (
+	privileged    = api.LevelVersion{Level: api.LevelPrivileged, Version: api.LatestVersion()}
+	defaultPolicy = api.Policy{Enforce: privileged, Audit: privileged, Warn: privileged}
+	evaluator     = sync.OnceValues(func() (policy.Evaluator, error) { return policy.NewEvaluator(policy.DefaultChecks(), nil) })
+)
+
+// checkPod is in the transaction, so it sees a label that another server has just written. Kubernetes only warns of a set, and then refuses
+// its pods. Here those pass no admission, so the set is refused.
+func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
+	path, hasPod := c.Type.PodPath()
+	if !hasPod || c.Delete != nil || c.Subresource == "status" {
+		return nil
+	}
+	r := kube.TxReader{Tx: tx}
+	if row, _ := r.Get(schema.Namespaces + c.Name.Namespace); !bytes.Contains(row.Value, []byte("pod-security.kubernetes.io")) {
+		return nil // most have no such label, and need not be decoded
+	}
+	namespace, err := a.namespaces.View.Read(r, kube.Name{Name: c.Name.Namespace})
+	if err != nil {
+		return err
+	} else if namespace == nil {
+		return c.Forbid("the labels of its namespace cannot be read")
+	}
+	levels, _ := api.PolicyToEvaluate(namespace.Meta.Labels, defaultPolicy) // a wrong label from Go enforces "restricted"
+	pod := podAt(c.New, path)
+	if err := evaluatePod(levels.Enforce, pod); err != nil && runsSomethingNew(c, path) {
+		return c.Forbid("violates %v", err)
+	} else if err := evaluatePod(levels.Warn, pod); err != nil {
+		c.Warnings.Addf("would violate %v", err)
+	}
+	return nil
+}
+
+// runsSomethingNew is false for what it takes to wind up an object from before the label: its metadata, its replicas, its deadline.
+func runsSomethingNew(c *kube.Change, path []string) bool {
+	differs := func(path ...string) bool {
+		return !reflect.DeepEqual(kube.Field[any](c.Old, path...), kube.Field[any](c.New, path...))
+	}
+	if len(path) > 0 {
+		return differs(path...)
+	}
+	return differs("spec", "containers") || differs("spec", "initContainers") || differs("spec", "ephemeralContainers")
+}
+
+func podAt(o *kube.Object, path []string) *corev1.PodTemplateSpec {
+	pod := kube.As[corev1.PodTemplateSpec](&kube.Object{Object: kube.Field[map[string]any](o, path...)})
+	pod.Spec.OS, pod.Spec.HostUsers = nil, nil // the checks go easy on Windows and on user namespaces, which a pod does not get by asking
+	return pod
+}
+
+// evaluatePod has Kubernetes' words, which people search for.
+func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
+	checks, err := evaluator()
+	if err != nil {
+		return err
+	} else if result := policy.AggregateCheckResults(checks.EvaluatePod(level, &pod.ObjectMeta, &pod.Spec)); !result.Allowed {
+		return fmt.Errorf("PodSecurity %q: %.4000s", level, result.ForbiddenDetail())
+	}
+	return nil
+}
+
+// checkLabels lets a namespace keep a wrong one that it has from Go.
+func (a admission) checkLabels(ctx context.Context, c *kube.Change) error {
+	if c.Type != a.namespaces || c.Delete != nil {
+		return nil
+	}
+	var oldLabels map[string]string
+	if c.Old != nil {
+		oldLabels = c.Old.GetLabels()
+	}
+	old, oldErrs := api.PolicyToEvaluate(oldLabels, defaultPolicy)
+	levels, errs := api.PolicyToEvaluate(c.New.GetLabels(), defaultPolicy)
+	if len(errs) > 0 && !reflect.DeepEqual(errs, oldErrs) {
+		return apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, errs)
+	}
+	if levels.Audit.Level != api.LevelPrivileged {
+		c.Warnings.Addf("the label %s has no effect in this cluster", api.AuditLevelLabel)
+	}
+	if c.Old == nil || levels.Enforce == old.Enforce || levels.Enforce.Level == api.LevelPrivileged {
+		return nil
+	}
+	return a.warnOfExisting(ctx, c, levels.Enforce)
+}
+
+// warnOfExisting names one object for each controller.
+func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api.LevelVersion) error {
+	named := map[types.UID]bool{}
+	for _, t := range a.catalog {
+		path, hasPod := t.PodPath()
+		if !hasPod {
+			continue
+		}
+		all, err := a.registry.List(ctx, t.View, c.Name.Name)
+		if err != nil {
+			return err
+		}
+		for _, e := range all {
+			owner := cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{UID: e.Meta.UID}).UID
+			if e.Derived || named[owner] {
+				continue
+			} else if err := evaluatePod(level, podAt(e.Object(), path)); err != nil {
+				named[owner] = true
+				c.Warnings.Addf("%s %s goes on running, and violates %v", t.Kind, e.Meta.Name, err)
+			}
+		}
+	}
+	return nil
+}
