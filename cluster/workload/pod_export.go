@@ -14,7 +14,7 @@ import (
 )
 
 // PodToManifest returns a pod or a template as the JSON of a v1 Pod, without a status or a node. [PodFromManifest] reads it back, but for
-// what Kubernetes cannot say: Owner, Data, Backoff, AtMostOne, Once, a probe without a check, the guards of Security.Other, and
+// what Kubernetes cannot say: Owner, Data, Backoff, AtMostOne, DeleteOnEviction, a probe without a check, the guards of Security.Other, and
 // fractions of seconds, which are rounded up.
 func PodToManifest(p Pod) json.RawMessage {
 	annotations := p.Annotations

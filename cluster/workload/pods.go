@@ -169,7 +169,7 @@ func (t *Pods) BindTx(tx *raftstore.Tx, to scheduler.Placement) error {
 	return nil
 }
 
-// Evict stops a pod in good order, to be rescheduled unless it has Once. why becomes its message. It asks no disruption budget ([Env.Evict] does),
+// Evict stops a pod in good order, to be rescheduled unless it has DeleteOnEviction. why becomes its message. It asks no disruption budget ([Env.Evict] does),
 // and does nothing if the pod does not run or is stopping.
 func (t *Pods) Evict(ctx context.Context, key, why string, opts ...raftstore.WriteOption) (raftstore.Revision, error) {
 	return t.store.Update(ctx, func(tx *raftstore.Tx) error {
