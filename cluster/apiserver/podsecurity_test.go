@@ -46,6 +46,8 @@ func TestPodSecurityRefusesEachWayToAPod(t *testing.T) {
 		for at, object := range objectsWithPod("containers: [{name: c, image: i}]") {
 			c.Do("POST", at, object)
 		}
+		c.Refused(403, refusal+"no image", "POST", podsAt, "{metadata: {name: z}, spec: {containers: [{name: c, command: [id]}]}}")
+		c.Refused(403, refusal+"no image", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: ''}]}")
 		c.Refused(403, refusal+"hostPath", "MERGE", "/apis/apps/v1/namespaces/default/deployments/x", "spec: {template: {spec: {volumes: [{name: v, hostPath: {path: /}}]}}}")
 		c.Refused(403, refusal+"privileged", "MERGE", podsAt+"/x/ephemeralcontainers", "spec: {ephemeralContainers: [{name: d, image: i, securityContext: {privileged: true}}]}")
 
@@ -77,9 +79,12 @@ func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
 		for at, object := range objectsWithPod(privilegedSpec) {
 			warns("POST", at, object, "would violate PodSecurity")
 		}
-		warns("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"), "Pod x goes on running", "Deployment x goes on", "CronJob x goes on")
+		warns("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"), "Pod x goes on running", "Deployment x goes on", "CronJob x goes on",
+			"does not run them in containers")
 		c.Refused(403, "PodSecurity", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: other}]}")
 		warns("MERGE", "/apis/apps/v1/namespaces/default/deployments/x/scale", "spec: {replicas: 0}", "would violate")
+		c.Do("MERGE", "/apis/apps/v1/namespaces/default/deployments/x", "spec: {paused: true, template: {spec: {containers: [{name: c, image: i}]}}}")
+		warns("MERGE", defaultNamespaceAt, securityLabel("enforce-version", "v1.30"), "Deployment x is paused")
 		for at := range objectsWithPod("") {
 			c.Do("MERGE", at+"/x", "metadata: {labels: {old: 'yes'}}")
 			c.Do("DELETE", at+"/x", "")

@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"reflect"
+	"slices"
 	"sync"
 
 	corev1 "k8s.io/api/core/v1"
@@ -31,7 +32,7 @@ type admission struct {
 // Install adds it to admission.
 func Install(r *registry.Registry, catalog kube.Catalog) {
 	a := admission{r, catalog, catalog.Kind("", "Namespace")}
-	r.Validate, r.InTransaction = append(r.Validate, a.checkLabels), append(r.InTransaction, a.checkPod)
+	r.Validate, r.InTransaction = append(r.Validate, a.checkLabels), append(r.InTransaction, a.checkPod, a.warnOfRuntime)
 }
 
 var (
@@ -89,7 +90,12 @@ func evaluatePod(level api.LevelVersion, pod *corev1.PodTemplateSpec) error {
 	checks, err := evaluator()
 	if err != nil {
 		return err
-	} else if result := policy.AggregateCheckResults(checks.EvaluatePod(level, &pod.ObjectMeta, &pod.Spec)); !result.Allowed {
+	}
+	results := checks.EvaluatePod(level, &pod.ObjectMeta, &pod.Spec)
+	if level.Level != api.LevelPrivileged && slices.ContainsFunc(pod.Spec.Containers, func(c corev1.Container) bool { return c.Image == "" }) {
+		results = append(results, policy.CheckResult{ForbiddenReason: "no image", ForbiddenDetail: "without one it would not run in a container"})
+	}
+	if result := policy.AggregateCheckResults(results); !result.Allowed {
 		return fmt.Errorf("PodSecurity %q: %.4000s", level, result.ForbiddenDetail())
 	}
 	return nil
@@ -137,8 +143,24 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 			} else if err := evaluatePod(level, podAt(e.Object(), path)); err != nil {
 				named[owner] = true
 				c.Warnings.Addf("%s %s goes on running, and violates %v", t.Kind, e.Meta.Name, err)
+			} else if t.Kind == "Deployment" && kube.Field[bool](e.Object(), "spec", "paused") {
+				c.Warnings.Addf("Deployment %s is paused, and may make pods of an earlier template, which is not checked", e.Meta.Name)
 			}
 		}
+	}
+	return nil
+}
+
+// warnOfRuntime is for a cluster that gives each pod more than it asks for.
+func (a admission) warnOfRuntime(tx *raftstore.Tx, c *kube.Change) error {
+	if c.Type != a.namespaces || c.Delete != nil {
+		return nil
+	} else if levels, _ := api.PolicyToEvaluate(c.New.GetLabels(), defaultPolicy); levels.Enforce.Level == api.LevelPrivileged {
+		return nil
+	}
+	row, _ := tx.Get(schema.Settings) // an error of the store also fails the transaction
+	if settings, _ := schema.DecodeAgreed(row.Value); !settings.Runtime.Namespaces {
+		c.Warnings.Addf("Pod Security checks only what pods ask for: this cluster does not run them in containers with a network of their own")
 	}
 	return nil
 }
