@@ -67,6 +67,7 @@ func withRogue(t *testing.T, test func(*rogue)) {
 				stream.Write(bytes.Repeat([]byte{0xff}, 8))
 			}
 		}()
+		time.Sleep(time.Millisecond) // the server notes the session after its welcome
 		before := r.readOthersRows()
 		test(r)
 		for key, mod := range r.readOthersRows() {
