@@ -16,6 +16,7 @@ import (
 	"github.com/clusterparts/clusterparts/cluster/workload"
 	"github.com/clusterparts/clusterparts/netpolicy"
 	"github.com/clusterparts/clusterparts/raftstore"
+	"github.com/clusterparts/clusterparts/raftstore/table"
 )
 
 const rowsCore = "/api/v1/namespaces/default/"
@@ -229,5 +230,23 @@ func TestVolumesAreBoundReleasedAndFreedThroughTheAPI(t *testing.T) {
 		}
 		c.Do("DELETE", claims+"/second", "")
 		c.Await(volumes+"/v", "code", "404")
+	})
+}
+
+func TestRowOfAnIngressClassChangesItsVersionOnlyWithWhatIsShown(t *testing.T) {
+	servertest.Run(t, servertest.Config{}, func(t *testing.T, c *servertest.Cluster) {
+		const at, key = "/apis/networking.k8s.io/v1/ingressclasses", "IngressClass/a"
+		edit := func(rows *table.Table[state.RouteObject], change func(*state.RouteObject)) {
+			if _, err := rows.Update(t.Context(), key, func(o *state.RouteObject) error { change(o); return nil }); err != nil {
+				t.Fatal(err)
+			}
+		}
+		n, created := c.Node("n1"), c.Do("POST", at, "{metadata: {name: a, labels: {k: first}}, spec: {controller: a.example/b}}")
+		edit(table.New[state.RouteObject](n.Store, n.RouteObjects.Prefix()), func(o *state.RouteObject) { o.Status.Serving = true }) // as a gateway does
+		updated := c.Do("PUT", at+"/a", strings.Replace(created.Body, "first", "second", 1))
+		for _, label := range []string{"third", "second"} {
+			edit(n.RouteObjects, func(o *state.RouteObject) { o.Labels["k"] = label })
+			c.Refused(409, "", "PUT", at+"/a", updated.Body)
+		}
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/clusterparts/clusterparts"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
+	keys "github.com/clusterparts/clusterparts/cluster/internal/schema"
 	"github.com/clusterparts/clusterparts/cluster/state"
 	"github.com/clusterparts/clusterparts/raftstore"
 )
@@ -131,6 +132,11 @@ var routeTraits = traits{
 		in.side.Metadata.CreationTimestamp.Time = row.Created
 		if status := decodeOrNil(row.Status.Kubernetes); status != nil {
 			o.Object["status"] = status.Object
+		} else if in.Written != nil && (row.Kind == "IngressClass" || row.Kind == "ReferenceGrant") {
+			// These show no status, so the gateway's report must not give their next update a conflict. Any other change of the row
+			// comes with a manifest, or ends Written.
+			manifest, _ := in.Get(keys.ObjectKey(in.Row.Key))
+			in.revision = max(manifest.Mod, in.side.Revision)
 		}
 	},
 }
