@@ -9,7 +9,6 @@ import (
 	"k8s.io/apiextensions-apiserver/pkg/apihelpers"
 	apiextensionsv1 "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/util/managedfields"
 
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
@@ -41,9 +40,7 @@ type Definitions struct {
 // Install completes the type of definitions, and gives the Registry its Catalog.
 func (d *Definitions) Install() {
 	t := d.Fixed().Kind(apiextensionsv1.GroupName, "CustomResourceDefinition")
-	t.SetDefaults = func(o runtime.Object) { apiextensionsv1.SetObjectDefaults_CustomResourceDefinition(o.(*definition)) }
-	t.Normalize = kube.TypeOf(t.GroupVersion(), &definition{}, t.SetDefaults).Normalize
-	t.Prepare, t.Validate, t.NeedsVersion, t.Categories = prepareDefinition, d.validateDefinition, true, []string{"api-extensions"}
+	t.Prepare, t.Validate, t.NeedsVersion = prepareDefinition, d.validateDefinition, true
 	write := t.View.Write
 	t.View.Write = func(tx *raftstore.Tx, c *kube.Change) error {
 		if err := claimNames(tx, c); err != nil {

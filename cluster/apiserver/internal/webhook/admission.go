@@ -48,8 +48,8 @@ type Request struct {
 func (a *Admission) Install(all kube.Catalog) {
 	mutating := all.Kind(admissionregistrationv1.GroupName, "MutatingWebhookConfiguration")
 	validating := all.Kind(admissionregistrationv1.GroupName, "ValidatingWebhookConfiguration")
-	a.completeType(mutating, true)
-	a.completeType(validating, false)
+	a.completeType(mutating)
+	a.completeType(validating)
 	a.mutating, a.validating = a.followHooks(mutating.View), a.followHooks(validating.View)
 	a.namespaces, a.ownMutations = all.Kind("", "Namespace").View, a.Registry.Mutate
 	a.Registry.Mutate = append(a.Registry.Mutate, forChanges(a.mutateRequest))

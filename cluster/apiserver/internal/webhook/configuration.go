@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
+	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/builtin"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/kube"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/rules"
 	"github.com/clusterparts/clusterparts/cluster/apiserver/internal/storage"
@@ -25,19 +26,8 @@ type configuration = registration.MutatingWebhookConfiguration
 
 const maxConditions = 64
 
-// completeType gives a kind of configuration its defaults and validation.
-func (a *Admission) completeType(t *kube.Type, isMutating bool) {
-	normalize := t.Normalize
-	t.SetDefaults = nil
-	t.Normalize = func(o *kube.Object) ([]string, error) {
-		unknown, err := normalize(o)
-		if err == nil {
-			c := kube.As[configuration](o)
-			setDefaults(c, isMutating)
-			o.Object = kube.From(c).Object
-		}
-		return unknown, err
-	}
+// completeType gives a kind of configuration its validation.
+func (a *Admission) completeType(t *kube.Type) {
 	t.Validate = func(_ context.Context, c *kube.Change) (errs field.ErrorList) {
 		names := map[string]bool{}
 		for i, h := range kube.As[configuration](c.New).Webhooks {
@@ -50,24 +40,6 @@ func (a *Admission) completeType(t *kube.Type, isMutating bool) {
 			a.warnOfLimits(&h, c.Warnings)
 		}
 		return errs
-	}
-}
-
-func setDefaults(c *configuration, isMutating bool) {
-	for i := range c.Webhooks {
-		h := &c.Webhooks[i]
-		h.FailurePolicy, h.MatchPolicy = cmp.Or(h.FailurePolicy, new(registration.Fail)), cmp.Or(h.MatchPolicy, new(registration.Equivalent))
-		h.NamespaceSelector, h.ObjectSelector = cmp.Or(h.NamespaceSelector, &metav1.LabelSelector{}), cmp.Or(h.ObjectSelector, &metav1.LabelSelector{})
-		h.TimeoutSeconds = cmp.Or(h.TimeoutSeconds, new(int32(10)))
-		if isMutating {
-			h.ReinvocationPolicy = cmp.Or(h.ReinvocationPolicy, new(registration.NeverReinvocationPolicy))
-		}
-		if s := h.ClientConfig.Service; s != nil {
-			s.Port = cmp.Or(s.Port, new(int32(443)))
-		}
-		for j := range h.Rules {
-			h.Rules[j].Scope = cmp.Or(h.Rules[j].Scope, new(registration.AllScopes))
-		}
 	}
 }
 
@@ -154,7 +126,7 @@ func (a *Admission) followHooks(v *kube.View) func(context.Context) ([]*hook, er
 		entries, err := a.Registry.List(ctx, v, "")
 		for _, e := range entries {
 			c := kube.Typed[configuration](e)
-			setDefaults(c, true)
+			builtin.SetDefaults(c)
 			for _, spec := range c.Webhooks {
 				h, invalid := a.compileHook(spec)
 				hooks, err = append(hooks, h), cmp.Or(err, invalid)
