@@ -79,8 +79,9 @@ func TestPodSecurityWarnsOfWhatItLetsRun(t *testing.T) {
 		for at, object := range objectsWithPod(privilegedSpec) {
 			warns("POST", at, object, "would violate PodSecurity")
 		}
+		c.Await("/apis/apps/v1/namespaces/default/statefulsets/x", "status.replicas", "1") // its pod must not stand in for it
 		warns("MERGE", defaultNamespaceAt, securityLabel("enforce", "baseline"), "Pod x goes on running", "Deployment x goes on", "CronJob x goes on",
-			"does not run them in containers")
+			"StatefulSet x goes on", "does not run them in containers")
 		c.Refused(403, "PodSecurity", "STRATEGIC", podsAt+"/x", "spec: {containers: [{name: c, image: other}]}")
 		warns("MERGE", "/apis/apps/v1/namespaces/default/deployments/x/scale", "spec: {replicas: 0}", "would violate")
 		c.Do("MERGE", "/apis/apps/v1/namespaces/default/deployments/x", "spec: {paused: true, template: {spec: {containers: [{name: c, image: i}]}}}")

@@ -60,10 +60,15 @@ func (a admission) checkPod(tx *raftstore.Tx, c *kube.Change) error {
 	}
 	levels, _ := api.PolicyToEvaluate(namespace.Meta.Labels, defaultPolicy) // a wrong label from Go enforces "restricted"
 	pod := podAt(c.New, path)
-	if err := evaluatePod(levels.Enforce, pod); err != nil && runsSomethingNew(c, path) {
-		return c.Forbid("violates %v", err)
-	} else if err := evaluatePod(levels.Warn, pod); err != nil {
-		c.Warnings.Addf("would violate %v", err)
+	violation := evaluatePod(levels.Enforce, pod)
+	if violation != nil && runsSomethingNew(c, path) {
+		return c.Forbid("violates %v", violation)
+	}
+	if levels.Warn != levels.Enforce {
+		violation = evaluatePod(levels.Warn, pod)
+	}
+	if violation != nil {
+		c.Warnings.Addf("would violate %v", violation)
 	}
 	return nil
 }
@@ -124,7 +129,7 @@ func (a admission) checkLabels(ctx context.Context, c *kube.Change) error {
 	return a.warnOfExisting(ctx, c, levels.Enforce)
 }
 
-// warnOfExisting names one object for each controller.
+// warnOfExisting names each set, and one pod of each controller.
 func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api.LevelVersion) error {
 	named := map[types.UID]bool{}
 	for _, t := range a.catalog {
@@ -138,7 +143,7 @@ func (a admission) warnOfExisting(ctx context.Context, c *kube.Change, level api
 		}
 		for _, e := range all {
 			owner := cmp.Or(metav1.GetControllerOfNoCopy(e.Meta), &metav1.OwnerReference{UID: e.Meta.UID}).UID
-			if e.Derived || named[owner] {
+			if e.Derived || t.Kind == "Pod" && named[owner] {
 				continue
 			} else if err := evaluatePod(level, podAt(e.Object(), path)); err != nil {
 				named[owner] = true

@@ -78,8 +78,6 @@ func (k *kind) hasPods() bool { return k.statusPrefix == keys.Statuses }
 func (k *kind) isScalable() bool { return k.Subresources["scale"] != nil }
 
 func (k *kind) templatePath() []string {
-	if k.Kind == "CronJob" {
-		return []string{"spec", "jobTemplate", "spec", "template"}
-	}
-	return []string{"spec", "template"}
+	path, _ := k.PodPath()
+	return path
 }

@@ -130,7 +130,12 @@ func (s *source) putSet(tx *raftstore.Tx, c *kube.Change, row *kube.Object) (unr
 	return unread, err
 }
 
-func (k *kind) templateOf(o *kube.Object) any { return kube.Field[any](o, k.templatePath()...) }
+func (k *kind) templateOf(o *kube.Object) any {
+	if !k.hasPods() {
+		return nil
+	}
+	return kube.Field[any](o, k.templatePath()...)
+}
 
 // findRowWithTemplate returns the stored version of the row whose template is shown as the new object has it, or nil. What is shown has
 // defaults, and lacks what Kubernetes does not know, so storing that would replace the pods.
