@@ -70,7 +70,8 @@ func (s Service) For(port string, ipv6 bool, node, zone string, from Origin) (ta
 		policy = s.ExternalPolicy
 	}
 	if policy != PolicyLocal {
-		if targets = usableTargets(all, topologyFilter(all, node, zone)); len(targets) == 0 {
+		targets = usableTargets(all, topologyFilter(all, node, zone))
+		if len(targets) == 0 {
 			return nil, Reject
 		}
 		return targets, Serve

@@ -106,7 +106,8 @@ func (f *follower) allSynced() bool { return f.waiting == 0 }
 func (f *follower) markInputSynced(i int, rev uint64) error {
 	if !f.synced[i] {
 		f.synced[i] = true
-		if f.waiting--; f.waiting == 0 {
+		f.waiting--
+		if f.waiting == 0 {
 			for _, in := range f.inputs {
 				if err := in.state.deleteStale(); err != nil {
 					return err
@@ -271,7 +272,8 @@ func (in *inputState) deliverPut(ev Event[struct{}], allSynced bool) error {
 		}
 	}
 	in.delivered[ev.Key] = delivery{in.snapshotID, key == ev.Key}
-	if delete(in.owner, key); key != ev.Key {
+	delete(in.owner, key)
+	if key != ev.Key {
 		in.carried[ev.Key], in.owner[key] = key, ev.Key
 		if d := in.delivered[key]; d.ownsItsKey {
 			in.delivered[key] = delivery{snapshotID: d.snapshotID}

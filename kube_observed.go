@@ -57,7 +57,8 @@ func keepValidAddrs(as []netip.Addr) []netip.Addr { return keepValid(as, validat
 func keepValid[T any](all []T, validate func(*manifest.Faults, string, T)) (valid []T) {
 	for _, v := range all {
 		var f manifest.Faults
-		if validate(&f, "", v); len(f) == 0 {
+		validate(&f, "", v)
+		if len(f) == 0 {
 			valid = append(valid, v)
 		}
 	}

@@ -83,7 +83,8 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 		}
 		s.Ports = append(s.Ports, p)
 	}
-	if s.Owner = drawOptional(t, rapid.Just("/apps/shop"), "owner"); s.Owner != "" {
+	s.Owner = drawOptional(t, rapid.Just("/apps/shop"), "owner")
+	if s.Owner != "" {
 		s.OwnerCreated = rapid.Uint64().Draw(t, "owner created")
 	}
 	if s.Type == cp.TypeExternalName {
@@ -105,7 +106,8 @@ var serviceGen = rapid.Custom(func(t *rapid.T) cp.Service {
 			s.VIPs, s.Families = nil, nil
 		}
 	}
-	if s.FamilyPolicy = cp.SingleStack; len(s.Families) > 1 {
+	s.FamilyPolicy = cp.SingleStack
+	if len(s.Families) > 1 {
 		s.FamilyPolicy = rapid.SampledFrom([]cp.FamilyPolicy{cp.PreferDualStack, cp.RequireDualStack}).Draw(t, "policy")
 	}
 	if s.Type != cp.TypeClusterIP || len(s.ExternalIPs) > 0 {

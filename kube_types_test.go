@@ -36,7 +36,8 @@ func TestFieldsMatchKubernetes(t *testing.T) {
 	} {
 		got := jsonNames(reflect.TypeOf(v))
 		slices.Sort(got)
-		if got = slices.Compact(got); !slices.Equal(got, want[name]) {
+		got = slices.Compact(got)
+		if !slices.Equal(got, want[name]) {
 			t.Errorf("%s has %v, Kubernetes has %v", name, got, want[name])
 		}
 	}

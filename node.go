@@ -36,7 +36,8 @@ func (n Node) Zone() string { return n.Labels[LabelZone] }
 // anyway. If the kind or name is wrong, or there is a namespace, the error joins a [*FieldError] for each invalid field.
 func (n *Node) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubeNode{}, "v1", "Node", (*Node).validateFields)
-	if v.Unread = listUnreadFields(err); v.Unread != nil {
+	v.Unread = listUnreadFields(err)
+	if v.Unread != nil {
 		v.Labels, v.Addrs, err = keepValidLabels(v.Labels), keepValidAddrs(v.Addrs), nil
 	}
 	if err == nil {

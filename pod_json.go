@@ -18,7 +18,8 @@ import (
 func (p *Pod) UnmarshalJSON(data []byte) error {
 	v, err := decodeObject(data, &kubePod{}, "v1", "Pod", (*Pod).validateFields)
 	if err != nil && (v.Node != "" || len(v.Addrs) > 0) {
-		if v.Unread = listUnreadFields(err); v.Unread != nil {
+		v.Unread = listUnreadFields(err)
+		if v.Unread != nil {
 			v.dropInvalidFields()
 			err = nil
 		}

@@ -71,7 +71,8 @@ func (p *selectorParser) scanWord() string {
 }
 
 func (p *selectorParser) syntaxError(what string) error {
-	if p.skipSpace(); p.rest == "" {
+	p.skipSpace()
+	if p.rest == "" {
 		return fmt.Errorf("expected %s, but it ends", what)
 	}
 	ahead := *p
@@ -89,7 +90,8 @@ func (p *selectorParser) parseRequirements() ([]Requirement, error) {
 			return nil, err
 		}
 		all = append(all, r)
-		if p.skipSpace(); p.rest == "" {
+		p.skipSpace()
+		if p.rest == "" {
 			break
 		}
 		if !p.acceptToken(",") {
@@ -101,10 +103,12 @@ func (p *selectorParser) parseRequirements() ([]Requirement, error) {
 
 func (p *selectorParser) parseRequirement() (r Requirement, err error) {
 	absent := p.acceptToken("!")
-	if r.Key = p.scanWord(); r.Key == "" {
+	r.Key = p.scanWord()
+	if r.Key == "" {
 		return r, p.syntaxError("a key")
 	}
-	if p.skipSpace(); p.rest == "" || p.rest[0] == ',' || absent {
+	p.skipSpace()
+	if p.rest == "" || p.rest[0] == ',' || absent {
 		r.Operator = OpExists
 		if absent {
 			r.Operator = OpDoesNotExist

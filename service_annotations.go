@@ -68,7 +68,8 @@ func (s *Service) validateKnownAnnotations(f *manifest.Faults) {
 func (s *Service) decodeOwner(f *manifest.Faults) {
 	if text, has := s.Annotations[AnnotationOwnerCreated]; has {
 		var err error
-		if s.OwnerCreated, err = strconv.ParseUint(text, 10, 64); err != nil {
+		s.OwnerCreated, err = strconv.ParseUint(text, 10, 64)
+		if err != nil {
 			f.Addf(annotationPath(AnnotationOwnerCreated), "is %.40q, must be a revision", text)
 		}
 	}
@@ -84,7 +85,8 @@ func (s *Service) annotationsWithOwner() map[string]string {
 		return s.Annotations
 	}
 	all := map[string]string{AnnotationOwner: s.Owner}
-	if maps.Copy(all, s.Annotations); s.OwnerCreated != 0 {
+	maps.Copy(all, s.Annotations)
+	if s.OwnerCreated != 0 {
 		all[AnnotationOwnerCreated] = strconv.FormatUint(s.OwnerCreated, 10)
 	}
 	return all

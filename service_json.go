@@ -44,7 +44,8 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 		NoNodePorts:             sp.AllocateLoadBalancerNodePorts != nil && !*sp.AllocateLoadBalancerNodePorts,
 	}
 	if s.Type == TypeExternalName {
-		if s.ExternalName = sp.ExternalName; s.ExternalName == "" {
+		s.ExternalName = sp.ExternalName
+		if s.ExternalName == "" {
 			f.Add("spec.externalName", "is required when type is ExternalName")
 		}
 	} else {
@@ -91,7 +92,8 @@ func (k *kubeService) toValue(f *manifest.Faults) Service {
 	case "ClientIP":
 		s.Affinity = affinityDefault
 		if c := sp.SessionAffinityConfig; c != nil && c.ClientIP != nil && c.ClientIP.TimeoutSeconds != nil {
-			if s.Affinity = time.Duration(*c.ClientIP.TimeoutSeconds) * time.Second; s.Affinity == 0 {
+			s.Affinity = time.Duration(*c.ClientIP.TimeoutSeconds) * time.Second
+			if s.Affinity == 0 {
 				f.Add("spec.sessionAffinityConfig.clientIP.timeoutSeconds", "0 must be between 1 and 86400")
 			}
 		}
@@ -145,7 +147,8 @@ func (k *kubeService) decodeClusterIPs(f *manifest.Faults, s *Service) {
 		f.Add("spec.clusterIPs", "the first must be clusterIP")
 	}
 	if len(ips) > 0 && ips[0] == "None" {
-		if s.Headless = true; len(ips) > 1 {
+		s.Headless = true
+		if len(ips) > 1 {
 			f.Add("spec.clusterIPs", "None must be the only entry")
 		}
 		return

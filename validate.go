@@ -108,7 +108,8 @@ func (s *Service) validateAddrs(f *manifest.Faults, paths sourcePaths) {
 	}
 	for i, a := range s.ExternalIPs {
 		path := fmt.Sprintf("spec.externalIPs[%d]", i)
-		if validateUnicastAddr(f, path, a); a.IsLoopback() || a.IsLinkLocalUnicast() {
+		validateUnicastAddr(f, path, a)
+		if a.IsLoopback() || a.IsLinkLocalUnicast() {
 			f.Addf(path, "%v must not be a loopback or link-local address", a)
 		}
 	}

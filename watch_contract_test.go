@@ -116,7 +116,8 @@ func TestJoinIsProducer(t *testing.T) {
 			},
 			Sync: func() { as.Sync(); bs.Sync() },
 			Reset: func() {
-				if n++; n%2 == 0 {
+				n++
+				if n%2 == 0 {
 					as.Reset()
 				} else {
 					bs.Reset()

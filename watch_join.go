@@ -108,7 +108,8 @@ func (j *joiner[A, B, U]) joinEvent(ev Event[either[A, B]]) bool {
 func (j *joiner[A, B, U]) updateLeft(key string, ev Event[either[A, B]]) bool {
 	if old, had := j.as[key]; had {
 		delete(j.as, key)
-		if delete(j.referrers[old.name], key); len(j.referrers[old.name]) == 0 {
+		delete(j.referrers[old.name], key)
+		if len(j.referrers[old.name]) == 0 {
 			delete(j.referrers, old.name)
 		}
 	}
@@ -126,7 +127,8 @@ func (j *joiner[A, B, U]) updateLeft(key string, ev Event[either[A, B]]) bool {
 }
 
 func (j *joiner[A, B, U]) updateRight(key string, ev Event[either[A, B]]) bool {
-	if delete(j.bs, key); ev.Op == Put {
+	delete(j.bs, key)
+	if ev.Op == Put {
 		j.bs[key] = &rightEntry[B]{ev.Value.b, ev.Revision}
 	}
 	for user := range j.referrers[key] {

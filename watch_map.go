@@ -21,12 +21,14 @@ func Map[T, U any](w Watch[T], f func(T) (U, bool)) Watch[U] {
 				out, kept := Event[U]{Key: ev.Key, Revision: ev.Revision}, false
 				if ev.Op == Put {
 					var u U
-					if u, kept = f(ev.Value); kept {
+					u, kept = f(ev.Value)
+					if kept {
 						out.Value = u
 					}
 				}
 				var send bool
-				if out.Op, send = present.convert(ev.Op, ev.Key, kept); send && !yield(out, nil) {
+				out.Op, send = present.convert(ev.Op, ev.Key, kept)
+				if send && !yield(out, nil) {
 					return
 				}
 			}

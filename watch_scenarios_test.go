@@ -242,7 +242,8 @@ func TestWaitRevision(t *testing.T) {
 				early++
 			}
 			mu.Unlock()
-			if seen++; seen == n {
+			seen++
+			if seen == n {
 				cancel()
 			}
 		}

@@ -62,7 +62,8 @@ func measureAPIServers(ctx context.Context) (r [2]apiCosts, _ error) {
 		},
 	} {
 		err := onNewMachine(ctx, func(ctx context.Context, k *kubernetes) (err error) {
-			if _, r[i].startCPU, err = k.timeWork(func() error { return start(ctx, k) }); err != nil {
+			_, r[i].startCPU, err = k.timeWork(func() error { return start(ctx, k) })
+			if err != nil {
 				return err
 			}
 			retry.Sleep(ctx, settleDelay)
@@ -85,13 +86,16 @@ func (k *kubernetes) startOurServer(ctx context.Context, program, parts string) 
 
 func (k *kubernetes) loadAPIServer(ctx context.Context, c *apiCosts) (err error) {
 	_, _ = k.fetch(ctx, "POST", "api/v1/namespaces/default/serviceaccounts", `{"metadata": {"name": "default"}}`) // ours has it
-	if c.events, err = k.measureEvents(ctx); err != nil {
+	c.events, err = k.measureEvents(ctx)
+	if err != nil {
 		return err
 	}
-	if c.configMaps, err = k.createObjects(ctx, apiConfigMaps, apiConfigMap, "map", apiObjects); err != nil {
+	c.configMaps, err = k.createObjects(ctx, apiConfigMaps, apiConfigMap, "map", apiObjects)
+	if err != nil {
 		return err
 	}
-	if c.pods, err = k.createObjects(ctx, apiPods, apiPod, "pod", apiObjects); err != nil {
+	c.pods, err = k.createObjects(ctx, apiPods, apiPod, "pod", apiObjects)
+	if err != nil {
 		return err
 	}
 	retry.Sleep(ctx, 2*time.Second)
@@ -129,7 +133,8 @@ func (k *kubernetes) timeLists(ctx context.Context, accept string) (times []floa
 			return nil, err
 		}
 		_, err = io.Copy(io.Discard, list)
-		if list.Close(); err != nil {
+		list.Close()
+		if err != nil {
 			return nil, err
 		}
 		times = append(times, toMillis(time.Since(began)))
@@ -157,7 +162,8 @@ func (k *kubernetes) awaitEvents(ctx context.Context, path, eventType string, co
 	last, prefix := []byte(`"resourceVersion":"0"`), []byte(`{"type":"`+eventType)
 	for count > 0 {
 		_, version, found := strings.Cut(string(last), `"resourceVersion":"`)
-		if version, _, _ = strings.Cut(version, `"`); !found {
+		version, _, _ = strings.Cut(version, `"`)
+		if !found {
 			return fmt.Errorf("a watch has ended with %.300s", last)
 		}
 		events, err := k.call(ctx, "GET", path+"?watch=1&labelSelector=app&resourceVersion="+version, "")
@@ -168,7 +174,9 @@ func (k *kubernetes) awaitEvents(ctx context.Context, path, eventType string, co
 			line, err := lines.ReadSlice('\n')
 			if err != nil {
 				break
-			} else if last = append(last[:0], line...); bytes.HasPrefix(line, prefix) {
+			}
+			last = append(last[:0], line...)
+			if bytes.HasPrefix(line, prefix) {
 				count--
 			}
 		}

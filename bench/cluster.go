@@ -56,7 +56,8 @@ func listenAsPod(addr string) error {
 	l, err := net.Listen("tcp", addr)
 	for err == nil {
 		var c net.Conn
-		if c, err = l.Accept(); err == nil {
+		c, err = l.Accept()
+		if err == nil {
 			c.Close()
 		}
 	}
@@ -72,7 +73,8 @@ type realCluster struct {
 
 func openRealCluster(ctx context.Context, run func(context.Context, cluster.Running) error) (c *realCluster, err error) {
 	c = &realCluster{}
-	if c.dir, err = os.MkdirTemp("", "bench-cluster"); err != nil {
+	c.dir, err = os.MkdirTemp("", "bench-cluster")
+	if err != nil {
 		return nil, err
 	}
 	var join []string
@@ -154,7 +156,8 @@ func timeRestarts(ctx context.Context, arguments ...string) (ms map[string][]flo
 	defer func() { err = errors.Join(err, c.closeAndRemove()) }()
 	var rev raftstore.Revision
 	for i := range 1000 {
-		if rev, err = storeRunningSet(ctx, c.nodes[0], i); err != nil {
+		rev, err = storeRunningSet(ctx, c.nodes[0], i)
+		if err != nil {
 			return nil, err
 		}
 	}

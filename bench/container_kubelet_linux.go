@@ -62,7 +62,8 @@ func prepareKubernetes(ctx context.Context, m *podMachine) (_ *kubernetes, err e
 		MaxIdleConnsPerHost: 256,
 	}}
 	context.AfterFunc(ctx, k.api.CloseIdleConnections)
-	if k.peers, err = filepath.Abs(peerPath("")); err != nil {
+	k.peers, err = filepath.Abs(peerPath(""))
+	if err != nil {
 		return nil, err
 	}
 	if _, err := exec.LookPath(k.peers + "/kubernetes/bin/kube-apiserver"); err != nil {

@@ -44,16 +44,19 @@ type podMachine struct {
 
 func openPodMachine() (m *podMachine, err error) {
 	m = &podMachine{}
-	if m.dir, err = scratchDir(); err != nil {
+	m.dir, err = scratchDir()
+	if err != nil {
 		return nil, err
 	}
-	if m.net, err = netns.New(); err != nil {
+	m.net, err = netns.New()
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUnjudged, err)
 	}
 	if err := errors.Join(netns.Veth(m.net, "eth0", m.net, "cable"), m.net.AddAddr("eth0", netip.MustParsePrefix(boxAddr+"/24"))); err != nil {
 		return nil, errors.Join(err, m.net.Close())
 	}
-	if m.Box, err = box.Open("box", m.net); err != nil {
+	m.Box, err = box.Open("box", m.net)
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUnjudged, errors.Join(err, m.net.Close()))
 	}
 	return m, nil
@@ -66,10 +69,12 @@ type startPodsFunc func(ctx context.Context, names []string) error
 
 // measurePods gives each contender a new machine, one after the other.
 func measurePods(ctx context.Context) (r podRound, err error) {
-	if r.kubelet, err = measurePodMachine(ctx, startKubernetes); err != nil {
+	r.kubelet, err = measurePodMachine(ctx, startKubernetes)
+	if err != nil {
 		return r, prefixError(kubelet, err)
 	}
-	if r.crun, err = measurePodMachine(ctx, startOurNode("crun")); err == nil {
+	r.crun, err = measurePodMachine(ctx, startOurNode("crun"))
+	if err == nil {
 		r.runc, err = measurePodMachine(ctx, startOurNode("runc"))
 	}
 	return r, prefixError("ours", err)
@@ -113,13 +118,15 @@ func (m *podMachine) measure(ctx context.Context, startPods startPodsFunc) (c po
 	for i := range manyPods {
 		names = append(names, fmt.Sprint("many-", i))
 	}
-	if c.manyTime, c.manyCPU, err = m.timeWork(func() error { return startPods(ctx, names) }); err != nil {
+	c.manyTime, c.manyCPU, err = m.timeWork(func() error { return startPods(ctx, names) })
+	if err != nil {
 		return c, err
 	}
 	retry.Sleep(ctx, settleDelay)
 	took, cpu, err := m.timeWork(func() error { retry.Sleep(ctx, idlePeriod); return ctx.Err() })
 	_, after, programs := m.readMemory()
-	if c.idleCPU, c.podPSS = cpu/took*1000, (after-before)/manyPods; err == nil && programs != singlePods+manyPods {
+	c.idleCPU, c.podPSS = cpu/took*1000, (after-before)/manyPods
+	if err == nil && programs != singlePods+manyPods {
 		err = fmt.Errorf("%d pods run their program; want %d", programs, singlePods+manyPods)
 	}
 	return c, err
@@ -198,7 +205,8 @@ func startOurNode(ociRuntime string) func(context.Context, *podMachine) (startPo
 		cmd := exec.Command(program, m.dir, boxAddr+":7000", ociRuntime, m.dir+"/image.tar")
 		cmd.Stdout, cmd.Stderr = console, console
 		_, err = m.Start(cmd)
-		if console.Close(); err != nil {
+		console.Close()
+		if err != nil {
 			return nil, err
 		}
 		if line, _ := bufio.NewReader(said).ReadString('\n'); line != "ready\n" {

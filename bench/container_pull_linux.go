@@ -79,7 +79,8 @@ func openOrigin(ctx context.Context) (_ *origin, err error) {
 	for _, data := range files {
 		o.size += len(data)
 	}
-	if o.ns, err = netns.New(); err != nil {
+	o.ns, err = netns.New()
+	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errUnjudged, err)
 	}
 	listener, err := o.ns.Listen(ctx, "tcp", pullRegistry)
@@ -157,11 +158,13 @@ func measurePulls(ctx context.Context) (r pullRound, err error) {
 	if err != nil {
 		return r, err
 	}
-	if r.theirs, err = pullWithContainerd(ctx, ns, bin, dir); err != nil {
+	r.theirs, err = pullWithContainerd(ctx, ns, bin, dir)
+	if err != nil {
 		return r, prefixError(containerd, err)
 	}
 	var top string
-	if r.ours, top, err = timePull(ns, exec.CommandContext(ctx, program, dir+"/ours", pullName)); err == nil {
+	r.ours, top, err = timePull(ns, exec.CommandContext(ctx, program, dir+"/ours", pullName))
+	if err == nil {
 		_, err = os.Stat(top + "/gofmt")
 	}
 	return r, prefixError("ours", err)

@@ -57,7 +57,8 @@ func dnsRows() []row {
 			round := r.both(func(cpu map[string]float64) (float64, float64) { return cpu[kind.servers[0]], cpu[peer] })
 			all = append(all, row{area: "dns", work: work, unit: "µs", peer: name, target: ratioAtMost(most),
 				both: func(ctx context.Context) (ours, theirs float64, err error) {
-					if ours, theirs, err = round(ctx); err == nil && theirs == 0 {
+					ours, theirs, err = round(ctx)
+					if err == nil && theirs == 0 {
 						err = errNoPeer
 					}
 					return ours, theirs, err

@@ -45,7 +45,8 @@ func dnsFlood(ctx context.Context) (f overloadResult, err error) {
 	if _, err := s.measureQueryCost(ctx, all, right); err != nil {
 		return f, err
 	}
-	if f.before, err = residentMB(s.pid); err != nil {
+	f.before, err = residentMB(s.pid)
+	if err != nil {
 		return f, err
 	}
 	for range floodTurns {

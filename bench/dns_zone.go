@@ -65,7 +65,8 @@ func measureZone(ctx context.Context) (c zoneCost, err error) {
 	err = z.Apply(all)
 	c.again = float64(time.Since(from).Microseconds()) / dnsServices
 	close(stop)
-	if c.peak = <-most - told; err != nil {
+	c.peak = <-most - told
+	if err != nil {
 		return c, err
 	}
 	var less []clusterparts.Service

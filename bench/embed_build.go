@@ -79,7 +79,8 @@ func measureRebuild(source string) measureFunc {
 	var m userModule
 	return func(ctx context.Context) (_ float64, err error) {
 		if m == "" {
-			if m, err = newUserModule(ctx); err != nil {
+			m, err = newUserModule(ctx)
+			if err != nil {
 				return 0, err
 			}
 			if _, err := m.build(ctx, source); err != nil {

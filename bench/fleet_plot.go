@@ -44,7 +44,8 @@ func (a *fleetArea) recordPoints(docs string) error {
 			i, points = len(points), append(points, fleetPoint{r.fleetSize, map[string]fleetFigures{}})
 		}
 		for step, result := range r.results {
-			if delete(points[i].Steps, step); result.Error == "" {
+			delete(points[i].Steps, step)
+			if result.Error == "" {
 				points[i].Steps[step] = result.Figures
 			}
 		}

@@ -93,7 +93,8 @@ func (r *fleetRun) takeSteps(ctx context.Context) error {
 		var result stepResult
 		fmt.Fprintln(os.Stderr, lines.Text())
 		err = errors.Join(err, json.Unmarshal(lines.Bytes(), &result))
-		if r.results[result.Step] = result; result.Step == "fill" { // the later steps have only the pods that it has started
+		r.results[result.Step] = result
+		if result.Step == "fill" { // the later steps have only the pods that it has started
 			r.Pods = int(result.Figures["pods"])
 		}
 	}

@@ -189,7 +189,8 @@ func medianOfTurns(work string) measureFunc {
 		}
 		figures := make([]float64, 5)
 		for i := range figures {
-			if figures[i], err = lab.proxies[ourGateway].worker.runTurn(); err != nil {
+			figures[i], err = lab.proxies[ourGateway].worker.runTurn()
+			if err != nil {
 				return 0, err
 			}
 		}

@@ -99,7 +99,8 @@ func newLoadGenerator(hosts int) (*loadGenerator, error) {
 		return nil, err
 	}
 	g := &loadGenerator{epoll: epoll, sockets: map[int32]*loadSocket{}}
-	if g.responseFile, err = unix.MemfdCreate("response", unix.MFD_CLOEXEC); err != nil {
+	g.responseFile, err = unix.MemfdCreate("response", unix.MFD_CLOEXEC)
+	if err != nil {
 		return nil, errors.Join(err, unix.Close(epoll))
 	}
 	for _, route := range rand.Perm(hosts * routesPerHost) {
@@ -335,7 +336,8 @@ func (g *loadGenerator) serveRequest(s *loadSocket) (err error) {
 		return nil
 	}
 	event := unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(s.fd)}
-	if s.isBlocked = !s.isBlocked; s.isBlocked {
+	s.isBlocked = !s.isBlocked
+	if s.isBlocked {
 		event.Events = unix.EPOLLOUT
 	}
 	return unix.EpollCtl(g.epoll, unix.EPOLL_CTL_MOD, s.fd, &event)

@@ -164,7 +164,8 @@ func startProxy(ctx context.Context, name string, s proxySetup) (_ *proxyProcess
 	}
 	s.addr = l.Addr().String()
 	l.Close()
-	if s.dir, err = scratchDir(); err != nil {
+	s.dir, err = scratchDir()
+	if err != nil {
 		return nil, err
 	}
 	if peer, ok := peerProxies[name]; ok {
@@ -234,7 +235,8 @@ func waitForNotFound(ctx context.Context, addr string) error {
 	for {
 		response, err := new(http.Transport).RoundTrip(request)
 		if err == nil {
-			if response.Body.Close(); response.StatusCode != http.StatusNotFound {
+			response.Body.Close()
+			if response.StatusCode != http.StatusNotFound {
 				return fmt.Errorf("a path without a route gets %s", response.Status)
 			}
 			return nil

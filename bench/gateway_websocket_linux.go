@@ -81,7 +81,8 @@ func (w *webSocket) close() {
 func (w *webSocket) open(proxy string, backend *net.TCPListener) (err error) {
 	const upgrade = "Connection: Upgrade\r\nUpgrade: websocket\r\n"
 	deadline := time.Now().Add(2 * time.Minute)
-	if w.client, err = net.Dial("tcp", proxy); err != nil {
+	w.client, err = net.Dial("tcp", proxy)
+	if err != nil {
 		return err
 	}
 	_, err = fmt.Fprintf(w.client, "GET %s HTTP/1.1\r\nHost: %s\r\n%sSec-WebSocket-Version: 13\r\n"+
@@ -89,7 +90,8 @@ func (w *webSocket) open(proxy string, backend *net.TCPListener) (err error) {
 	if err := errors.Join(err, w.client.SetDeadline(deadline), backend.SetDeadline(deadline)); err != nil {
 		return err
 	}
-	if w.server, err = backend.Accept(); err != nil {
+	w.server, err = backend.Accept()
+	if err != nil {
 		return err
 	}
 	if err := w.server.SetDeadline(deadline); err != nil {

@@ -52,7 +52,8 @@ func TestKernelRows(t *testing.T) {
 func retryUntilPositive(measure measureFunc) measureFunc {
 	return func(ctx context.Context) (figure float64, err error) {
 		for range 50 {
-			if figure, err = measure(ctx); err != nil || figure > 0 {
+			figure, err = measure(ctx)
+			if err != nil || figure > 0 {
 				break
 			}
 		}

@@ -61,7 +61,8 @@ func main() {
 	}
 	var recorded []record
 	if *newMisses { // before -write replaces them
-		if recorded, err = readAllRecords(docsDir); err != nil {
+		recorded, err = readAllRecords(docsDir)
+		if err != nil {
 			fmt.Fprintln(os.Stderr, "bench:", err)
 			os.Exit(1)
 		}

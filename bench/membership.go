@@ -91,7 +91,8 @@ func openGossip(ctx context.Context, open func(i int, seed string) (gossipNode, 
 		if err != nil {
 			return nodes, err
 		}
-		if nodes = append(nodes, n); i == 0 {
+		nodes = append(nodes, n)
+		if i == 0 {
 			seed = n.seedAddress()
 		}
 	}

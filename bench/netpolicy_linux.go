@@ -148,7 +148,8 @@ func newRoutedNetwork(client, server netip.Addr) (_ *routedNetwork, err error) {
 		}
 	}()
 	for _, ns := range []**netns.NS{&g.client, &g.router, &g.server} {
-		if *ns, err = newNamespace(); err != nil {
+		*ns, err = newNamespace()
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -36,7 +36,8 @@ func newEnforcedNetwork(ctx context.Context, p *netpolicy.Policies, client, serv
 		}
 	}()
 	cfg.NetNS, cfg.VerifyEvery = ground.router.Path(), -1
-	if g.enforcer, err = netpolicy.Open(cfg); err != nil {
+	g.enforcer, err = netpolicy.Open(cfg)
+	if err != nil {
 		return nil, err
 	}
 	from := time.Now()
@@ -179,7 +180,8 @@ func (g *routedNetwork) openStream(ctx context.Context) (_ net.Conn, stop func()
 func measurePolicyEvents(ctx context.Context) (m policyEvents, err error) {
 	var worlds [2]*churnFixture
 	for i, s := range []policyShape{manyPolicies, {policies: 1_000, pods: 1_000, spaces: 10}} {
-		if worlds[i], err = newChurnFixture(ctx, s); err != nil {
+		worlds[i], err = newChurnFixture(ctx, s)
+		if err != nil {
 			return m, err
 		}
 		defer func() { err = errors.Join(err, worlds[i].close()) }()
@@ -242,10 +244,12 @@ func newChurnFixture(ctx context.Context, s policyShape) (*churnFixture, error) 
 		o.Policies = append(o.Policies, p)
 	}
 	c := &churnFixture{shape: s}
-	if c.tracker, err = newPolicyTracker(w, o); err != nil {
+	c.tracker, err = newPolicyTracker(w, o)
+	if err != nil {
 		return nil, err
 	}
-	if c.extra, err = s.buildPolicy(7); err != nil {
+	c.extra, err = s.buildPolicy(7)
+	if err != nil {
 		return nil, err
 	}
 	c.extra.Name, c.extra.Ingress[0].Ports = "extra", []netpolicy.Port{{Port: 9000}}
@@ -338,7 +342,8 @@ func measurePolicyStress(ctx context.Context) (m policyStress, err error) {
 		return m, err
 	}
 	m.load, m.matched, m.memory = toMillis(g.took+matched), toMillis(matched), (after-before)/(1<<20)
-	if m.connect, m.none, err = connectMedians(ctx, g.allowedClient(), none.allowedClient()); err != nil {
+	m.connect, m.none, err = connectMedians(ctx, g.allowedClient(), none.allowedClient())
+	if err != nil {
 		return m, err
 	}
 	m.label, err = medianCallMicros(changes, func(i int) error {

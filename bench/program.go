@@ -202,7 +202,8 @@ func setupLines(path string) (float64, error) {
 	}
 	n, in := 0, false
 	for l := range strings.Lines(string(text)) {
-		switch l = strings.TrimSpace(l); {
+		l = strings.TrimSpace(l)
+		switch {
 		case l == "// SETUP":
 			in = true
 		case l == "// END":

@@ -54,7 +54,8 @@ func measureEtcdkvSize(ctx context.Context) (ours, theirs float64, err error) {
 	if err != nil {
 		return 0, 0, err
 	}
-	if ours, err = fileSizeMB(path); err == nil {
+	ours, err = fileSizeMB(path)
+	if err == nil {
 		theirs, err = fileSizeMB(peerPath("etcd"))
 	}
 	return ours, theirs, err

@@ -53,7 +53,8 @@ func (r *stateRounds) resultOfRound(ctx context.Context, round int) (contender.S
 		return contender.State{}, err
 	}
 	if r.dir == "" {
-		if r.dir, err = scratchDir(); err != nil {
+		r.dir, err = scratchDir()
+		if err != nil {
 			return contender.State{}, err
 		}
 		if _, err := runState(ctx, path, "fill", r.dir); err != nil {

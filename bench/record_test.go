@@ -19,7 +19,8 @@ func TestRecordResults(t *testing.T) {
 	}
 	measure := func(i int, ours float64) result {
 		r := all[i]
-		if r.ours = figures(ours); r.peer != "" {
+		r.ours = figures(ours)
+		if r.peer != "" {
 			r.theirs = figures(1)
 		}
 		res := r.runRounds(t.Context(), 1)
@@ -64,7 +65,8 @@ func TestRecordResults(t *testing.T) {
 	}
 
 	all = all[:2]
-	if text = write("Tuesday", measure(0, 1)); strings.Contains(text, "third") || strings.Contains(text, "2. Monday") {
+	text = write("Tuesday", measure(0, 1))
+	if strings.Contains(text, "third") || strings.Contains(text, "2. Monday") {
 		t.Errorf("a deleted row or its run is still there:\n%s", text)
 	}
 

@@ -176,7 +176,8 @@ func (r row) summarize(ours, theirs, ratios []float64, err error) result {
 		res.Ours, peerFigure = sum(ours), sum(theirs)
 		ratio = res.Ours / peerFigure
 		counted, err := r.total(res.Ours, peerFigure)
-		if res.Work += ": " + counted; err != nil {
+		res.Work += ": " + counted
+		if err != nil {
 			res.Verdict, res.Error = failed, err.Error()
 			return res
 		}

@@ -39,7 +39,8 @@ func newServiceFixture(ctx context.Context, services int) (*serviceFixture, erro
 		return nil, err
 	}
 	w := &serviceFixture{ns: ns, services: services, stop: stop}
-	if w.proxy, err = openProxy(ns); err != nil {
+	w.proxy, err = openProxy(ns)
+	if err != nil {
 		return nil, errors.Join(err, stop())
 	}
 	all := firstServices(services)

@@ -22,7 +22,8 @@ import (
 func measureEvents(ctx context.Context) (e serviceEvents, err error) {
 	var worlds [2]*serviceFixture
 	for i, n := range []int{manyServices, services} {
-		if worlds[i], err = newServiceFixture(ctx, n); err != nil {
+		worlds[i], err = newServiceFixture(ctx, n)
+		if err != nil {
 			return e, err
 		}
 		defer func() { err = errors.Join(err, worlds[i].close()) }()
@@ -94,7 +95,8 @@ func newNodeWithPods(ctx context.Context, services int) (_ *netns.NS, stop func(
 	}()
 	var ns [3]*netns.NS // node, client, endpoints
 	for i := range ns {
-		if ns[i], err = newNamespace(); err != nil {
+		ns[i], err = newNamespace()
+		if err != nil {
 			return nil, nil, err
 		}
 		all = append(all, ns[i].Close)
@@ -148,7 +150,8 @@ func measureServiceMemory(ctx context.Context) (m serviceMemory, err error) {
 			}
 		}},
 	} {
-		if *of.figure, err = kernelMemoryOf(ctx, of.with); err != nil {
+		*of.figure, err = kernelMemoryOf(ctx, of.with)
+		if err != nil {
 			return m, err
 		}
 	}
@@ -194,7 +197,8 @@ func settledKernelMemory(ctx context.Context) (float64, error) {
 		case <-time.After(100 * time.Millisecond):
 		}
 		var now float64
-		if now, err = kernelMemory(); now > last-256<<10 {
+		now, err = kernelMemory()
+		if now > last-256<<10 {
 			quiet++
 		} else {
 			quiet = 0

@@ -40,7 +40,8 @@ func TestTracking(t *testing.T) {
 	if err != nil || f.ChangeUS <= 0 || f.Writes != 1 || f.Bytes < 5_000 {
 		t.Errorf("%+v, %v", f, err)
 	}
-	if f, err = ourSliceWrites()(t.Context()); err != nil || f == (contender.Tracking{}) {
+	f, err = ourSliceWrites()(t.Context())
+	if err != nil || f == (contender.Tracking{}) {
 		t.Errorf("%+v, %v", f, err)
 	}
 }

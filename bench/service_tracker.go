@@ -82,7 +82,8 @@ func trackOurs(services, pods int) func(context.Context) (contender.Tracking, er
 		}
 		const many = 10 * changes // each is short
 		written := t.Stats().SliceWrites
-		if f.ChangeUS, err = medianCallMicros(many, change); err != nil {
+		f.ChangeUS, err = medianCallMicros(many, change)
+		if err != nil {
 			return f, err
 		}
 		f.Writes = float64(t.Stats().SliceWrites-written) / many
@@ -117,7 +118,8 @@ func watchedBytes(ctx context.Context, t *service.Tracker, change func(i int) er
 			}
 			sum += slice.Size()
 		}
-		if seen++; seen == changes {
+		seen++
+		if seen == changes {
 			return float64(sum) / changes, nil
 		}
 		if err := change(seen); err != nil {

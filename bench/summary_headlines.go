@@ -66,7 +66,8 @@ func findHeadlines(records []record) (all []headline, err error) {
 		h := headline{part: spec.part, title: spec.title, ours: r.ours}
 		if spec.peer != "" {
 			h.theirs, h.peer, h.ratio = r.theirs, r.peer, r.ratio
-			if h.advantage, err = r.advantage(); err != nil {
+			h.advantage, err = r.advantage()
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -184,7 +184,8 @@ func (w *wiring) startAddons() {
 }
 
 func (a attachedAddon) close() error {
-	if a.running.Wait(); a.Close == nil {
+	a.running.Wait()
+	if a.Close == nil {
 		return nil
 	}
 	if err := retry.CatchPanic(a.Close); err != nil {

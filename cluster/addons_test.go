@@ -67,7 +67,8 @@ func (j *callLog) step(name string) runner.Step {
 func TestStepsPrepareEachRunAndAreUndoneInReverse(t *testing.T) {
 	var j callLog
 	run := func(_ context.Context, r cluster.Running) error {
-		if j.note("run", r.Image); r.Status.Restarts == 0 {
+		j.note("run", r.Image)
+		if r.Status.Restarts == 0 {
 			return errors.New("the first run fails")
 		}
 		return nil
@@ -136,7 +137,8 @@ func TestFailingUndoKeepsTheDirectoryAcrossARestart(t *testing.T) {
 		}
 		check(t, n.Close())
 		check(t, must(s.Start("n1"))(t).WaitReady(s.ctx))
-		if time.Sleep(time.Second); !isThere() {
+		time.Sleep(time.Second)
+		if !isThere() {
 			t.Fatal("the directory is removed although a step is not undone")
 		}
 		busy.Store(false)
@@ -161,7 +163,8 @@ func TestPodIsFinishedOnlyOnceItsStepsAreUndone(t *testing.T) {
 		check(t, s.Node("n1").Close())
 		n := must(s.Start("n1"))(t)
 		check(t, n.WaitReady(s.ctx))
-		if time.Sleep(time.Second); s.pod(n, "default/p").Finished() {
+		time.Sleep(time.Second)
+		if s.pod(n, "default/p").Finished() {
 			t.Error("it is finished")
 		}
 		busy.Store(false)
@@ -204,7 +207,8 @@ func TestStepIsUndoneBeforeThePodMoves(t *testing.T) {
 		check(t, s.Node(second).Shutdown(s.ctx)) // the pod has not said that it ends with the node, and does not detach
 		third := awaitMove(second)
 		j.expect(t, "attach "+first, "detach "+first, "attach "+second, "detach "+second, "attach "+third)
-		if check(t, s.Close()); !slices.Contains(j.lines, "detach "+third) {
+		check(t, s.Close())
+		if !slices.Contains(j.lines, "detach "+third) {
 			t.Error("the cluster is closed, and the step is not undone")
 		}
 	})
@@ -223,7 +227,8 @@ func TestPodsWaitForTheAddonsOfAllNodes(t *testing.T) {
 	simulate(t, cluster.LocalConfig{Node: cluster.Config{Addons: []cluster.Addon{dataPlane}}}, func(s *simulation) {
 		stuck.Store(true)
 		must(s.Node("n1").Pods.Put(s.ctx, "default/p", pinnedToN1(workload.Pod{})))(t)
-		if time.Sleep(time.Second); len(s.runs()) > 0 {
+		time.Sleep(time.Second)
+		if len(s.runs()) > 0 {
 			t.Error("it runs before the addon of n2 knows of it")
 		}
 		stuck.Store(false)
@@ -258,7 +263,8 @@ func TestAddonRunsReportsAndCloses(t *testing.T) {
 		if got := n.Stats().Addons; got["first"] != nil || got["second"] != (stats{7}) || !strings.Contains(metrics.Body.String(), "\ncluster_addon_second_requests_total 7\n") {
 			t.Errorf("the stats are %v, and the metrics:\n%s", got, metrics.Body)
 		}
-		if s.ignoreCloseError = true; !errors.Is(n.Close(), io.ErrShortWrite) {
+		s.ignoreCloseError = true
+		if !errors.Is(n.Close(), io.ErrShortWrite) {
 			t.Error("the addon's error is not that of Close")
 		}
 		j.expect(t, "run ends", "close second", "close first")
@@ -280,7 +286,8 @@ func TestAddonThatFailsToWaitHoldsPodsBack(t *testing.T) {
 		must(n.Sets.Delete(s.ctx, "default/web"))(t)
 		must(n.Pods.Put(s.ctx, "default/p", workload.Pod{Image: "new"}))(t)
 		runsOnly := func(image string) bool { runs := s.runs(); return len(runs) == 1 && runs[0].Image == image }
-		if time.Sleep(time.Second); !runsOnly("old") {
+		time.Sleep(time.Second)
+		if !runsOnly("old") {
 			t.Error("a pod has started or stopped")
 		}
 		if !slices.ContainsFunc(n.Events(), func(e cluster.Event) bool { return strings.Contains(e.Message, "addon=plane error=panic: a bug") }) {
@@ -315,7 +322,8 @@ func TestShutdownKeepsADetachedPodThatCannotBePrepared(t *testing.T) {
 	}}
 	run := func(ctx context.Context, r cluster.Running) error {
 		j.note("resumed", fmt.Sprint(r.Resumed))
-		if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+		<-ctx.Done()
+		if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 			return cluster.ErrDetached
 		}
 		j.note("stopped")

@@ -60,7 +60,8 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 		var got []string
 		replicas := map[string]int{}
 		for _, o := range s.applyText(n, shop) {
-			if got = append(got, strings.Join(append([]string{o.Key}, o.Unread...), " ")); strings.HasPrefix(o.Key, o.Kind) {
+			got = append(got, strings.Join(append([]string{o.Key}, o.Unread...), " "))
+			if strings.HasPrefix(o.Key, o.Kind) {
 				replicas[o.Kind] = s.awaitManifest(n, o.Key).Replicas
 			}
 		}
@@ -96,17 +97,20 @@ func TestApplyRunsAShopAndDeleteRemovesIt(t *testing.T) {
 		for name, saved := range map[string]string{
 			"again": shop, "BOM": "\ufeff" + shop, "CRLF": strings.ReplaceAll(shop, "\n", "\r\n"), "UTF-16": encodeUTF16("\ufeff" + shop),
 		} {
-			if s.applyText(n, saved); !reflect.DeepEqual(s.dumpRows(n, "manifests/"), stored) {
+			s.applyText(n, saved)
+			if !reflect.DeepEqual(s.dumpRows(n, "manifests/"), stored) {
 				t.Errorf("%s: the rows have changed", name)
 			}
 		}
-		if time.Sleep(10 * time.Second); !reflect.DeepEqual(s.startsByPod(), before) {
+		time.Sleep(10 * time.Second)
+		if !reflect.DeepEqual(s.startsByPod(), before) {
 			t.Errorf("the same manifests started pods: %v, before %v", s.startsByPod(), before)
 		}
 
 		for range 2 {
 			_, deleted, err := n.Delete(s.ctx, []byte(shop))
-			if check(t, err); len(deleted) != len(want) {
+			check(t, err)
+			if len(deleted) != len(want) {
 				t.Errorf("deleted %v", deleted)
 			}
 		}
@@ -202,7 +206,8 @@ func TestApplySkipsWhatAGivenControllerMakes(t *testing.T) {
 		if !applied[0].Skipped || applied[1].Skipped || !slices.Equal(applied[1].Unread, []string{"metadata.ownerReferences"}) {
 			t.Errorf("applied %+v", applied)
 		}
-		if s.awaitManifest(n, applied[2].Key); s.countPods(n) != 2 {
+		s.awaitManifest(n, applied[2].Key)
+		if s.countPods(n) != 2 {
 			t.Errorf("%d pods", s.countPods(n))
 		}
 	})

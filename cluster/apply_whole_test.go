@@ -38,7 +38,8 @@ spec:
 func TestUnreadFollowsTheRunner(t *testing.T) {
 	var log callLog
 	runContainer := func(ctx context.Context, r cluster.Running) error {
-		if r.Agent.Started(nil); r.Container == "migrate" {
+		r.Agent.Started(nil)
+		if r.Container == "migrate" {
 			log.note("migrate", r.Sourced["PASSWORD"])
 			return nil
 		}

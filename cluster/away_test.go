@@ -36,7 +36,8 @@ func (s *servers) Run(ctx context.Context, r cluster.Running) error {
 		}()
 	}
 	s.mu.Unlock()
-	if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+	<-ctx.Done()
+	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
 	s.kill(r.Key())

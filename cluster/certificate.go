@@ -60,7 +60,8 @@ func firstToExpire(chain []*x509.Certificate) *x509.Certificate {
 
 // ownChain returns the certificates that the node would present now, with their authority if the node trusts that itself.
 func ownChain(cfg *tls.Config, name string) (chain []*x509.Certificate, err error) {
-	if cfg, err = certs.Dialling(cfg, nil, name); err != nil {
+	cfg, err = certs.Dialling(cfg, nil, name)
+	if err != nil {
 		return nil, err
 	}
 	var own *tls.Certificate
@@ -72,7 +73,8 @@ func ownChain(cfg *tls.Config, name string) (chain []*x509.Certificate, err erro
 	if err != nil || own == nil || len(own.Certificate) == 0 {
 		return nil, errors.Join(errors.New("cluster: the node has no certificate"), err)
 	}
-	if chain, err = x509.ParseCertificates(slices.Concat(own.Certificate...)); err != nil {
+	chain, err = x509.ParseCertificates(slices.Concat(own.Certificate...))
+	if err != nil {
 		return nil, err
 	}
 	verified, err := certs.Verify(cfg, chain)

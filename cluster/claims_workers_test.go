@@ -65,7 +65,8 @@ func TestWorkerTakesNoStorage(t *testing.T) {
 		row := must(n.Store.Get(s.ctx, schema.Claims+"default/data-db-0"))(s.t)
 		must(own.KV.Put(s.ctx, row.Key, row.Value, raftstore.IfRevision(row.Mod)))(s.t)
 		expectDenial := func(_ uint64, err error) {
-			if s.t.Helper(); !errors.Is(err, raftstore.ErrDenied) {
+			s.t.Helper()
+			if !errors.Is(err, raftstore.ErrDenied) {
 				s.t.Errorf("%v; want ErrDenied", err)
 			}
 		}

@@ -115,7 +115,8 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 	if c.Probe == nil {
 		c.Probe = defaultProbe(c.Addons)
 	}
-	if c.Run = combineRunners(c.Run, c.Addons); c.Resources == nil && c.Run != nil {
+	c.Run = combineRunners(c.Run, c.Addons)
+	if c.Resources == nil && c.Run != nil {
 		c.Resources = machineResources()
 		if disk := pressure.Measure(c.Dir).DiskBytes; disk > 0 {
 			c.Resources["ephemeral-storage"] = disk
@@ -153,7 +154,8 @@ func (c *Config) defaultAndValidate(isWorker bool) error {
 		errs.Addf("Failover", "is %v; must be 2s to 1h", c.Failover)
 	}
 	errs.Check("TLS", certs.Bad(c.TLS, c.Name))
-	if errs.Check("Token", c.checkToken(isWorker)); isWorker {
+	errs.Check("Token", c.checkToken(isWorker))
+	if isWorker {
 		c.validateWorker(&errs)
 	}
 	errs.AddErrors("PodNetwork.", c.completePodNetwork())
@@ -179,7 +181,8 @@ func (c *Config) completePodNetwork() (err error) {
 	}
 	if p.Mode == "" {
 		// Other systems have only the first address of the loopback network.
-		if p.Mode = SharedAddress; isLoopback(c.Listen) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
+		p.Mode = SharedAddress
+		if isLoopback(c.Listen) && (runtime.GOOS == "linux" || runtime.GOOS == "windows") {
 			p.Mode = Loopback
 		}
 	}

@@ -201,7 +201,8 @@ func TestLaterFormatsAreRefusedByTheirNumber(t *testing.T) {
 		must(s.Node("n1").Store.Put(s.ctx, workload.Prefix+"settings", []byte(`{"version": 2}`)))(t)
 		check(t, s.Node("n1").Close())
 		n := must(s.Start("n1"))(t)
-		if <-n.Done(); !errors.Is(n.Err(), raftstore.ErrVersion) || !strings.Contains(n.Err().Error(), "version 2") {
+		<-n.Done()
+		if !errors.Is(n.Err(), raftstore.ErrVersion) || !strings.Contains(n.Err().Error(), "version 2") {
 			t.Error(n.Err())
 		}
 		pod := filepath.Join(dir, "n1", "pods", "default_p")
@@ -218,7 +219,8 @@ func TestNodeStopsWithItsStore(t *testing.T) {
 		s.rollOut(n, "default/web", webSet(1, "1"))
 		storage.Intercept(func(disk.Op) disk.Fault { return disk.Fault{Err: errors.New("on fire")} })
 		n.Store.Put(s.ctx, "k", nil)
-		if <-n.Done(); !errors.Is(n.Err(), raftstore.ErrStorage) || !errors.Is(n.WaitReady(s.ctx), raftstore.ErrStorage) || len(s.runs()) > 0 {
+		<-n.Done()
+		if !errors.Is(n.Err(), raftstore.ErrStorage) || !errors.Is(n.WaitReady(s.ctx), raftstore.ErrStorage) || len(s.runs()) > 0 {
 			t.Error(n.Err(), s.runsByNode())
 		}
 		storage.Intercept(nil)
@@ -230,7 +232,8 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 	var own *raftstore.Store
 	configure := func(c *cluster.Config) {
 		c.Tune = func(p *cluster.Parts) {
-			switch p.Scheduler = nil; c.Name {
+			p.Scheduler = nil
+			switch c.Name {
 			case "n2":
 				p.Gossip, p.Endpoints, p.Policy = nil, nil, nil
 			case "n4":
@@ -251,7 +254,8 @@ func TestPartsCanBeLeftOutOrReplaced(t *testing.T) {
 		defer own.Close()
 		n, watcher, gossiper := s.Node("n1"), s.Node("n4"), s.Node("n5")
 		must(n.Sets.Put(s.ctx, "default/web", webSet(2, "1")))(t)
-		if time.Sleep(time.Second); len(s.runs()) > 0 {
+		time.Sleep(time.Second)
+		if len(s.runs()) > 0 {
 			t.Fatal("pods run without a scheduler")
 		}
 		for i, p := range must(n.Sets.Pods(s.ctx, "default/web"))(t) {

@@ -68,7 +68,8 @@ func TestChangedConfigurationRollsTheSetsThatAskForIt(t *testing.T) {
 		putMap("a/app", "5")
 		s.expectStarts("a new template and a change", 6)
 		must(n.Sets.Rollback(s.ctx, "a/web", 0))(t)
-		if s.expectStarts("a rollback", 7); s.runs()[0].Image != "1" {
+		s.expectStarts("a rollback", 7)
+		if s.runs()[0].Image != "1" {
 			t.Error("the rollback has not passed the changes of the configuration")
 		}
 		set.Pod.Image, set.RollOn = "1", nil

@@ -30,7 +30,8 @@ func (s *simulation) keysLeft(n *cluster.Node) (keys []string) {
 
 func (s *simulation) expectNothingLeft(n *cluster.Node) {
 	s.t.Helper()
-	if time.Sleep(5 * time.Second); len(s.keysLeft(n))+len(s.runs()) > 0 {
+	time.Sleep(5 * time.Second)
+	if len(s.keysLeft(n))+len(s.runs()) > 0 {
 		s.t.Errorf("left: %v, %v", s.keysLeft(n), s.runsByNode())
 	}
 }
@@ -103,12 +104,14 @@ func TestOwnerOfAnyTypeAndInvalidRows(t *testing.T) {
 		}
 		check(t, s.Node(leader).Close())
 		must(n.Pods.Delete(s.ctx, "default/lobby-1"))(t)
-		if time.Sleep(2 * failover); len(s.runs()) != 2 {
+		time.Sleep(2 * failover)
+		if len(s.runs()) != 2 {
 			t.Fatal(s.runsByNode())
 		}
 		// A set of the same name finds its pods' names taken, and waits.
 		must(n.Sets.Put(s.ctx, "default/lobby", workload.Set{Kind: workload.StatefulSet, Replicas: 1}))(t)
-		if time.Sleep(time.Second); !strings.Contains(must(n.Sets.Status(s.ctx, "default/lobby"))(t).Message, "is taken") {
+		time.Sleep(time.Second)
+		if !strings.Contains(must(n.Sets.Status(s.ctx, "default/lobby"))(t).Message, "is taken") {
 			t.Error("the set does not say why it waits")
 		}
 		_, _, err := n.Store.DeleteRange(s.ctx, raftstore.Range{Prefix: "/rooms/"})
@@ -126,7 +129,8 @@ func TestGarbageIsCollectedByAnyOwner(t *testing.T) {
 		must(n.Pods.Put(s.ctx, "default/orphan", workload.Pod{Owner: "/tenants/b"}))(t)
 		must(n.Claims.Put(s.ctx, "default/c", workload.Claim{Owner: "/tenants/a"}))(t)
 		s.rollOut(n, "default/big", workload.Set{Owner: "/tenants/a", Replicas: 3, Pod: workload.Pod{Claims: []string{"c"}}})
-		if time.Sleep(time.Second); s.countPods(n) != 4 {
+		time.Sleep(time.Second)
+		if s.countPods(n) != 4 {
 			t.Fatalf("%d pods", s.countPods(n))
 		}
 		must(n.Store.Delete(s.ctx, "/tenants/a"))(t)
@@ -156,7 +160,8 @@ func TestJobSurvivesTheLossOfANodeAndOfItsPods(t *testing.T) {
 		}
 		check(t, s.Node(leader).Close())
 		status := must(n.Sets.Wait(s.ctx, "default/job"))(t)
-		if slices.Sort(done.lines); status.Succeeded != 8 || status.Failed != 0 || len(done.lines) != 8 || done.lines[7][0] != '7' || s.countPods(n) != 4 {
+		slices.Sort(done.lines)
+		if status.Succeeded != 8 || status.Failed != 0 || len(done.lines) != 8 || done.lines[7][0] != '7' || s.countPods(n) != 4 {
 			t.Errorf("%s, %d pods, %+v", &done, s.countPods(n), status)
 		}
 		job.Pod.Image = "other"
@@ -172,7 +177,8 @@ func TestJobOfTheSameNameRunsAgain(t *testing.T) {
 	var runs atomic.Int32
 	onOneNode(t, cluster.Config{Run: func(context.Context, cluster.Running) error { runs.Add(1); return nil }}, func(s *simulation, n *cluster.Node) {
 		for i := range int32(3) {
-			if s.rollOut(n, "default/job", workload.Set{Kind: workload.Job}); runs.Load() != i+1 {
+			s.rollOut(n, "default/job", workload.Set{Kind: workload.Job})
+			if runs.Load() != i+1 {
 				t.Fatalf("complete after %d runs", runs.Load())
 			}
 			must(n.Sets.Delete(s.ctx, "default/job"))(t)
@@ -217,7 +223,8 @@ func TestAutoscalingByReportedNumbers(t *testing.T) {
 		s.rollOut(n, "default/web", set)
 		expect := func(want int32) {
 			t.Helper()
-			if time.Sleep(30 * time.Second); pods.Load() != want {
+			time.Sleep(30 * time.Second)
+			if pods.Load() != want {
 				t.Fatalf("%d pods, want %d: %+v", pods.Load(), want, must(n.Sets.Status(s.ctx, "default/web"))(t))
 			}
 		}
@@ -263,7 +270,8 @@ func TestAtMostOneSetWaitsForItsPredecessor(t *testing.T) {
 		set := workload.Set{Replicas: 1, Pod: workload.Pod{AtMostOne: true}}
 		s.rollOut(n, "default/a", set)
 		must(n.Sets.Delete(s.ctx, "default/a"))(t)
-		if s.rollOut(n, "default/a", set); len(s.runs()) != 1 {
+		s.rollOut(n, "default/a", set)
+		if len(s.runs()) != 1 {
 			t.Errorf("%d run at once", len(s.runs()))
 		}
 	})
@@ -279,7 +287,8 @@ func TestChangeOfClaimRetentionAppliesToExistingClaims(t *testing.T) {
 		}
 		must(n.Sets.Delete(s.ctx, "default/db"))(t)
 		must(n.Sets.Delete(s.ctx, "default/db-1"))(t)
-		if time.Sleep(5 * time.Second); !slices.Equal(s.keysLeft(n), []string{"/cluster/claims/default/data-db-1-0"}) {
+		time.Sleep(5 * time.Second)
+		if !slices.Equal(s.keysLeft(n), []string{"/cluster/claims/default/data-db-1-0"}) {
 			t.Error(s.keysLeft(n))
 		}
 	})
@@ -288,7 +297,8 @@ func TestChangeOfClaimRetentionAppliesToExistingClaims(t *testing.T) {
 func TestGatesOfASetsPodCanBeOpened(t *testing.T) {
 	onOneNode(t, cluster.Config{}, func(s *simulation, n *cluster.Node) {
 		must(n.Sets.Put(s.ctx, "default/a", workload.Set{Replicas: 1, Pod: workload.Pod{Gates: []string{"example.com/queue"}}}))(t)
-		if time.Sleep(time.Second); len(s.runs()) > 0 {
+		time.Sleep(time.Second)
+		if len(s.runs()) > 0 {
 			t.Error("it runs behind its gate")
 		}
 		p := must(n.Sets.Pods(s.ctx, "default/a"))(t)[0]

@@ -51,11 +51,13 @@ func configFault(field, reason string) error {
 func (w *wiring) openCredentials() (peer.Guard, error) {
 	c, cfg := &w.cfg, w.credentialsConfig()
 	hasJoined := credentials.Exist(cfg.Dir)
-	if w.tls = c.TLS; c.TLS != nil || c.Token == "" && !hasJoined {
+	w.tls = c.TLS
+	if c.TLS != nil || c.Token == "" && !hasJoined {
 		return nil, nil
 	}
 	if token, err := trust.ParseToken(c.Token); err == nil && !hasJoined {
-		if cfg.Token = &token; len(c.Join) == 0 {
+		cfg.Token = &token
+		if len(c.Join) == 0 {
 			return nil, configFault("Join", "is required with a token")
 		} else if c.BootstrapExpect != 0 {
 			return nil, configFault("BootstrapExpect", "must be 0 with a token, whose cluster exists")
@@ -100,7 +102,8 @@ func (w *wiring) wireCredentials() error {
 	if c == nil {
 		return nil
 	}
-	if c.Store, c.SecretKey = w.Store, keyring.FromSeed(w.parts.SecretKey); c.HasJoined() || w.cfg.Token != NewCluster {
+	c.Store, c.SecretKey = w.Store, keyring.FromSeed(w.parts.SecretKey)
+	if c.HasJoined() || w.cfg.Token != NewCluster {
 		return nil
 	}
 	if w.cfg.BootstrapExpect != 1 && w.Store.Stats().Cluster == "" {
@@ -160,11 +163,13 @@ func (w *wiring) startCredentials() {
 		return
 	}
 	w.loops.Go(func() { c.Serve(w.ctx, w.port.Listener(peer.Credentials)) })
-	if w.keepRunning("saving credentials", c.Save); w.cfg.TLS == nil {
+	w.keepRunning("saving credentials", c.Save)
+	if w.cfg.TLS == nil {
 		w.loops.Go(func() { c.AskOthers(w.ctx, w.dialForCredentials, w.otherServers) })
 		w.keepRunning("expiry of tokens", c.ExpireConnections)
 	}
-	if w.keepRunning("credentials", c.Follow); w.parts.WatchOnly {
+	w.keepRunning("credentials", c.Follow)
+	if w.parts.WatchOnly {
 		return
 	}
 	w.keepRunning("publishing credentials", c.KeepPublished)

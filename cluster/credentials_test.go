@@ -227,7 +227,8 @@ func TestNodesJoinByTokenAndComeBackAfterTheirCertificatesEnd(t *testing.T) {
 
 		copied := s.impersonate("n3", "n3")
 		check(t, s.nodes["n3"].Leave(s.limited(time.Minute)))
-		if synctest.Wait(); s.canWrite(s.openStoreClient(copied, "n1", "n2")) {
+		synctest.Wait()
+		if s.canWrite(s.openStoreClient(copied, "n1", "n2")) {
 			t.Error("the key of a node that has left can write")
 		}
 		if _, err := os.Stat(filepath.Join(s.dir, "n3", "credentials")); err == nil {
@@ -287,7 +288,8 @@ func TestBadTokensAreRefusedByName(t *testing.T) {
 			cfg := s.config("n4", good, "n1")
 			c.change(&cfg)
 			_, err := cluster.Open(cfg)
-			if expectField(t, err, c.field); strings.Contains(fmt.Sprint(err), good[40:80]) {
+			expectField(t, err, c.field)
+			if strings.Contains(fmt.Sprint(err), good[40:80]) {
 				t.Errorf("the error quotes the token: %v", err)
 			}
 		}
@@ -465,7 +467,8 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			var saved struct{ Seed []byte }
 			check(t, json.Unmarshal(must(os.ReadFile(filepath.Join(s.dir, "n1", "credentials", "authority.json")))(t), &saved))
 			for kv, err := range s.nodes["n1"].Store.Range(s.soon(), raftstore.Range{Prefix: "/"}) {
-				if check(t, err); bytes.Contains(kv.Value, saved.Seed) || bytes.Contains(kv.Value, []byte(base64.StdEncoding.EncodeToString(saved.Seed))) {
+				check(t, err)
+				if bytes.Contains(kv.Value, saved.Seed) || bytes.Contains(kv.Value, []byte(base64.StdEncoding.EncodeToString(saved.Seed))) {
 					t.Errorf("%s has the authority's key", kv.Key)
 				}
 			}
@@ -474,7 +477,8 @@ func TestTheAuthorityIsRestoredWithABackup(t *testing.T) {
 			s.remove("n1")
 			s.remove("n2")
 			s.remove("n3", "store")
-			if s.restore(backup); hasKey {
+			s.restore(backup)
+			if hasKey {
 				check(t, os.WriteFile(keyFile, key, 0o600))
 			}
 			expectField(t, s.start(s.config("n1", "", "n2", "n3")).WaitReady(s.limited(4*failover)), "Token")
@@ -557,7 +561,8 @@ func TestAClusterWithoutTokensGetsAnAuthority(t *testing.T) {
 		check(t, s.nodes["n1"].WaitReady(s.limited(4*failover)))
 		s.expectLogsEverywhere(siteNodes...)
 		token, _ := s.createToken(s.nodes["n2"], cluster.TokenOptions{Role: cluster.ServerRole})
-		if s.open("n4", token, "n3"); s.canWrite(s.openStoreClient(nil, siteNodes...)) {
+		s.open("n4", token, "n3")
+		if s.canWrite(s.openStoreClient(nil, siteNodes...)) {
 			t.Error("a client without credentials can write")
 		}
 	})

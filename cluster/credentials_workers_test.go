@@ -181,7 +181,8 @@ func TestAWorkerBecomesAServerAndAWorkerAgain(t *testing.T) {
 		_, err := os.Stat(filepath.Join(s.dir, "w1", "credentials"))
 		s.expectIs(err, os.ErrNotExist)
 		expectField(t, s.refusalOf("w1", s.workerToken("")), "Name")
-		if s.rotateOn("n1"); len(trust.DecodeAuthority(must(n1.Store.Get(s.soon(), schema.Authority))(t).Value).Copies) != 1 {
+		s.rotateOn("n1")
+		if len(trust.DecodeAuthority(must(n1.Store.Get(s.soon(), schema.Authority))(t).Value).Copies) != 1 {
 			t.Error("the demoted server has a copy of the next authority")
 		}
 		s.open("w1", s.workerToken("w1"), "n1")
@@ -237,7 +238,8 @@ func TestBadTokensOfWorkersAreRefusedByName(t *testing.T) {
 		expectField(t, s.start(misnamed).WaitReady(s.soon()), "Cluster")
 
 		raised := must(trust.ParseToken(good))(t)
-		if raised.Role = trust.Server; s.ca == nil {
+		raised.Role = trust.Server
+		if s.ca == nil {
 			s.expectIs(s.refusalOf("n2", raised.Encode()), state.ErrUnknownCredential)
 		} else {
 			expectField(t, s.refusalOf("n2", raised.Encode()), "Token")
@@ -437,11 +439,13 @@ func TestServersWithTLSRestoreTheAuthorityOfWorkers(t *testing.T) {
 				s.closeAll()
 				s.remove("n1")
 				s.remove("n2", "store")
-				if s.restore(backup); left == "a key" {
+				s.restore(backup)
+				if left == "a key" {
 					check(t, os.Rename(filepath.Join(s.dir, "n2", "secrets.key"), filepath.Join(s.dir, "n1", "secrets.key")))
 				}
 				n1 := s.openServer("n1")
-				switch time.Sleep(2 * failover); left {
+				time.Sleep(2 * failover)
+				switch left {
 				case "a server":
 					s.openServer("n2", "n1")
 				case "nothing":

@@ -41,7 +41,8 @@ func (w *wiring) dialNode(ctx context.Context, node, request string, args any) (
 	}
 	row, known := v.Nodes.Get(node)
 	if !known {
-		if row, err = w.Nodes.Get(ctx, node); err != nil {
+		row, err = w.Nodes.Get(ctx, node)
+		if err != nil {
 			return nil, fmt.Errorf("cluster: finding node %s: %w", node, err)
 		}
 	}

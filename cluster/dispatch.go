@@ -24,7 +24,8 @@ func (w *wiring) wireDispatcher() error {
 		IsUp:        func() bool { return !w.heartbeat.LeaseEnd().IsZero() },
 		Permissions: rules.Permissions, ProtectedLabels: slices.Clone(rules.ProtectedLabels), ConnectRate: cmp.Or(rules.ConnectRate, 500),
 	})
-	if w.peers.Relay = w.dispatcher.DialWorker; w.parts.WatchOnly { // without a row no barrier would ask it
+	w.peers.Relay = w.dispatcher.DialWorker
+	if w.parts.WatchOnly { // without a row no barrier would ask it
 		w.port.Refuse(peer.Workers)
 	}
 	return nil

@@ -94,7 +94,8 @@ func (w *wiring) awaitNode(ctx context.Context, name string, rev raftstore.Revis
 	for err == nil {
 		row, _ := v.Nodes.Get(name)
 		var waiting string
-		if waiting, err = waitingFor(v, row.Value); waiting == "" {
+		waiting, err = waitingFor(v, row.Value)
+		if waiting == "" {
 			break
 		}
 		if message := row.Value.Status.Message; message != "" {
@@ -230,7 +231,8 @@ func (w *wiring) leave(ctx context.Context) error {
 		errs = append(errs, w.heartbeat.RemoveRow(ctx))
 	}
 	others := w.otherPeers()
-	if errs = append(errs, w.leaveServers(ctx), w.Close()); w.network != nil {
+	errs = append(errs, w.leaveServers(ctx), w.Close())
+	if w.network != nil {
 		errs = append(errs, w.network.Remove(), pressure.RemoveReserve(w.cfg.Dir), w.retireCredentials(ctx, others))
 	}
 	return errors.Join(errs...)

@@ -141,7 +141,8 @@ func TestDrainWhoseNewPodIsNotReady(t *testing.T) {
 		check(t, s.drainWithin(15*time.Second, n, old.Status.Node))
 		broken.Store(false)
 		time.Sleep(time.Second)
-		if must(n.Sets.Wait(s.ctx, "default/web"))(t); s.countPods(n) != 1 {
+		must(n.Sets.Wait(s.ctx, "default/web"))(t)
+		if s.countPods(n) != 1 {
 			t.Error(s.countPods(n))
 		}
 	})

@@ -127,7 +127,8 @@ func cutAtEachStep(t *testing.T, cfg cluster.LocalConfig, disturb func(*simulati
 			for round := range scale.ForRace(10, 5) {
 				s.rollOut(s.Node("n1"), "default/room", set)
 				victim := s.pod(s.Node("n1"), "default/room-1").Status.Node
-				switch set.Pod.Image = strconv.Itoa(round); rng.IntN(3) {
+				set.Pod.Image = strconv.Itoa(round)
+				switch rng.IntN(3) {
 				case 0: // the cut meets the stop of the old pod
 					must(s.Node("n1").Sets.Put(s.ctx, "default/room", set))(t)
 					time.Sleep(time.Duration(rng.Int64N(int64(limit + 50*time.Millisecond))))
@@ -157,7 +158,8 @@ func (s *simulation) disturbNode(rng *rand.Rand, name string, limit time.Duratio
 	}
 	time.Sleep(time.Duration(rng.Int64N(int64(limit * 3 / 2))))
 	s.Heal()
-	if s.SetLatency(name, time.Millisecond); how == 0 {
+	s.SetLatency(name, time.Millisecond)
+	if how == 0 {
 		must(s.Start(name))(s.t)
 	}
 }
@@ -236,7 +238,8 @@ func TestPodsOfADownNodeLeaveTheirServicesBeforeTheyMove(t *testing.T) {
 		s.within(21*time.Second, "three endpoints", func() bool { return countEndpoints() == 3 }) // a lease and a heartbeat
 		s.Heal()
 		s.within(14*time.Second, "four endpoints again", func() bool { return countEndpoints() == 4 })
-		if time.Sleep(time.Minute); slices.Max(slices.Collect(maps.Values(s.startsByPod()))) != 1 {
+		time.Sleep(time.Minute)
+		if slices.Max(slices.Collect(maps.Values(s.startsByPod()))) != 1 {
 			t.Errorf("a pod has moved: %v", s.startsByPod())
 		}
 	})
@@ -260,7 +263,8 @@ func TestBrakeHoldsWhileMostNodesAreDown(t *testing.T) {
 		}
 		// An operator confirms that one is gone. Two of the other three are still most.
 		check(t, n.Drain(s.ctx, "n4"))
-		if time.Sleep(failover); s.runsByNode()["n7"] != 2 || n.Stats().Braked != 2 {
+		time.Sleep(failover)
+		if s.runsByNode()["n7"] != 2 || n.Stats().Braked != 2 {
 			t.Fatalf("%v", s.runsByNode())
 		}
 		s.Partition("n4", "n5")

@@ -70,7 +70,8 @@ func oneNodeOnDisk(dir string) cluster.LocalConfig {
 func (s *simulation) summarizeNode(n *cluster.Node) map[string]string {
 	summary := map[string]string{}
 	for kv, err := range n.Store.Range(s.ctx, raftstore.Range{Prefix: workload.Prefix}) {
-		if check(s.t, err); !strings.Contains(kv.Key, "/leader") {
+		check(s.t, err)
+		if !strings.Contains(kv.Key, "/leader") {
 			summary[kv.Key] = "exists"
 		}
 	}

@@ -25,7 +25,8 @@ func TestAcceptedConnectionsEndWithTheirPod(t *testing.T) {
 			l, err := r.Listen("")
 			for err == nil {
 				var conn net.Conn
-				if conn, err = l.Accept(); err == nil {
+				conn, err = l.Accept()
+				if err == nil {
 					go io.Copy(conn, conn)
 				}
 			}
@@ -67,7 +68,8 @@ func TestRunIsNotCalledForAnAtMostOnePodThatHasStopped(t *testing.T) {
 		s.Node(first).Close()
 		time.Sleep(3 * failover)
 		s.restart(first)
-		if time.Sleep(time.Second); calls.Load() != 2 {
+		time.Sleep(time.Second)
+		if calls.Load() != 2 {
 			s.t.Errorf("%d calls for a pod and its replacement", calls.Load())
 		}
 	})

@@ -345,7 +345,8 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 	}
 	cfg := shopConfig()
 	cfg.Nodes, cfg.Configure = 7, func(c *cluster.Config) {
-		if c.Tune = tunes[c.Name]; c.Tune != nil {
+		c.Tune = tunes[c.Name]
+		if c.Tune != nil {
 			c.Run = nil
 		}
 	}
@@ -374,7 +375,8 @@ func TestHandlerWithPartsLeftOut(t *testing.T) {
 		check(t, n.Members.Set(func(a *membership.Attributes) { a.Draining = true }))
 		expectHealth(t, n, "/readyz", 503, "draining")
 		for name := range tunes {
-			if check(t, s.Node(name).Close()); readState(t, s.Node(name), "").Ready {
+			check(t, s.Node(name).Close())
+			if readState(t, s.Node(name), "").Ready {
 				t.Errorf("%s is ready after Close", name)
 			}
 		}
@@ -479,7 +481,8 @@ func fillLargeCluster(ctx context.Context, t *testing.T, n *cluster.Node, pods i
 		name, troubled := fmt.Sprintf("a%03d", i), i/129 // the last, which plain cutting would lose
 		must(n.Nodes.Put(ctx, name, cluster.NodeInfo{Cordoned: troubled == 1}))(t)
 		must(n.Sets.Put(ctx, "big/"+name, workload.Set{Replicas: troubled}))(t)
-		if must(n.Services.Put(ctx, "big/"+name, shopService(fmt.Sprint("a", i%30+troubled*30), 80)))(t); i < 30 {
+		must(n.Services.Put(ctx, "big/"+name, shopService(fmt.Sprint("a", i%30+troubled*30), 80)))(t)
+		if i < 30 {
 			must(n.Policies.Put(ctx, "big/"+name, shopPolicy(t, fmt.Sprint("a", i), uint16(1000+i))))(t)
 		}
 	}

@@ -54,7 +54,8 @@ func TestPendingPodSaysWhatItWaitsFor(t *testing.T) {
 		simulate(t, cluster.LocalConfig{Nodes: 1, Configure: configure}, func(s *simulation) {
 			n := s.Node("n1")
 			must(n.Pods.Put(s.ctx, "a/p", workload.Pod{Claims: []string{"data"}}))(t)
-			if time.Sleep(time.Second); s.pod(n, "a/p").Status.Message != want {
+			time.Sleep(time.Second)
+			if s.pod(n, "a/p").Status.Message != want {
 				t.Errorf("%q, not %q", s.pod(n, "a/p").Status.Message, want)
 			}
 		})

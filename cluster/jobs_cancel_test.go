@@ -15,7 +15,8 @@ import (
 
 // buildUntilStopped lets the pod with the index 0 succeed.
 func buildUntilStopped(ctx context.Context, r cluster.Running) error {
-	if fmt.Fprintln(r.Log, "compiling"); r.Env["JOB_COMPLETION_INDEX"] != "0" {
+	fmt.Fprintln(r.Log, "compiling")
+	if r.Env["JOB_COMPLETION_INDEX"] != "0" {
 		<-ctx.Done()
 	}
 	return nil
@@ -54,7 +55,8 @@ func TestCancelledJobKeepsItsStateAndLogs(t *testing.T) {
 		check(t, s.Node(s.makeOneNodeLeadAll()).Close())
 		time.Sleep(3 * failover)
 		n = s.Nodes()[0]
-		if s.expectCancelled(n, "ci/build"); len(s.startsByPod()) != 3 || s.countPods(n) != 3 || len(s.runs()) > 0 {
+		s.expectCancelled(n, "ci/build")
+		if len(s.startsByPod()) != 3 || s.countPods(n) != 3 || len(s.runs()) > 0 {
 			t.Error(s.startsByPod())
 		}
 	})
@@ -76,7 +78,8 @@ func TestCancelAtEachAgeOfAJob(t *testing.T) {
 
 		s.rollOut(n, "ci/done", workload.Set{Kind: workload.Job, Indexed: true, Completions: 1})
 		check(t, n.Sets.Cancel(s.ctx, "ci/done"))
-		if time.Sleep(time.Second); must(n.Sets.Wait(s.ctx, "ci/done"))(t).Cancelled {
+		time.Sleep(time.Second)
+		if must(n.Sets.Wait(s.ctx, "ci/done"))(t).Cancelled {
 			t.Error("a job that had ended was cancelled")
 		}
 		s.rollOut(n, "ci/nightly", workload.Set{Kind: workload.CronJob, Schedule: "@yearly", Concurrency: workload.Forbid})

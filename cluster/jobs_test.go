@@ -29,7 +29,8 @@ func TestFailedJobKeepsItsPodAndLog(t *testing.T) {
 			starts := make(chan time.Time, 100)
 			run := func(ctx context.Context, r cluster.Running) error {
 				starts <- time.Now()
-				if fmt.Fprintln(r.Log, "connecting"); r.Image == "hangs" {
+				fmt.Fprintln(r.Log, "connecting")
+				if r.Image == "hangs" {
 					<-ctx.Done()
 				}
 				return errors.New("no database")

@@ -163,7 +163,8 @@ func (w *wiring) shutdown(ctx context.Context) error {
 
 // stepAside does what comes before the node's parts stop. err is set if the cluster has not heard of it.
 func (w *wiring) stepAside(ctx context.Context) (errs []error, err error) {
-	if w.shuttingDown.Store(true); w.KV == nil || w.parts.WatchOnly {
+	w.shuttingDown.Store(true)
+	if w.KV == nil || w.parts.WatchOnly {
 		return w.shutDownAddons(ctx), nil
 	}
 	if err = w.awaitMajority(ctx); err == nil { // or each addon would wait for a majority in its turn

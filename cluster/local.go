@@ -61,7 +61,8 @@ const localPort = 7000
 // [Node.Leader]; ctx limits only that wait. Errors: those of [Open] and [Node.WaitReady]. On error nothing stays open.
 func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	errs := validation.FieldErrors{Object: "cluster.LocalConfig"}
-	if cfg.Nodes = cmp.Or(cfg.Nodes, 3); cfg.Nodes < 1 || cfg.Nodes > 1000 {
+	cfg.Nodes = cmp.Or(cfg.Nodes, 3)
+	if cfg.Nodes < 1 || cfg.Nodes > 1000 {
 		errs.Addf("Nodes", "is %d; must be 1 to 1000", cfg.Nodes)
 	}
 	if cfg.Workers < 0 || cfg.Workers > 10_000 {
@@ -77,7 +78,8 @@ func Local(ctx context.Context, cfg LocalConfig) (_ *LocalCluster, err error) {
 	}
 	c := &LocalCluster{cfg: cfg, temporary: cfg.Dir == "", nodes: map[string]*Node{}, disks: map[string]*disk.Disk{}}
 	if c.temporary {
-		if c.cfg.Dir, err = os.MkdirTemp("", "cluster"); err != nil {
+		c.cfg.Dir, err = os.MkdirTemp("", "cluster")
+		if err != nil {
 			return nil, fmt.Errorf("cluster: %w", err)
 		}
 	}
@@ -97,7 +99,8 @@ func (c *LocalCluster) openNodes(ctx context.Context) error {
 	if err != nil || c.cfg.Workers == 0 {
 		return err
 	}
-	if c.workerToken, err = c.Node("n1").Credentials.CreateToken(ctx, TokenOptions{Role: WorkerRole}); err != nil {
+	c.workerToken, err = c.Node("n1").Credentials.CreateToken(ctx, TokenOptions{Role: WorkerRole})
+	if err != nil {
 		return err
 	}
 	return c.startAndAwait(ctx, c.addHosts("w", c.cfg.Workers))
@@ -178,7 +181,8 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 	} else if !cfg.Learner {
 		cfg.BootstrapExpect = voters
 	}
-	if cfg.PodNetwork.Mode = cmp.Or(cfg.PodNetwork.Mode, Loopback); !c.cfg.InMemory {
+	cfg.PodNetwork.Mode = cmp.Or(cfg.PodNetwork.Mode, Loopback)
+	if !c.cfg.InMemory {
 		cfg.PodNetwork.Network = clusterparts.SystemNetwork{}
 	} else if cfg.PodNetwork.Mode == Loopback {
 		cfg.PodNetwork.Network = memoryPodNetwork{host, c.ports}
@@ -188,7 +192,8 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 	}
 	own := cfg.Tune
 	cfg.Tune = func(p *Parts) {
-		if p.Pressure = nil; own != nil {
+		p.Pressure = nil
+		if own != nil {
 			own(p)
 		}
 	}
@@ -199,7 +204,8 @@ func (c *LocalCluster) configureNode(name string, i int) Config {
 		tune, storeDisk := cfg.Tune, c.disks[name]
 		cfg.Tune = func(p *Parts) {
 			p.Store.FS, p.Gossip.Dir, p.Proxy = storeDisk, "", nil
-			if p.DNS.Listen = []string{netip.AddrPortFrom(host.Addr(), 53).String()}; tune != nil {
+			p.DNS.Listen = []string{netip.AddrPortFrom(host.Addr(), 53).String()}
+			if tune != nil {
 				tune(p)
 			}
 		}
@@ -253,7 +259,8 @@ func (c *LocalCluster) Close() error {
 	}
 	wg.Wait()
 	left := errors.Join(uncleared...)
-	if errs = append(errs, left, c.network.Close()); c.temporary && left == nil {
+	errs = append(errs, left, c.network.Close())
+	if c.temporary && left == nil {
 		errs = append(errs, rmtree.Remove(c.cfg.Dir))
 	}
 	return errors.Join(errs...)

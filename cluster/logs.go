@@ -116,7 +116,8 @@ func (w *wiring) findPodForLog(ctx context.Context, key string, awaitPlacement b
 	}
 	for err == nil && awaitPlacement && pod.Status.Node == "" {
 		cached, exists := v.Pods.Get(key)
-		if pod, rev = cached.Value, cached.Revision; !exists {
+		pod, rev = cached.Value, cached.Revision
+		if !exists {
 			err = raftstore.ErrNotFound
 		} else if pod.Status.Node == "" && !retry.Sleep(ctx, podlog.PollInterval) {
 			err = context.Cause(ctx)

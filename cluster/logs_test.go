@@ -27,7 +27,8 @@ func expectSequence(t *testing.T, text string) (first, last int) {
 		if err != nil || last != 0 && number != last+1 || !strings.HasSuffix(line, "\n") {
 			t.Fatalf("after %d comes %q", last, line)
 		}
-		if last = number; first == 0 {
+		last = number
+		if first == 0 {
 			first = number
 		}
 	}
@@ -50,7 +51,8 @@ func TestLogsAcrossRotationAndRestarts(t *testing.T) {
 	const runs, lines, width = 3, 400, 41
 	count := func(_ context.Context, r cluster.Running) error {
 		for i := range lines {
-			if fmt.Fprintf(r.Log, "%*d\n", width-1, r.Status.Restarts*lines+i+1); i%20 == 0 {
+			fmt.Fprintf(r.Log, "%*d\n", width-1, r.Status.Restarts*lines+i+1)
+			if i%20 == 0 {
 				time.Sleep(20 * time.Millisecond)
 			}
 		}

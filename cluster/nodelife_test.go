@@ -31,7 +31,8 @@ type containers struct {
 func (c *containers) Run(ctx context.Context, r cluster.Running) error {
 	id := r.Status.Node + "/" + r.Name
 	c.start(ctx, id, r)
-	if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+	<-ctx.Done()
+	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
 	c.mu.Lock()
@@ -282,7 +283,8 @@ func TestNameIsNotTakenOverWhileItsPodsMayRun(t *testing.T) {
 	cfg := cluster.LocalConfig{Nodes: 4}
 	second := false
 	cfg.Configure = func(c *cluster.Config) {
-		if learnersOnly(c); second {
+		learnersOnly(c)
+		if second {
 			c.Tune = func(p *cluster.Parts) { p.Store.Dir += "-second" }
 		}
 	}
@@ -306,10 +308,12 @@ func TestDrainMovesAPodThatToleratesAllOnce(t *testing.T) {
 		ctx, cancel := context.WithTimeout(s.ctx, failover)
 		defer cancel()
 		check(t, n.Drain(ctx, "n2"))
-		if time.Sleep(failover); len(s.runs()) != 3 || s.runsByNode()["n2"] > 0 || slices.Max(slices.Collect(maps.Values(s.startsByPod()))) > 2 {
+		time.Sleep(failover)
+		if len(s.runs()) != 3 || s.runsByNode()["n2"] > 0 || slices.Max(slices.Collect(maps.Values(s.startsByPod()))) > 2 {
 			t.Error(s.runsByNode(), s.startsByPod())
 		}
-		if s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet}); s.runsByNode()["n2"] != 1 {
+		s.rollOut(n, "default/daemon", workload.Set{Kind: workload.DaemonSet})
+		if s.runsByNode()["n2"] != 1 {
 			t.Error(s.runsByNode())
 		}
 	})
@@ -385,7 +389,8 @@ func TestNoPodGoesToANodeAfterCordonHasReturned(t *testing.T) {
 			must(n.Store.Update(s.ctx, func(tx *raftstore.Tx) error { // the closest that the two can be
 				return errors.Join(n.Nodes.PutTx(tx, "n1", cluster.NodeInfo{Cordoned: true}), n.Pods.PutTx(tx, "default/p", workload.Pod{}))
 			}))(t)
-			if time.Sleep(10 * time.Millisecond); s.pod(n, "default/p").Status.Node != "" {
+			time.Sleep(10 * time.Millisecond)
+			if s.pod(n, "default/p").Status.Node != "" {
 				t.Fatalf("placed in round %d", i)
 			}
 			must(n.Pods.Delete(s.ctx, "default/p"))(t)

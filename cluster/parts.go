@@ -214,7 +214,8 @@ func (p *Parts) settle(c *Config, isWorker bool) error {
 	if p.LogFiles < 2 || p.LogFiles > 1000 {
 		errs.Addf("LogFiles", "is %d; must be 2 to 1000", p.LogFiles)
 	}
-	if p.validateWorkers(&errs); p.Scheduler == nil {
+	p.validateWorkers(&errs)
+	if p.Scheduler == nil {
 		return errs.Err()
 	}
 	if p.Scheduler.State != nil || p.Scheduler.LostAfter != 0 {

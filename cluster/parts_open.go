@@ -25,8 +25,10 @@ import (
 
 // openGossip also settles the node's advertised address, which gossip finds for a wildcard.
 func (w *wiring) openGossip() (err error) {
-	if w.Members = w.parts.OwnGossip; w.parts.Gossip != nil {
-		if w.Members, err = membership.Open(*w.parts.Gossip); err != nil {
+	w.Members = w.parts.OwnGossip
+	if w.parts.Gossip != nil {
+		w.Members, err = membership.Open(*w.parts.Gossip)
+		if err != nil {
 			return err
 		}
 		w.closers = append(w.closers, w.Members.Close)
@@ -43,10 +45,12 @@ func (w *wiring) openGossip() (err error) {
 }
 
 func (w *wiring) openStore() (err error) {
-	if w.Store = w.parts.OwnStore; w.parts.Store != nil {
+	w.Store = w.parts.OwnStore
+	if w.parts.Store != nil {
 		cfg := *w.parts.Store
 		cfg.Advertise = cmp.Or(cfg.Advertise, w.addr.String())
-		if w.Store, err = raftstore.Open(cfg); err != nil {
+		w.Store, err = raftstore.Open(cfg)
+		if err != nil {
 			return err
 		}
 		w.closers = append(w.closers, w.Store.Close)
@@ -121,7 +125,8 @@ func (w *wiring) openPodNetwork() (err error) {
 	if c := p.Enforcer; c != nil {
 		cfg.Tables = append(cfg.Tables, podnet.Table{NetNS: c.NetNS, Name: cmp.Or(c.Table, nft.PolicyTable)})
 	}
-	if w.network, err = podnet.Open(cfg); err != nil {
+	w.network, err = podnet.Open(cfg)
+	if err != nil {
 		return err
 	}
 	w.closers = append(w.closers, w.network.Close)
@@ -135,13 +140,16 @@ func (w *wiring) openPolicy() (err error) {
 	if w.parts.Policy == nil {
 		return nil
 	}
-	if w.Policy, err = netpolicy.NewTracker(*w.parts.Policy); err != nil {
+	w.Policy, err = netpolicy.NewTracker(*w.parts.Policy)
+	if err != nil {
 		return err
 	}
-	if w.network.UsePolicy(w.Policy); w.parts.Enforcer == nil {
+	w.network.UsePolicy(w.Policy)
+	if w.parts.Enforcer == nil {
 		return nil
 	}
-	if w.Enforcer, err = netpolicy.Open(*w.parts.Enforcer); err == nil {
+	w.Enforcer, err = netpolicy.Open(*w.parts.Enforcer)
+	if err == nil {
 		w.closers = append(w.closers, w.Enforcer.Close)
 	}
 	return err
@@ -170,7 +178,8 @@ func (w *wiring) openServices() (err error) {
 	if err := errors.Join(errs[:]...); err != nil {
 		return err
 	}
-	if w.network.UseServices(w.Dialer); p.Proxy == nil {
+	w.network.UseServices(w.Dialer)
+	if p.Proxy == nil {
 		return nil
 	}
 	cfg := *p.Proxy
@@ -180,7 +189,8 @@ func (w *wiring) openServices() (err error) {
 	if cfg.Admit == nil && cfg.Mode != proxy.NFTables && w.Policy != nil {
 		cfg.Admit = netpolicy.AdmitFunc[proxy.Flow](w.Policy)
 	}
-	if w.Proxy, err = proxy.Open(cfg); err == nil {
+	w.Proxy, err = proxy.Open(cfg)
+	if err == nil {
 		w.closers = append(w.closers, w.Proxy.Close)
 	}
 	return err
@@ -206,7 +216,8 @@ func (w *wiring) openDNS() (err error) {
 		}
 	}
 	maps.Copy(routes, cfg.Routes)
-	if cfg.Routes = routes; cfg.Answered == nil && w.Enforcer != nil {
+	cfg.Routes = routes
+	if cfg.Answered == nil && w.Enforcer != nil {
 		cfg.Answered = func(ctx context.Context, _ netip.Addr, name string, addrs []netip.Addr, ttl time.Duration) error {
 			return w.Enforcer.Resolved(ctx, name, addrs, ttl) // the firewall opens before a pod learns the addresses
 		}
@@ -216,7 +227,8 @@ func (w *wiring) openDNS() (err error) {
 			return err
 		}
 	}
-	if w.DNS, err = dns.Open(cfg); err == nil {
+	w.DNS, err = dns.Open(cfg)
+	if err == nil {
 		w.closers = append(w.closers, w.DNS.Close, w.network.StopResolving)
 	} else if w.cfg.PodNetwork.DNS && errors.As(err, new(*net.OpError)) {
 		err = fmt.Errorf("cluster: PodNetwork.DNS needs root, and no other server on port 53 of all addresses: %w", err)

@@ -104,7 +104,8 @@ func TestRestartPoliciesAndExitStatus(t *testing.T) {
 		}
 		check(t, n.Close())
 		n = s.restart("n1")
-		if time.Sleep(time.Second); s.startsByPod()["default/ok"] != 1 {
+		time.Sleep(time.Second)
+		if s.startsByPod()["default/ok"] != 1 {
 			t.Error("a finished pod has run again")
 		}
 		must(n.Pods.Delete(s.ctx, "default/ok"))(t)
@@ -208,7 +209,8 @@ func TestPodSeesNoProbeOnItsOwnListener(t *testing.T) {
 		began := time.Now()
 		s.rollOut(n, "default/web", webSet(1, "1"))
 		took := time.Since(began)
-		if time.Sleep(time.Minute); accepted.Load() > 0 || took < time.Second || took > 1020*time.Millisecond {
+		time.Sleep(time.Minute)
+		if accepted.Load() > 0 || took < time.Second || took > 1020*time.Millisecond {
 			t.Errorf("ready after %v, with %d connections", took, accepted.Load())
 		}
 	})
@@ -288,7 +290,8 @@ func TestOneStuckNodeDoesNotHoldUpAllPods(t *testing.T) {
 		// But an address is not given again while that node takes it for another pod.
 		must(n.Sets.Delete(s.ctx, "default/a"))(t)
 		must(n.Sets.Put(s.ctx, "default/c", workload.Set{Replicas: 1}))(t)
-		if time.Sleep(time.Minute); len(s.runs()) != 1 {
+		time.Sleep(time.Minute)
+		if len(s.runs()) != 1 {
 			t.Errorf("%d pods run", len(s.runs()))
 		}
 		stuck.Store(false)
@@ -302,7 +305,8 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		if ctx.Err() == nil {
 			path := filepath.Join(r.Volumes["data-"+r.Name], "file")
 			old, _ := os.ReadFile(path)
-			if log.note(r.Name + ":" + string(old)); os.WriteFile(path, append(old, r.Image...), 0o600) != nil {
+			log.note(r.Name + ":" + string(old))
+			if os.WriteFile(path, append(old, r.Image...), 0o600) != nil {
 				t.Error("the claim cannot be written")
 			}
 		}
@@ -315,7 +319,8 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		home := s.runs()[0].Status.Node
 		n := s.otherThan(home)
 		check(t, s.Node(home).Close())
-		if time.Sleep(3 * failover); len(s.runs()) > 0 || !strings.Contains(s.pod(n, "default/db-0").Status.Message, "volume") {
+		time.Sleep(3 * failover)
+		if len(s.runs()) > 0 || !strings.Contains(s.pod(n, "default/db-0").Status.Message, "volume") {
 			t.Fatalf("%v, %+v", s.runsByNode(), s.pod(n, "default/db-0").Status)
 		}
 		s.restart(home)
@@ -325,7 +330,8 @@ func TestClaimsKeepTheirDataAndTheirNode(t *testing.T) {
 		s.rollOut(n, "default/db", set) // a new set of that name finds the claim
 		countDirs := func() int { return len(must(filepath.Glob(filepath.Join(dir, "*", "claims", "*")))(t)) }
 		must(n.Claims.Delete(s.ctx, "default/data-db-0"))(t)
-		if time.Sleep(time.Minute); countDirs() != 1 {
+		time.Sleep(time.Minute)
+		if countDirs() != 1 {
 			t.Fatal("a claim in use has lost its data")
 		}
 		set.Pod.Image, set.Replicas, set.DeleteClaimsWithSet, set.DeleteClaimsOnScaleDown = "c", 3, true, true
@@ -374,7 +380,8 @@ func TestPodThatIsStartedAnewAfterARestartGetsItsTimeToStart(t *testing.T) {
 		check(t, n.Close())
 		n = s.restart("n1")
 		s.within(time.Second, "it is not ready", func() bool { return !s.pod(n, "default/p").Status.Ready })
-		if time.Sleep(15 * time.Second); !s.pod(n, "default/p").Status.Ready || s.startsByPod()["default/p"] != 2 {
+		time.Sleep(15 * time.Second)
+		if !s.pod(n, "default/p").Status.Ready || s.startsByPod()["default/p"] != 2 {
 			t.Errorf("%+v", s.pod(n, "default/p").Status)
 		}
 	})

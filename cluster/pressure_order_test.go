@@ -51,7 +51,8 @@ func TestClaimThatGrowsOnAFullDiskStopsItsPod(t *testing.T) {
 		s.within(2*time.Second, "it is stopped", func() bool { return s.evictions() == 1 && len(s.runs()) == 1 })
 		// Nothing but the order of the writes keeps it from being placed again.
 		s.within(10*time.Millisecond, "it has left the node", func() bool { return s.pod(n, "default/db-0").Status.Node == "" })
-		if time.Sleep(time.Second); s.runs()[0].Name != "db-1" || s.pod(n, "default/db-0").Status.Node != "" || len(must(os.ReadFile(rows))(t)) != 12<<10 {
+		time.Sleep(time.Second)
+		if s.runs()[0].Name != "db-1" || s.pod(n, "default/db-0").Status.Node != "" || len(must(os.ReadFile(rows))(t)) != 12<<10 {
 			t.Errorf("%s runs; db-0 has %+v", s.runs()[0].Name, s.pod(n, "default/db-0").Status)
 		}
 	})

@@ -37,7 +37,8 @@ func (m *smallMachines) configure(c *cluster.Config) {
 	name, dir := c.Name, c.Dir
 	measure := func() cluster.Room {
 		room := cluster.Room{DiskBytes: smallDisk, DiskFreeBytes: smallDisk, Inodes: 200, InodesFree: 200, MemoryBytes: 1 << 30}
-		if room.MemoryFreeBytes = room.MemoryBytes - m.memoryOf(name).Load(); name == "n1" {
+		room.MemoryFreeBytes = room.MemoryBytes - m.memoryOf(name).Load()
+		if name == "n1" {
 			room.DiskFreeBytes -= m.foreign.Load()
 		}
 		filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
@@ -186,13 +187,15 @@ func TestNodeWithAFullDiskTakesNoPodsAndEvictsNoBystander(t *testing.T) {
 		m.foreign.Store(smallDisk)
 		s.within(2*time.Second, "it says so", func() bool { return s.nodeStatus(n, "n1").Conditions["DiskPressure"] != "" })
 		s.rollOut(n, "default/during", workload.Set{Replicas: 3})
-		if time.Sleep(failover); s.runsByNode()["n1"] != 1 || s.evictions() > 0 {
+		time.Sleep(failover)
+		if s.runsByNode()["n1"] != 1 || s.evictions() > 0 {
 			t.Error(s.runsByNode(), s.evictions())
 		}
 		expectMetrics(t, n, `cluster_troubles{trouble="DiskPressure"} 1`, "cluster_room_disk_free_bytes ", "cluster_evictions_total 0")
 		m.foreign.Store(0)
 		s.within(failover+2*time.Second, "it is over", func() bool { return len(s.nodeStatus(n, "n1").Conditions) == 0 })
-		if s.rollOut(n, "default/after", workload.Set{Replicas: 3}); s.runsByNode()["n1"] != 2 {
+		s.rollOut(n, "default/after", workload.Set{Replicas: 3})
+		if s.runsByNode()["n1"] != 2 {
 			t.Error(s.runsByNode())
 		}
 	})
@@ -202,7 +205,8 @@ func TestNoPodIsEvictedInVainWhileHalfOfTheRoomIsLeft(t *testing.T) {
 	onSmallMachines(t, 1, func(s *simulation, n *cluster.Node, m *smallMachines) {
 		s.rollOut(n, "default/modest", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "uses the disk"}})
 		m.foreign.Store(smallDisk * 9 / 16)
-		if time.Sleep(failover); s.evictions() > 0 || !n.Stats().Troubles["DiskPressure"] {
+		time.Sleep(failover)
+		if s.evictions() > 0 || !n.Stats().Troubles["DiskPressure"] {
 			t.Errorf("%d evictions, %v", s.evictions(), n.Stats().Troubles)
 		}
 		m.foreign.Store(smallDisk * 3 / 4)
@@ -244,7 +248,8 @@ func TestPodThatCannotStartGoesToAnotherNode(t *testing.T) {
 				}
 			}}, func(s *simulation) {
 				began := time.Now()
-				if s.rollOut(s.Node("n1"), "default/a", workload.Set{Replicas: 3}); s.runsByNode()["n3"] != 3 || time.Since(began) > 3*failover {
+				s.rollOut(s.Node("n1"), "default/a", workload.Set{Replicas: 3})
+				if s.runsByNode()["n3"] != 3 || time.Since(began) > 3*failover {
 					t.Error(s.runsByNode(), time.Since(began))
 				}
 			})

@@ -71,7 +71,8 @@ func TestAPodIsStartingUntilItsRunnerHasStartedIt(t *testing.T) {
 		n := s.Nodes()[0]
 		must(n.Pods.Put(s.ctx, "default/a", workload.Pod{Ports: []clusterparts.PodPort{{Port: 80}}}))(s.t) // so it is never ready
 		for _, want := range []workload.Phase{workload.Starting, workload.Running} {
-			if time.Sleep(failover * 3 / 2); s.pod(n, "default/a").Status.Phase != want {
+			time.Sleep(failover * 3 / 2)
+			if s.pod(n, "default/a").Status.Phase != want {
 				s.t.Errorf("%+v, want %s", s.pod(n, "default/a").Status, want)
 			}
 		}

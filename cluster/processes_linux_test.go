@@ -43,12 +43,14 @@ func TestProcessesOfAnEmptiedDirectoryAreKilled(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withProcess(t, cluster.Config{}, "true", func(_ context.Context, c *cluster.LocalCluster, dir string, runs func() bool) {
 				check(t, c.Node("n1").Close())
-				if must(c.Start("n1"))(t); !runs() {
+				must(c.Start("n1"))(t)
+				if !runs() {
 					t.Fatal("a pod that has its record was killed")
 				}
 				check(t, c.Node("n1").Close())
 				check(t, empty(dir))
-				if must(c.Start("n1"))(t); runs() {
+				must(c.Start("n1"))(t)
+				if runs() {
 					t.Error("a pod without a record runs on")
 				}
 			})

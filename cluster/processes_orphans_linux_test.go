@@ -43,12 +43,14 @@ func TestEveryContainerOfAnEmptiedDirectoryIsKilled(t *testing.T) {
 			}
 			before := must(os.ReadFile(file))(t)
 			check(t, c.Node("n1").Close())
-			if must(c.Start("n1"))(t); countRunning() != 3 || string(must(os.ReadFile(file))(t)) != string(before) {
+			must(c.Start("n1"))(t)
+			if countRunning() != 3 || string(must(os.ReadFile(file))(t)) != string(before) {
 				t.Fatal("a container that has its record was killed")
 			}
 			check(t, c.Node("n1").Close())
 			check(t, empty(filepath.Join(dir, "n1")))
-			if must(c.Start("n1"))(t); countRunning() > 0 {
+			must(c.Start("n1"))(t)
+			if countRunning() > 0 {
 				t.Errorf("%d containers without a record run on", countRunning())
 			}
 		})

@@ -48,7 +48,8 @@ func runForClients(ctx context.Context, r cluster.Running) error {
 	l, err := r.Listen("")
 	for err == nil {
 		var c io.ReadWriteCloser
-		if c, err = l.Accept(); err == nil {
+		c, err = l.Accept()
+		if err == nil {
 			go func() { _, _ = io.Copy(c, c); c.Close() }()
 		}
 	}
@@ -209,7 +210,8 @@ func TestClientOperatesTheCluster(t *testing.T) {
 		must(admin.Budgets.Delete(ctx, "a/all"))(t)
 		check(t, errors.Join(admin.Uncordon(ctx, "n3"), admin.Drain(ctx, "n2"), s.nodes["n2"].Close()))
 		s.within(5*time.Minute, "n2 is lost", func() bool { return s.nodeStatus(s.nodes["n1"], "n2").State == cluster.Lost })
-		if check(t, admin.Forget(ctx, "n2")); s.pod(s.nodes["n1"], "a/p").Status.Node != "n3" || len(s.nodes["n1"].Store.Peers()) != 2 {
+		check(t, admin.Forget(ctx, "n2"))
+		if s.pod(s.nodes["n1"], "a/p").Status.Node != "n3" || len(s.nodes["n1"].Store.Peers()) != 2 {
 			t.Error(s.pod(s.nodes["n1"], "a/p").Status, s.nodes["n1"].Store.Peers())
 		}
 		if events := must(admin.Events(ctx))(t); !slices.ContainsFunc(events, func(e state.Event) bool { return strings.Contains(e.Object, "a/p") }) {
@@ -239,7 +241,8 @@ func TestRunbookRestoreWithSecrets(t *testing.T) {
 					s.remove(name, "secrets.key")
 				}
 				s.restore(backup)
-				if time.Sleep(time.Minute); !c.readable {
+				time.Sleep(time.Minute)
+				if !c.readable {
 					_, err := s.nodes["n2"].Secrets.Get(s.ctx, "default/db")
 					expectError(t, "without a key", err, state.ErrSecretLocked)
 					put()

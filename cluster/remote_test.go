@@ -51,7 +51,8 @@ func TestClientReadsLogsAsANodeDoes(t *testing.T) {
 			},
 		}
 		run := func(ctx context.Context, r cluster.Running) error {
-			if fmt.Fprintf(r.Log, "first\non %s\n", r.Status.Node); r.Namespace != "ci" {
+			fmt.Fprintf(r.Log, "first\non %s\n", r.Status.Node)
+			if r.Namespace != "ci" {
 				<-ctx.Done()
 			}
 			return nil

@@ -43,7 +43,8 @@ func (w *wiring) demote(ctx context.Context) error {
 	if err == nil {
 		err = w.leaveServers(ctx)
 	}
-	if errs = append(errs, err, w.Close()); err != nil { // it may still have its vote
+	errs = append(errs, err, w.Close())
+	if err != nil { // it may still have its vote
 		return errors.Join(errs...)
 	}
 	errs = append(errs, w.retireCredentials(ctx, others))

@@ -121,7 +121,8 @@ func (s *site) run(ctx context.Context, r cluster.Running) error {
 		}
 	}
 	s.podsMu.Unlock()
-	if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+	<-ctx.Done()
+	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
 	s.podsMu.Lock()
@@ -333,7 +334,8 @@ func TestRunbookNewAddress(t *testing.T) {
 	for name, reboots := range map[string]bool{"under running pods": false, "after a reboot": true} {
 		t.Run(name, func(t *testing.T) {
 			atSite(t, func(s *site) {
-				if check(t, s.nodes["n3"].Shutdown(s.ctx)); reboots {
+				check(t, s.nodes["n3"].Shutdown(s.ctx))
+				if reboots {
 					s.powerOff("n3")
 				}
 				s.machines["n3"] = s.network.Host("elsewhere")
@@ -354,7 +356,8 @@ func TestPodsKeepASecondAddressThatTheMachineStillHas(t *testing.T) {
 		configure := func(c *cluster.Config) {
 			foreign = foreign.Next()
 			second := foreign
-			if starts++; stillHas && starts == 1 {
+			starts++
+			if stillHas && starts == 1 {
 				second = c.Network.(*memnet.Host).Addr6()
 			}
 			c.Tune = func(p *cluster.Parts) { p.Gossip.Attributes.Addrs = []netip.Addr{second} }
@@ -391,7 +394,8 @@ func TestRunbookRestartRebootAndRemoval(t *testing.T) {
 		check(t, s.nodes["n1"].Uncordon(s.ctx, "n3"))
 		s.expectServing(6)
 		check(t, s.nodes["n3"].Leave(s.ctx))
-		if s.expectServing(5); len(s.nodes["n1"].Store.Peers()) != 2 {
+		s.expectServing(5)
+		if len(s.nodes["n1"].Store.Peers()) != 2 {
 			t.Error(s.nodes["n1"].Store.Peers())
 		}
 	})
@@ -423,7 +427,8 @@ func TestRunbookExpiredCertificates(t *testing.T) {
 		s.within(4*siteFailover, "all are ready", func() bool {
 			return !slices.ContainsFunc(siteNodes, func(name string) bool { status, _ := askNode(s.nodes[name], "/readyz"); return status != http.StatusOK })
 		})
-		if s.expectServing(6); len(s.nodeStatus(n, "n2").Warnings) > 0 {
+		s.expectServing(6)
+		if len(s.nodeStatus(n, "n2").Warnings) > 0 {
 			t.Error(s.nodeStatus(n, "n2").Warnings)
 		}
 

@@ -26,7 +26,8 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 	slimNode := func(cfg *cluster.Config) {
 		isWorker := cfg.Learner
 		cfg.Tune = func(p *cluster.Parts) {
-			if p.Store.HistoryBytes = 16 << 20; isWorker {
+			p.Store.HistoryBytes = 16 << 20
+			if isWorker {
 				p.Endpoints, p.Policy, p.Store.FS, p.Store.Dir = nil, nil, nil, filepath.Join(dir, p.Store.Name)
 			}
 		}
@@ -39,7 +40,8 @@ func TestLargeRolloutTakesSixWritesAPod(t *testing.T) {
 		var seen atomic.Int64
 		go func() { // it ends with the store
 			for batch, err := range n.Store.History(s.ctx, raftstore.Range{Prefix: n.Pods.Prefix(), KeysOnly: true}, from+1) {
-				if seen.Add(int64(len(batch.Changes))); errors.As(err, new(*raftstore.CompactedError)) {
+				seen.Add(int64(len(batch.Changes)))
+				if errors.As(err, new(*raftstore.CompactedError)) {
 					t.Error(err)
 				}
 			}

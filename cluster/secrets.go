@@ -46,7 +46,8 @@ func (w *wiring) shareSecretKeys(ctx context.Context, v *view.View) error {
 			if _, err = w.Store.Get(ctx, schema.Keyring, raftstore.Local()); err == nil {
 				_, err = w.Store.Update(ctx, func(tx *raftstore.Tx) error { return keyring.ShareTx(tx, own) })
 			}
-			if isNew = false; err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+			isNew = false
+			if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 				return fmt.Errorf("%w: %w", errQuietRetry, err)
 			}
 		}

@@ -35,7 +35,8 @@ func TestSecretsAreEncryptedAndEveryNodeReadsThem(t *testing.T) {
 metadata: {name: db, annotations: {kubectl.kubernetes.io/last-applied-configuration: `+password+`}}}`))
 		check(t, err)
 		for kv, err := range n.Store.Range(s.ctx, raftstore.Range{}) {
-			if check(t, err); bytes.Contains(kv.Value, []byte("horse")) {
+			check(t, err)
+			if bytes.Contains(kv.Value, []byte("horse")) {
 				t.Errorf("%s has the value: %s", kv.Key, kv.Value)
 			}
 		}

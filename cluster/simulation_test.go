@@ -52,7 +52,8 @@ func simulate(t *testing.T, cfg cluster.LocalConfig, test func(*simulation)) {
 			cfg.Node.Logger = slog.New(slog.NewTextHandler(t.Output(), nil))
 		}
 		var err error
-		if s.LocalCluster, err = cluster.Local(ctx, cfg); err != nil {
+		s.LocalCluster, err = cluster.Local(ctx, cfg)
+		if err != nil {
 			t.Fatal(err)
 		}
 		defer func() {
@@ -106,7 +107,8 @@ func servePodName(ctx context.Context, r cluster.Running) error {
 	l, err := r.Listen("")
 	for err == nil {
 		var c io.WriteCloser
-		if c, err = l.Accept(); err == nil {
+		c, err = l.Accept()
+		if err == nil {
 			fmt.Fprint(c, r.Name)
 			c.Close()
 		}
@@ -173,7 +175,8 @@ func (s *simulation) otherThan(names ...string) *cluster.Node {
 func (s *simulation) within(limit time.Duration, what string, holds func() bool) time.Duration {
 	s.t.Helper()
 	for began := time.Now(); ; time.Sleep(max(limit/500, time.Millisecond)) {
-		if synctest.Wait(); holds() {
+		synctest.Wait()
+		if holds() {
 			return time.Since(began)
 		}
 		if time.Since(began) > limit {

@@ -88,7 +88,8 @@ func (w *wiring) stats() Stats {
 		s.CertificateExpiry = new(*expiry)
 	}
 	if v := w.caches.Load(); v != nil {
-		if s.Pods = v.Pods.Len(); w.Store != nil {
+		s.Pods = v.Pods.Len()
+		if w.Store != nil {
 			s.Sets, s.Lagging = w.sets.countSets(w.ctx, w.Store, v, w.name), w.hub.Lagging()
 		}
 		countNodesAndPods(&s, v)

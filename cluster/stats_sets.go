@@ -53,7 +53,8 @@ func (c *setCounter) countSets(ctx context.Context, store *raftstore.Store, v *v
 		if err != nil {
 			continue
 		}
-		if c.last[kv.Key] = s; s.Kind == workload.Job || s.Kind == workload.CronJob {
+		c.last[kv.Key] = s
+		if s.Kind == workload.Job || s.Kind == workload.CronJob {
 			continue
 		}
 		owner := kv.Key[len(schema.Statuses):]

@@ -48,7 +48,8 @@ func (w *wiring) reportTrouble(t trouble, reason string) {
 	if reason == before {
 		return
 	}
-	if chans.Signal(w.troubles.changed); reason == "" {
+	chans.Signal(w.troubles.changed)
+	if reason == "" {
 		w.log.Info("a trouble of the node is over", "trouble", t.name)
 	} else {
 		w.log.Warn("the node is in trouble", "trouble", t.name, "reason", reason)

@@ -28,7 +28,8 @@ func (w *wiring) watchNetwork(ctx context.Context) error {
 		if nodes := w.network.Unreachable(); len(nodes) > 0 {
 			reason = "the network does not carry its packets to the prefixes of " + strings.Join(nodes, ", ")
 		}
-		if w.reportTrouble(podsUnreachable, reason); !retry.Sleep(ctx, interval) {
+		w.reportTrouble(podsUnreachable, reason)
+		if !retry.Sleep(ctx, interval) {
 			return nil
 		}
 	}

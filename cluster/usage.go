@@ -114,7 +114,8 @@ func (c *usageCache) note(ctx context.Context, node string, pods map[string]Usag
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	close(c.asking[node])
-	if delete(c.asking, node); ctx.Err() == nil { // otherwise it is not the node that has failed
+	delete(c.asking, node)
+	if ctx.Err() == nil { // otherwise it is not the node that has failed
 		c.answers[node] = usageAnswer{time.Now(), pods}
 	}
 }

@@ -48,7 +48,8 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 		n := s.Node(s.makeOneNodeLeadAll())
 		s.rollOut(n, "a/web", workload.Set{Replicas: 3})
 		s.rollOut(n, "a/other", workload.Set{Replicas: 1, Pod: workload.Pod{Image: "unmeasured"}})
-		if time.Sleep(10 * time.Second); load.measurements.Load() > 0 {
+		time.Sleep(10 * time.Second)
+		if load.measurements.Load() > 0 {
 			t.Error("pods are measured although nobody asks")
 		}
 		revision := n.Store.Revision()
@@ -71,7 +72,8 @@ func TestUsageComesFromTheNodesWithoutAWrite(t *testing.T) {
 			time.Sleep(time.Second)
 			must(n.Usage(s.ctx, ""))(t)
 		}
-		if expect(3, 600, 15*time.Second); load.measurements.Load() > 3*9 || len(must(n.Usage(s.ctx, "b/"))(t)) > 0 {
+		expect(3, 600, 15*time.Second)
+		if load.measurements.Load() > 3*9 || len(must(n.Usage(s.ctx, "b/"))(t)) > 0 {
 			t.Errorf("%d measurements", load.measurements.Load())
 		}
 
@@ -131,12 +133,14 @@ func TestAutoscalingByUsage(t *testing.T) {
 			load.bytes.Store(9 << 19)
 			simulate(t, cluster.LocalConfig{Nodes: 2, Node: cluster.Config{Run: load.run}}, func(s *simulation) {
 				c.put(s, s.Node("n1"))
-				if time.Sleep(70 * time.Second); len(s.runs()) != c.busy {
+				time.Sleep(70 * time.Second)
+				if len(s.runs()) != c.busy {
 					t.Errorf("%d pods under load", len(s.runs()))
 				}
 				load.millicores.Store(50)
 				load.bytes.Store(3 << 19)
-				if time.Sleep(70 * time.Second); len(s.runs()) != c.idle {
+				time.Sleep(70 * time.Second)
+				if len(s.runs()) != c.idle {
 					t.Errorf("%d pods afterwards", len(s.runs()))
 				}
 			})

@@ -104,7 +104,8 @@ func TestRestoreDoesNotDeleteAVolumeThatWasSavedSince(t *testing.T) {
 			s.deleteDatabase("later")
 
 			s.restoreOnFirstNode(backup)
-			if s.open("n2"); isClaimGone {
+			s.open("n2")
+			if isClaimGone {
 				s.within(2*siteFailover, "n3 is lost", func() bool { return s.nodeStatus(s.nodes["n1"], "n3").State == cluster.Lost })
 				s.deleteDatabase("later")
 			}

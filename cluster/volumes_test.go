@@ -97,7 +97,8 @@ func TestVolumeAndClaimFromManifests(t *testing.T) {
 		}
 		_, _, err := n.Delete(s.ctx, text)
 		check(s.t, err)
-		if time.Sleep(time.Minute); s.volumeOf(n, "model").Status.Phase != workload.VolumeBound {
+		time.Sleep(time.Minute)
+		if s.volumeOf(n, "model").Status.Phase != workload.VolumeBound {
 			t.Error("the volume is taken from under its pod")
 		}
 		s.deletePodAndClaim(n, "serve")
@@ -125,7 +126,8 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 		putDisk("data", "n3", "fast", 10)
 		must(n.Claims.Put(s.ctx, "default/log", workload.Claim{Size: 6}))(s.t)
 		must(n.Claims.Put(s.ctx, "default/data", workload.Claim{Size: 7, Selector: "tier=fast"}))(s.t)
-		if time.Sleep(time.Minute); must(n.Claims.Get(s.ctx, "default/log"))(s.t).Value.Status.Volume != "" {
+		time.Sleep(time.Minute)
+		if must(n.Claims.Get(s.ctx, "default/log"))(s.t).Value.Status.Volume != "" {
 			t.Error("a claim is bound before its pod")
 		}
 		r := s.runWithClaims(n, "db", "data", "log")
@@ -135,7 +137,8 @@ func TestSchedulerFindsTheNodeWithVolumesForAllClaims(t *testing.T) {
 
 		// Four pods want the three volumes that are large enough.
 		must(n.Sets.Put(s.ctx, "default/s", workload.Set{Kind: workload.StatefulSet, Replicas: 4, Unordered: true, Claims: []workload.Claim{{Name: "d", Size: 10}}}))(s.t)
-		if time.Sleep(time.Minute); len(s.runs()) != 4 {
+		time.Sleep(time.Minute)
+		if len(s.runs()) != 4 {
 			t.Errorf("the pods run on %v", s.runsByNode())
 		}
 		putDisk("late", "n1", "slow", 10)

@@ -127,7 +127,8 @@ func (w *wiring) open() (err error) {
 	if err != nil {
 		return err
 	}
-	if w.port, err = peer.Listen(w.cfg.Network, w.cfg.Listen, guard); err != nil {
+	w.port, err = peer.Listen(w.cfg.Network, w.cfg.Listen, guard)
+	if err != nil {
 		return err
 	}
 	w.closers = append(w.closers, w.port.Close)
@@ -151,7 +152,8 @@ func (w *wiring) open() (err error) {
 }
 
 func (w *wiring) tuneParts() error {
-	if w.parts = w.deriveParts(); w.cfg.Tune != nil {
+	w.parts = w.deriveParts()
+	if w.cfg.Tune != nil {
 		if err := retry.CatchPanic(func() error { w.cfg.Tune(&w.parts); return nil }); err != nil {
 			return fmt.Errorf("cluster: Config.Tune: %w", err)
 		}
@@ -182,7 +184,8 @@ func (w *wiring) wireBarrier() error {
 func (w *wiring) wireTables() error {
 	tables := state.Config{Store: w.KV, Network: w.cfg.PodNetwork, Runtime: new(w.cfg.runtime()), SecretKey: w.parts.SecretKey, Logger: w.log}
 	w.Tables = state.NewTables(tables)
-	if w.Share.Tables, tables.Store = w.Tables, w.Share.KV; w.worker != nil {
+	w.Share.Tables, tables.Store = w.Tables, w.Share.KV
+	if w.worker != nil {
 		w.Share.Tables = state.NewTables(tables)
 	}
 	w.planes = &dataplane.Planes{
@@ -222,7 +225,8 @@ func (w *wiring) wireHeartbeat() {
 			if !chans.IsClosed(w.ready) {
 				w.barriers.joinedAt.Store(s.Revision)
 			}
-			if w.startAgent(s.Prefixes); w.barrier != nil {
+			w.startAgent(s.Prefixes)
+			if w.barrier != nil {
 				w.barrier.Reconnect()
 			}
 		},
@@ -262,11 +266,13 @@ func (w *wiring) startLoops() {
 	} else {
 		w.startServer()
 	}
-	if w.startAddons(); w.KV == nil {
+	w.startAddons()
+	if w.KV == nil {
 		return
 	}
 	w.loops.Go(func() { w.fetchUsageForPage(w.ctx) })
-	if w.keepRunning("caches", w.loadCaches); w.pressure != nil {
+	w.keepRunning("caches", w.loadCaches)
+	if w.pressure != nil {
 		w.keepRunning("pressure", w.pressure.Run)
 	}
 	if !w.parts.WatchOnly {
@@ -275,7 +281,8 @@ func (w *wiring) startLoops() {
 }
 
 func (w *wiring) startServer() {
-	if w.startCredentials(); w.cfg.TLS != nil {
+	w.startCredentials()
+	if w.cfg.TLS != nil {
 		w.checkCertificate()
 		w.loops.Go(func() { w.watchCertificate(w.ctx) })
 	}

@@ -71,7 +71,8 @@ func (w *wiring) openWorkerKey() (*credentials.Worker, error) {
 func (w *wiring) openUplink() error {
 	c, p, own := &w.cfg, &w.parts, w.worker
 	key, err := w.openWorkerKey()
-	if own.share = new(feed.Share); err == nil {
+	own.share = new(feed.Share)
+	if err == nil {
 		own.journal, err = feed.OpenJournal(w.journalPath(), own.share, p.Worker.KeepSecrets)
 	}
 	if err != nil {

@@ -71,7 +71,8 @@ func TestAPodWaitsForAWorkerThatHasLostItsServer(t *testing.T) {
 		n := must(s.Start("n1"))(t)
 		must(n.Pods.Put(s.ctx, "default/friend", pinnedTo("w2", workload.Pod{Labels: clusterparts.Labels{"role": "friend"}})))(t)
 		s.within(20*time.Second, "it has an address", func() bool { return s.pod(n, "default/friend").Status.Phase != workload.Pending })
-		if time.Sleep(5 * time.Second); len(s.runs()) != 1 {
+		time.Sleep(5 * time.Second)
+		if len(s.runs()) != 1 {
 			t.Error("it runs, although w1 has a lease and cannot know it")
 		}
 		s.Heal()
@@ -125,7 +126,8 @@ func TestAStalledWorkerHoldsUpOnlyWhatConcernsIt(t *testing.T) {
 		s.startPod("default/in-its-service", "w2", workload.Pod{Labels: clusterparts.Labels{"app": "plain"}})
 		s.startPod("other/p", "w2", workload.Pod{})
 		must(n.Pods.Delete(s.ctx, "other/p"))(t)
-		if time.Sleep(failover / 2); len(s.runs()) != 2 || s.startsByPod()["default/friend"] != 0 {
+		time.Sleep(failover / 2)
+		if len(s.runs()) != 2 || s.startsByPod()["default/friend"] != 0 {
 			t.Errorf("%v, of %v", s.runsByNode(), s.startsByPod())
 		}
 		s.within(failover/2, "it is no longer waited for", func() bool { return len(s.runs()) == 3 })
@@ -160,7 +162,8 @@ func TestTheWorkersOfADeadServerAreGivenUp(t *testing.T) {
 	simulate(t, withWorkers(1, cluster.LocalConfig{Configure: patient}), func(s *simulation) {
 		n, began := s.otherThan(s.serverOf("w1")), time.Now()
 		s.Partition("w1", s.serverOf("w1"))
-		if check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t))); time.Since(began) > 2*failover {
+		check(t, n.WaitRevision(s.ctx, must(n.Services.Put(s.ctx, "default/web", webService()))(t)))
+		if time.Since(began) > 2*failover {
 			t.Errorf("it has taken %v", time.Since(began))
 		}
 	})

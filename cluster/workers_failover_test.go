@@ -24,7 +24,8 @@ import (
 
 func (s *simulation) sessionsOfWorkers() (sessions uint64) {
 	for row, err := range s.Nodes()[0].Nodes.All(s.ctx) {
-		if check(s.t, err); row.Value.Status.Worker && row.Value.Status.State == cluster.Up {
+		check(s.t, err)
+		if row.Value.Status.Worker && row.Value.Status.State == cluster.Up {
 			sessions += row.Value.Status.Session
 		}
 	}
@@ -58,7 +59,8 @@ func TestWorkersOutliveTheirServers(t *testing.T) {
 			for _, name := range siteNodes {
 				check(t, s.Node(name).Close())
 			}
-			if time.Sleep(3 * failover); len(s.runs()) != 6 {
+			time.Sleep(3 * failover)
+			if len(s.runs()) != 6 {
 				t.Errorf("without servers: %v", s.runsByNode())
 			}
 			for _, name := range siteNodes {
@@ -98,7 +100,8 @@ func TestAWorkerTakesTheNearestServerAndResumes(t *testing.T) {
 		}
 		for range 8 {
 			check(t, s.Node("w1").Close())
-			if s.restart("w1"); s.serverOf("w1") != "n3" {
+			s.restart("w1")
+			if s.serverOf("w1") != "n3" {
 				t.Errorf("it takes %s", s.serverOf("w1"))
 			}
 		}

@@ -81,7 +81,8 @@ func withRogue(t *testing.T, test func(*rogue)) {
 				t.Errorf("its feed has %s: %s", kv.Key, kv.Value)
 			}
 		}
-		if s.startPod("default/afterwards", "w2", workload.Pod{}); len(before) > 0 {
+		s.startPod("default/afterwards", "w2", workload.Pod{})
+		if len(before) > 0 {
 			t.Errorf("it has deleted %v", before)
 		}
 	})
@@ -106,7 +107,8 @@ func (r *rogue) connectAs(name string) (net.Conn, error) {
 	settings := schema.Agreed{Mode: string(cfg.PodNetwork.Mode), NodeBits: cfg.PodNetwork.NodeBits}
 	var welcome workerapi.Welcome
 	check(r.t, workerapi.Send(c, workerapi.Hello{Version: 1, Name: name, Failover: cfg.Failover, Settings: settings, Pods: cfg.PodNetwork.Pods}))
-	if check(r.t, workerapi.Receive(c, &welcome)); welcome.Failure != nil {
+	check(r.t, workerapi.Receive(c, &welcome))
+	if welcome.Failure != nil {
 		return nil, welcome.Failure
 	}
 	return c, nil
@@ -116,7 +118,8 @@ func (r *rogue) readOthersRows() map[string]raftstore.Revision {
 	rows := map[string]raftstore.Revision{}
 	for kv, err := range r.Node("n1").Store.Range(r.ctx, raftstore.Range{}) {
 		isItsPrefix := strings.HasPrefix(kv.Key, schema.Addresses) && bytes.Contains(kv.Value, []byte(`"w1"`))
-		if check(r.t, err); !strings.HasSuffix(kv.Key, "/w1") && !strings.Contains(kv.Key, "/on-w1/") && !isItsPrefix {
+		check(r.t, err)
+		if !strings.HasSuffix(kv.Key, "/w1") && !strings.Contains(kv.Key, "/on-w1/") && !isItsPrefix {
 			rows[kv.Key] = kv.Mod
 		}
 	}
@@ -254,7 +257,8 @@ L{$4}}`)
 				request[0] -= 'A'
 				ctx, cancel := context.WithTimeout(r.ctx, time.Second)
 				_, err := r.link.Call(ctx, request)
-				if cancel(); errors.Is(err, link.ErrBroken) && r.nodeStatus(r.Node("n1"), "w1").State != "" { // as after a panic
+				cancel()
+				if errors.Is(err, link.ErrBroken) && r.nodeStatus(r.Node("n1"), "w1").State != "" { // as after a panic
 					t.Fatalf("%q: %v", line, err)
 				}
 			}

@@ -142,7 +142,8 @@ func TestEachServerReachesAWorkersPods(t *testing.T) {
 		}
 		for _, path := range []string{"/", "/state.json", "/metrics", "/readyz"} {
 			answer := httptest.NewRecorder()
-			if s.Node("w1").Handler().ServeHTTP(answer, httptest.NewRequest("GET", path, nil)); answer.Code != 200 {
+			s.Node("w1").Handler().ServeHTTP(answer, httptest.NewRequest("GET", path, nil))
+			if answer.Code != 200 {
 				t.Errorf("%s: %d %s", path, answer.Code, answer.Body)
 			}
 		}
@@ -164,7 +165,8 @@ func TestAWorkerHearsOnlyOfServicesInItsScope(t *testing.T) {
 		must(n.Services.Put(s.ctx, "shop/web", webService()))(t)
 		s.rollOut(n, "shop/web", set)
 		s.rollOut(n, "default/unselected", set)
-		if time.Sleep(time.Minute); w.Stats().Worker.ReceivedBytes != before || s.Node("w4").Stats().Dialer.Services != 1 {
+		time.Sleep(time.Minute)
+		if w.Stats().Worker.ReceivedBytes != before || s.Node("w4").Stats().Dialer.Services != 1 {
 			t.Errorf("w1 has got %d bytes of what others do; w4 has %+v", w.Stats().Worker.ReceivedBytes-before, s.Node("w4").Stats().Dialer)
 		}
 		must(fetchName(s.ctx, w.Dialer, "web.shop:http"))(t)

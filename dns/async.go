@@ -73,7 +73,8 @@ func (s *Server) deferReply(w *worker, reply []byte, from netip.AddrPort, tcp bo
 		q := l.asyncQuestion()
 		q.client = from
 		w.pendingSource.resolveAsync(s, q, func(reply []byte) {
-			if reply = relayReply(&l.query, reply, l.limit, s.maxUDP); s.hook.appliesTo(&l.query, reply) {
+			reply = relayReply(&l.query, reply, l.limit, s.maxUDP)
+			if s.hook.appliesTo(&l.query, reply) {
 				s.hook.holdAnswer(l, reply)
 			} else {
 				l.sendReply(reply)

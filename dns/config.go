@@ -147,7 +147,8 @@ func newServer(cfg *Config) (*Server, error) {
 		errs.Addf("TCPIdle", "%v is not between 100ms and 1h", cfg.TCPIdle)
 	}
 	s.conns = newTCPConnSet(within("MaxTCP", &cfg.MaxTCP, 256, 1, 65536), cfg.TCPIdle)
-	if s.lameDuck = cfg.LameDuck; s.lameDuck < 0 || s.lameDuck > 10*time.Minute {
+	s.lameDuck = cfg.LameDuck
+	if s.lameDuck < 0 || s.lameDuck > 10*time.Minute {
 		errs.Addf("LameDuck", "%v is not between 0 and 10m", s.lameDuck)
 	}
 	if rate := within("RateLimit", &cfg.RateLimit, 0, 0, maxRateLimit); rate > 0 {
@@ -161,10 +162,12 @@ func newServer(cfg *Config) (*Server, error) {
 			}
 		}
 	}
-	if s.network = cfg.Network; s.network == nil {
+	s.network = cfg.Network
+	if s.network == nil {
 		s.network = clusterparts.SystemNetwork{}
 	}
-	if s.log = cfg.Logger; s.log == nil {
+	s.log = cfg.Logger
+	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
 	if err := errs.Err(); err != nil {

@@ -76,7 +76,8 @@ func (z *Zone) answerFastService(p *replyWriter, name []byte) (found, ok bool) {
 		return false, false
 	}
 	name = name[:dot]
-	if dot = bytes.LastIndexByte(name, '.'); dot < 0 {
+	dot = bytes.LastIndexByte(name, '.')
+	if dot < 0 {
 		return z.namespaces.Get(name) != nil, !p.q.view.isRestricted()
 	}
 	start := bytes.LastIndexByte(name[:dot], '.') + 1

@@ -114,7 +114,8 @@ func TestFetchThatNeverEnds(t *testing.T) {
 			t.Errorf("after the timeout: %+v", st)
 		}
 		from := time.Now()
-		if srv.Close(); time.Since(from) > 0 {
+		srv.Close()
+		if time.Since(from) > 0 {
 			t.Error("Close waited for a fetch")
 		}
 	})

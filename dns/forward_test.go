@@ -133,7 +133,8 @@ func TestAuthenticatedDataFlag(t *testing.T) {
 		for i := range 8 {
 			q := questionA("www.example.com.")
 			ad, do := i&1 > 0, i&2 > 0
-			if q.AuthenticatedData = ad; do {
+			q.AuthenticatedData = ad
+			if do {
 				q.SetEdns0(1232, true)
 			}
 			if m := askFrom(t, n, "friend", q); m == nil || m.AuthenticatedData != (ad || do) {

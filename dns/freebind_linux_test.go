@@ -34,7 +34,8 @@ func TestFreeBind(t *testing.T) {
 				t.Fatal(err)
 			}
 			reply, _, err := (&mdns.Client{Timeout: 30 * time.Second}).ExchangeWithConn(questionA("cluster.local."), &mdns.Conn{Conn: c})
-			if c.Close(); err != nil || reply.Rcode != mdns.RcodeSuccess {
+			c.Close()
+			if err != nil || reply.Rcode != mdns.RcodeSuccess {
 				t.Errorf("%s %s: %v, %v", network, address, reply, err)
 			}
 		}

@@ -50,7 +50,8 @@ func parseReverseName(name []byte) (netip.Prefix, bool) {
 		var a [4]byte
 		for n := range a {
 			dot := bytes.LastIndexByte(rest, '.')
-			if a[n], ok = parseOctet(rest[dot+1:]); !ok {
+			a[n], ok = parseOctet(rest[dot+1:])
+			if !ok {
 				return netip.Prefix{}, false
 			}
 			if dot < 0 {
@@ -120,7 +121,8 @@ func parseOctets(text []byte, sep byte) (a [4]byte, ok bool) {
 		if end < 0 {
 			return a, false
 		}
-		if a[i], ok = parseOctet(text[:end]); !ok || i == 3 {
+		a[i], ok = parseOctet(text[:end])
+		if !ok || i == 3 {
 			return a, ok
 		}
 		text = text[end+1:]

@@ -98,7 +98,8 @@ func (q *query) parseQName() bool {
 		label := msg[at+1 : at+1+size]
 		text := q.text[n:][:len(label)]
 		for i, c := range label {
-			if text[i] = foldTable[c]; text[i] == 0 {
+			text[i] = foldTable[c]
+			if text[i] == 0 {
 				return false
 			}
 		}

@@ -46,7 +46,8 @@ func (p *recordBuilder) buildRecord(s *clusterparts.Service) error {
 	case !isLowerDNSLabel(s.Name):
 		return refuse("metadata.name", "not a DNS label")
 	case s.ExternalName != "":
-		if r.kind, r.alias = kindExternalName, canonicalName(s.ExternalName); r.alias == "" {
+		r.kind, r.alias = kindExternalName, canonicalName(s.ExternalName)
+		if r.alias == "" {
 			return refuse("spec.externalName", "not a domain name")
 		}
 	default:
@@ -126,7 +127,8 @@ func (p *recordBuilder) packEndpoints(s *clusterparts.Service) {
 	p.endSection(dataEndpoints6)
 	for i := range r.ports {
 		if q := &r.ports[i]; s.Headless {
-			if q.endpoints = q.endpoints[:len(r.hosts)]; !slices.Contains(q.endpoints, false) {
+			q.endpoints = q.endpoints[:len(r.hosts)]
+			if !slices.Contains(q.endpoints, false) {
 				q.endpoints = nil
 			}
 		}
@@ -144,7 +146,8 @@ func (p *recordBuilder) packSameZone(s *clusterparts.Service) {
 	p.endSection(dataSameZone4)
 	for i, f := range p.ready {
 		if s.Distribution == clusterparts.PreferSameZone && f.zone != "" && f.zone == p.nodeZone && (i == 0 || f.addr != p.ready[i-1].addr) {
-			if p.packAddr(f.addr); f.addr.Is4() {
+			p.packAddr(f.addr)
+			if f.addr.Is4() {
 				p.endSection(dataSameZone4)
 			}
 		}
@@ -194,7 +197,8 @@ func (p *recordBuilder) collectReadyEndpoints(s *clusterparts.Service) {
 				continue
 			}
 			f := readyEndpoint{addr: e.Addr.Unmap().WithZone(""), host: p.endpointHostname(s, e), slice: i, order: len(p.ready)}
-			if hosts = hosts || f.host != ""; s.Headless {
+			hosts = hosts || f.host != ""
+			if s.Headless {
 				f.zone = e.Zone
 			}
 			p.ready = append(p.ready, f)

@@ -101,7 +101,8 @@ func (c *customSource) callResolver(ctx context.Context, q question) []byte {
 		return nil
 	}
 	m := new(mdns.Msg).SetQuestion(name, q.qtype)
-	if m.AuthenticatedData, m.CheckingDisabled = true, q.cd; q.do {
+	m.AuthenticatedData, m.CheckingDisabled = true, q.cd
+	if q.do {
 		m.SetEdns0(maxTCPMessage, true)
 	}
 	request, err := m.Pack()
@@ -115,7 +116,8 @@ func (c *customSource) callResolver(ctx context.Context, q question) []byte {
 	}
 	a.Compress = true
 	a.Extra = slices.DeleteFunc(a.Extra, func(rr mdns.RR) bool { return rr.Header().Rrtype == mdns.TypeOPT })
-	if reply, err = a.Pack(); err != nil {
+	reply, err = a.Pack()
+	if err != nil {
 		return nil
 	}
 	return reply

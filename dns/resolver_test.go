@@ -28,7 +28,8 @@ func (misbehavingResolver) Resolve(ctx context.Context, client netip.AddrPort, r
 	m.SetEdns0(4096, false)
 	switch how, _, _ := strings.Cut(q.Question[0].Name, "."); how {
 	case "late", "stubborn":
-		if <-ctx.Done(); how == "stubborn" {
+		<-ctx.Done()
+		if how == "stubborn" {
 			time.Sleep(time.Second)
 		}
 		return nil, ctx.Err()

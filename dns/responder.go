@@ -55,7 +55,8 @@ type responder struct {
 func (r *responder) parseRequest(q *query, request []byte) {
 	q.request, q.source, q.alias, q.edns = request, nil, nil, false
 	q.valid = len(request) >= headerLen && request[2]&(flagResponse>>8) == 0
-	if q.ordinary = q.valid && q.parseOrdinary(); q.ordinary {
+	q.ordinary = q.valid && q.parseOrdinary()
+	if q.ordinary {
 		q.source = r.router.matchLabels(q.name, q.starts[:q.labels+1])
 	}
 }
@@ -116,7 +117,8 @@ func (r *responder) replySlow(q *query, c client) []byte {
 			return out
 		}
 		r.pendingSource, r.external, q.alias = nil, false, nil
-		if r.fetches.fetchLacking(c); r.fetches.pending != nil {
+		r.fetches.fetchLacking(c)
+		if r.fetches.pending != nil {
 			return nil
 		}
 		// Look again, because a fetch may have ended since the lookup.
@@ -200,7 +202,8 @@ func (r *responder) querySource(m *slowReply, name string, c client) {
 	case searchSource:
 		source.answerSearch(m, name, q.Qtype)
 	case asyncSource:
-		if r.pendingSource = source; !r.mayUseSource(source, c) {
+		r.pendingSource = source
+		if !r.mayUseSource(source, c) {
 			r.pendingSource, m.Rcode = nil, mdns.RcodeRefused
 		}
 	default:
@@ -266,7 +269,8 @@ func packTruncated(m *mdns.Msg, size int) []byte {
 	out, err := m.Pack()
 	if err != nil {
 		f := new(mdns.Msg).SetRcode(m, mdns.RcodeServerFailure)
-		if out, err = f.Pack(); err != nil {
+		out, err = f.Pack()
+		if err != nil {
 			return nil
 		}
 	}
@@ -298,7 +302,8 @@ func questionEnd(msg []byte) int {
 		}
 		at += int(msg[at]) + 1
 	}
-	if at += 5; at > len(msg) {
+	at += 5
+	if at > len(msg) {
 		return 0
 	}
 	return at

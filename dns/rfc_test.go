@@ -349,7 +349,8 @@ func TestRFCsOnCaching(t *testing.T) {
 				now = c.then
 				var m *mdns.Msg
 				for range 12 { // a client waits for a second, and asks again
-					if m = askFrom(t, n, "client", questionA("x.up.")); m != nil {
+					m = askFrom(t, n, "client", questionA("x.up."))
+					if m != nil {
 						break
 					}
 				}
@@ -399,7 +400,8 @@ func TestRFCsOnForgeries(t *testing.T) {
 						forgery.change(m)
 					}
 					if host, port, other := strings.Cut(forgery.from, ":"); other {
-						if source, err = n.Host(host).ListenPacket(t.Context(), "udp", ":"+port); err != nil {
+						source, err = n.Host(host).ListenPacket(t.Context(), "udp", ":"+port)
+						if err != nil {
 							t.Error(err)
 							return
 						}

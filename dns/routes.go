@@ -33,7 +33,8 @@ func (t *suffixTable[T]) matchName(name string) (to T) {
 			return found
 		}
 		i, end := mdns.NextLabel(name, 0)
-		if name = name[i:]; end {
+		name = name[i:]
+		if end {
 			name = "."
 		}
 	}

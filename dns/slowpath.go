@@ -416,7 +416,8 @@ func (l *zoneLookup) answerReverse(owner, name string) nameStatus {
 		if !l.reply.view.showsNamespace(r.namespace()) {
 			return
 		}
-		if found = nameExists; l.qtype == mdns.TypePTR {
+		found = nameExists
+		if l.qtype == mdns.TypePTR {
 			l.addAnswer(&mdns.PTR{Hdr: z.rrHeader(owner, mdns.TypePTR), Ptr: string(z.appendPTRTarget(nil, r, p.Addr()))})
 		}
 	})

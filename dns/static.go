@@ -86,7 +86,8 @@ func (z *Zone) ownerName(name string) (string, error) {
 	case !strings.HasSuffix(name, "."):
 		full += "." + z.origin
 	}
-	if full = canonicalName(full); full == "" {
+	full = canonicalName(full)
+	if full == "" {
 		return "", recordError(name, "name", errors.New("not a domain name"))
 	}
 	if apex := z.apexOf(full); !mdns.IsSubDomain(apex, full) {
@@ -197,7 +198,8 @@ func (z *Zone) setStaticRecords(owner string, rrs []mdns.RR) {
 	apex := z.apexOf(owner)
 	for name := owner; ; {
 		p := z.staticNodeAt(name)
-		if p.below += by; p.below > 0 {
+		p.below += by
+		if p.below > 0 {
 			z.static.Set(name, p)
 		} else {
 			z.static.Delete(name)

@@ -55,7 +55,8 @@ func (s *tcpConnSet) admitConn(c net.Conn) *tcpConn {
 		s.limitLongestIdleLocked(min(s.idleTimeout, crowdedIdleTimeout))
 		s.change.Wait()
 	}
-	if s.waiting--; s.waiting == 0 {
+	s.waiting--
+	if s.waiting == 0 {
 		s.limitLongestIdleLocked(s.idleTimeout)
 	}
 	if s.closed {

@@ -66,7 +66,8 @@ func TestTCP(t *testing.T) {
 			most = max(most, srv.Stats().TCPConns)
 			select {
 			case <-answered:
-				if most = max(most, srv.Stats().TCPConns); most > 2 {
+				most = max(most, srv.Stats().TCPConns)
+				if most > 2 {
 					t.Errorf("%d connections at once", most)
 				}
 				return

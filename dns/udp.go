@@ -41,7 +41,8 @@ func (s *Server) serveUDPQueries(socket udpbatch.Socket, c *counters) {
 		}
 		if err != nil {
 			// ICMP errors for earlier responses show up here. Only persistent errors mean that the socket is broken.
-			if faults++; errors.Is(err, net.ErrClosed) || faults == maxReadErrors {
+			faults++
+			if errors.Is(err, net.ErrClosed) || faults == maxReadErrors {
 				s.stopOnSocketError(err)
 				return
 			}
@@ -86,7 +87,8 @@ func (w *worker) parseAndPrefetch(messages []udpbatch.Message) {
 	}
 	for _, b := range w.buckets {
 		if e := b.Load(); e != nil {
-			if w.prefetchSink += e.key[0]; len(e.value.ports) > 0 {
+			w.prefetchSink += e.key[0]
+			if len(e.value.ports) > 0 {
 				w.prefetchSink += byte(e.value.ports[0].number)
 			}
 		}

@@ -154,7 +154,8 @@ func NewZone(cfg ZoneConfig) (*Zone, error) {
 	} else {
 		z.wireOrigin = make([]byte, 2*maxOrigin)
 		n, err := mdns.PackDomainName(z.origin, z.wireOrigin, 0, nil, false)
-		if z.wireOrigin = z.wireOrigin[:n]; err != nil {
+		z.wireOrigin = z.wireOrigin[:n]
+		if err != nil {
 			errs.Addf("Origin", "%v", err)
 		}
 	}

@@ -141,7 +141,8 @@ func (f *zoneFile) addOwnedEntry(owner, entry string) {
 		return
 	}
 	h := rrs[0].Header()
-	if f.owner = h.Name; !f.fixedTTL {
+	f.owner = h.Name
+	if !f.fixedTTL {
 		f.ttl = h.Ttl
 	}
 }

@@ -61,7 +61,8 @@ func (m *Members) followRoutes(seeds []netip.AddrPort) {
 		return
 	}
 	unused := m.replaceSwimNode(next)
-	if unused.stopMemberlist(); unused == next {
+	unused.stopMemberlist()
+	if unused == next {
 		return
 	}
 	m.logs.logAttrs(slog.LevelInfo, "advertising a new address", slog.String("addr", to.String()), slog.String("previous", from.String()))
@@ -168,14 +169,16 @@ func (m *Members) setDetectedAddrs(found []netip.Addr) {
 	}
 	ours := false
 	err := m.Set(func(a *Attributes) {
-		if ours = slices.Equal(a.Addrs, m.detectedAddrs); ours {
+		ours = slices.Equal(a.Addrs, m.detectedAddrs)
+		if ours {
 			a.Addrs = found
 		}
 	})
 	if err != nil && !m.detectFailed && m.ctx.Err() == nil {
 		m.logs.logAttrs(slog.LevelWarn, "could not announce the address of the other IP family", slog.Any("error", err))
 	}
-	if m.detectFailed = err != nil; ours && err == nil {
+	m.detectFailed = err != nil
+	if ours && err == nil {
 		m.detectedAddrs = found
 	}
 }

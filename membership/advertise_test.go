@@ -126,7 +126,8 @@ func TestOffersFollowAddress(t *testing.T) {
 			c.within(3*time.Second, "joined", c.converged)
 			host.routeFrom(host.Addr6())
 			for _, lost := range losses {
-				if host.lostIPv4.Store(lost); lost {
+				host.lostIPv4.Store(lost)
+				if lost {
 					want["store"] = netip.AddrPortFrom(host.Addr6(), 7000)
 				}
 				time.Sleep(8 * time.Second)
@@ -159,7 +160,8 @@ func TestDetectedAddrsStayCurrent(t *testing.T) {
 		c.must(x.Set(func(a *membership.Attributes) { a.Addrs = first }))
 		detect(first, first)
 		detect(second, first)
-		if x.close(); strings.Count(log.String(), "other IP family") != 1 {
+		x.close()
+		if strings.Count(log.String(), "other IP family") != 1 {
 			t.Errorf("logged %s", &log)
 		}
 	})

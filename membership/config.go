@@ -164,7 +164,8 @@ func (c Config) resolveSettings() (*settings, error) {
 	s.Attributes = c.Attributes.Clone()
 	s.Attributes.collectFaults(&errs, "Attributes.")
 	var encodeErr error
-	if s.encodedAttrs, encodeErr = s.Attributes.encodeLimited(s.MaxAttributes); encodeErr != nil {
+	s.encodedAttrs, encodeErr = s.Attributes.encodeLimited(s.MaxAttributes)
+	if encodeErr != nil {
 		errs.Addf("Attributes", "too large: %v", encodeErr)
 	}
 
@@ -217,7 +218,8 @@ func (c Config) resolveSettings() (*settings, error) {
 
 // checkAddresses validates Listen and Advertise, and completes Listen.
 func (s *settings) checkAddresses(errs *validation.FieldErrors) {
-	if s.Listen = cmp.Or(s.Listen, "127.0.0.1:0"); strings.HasPrefix(s.Listen, ":") {
+	s.Listen = cmp.Or(s.Listen, "127.0.0.1:0")
+	if strings.HasPrefix(s.Listen, ":") {
 		s.Listen = "[::]" + s.Listen
 	}
 	listen, err := netip.ParseAddrPort(s.Listen)

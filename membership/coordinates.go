@@ -122,7 +122,8 @@ func (m *coordinateMap) observeAck(name string, took time.Duration, end []byte) 
 	}
 	m.peers[name] = p
 	m.updateOwnCoordinate(p)
-	if m.samples++; m.samples > warmupSamples {
+	m.samples++
+	if m.samples > warmupSamples {
 		return
 	}
 	for _, p := range m.peers {

@@ -120,7 +120,8 @@ func TestNewMemberFindsNeighbours(t *testing.T) {
 			wrong++
 		}
 	}
-	if t.Logf("%d of %d are wrong", wrong, runs); wrong > runs/10 {
+	t.Logf("%d of %d are wrong", wrong, runs)
+	if wrong > runs/10 {
 		t.Error("too many")
 	}
 }

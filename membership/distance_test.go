@@ -69,7 +69,8 @@ func (c *cluster) checkDistances(n int, observers []*node) {
 	right, all, off := 0, 0, []float64{}
 	for _, x := range observers {
 		for _, o := range x.Nearest(n/3 - 1) {
-			if all++; roundTripBetween(nodeIndex(x.name), nodeIndex(o.Name)) < 4*time.Millisecond {
+			all++
+			if roundTripBetween(nodeIndex(x.name), nodeIndex(o.Name)) < 4*time.Millisecond {
 				right++
 			}
 		}

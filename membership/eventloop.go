@@ -42,7 +42,8 @@ func (m *Members) runEventLoop() {
 				probeTimer.Reset(m.cfg.GossipInterval)
 			}
 		case <-probeTimer.C:
-			if probing = m.probeSuspects(); probing {
+			probing = m.probeSuspects()
+			if probing {
 				m.judgeSuspects()
 				probeTimer.Reset(2 * m.cfg.GossipInterval)
 			}
@@ -101,11 +102,13 @@ func (m *Members) applyInbox() (retryAfter time.Duration, hasSuspects bool) {
 		m.needsAnnounce = true // memberlist refutes only once; accusations continue until every member has the refutation
 	}
 	if m.needsAnnounce {
-		if retryAfter = m.cfg.GossipInterval - now.Sub(m.announcedAt); retryAfter <= 0 {
+		retryAfter = m.cfg.GossipInterval - now.Sub(m.announcedAt)
+		if retryAfter <= 0 {
 			retryAfter, announce = 0, true
 			m.flushOwnAttributes(now) // a pending minor change goes along, since its delay restarts here
 			m.announcedAt, m.needsAnnounce = now, false
-			if m.refreshOwnMeta(m.node.Load()); m.ownRecord.rev > 0 {
+			m.refreshOwnMeta(m.node.Load())
+			if m.ownRecord.rev > 0 {
 				records = append(records, m.ownRecord)
 			}
 		}

@@ -154,7 +154,8 @@ func (in *inbox) NodeMeta(limit int) []byte {
 
 // NotifyMsg receives one of our own gossip messages.
 func (in *inbox) NotifyMsg(b []byte) {
-	if b = in.auth.FilterMessage(b); b == nil {
+	b = in.auth.FilterMessage(b)
+	if b == nil {
 		return
 	}
 	m, err := decodeGossipMessage(b)

@@ -226,7 +226,8 @@ func (m *Members) savePeers(written []netip.AddrPort) []netip.AddrPort {
 	if err != nil && !m.saveFailed {
 		m.logs.logAttrs(slog.LevelWarn, "could not save the peers file", slog.Any("error", err))
 	}
-	if m.saveFailed = err != nil; m.saveFailed {
+	m.saveFailed = err != nil
+	if m.saveFailed {
 		return written // so that the next round tries again
 	}
 	return all

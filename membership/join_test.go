@@ -191,7 +191,8 @@ func TestJoinErrorNamesRefusal(t *testing.T) {
 			ca := newAuthority(t)
 			c.edit = func(cfg *membership.Config) {
 				s := map[string]side{"seed": r.seed, "joiner": r.joiner}[cfg.Name]
-				if cfg.Cluster, cfg.Keys = "test"+s.cluster, s.keys; s.tls {
+				cfg.Cluster, cfg.Keys = "test"+s.cluster, s.keys
+				if s.tls {
 					cfg.TLS = ca.tls(cfg.Name, time.Hour)
 				}
 			}
@@ -204,7 +205,8 @@ func TestJoinErrorNamesRefusal(t *testing.T) {
 			if err := x.WaitReady(ctx, 2); !errors.Is(err, r.want) || !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf("%+v: %v", r, err)
 			}
-			if x.close(); !strings.Contains(log.String(), r.want.Error()) {
+			x.close()
+			if !strings.Contains(log.String(), r.want.Error()) {
 				t.Errorf("%+v: logged %s", r, &log)
 			}
 		})
@@ -220,7 +222,8 @@ func TestSeedsLeadOnlyToSelf(t *testing.T) {
 			cfg.SeedsFunc = func(context.Context) ([]string, error) { return c.seeds(int(listed.Load())), nil }
 		})
 		c.open(nodeName(1), nodeName(1), nil)
-		if time.Sleep(4 * time.Second); x.Stats().Synced {
+		time.Sleep(4 * time.Second)
+		if x.Stats().Synced {
 			t.Error("synced at once")
 		}
 		c.until(8*time.Second, "synced", func() bool { return x.Stats().Synced })

@@ -96,7 +96,8 @@ func (m *Members) changeKeys(ctx context.Context, doing string, checks []packet.
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("membership: %s: %w", doing, err)
 		}
-		if slices.Sort(missing); len(missing) > 0 {
+		slices.Sort(missing)
+		if len(missing) > 0 {
 			return &MissingError{doing, missing, why}
 		}
 	}

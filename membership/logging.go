@@ -32,7 +32,8 @@ const (
 // startAsyncLog starts no goroutine if the logger is disabled.
 func startAsyncLog(to *slog.Logger) *asyncLog {
 	l := &asyncLog{logger: to}
-	if l.closed = !to.Enabled(context.Background(), slog.LevelError); !l.closed {
+	l.closed = !to.Enabled(context.Background(), slog.LevelError)
+	if !l.closed {
 		l.lines = make(chan slog.Record, maxQueuedLogLines) // 70 KB
 		l.wg.Go(l.forwardLines)
 	}

@@ -102,7 +102,8 @@ func Open(c Config) (*Members, error) {
 		view: newView(wire, cfg.ReapAfter), fetching: map[string]bool{}, reach: reachability{aloneAt: now},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
-	if m.unlockDir, err = discovery.LockDir(cfg.Dir); err != nil {
+	m.unlockDir, err = discovery.LockDir(cfg.Dir)
+	if err != nil {
 		m.cancel()
 		return nil, err
 	}
@@ -234,7 +235,8 @@ func (m *Members) WaitReady(ctx context.Context, n int) error {
 		}
 		switch ev.Op {
 		case clusterparts.Put:
-			if delete(up, ev.Key); ev.Value.State.Up() {
+			delete(up, ev.Key)
+			if ev.Value.State.Up() {
 				up[ev.Key] = true
 			}
 		case clusterparts.Delete:

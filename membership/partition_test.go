@@ -161,7 +161,8 @@ func TestCrashLoop(t *testing.T) {
 			shown, want := 0, 5
 			for range 5 {
 				x := c.open("x", "x", c.seeds(1))
-				if time.Sleep(2 * time.Second); c.nodes[0].state("x").Up() {
+				time.Sleep(2 * time.Second)
+				if c.nodes[0].state("x").Up() {
 					shown++
 				}
 				if crashes {

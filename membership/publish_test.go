@@ -56,7 +56,8 @@ func TestPublish(t *testing.T) {
 			slices.Sort(want)
 			for _, n := range c.nodes {
 				all := got[n.name]
-				if slices.Sort(all); !slices.Equal(all, want) {
+				slices.Sort(all)
+				if !slices.Equal(all, want) {
 					t.Errorf("%s has %d messages, want %d: %q", n.name, len(all), len(want), all)
 				}
 			}

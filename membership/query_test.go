@@ -175,7 +175,8 @@ func TestQueryMembers(t *testing.T) {
 		for r, err := range c.nodes[0].QueryMembers(c.t.Context(), []string{"n002", "nobody", "n002"}, "name", nil) {
 			got = append(got, fmt.Sprintf("%s %q %v", r.From, r.Data, errors.Is(err, membership.ErrNotUp)))
 		}
-		if slices.Sort(got); asked.Load() != 1 || !slices.Equal(got, []string{`n002 "n002" false`, `nobody "" true`}) {
+		slices.Sort(got)
+		if asked.Load() != 1 || !slices.Equal(got, []string{`n002 "n002" false`, `nobody "" true`}) {
 			t.Errorf("%d were asked: %q", asked.Load(), got)
 		}
 	})

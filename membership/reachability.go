@@ -99,7 +99,8 @@ func (m *Members) pickLivePeer() (peer *Member) {
 	n := 0
 	for name, x := range m.view.members { // reservoir sampling
 		if name != m.cfg.Name && x.State.Up() {
-			if n++; rand.N(n) == 0 {
+			n++
+			if rand.N(n) == 0 {
 				peer = x
 			}
 		}
@@ -130,7 +131,8 @@ func (m *Members) recordDiagnosis(d diagnosis, peer *Member, begun time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	r := &m.reach
-	if r.checking = false; d == undiagnosed {
+	r.checking = false
+	if d == undiagnosed {
 		return
 	}
 	if d != r.latest {

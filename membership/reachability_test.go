@@ -85,7 +85,8 @@ func TestUnreachable(t *testing.T) {
 			if s := x.Stats(); !s.Unreachable || !s.Degraded || s.UDPBlocked || s.Repairs > 0 || c.nodes[0].Stats().Unreachable {
 				t.Errorf("%s: %+v", host, s)
 			}
-			if x.close(); strings.Count(log.String(), "cannot reach this one") != 1 {
+			x.close()
+			if strings.Count(log.String(), "cannot reach this one") != 1 {
 				t.Errorf("%s: logged %s", host, &log)
 			}
 		})

@@ -116,7 +116,8 @@ func (s *subscriptionSet) subscribeToTopic(ctx context.Context, topic string) it
 func (s *subscriptionSet) removeSubscriber(topic string, sub *subscriber) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if delete(s.subscribers[topic], sub); len(s.subscribers[topic]) == 0 {
+	delete(s.subscribers[topic], sub)
+	if len(s.subscribers[topic]) == 0 {
 		delete(s.subscribers, topic)
 	}
 }

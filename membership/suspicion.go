@@ -128,7 +128,8 @@ func (in *inbox) expireSuspicions(limit time.Duration) {
 			}
 		}
 	}
-	if in.pruneEvidence(); in.suspects == 0 {
+	in.pruneEvidence()
+	if in.suspects == 0 {
 		return
 	}
 	for w, s := range in.suspicions {
@@ -171,7 +172,8 @@ func (m *Members) probeSuspects() bool {
 		if !addr.IsValid() || rand.N(n) >= 10 {
 			continue
 		}
-		if asked++; asked > 8 {
+		asked++
+		if asked > 8 {
 			break
 		}
 		p := packet.EncodeSuspectProbe(w, incarnation, m.ownWireName(), m.node.Load().advertise)

@@ -51,7 +51,8 @@ func (m *Members) startSwimNode(boot string, advertise netip.AddrPort) (_ *swimN
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
 	}
 	in.onPingSent = n.rememberPing
-	if in.auth, err = identity.NewAuthenticator(m.cfg.TLS, m.cfg.Cluster, in.self, m.identityHooks(n)); err != nil {
+	in.auth, err = identity.NewAuthenticator(m.cfg.TLS, m.cfg.Cluster, in.self, m.identityHooks(n))
+	if err != nil {
 		return nil, fmt.Errorf("membership: creating an identity: %w", err)
 	}
 	m.mu.Lock()

@@ -253,7 +253,8 @@ func (t *transport) clientHandshake(ctx context.Context, c net.Conn, name, addr 
 	}
 	env := t.env.Outgoing()
 	if mustSeal {
-		if env, err = t.env.OutgoingSealed(); err != nil {
+		env, err = t.env.OutgoingSealed()
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -33,7 +33,8 @@ func (p packetMeter) WriteTo(b []byte, to net.Addr) (int, error) {
 func TestPacketSizeLimit(t *testing.T) {
 	var filled atomic.Bool
 	measure := func(n int) {
-		if filled.CompareAndSwap(false, n > 1350); n > 1405 {
+		filled.CompareAndSwap(false, n > 1350)
+		if n > 1405 {
 			t.Errorf("a packet of %d bytes", n)
 		}
 	}

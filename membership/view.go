@@ -141,7 +141,8 @@ func (v *view) dropBoot(b *boot) {
 			rest = append(rest, o)
 		}
 	}
-	if v.bootsByName[name] = rest; len(rest) == 0 {
+	v.bootsByName[name] = rest
+	if len(rest) == 0 {
 		delete(v.bootsByName, name)
 	}
 }
@@ -199,7 +200,8 @@ func (v *view) trackMissingAttributes(b *boot, now time.Time) {
 	switch {
 	case b.meta.rev <= b.rev:
 		b.missingSince = time.Time{}
-		if delete(v.missingAttrs, b.wire); len(v.missingAttrs) == 0 {
+		delete(v.missingAttrs, b.wire)
+		if len(v.missingAttrs) == 0 {
 			v.missingAttrs = map[string]*boot{} // release the memory: at startup it holds every member
 		}
 	case b.missingSince.IsZero():
@@ -394,7 +396,8 @@ func (v *view) bootsToFetch() (boots []*boot) {
 
 // ownAndRivalBoot returns our boot and the latest other boot with our name. Either may be nil.
 func (v *view) ownAndRivalBoot() (own, rival *boot) {
-	if own = v.boots[v.self]; own == nil {
+	own = v.boots[v.self]
+	if own == nil {
 		return nil, nil
 	}
 	for _, b := range v.bootsByName[own.memberName()] {

@@ -139,7 +139,8 @@ func shuffle(r *rand.Rand, said []viewInput) (mixed []viewInput) {
 		if k := r.IntN(len(wires) + 1); k < len(wires) {
 			w := wires[k]
 			mixed = append(mixed, byBoot[w][0])
-			if byBoot[w] = byBoot[w][1:]; len(byBoot[w]) == 0 {
+			byBoot[w] = byBoot[w][1:]
+			if len(byBoot[w]) == 0 {
 				delete(byBoot, w)
 			}
 		} else if len(free) > 0 {

@@ -278,7 +278,8 @@ func decodePushPull(b []byte, f func(any)) (sender string, err error) {
 			return "", errMalformedMessage
 		}
 		n := binary.BigEndian.Uint32(b)
-		if b = b[4:]; uint64(n) > uint64(len(b)) {
+		b = b[4:]
+		if uint64(n) > uint64(len(b)) {
 			return "", errMalformedMessage
 		}
 		m, err := decodeGossipMessage(b[:n])

@@ -95,7 +95,8 @@ func (in *inbox) reviewSuspects(cfg *settings) (failed []verdict, due []string) 
 		case age >= cfg.shortestSuspicion(len(in.up)) && (a.hasVerdict || len(a.accusers) >= needed):
 			failed = append(failed, verdict{wire: wire, incarnation: a.incarnation})
 		case age >= cfg.ProbeInterval && !a.called && in.roll == nil && len(due) < rollCallSize:
-			if a.called = true; rand.N(len(in.up)) < rollCallSize {
+			a.called = true
+			if rand.N(len(in.up)) < rollCallSize {
 				due = append(due, wire)
 			}
 		}
@@ -196,7 +197,8 @@ func (in *inbox) markPresent(seq uint32) {
 func (in *inbox) endRollCall(accuse bool) (silent map[uint32]rollEntry) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	if silent, in.roll = in.roll, nil; !accuse {
+	silent, in.roll = in.roll, nil
+	if !accuse {
 		return nil
 	}
 	for _, e := range silent {

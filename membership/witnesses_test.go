@@ -138,7 +138,8 @@ func TestSoundStartDoesNotWarn(t *testing.T) {
 		}
 		c.within(20*time.Second, "formed", c.converged)
 		for i, n := range c.nodes {
-			if n.close(); strings.Contains(logs[i].String(), "ignoring alive") {
+			n.close()
+			if strings.Contains(logs[i].String(), "ignoring alive") {
 				t.Errorf("%s logs:\n%s", n.name, &logs[i])
 			}
 		}

@@ -53,7 +53,8 @@ func (b bitset) Complement(n int) bitset {
 // Intersection returns the common members, or nil if there are none.
 func (b bitset) Intersection(c bitset) (both bitset) {
 	for i, w := range b {
-		if w &= c[i]; w != 0 {
+		w &= c[i]
+		if w != 0 {
 			if both == nil {
 				both = make(bitset, len(b))
 			}

@@ -77,7 +77,8 @@ func buildBlockMap(b *snapshotBuilder) *blockMap {
 			clear(depth)
 			in = nil
 		}
-		if depth[e.block] += e.in; depth[e.block] == 0 {
+		depth[e.block] += e.in
+		if depth[e.block] == 0 {
 			delete(depth, e.block)
 		}
 		at, was := slices.BinarySearch(in, e.block)

@@ -102,7 +102,8 @@ func (b *snapshotBuilder) internIdentity(x *identity) *identity {
 
 func (b *snapshotBuilder) releaseIdentity(x *identity) {
 	c, _ := b.idents.Get(x.id)
-	if c.refs--; c.refs == 0 {
+	c.refs--
+	if c.refs == 0 {
 		b.idents.Delete(b.edit, x.id)
 	} else {
 		b.idents.Set(b.edit, x.id, c)

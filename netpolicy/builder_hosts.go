@@ -77,7 +77,8 @@ func (s snapshot) rebaseDomains(from, to snapshot) (snapshot, bool) {
 		if has {
 			have.v = now.v
 		}
-		if have.refs += now.refs - was.refs; have.refs > 0 {
+		have.refs += now.refs - was.refs
+		if have.refs > 0 {
 			next.idents.Set(e, n, have)
 		} else {
 			next.idents.Delete(e, n)

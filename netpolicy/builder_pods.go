@@ -81,7 +81,8 @@ func (b *snapshotBuilder) recomputePod(key string, matched matchedGroups) {
 		p.groups = b.matchGroups(sp, p.pod.Labels, matched)
 		b.classifyPod(sp, &p)
 		for _, a := range p.pod.Addrs {
-			if a = canonicalAddr(a); a.IsValid() && !slices.Contains(p.claimed, a) {
+			a = canonicalAddr(a)
+			if a.IsValid() && !slices.Contains(p.claimed, a) {
 				p.claimed = append(p.claimed, a)
 			}
 		}
@@ -203,7 +204,8 @@ func (b *snapshotBuilder) releaseClasses(p *podInfo) {
 				continue
 			}
 			c, _ := b.classes.Get(n)
-			if c.refs--; c.refs == 0 {
+			c.refs--
+			if c.refs == 0 {
 				b.classes.Delete(b.edit, n)
 			} else {
 				b.classes.Set(b.edit, n, c)

@@ -65,7 +65,8 @@ func (b *snapshotBuilder) indexPolicy(c *compiledPolicy) {
 	}
 	b.policyIndex.addEntry(b.edit, labelKeys, k, c)
 	b.updateNamespace(c.subject.namespace, func(sp *namespaceInfo) {
-		if sp.policies.Set(b.edit, k, c); len(labelKeys) == 0 {
+		sp.policies.Set(b.edit, k, c)
+		if len(labelKeys) == 0 {
 			sp.unindexedPolicies.Set(b.edit, k, c)
 		}
 	})
@@ -91,7 +92,8 @@ func (b *snapshotBuilder) releasePolicy(old *compiledPolicy) {
 	b.countEgressPortNames(old, -1)
 	for _, g := range old.groups {
 		c, _ := b.groups.Get(g.id)
-		if c.refs--; c.refs > 0 {
+		c.refs--
+		if c.refs > 0 {
 			b.groups.Set(b.edit, g.id, c)
 			continue
 		}

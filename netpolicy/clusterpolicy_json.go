@@ -91,7 +91,8 @@ func decodeClusterPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	if p.Name == "" {
 		f.Object = unnamed
 	}
-	if f.Faults = t.Check(clusterAPIVersion, kindClusterPolicy); len(f.Faults) > 0 {
+	f.Faults = t.Check(clusterAPIVersion, kindClusterPolicy)
+	if len(f.Faults) > 0 {
 		return ClusterPolicy{}, f.Err()
 	}
 	f.Faults = shape
@@ -176,7 +177,8 @@ func (f *validator) decodeClusterPort(path string, j clusterPortJSON) Port {
 	f.requireOneOf(path, []string{"tcp", "udp", "sctp", "destinationNamedPort"}, []bool{j.TCP != nil, j.UDP != nil, j.SCTP != nil, j.Name != nil})
 	var p Port
 	if j.Name != nil {
-		if p.Name = *j.Name; p.Name == "" {
+		p.Name = *j.Name
+		if p.Name == "" {
 			f.addFault(path+".destinationNamedPort", "must not be empty")
 		}
 	}

@@ -7,7 +7,8 @@ var directions = [...]Direction{dirIngress: Ingress, dirEgress: Egress}
 func (p NetworkPolicy) compile() *compiledPolicy {
 	c := &compiledPolicy{key: p.Key(), tier: standardTier, subject: podSelection{namespace: p.Namespace, labels: p.PodSelector}, source: p}
 	for d, name := range directions {
-		if c.applies[d] = p.isolatesDirection(name); !c.applies[d] {
+		c.applies[d] = p.isolatesDirection(name)
+		if !c.applies[d] {
 			continue
 		}
 		for _, r := range p.rulesFor(name) {

@@ -50,12 +50,14 @@ func decodeDocuments(r io.Reader, old bool) (Objects, error) {
 			var err error
 			if o.Kind == kindClusterPolicy {
 				var p ClusterPolicy
-				if p, err = decodeClusterPolicy(o.Data, o.TypeMeta, unnamed, old); err == nil {
+				p, err = decodeClusterPolicy(o.Data, o.TypeMeta, unnamed, old)
+				if err == nil {
 					all.ClusterPolicies = append(all.ClusterPolicies, p)
 				}
 			} else {
 				var p NetworkPolicy
-				if p, err = decodeNetworkPolicy(o.Data, o.TypeMeta, unnamed, old); err == nil {
+				p, err = decodeNetworkPolicy(o.Data, o.TypeMeta, unnamed, old)
+				if err == nil {
 					all.Policies = append(all.Policies, p)
 				}
 			}
@@ -109,7 +111,8 @@ func (f *validator) decodeCIDR(path, s string) netip.Prefix {
 		f.addFault(path, "%q is not an address with a prefix length, such as 10.0.0.0/8 or 2001:db8::/64", s)
 	}
 	if f.legacy {
-		if p = p.Masked(); p.Addr().Is4In6() {
+		p = p.Masked()
+		if p.Addr().Is4In6() {
 			p = netip.PrefixFrom(p.Addr().Unmap(), p.Bits()-96)
 		}
 	}

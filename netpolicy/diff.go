@@ -41,7 +41,8 @@ const otherProtocols clusterparts.Protocol = "other"
 func portOfRange(r portRange) Port {
 	p := Port{Protocol: cmp.Or(r.proto, otherProtocols)}
 	if r.proto != "" && (r.lo > 1 || r.hi < 65535) {
-		if p.Port = r.lo; r.lo != r.hi {
+		p.Port = r.lo
+		if r.lo != r.hi {
 			p.EndPort = r.hi
 		}
 	}

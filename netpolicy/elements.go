@@ -191,7 +191,8 @@ func (t *elementIndex) updateIdentities(old, now *persistentMap[contentID, refCo
 	for _, x := range removed {
 		delete(t.withNamedPorts, x.id)
 		for _, g := range x.groups {
-			if delete(t.members[g], x.id); len(t.members[g]) == 0 {
+			delete(t.members[g], x.id)
+			if len(t.members[g]) == 0 {
 				delete(t.members, g)
 			}
 		}

@@ -30,7 +30,8 @@ func (t *elementIndex) updateInPodPeer(a netip.Addr, ident contentID, by int) {
 	all := t.inPod.addrs[ident]
 	switch {
 	case by < 0:
-		if delete(all, a); len(all) == 0 {
+		delete(all, a)
+		if len(all) == 0 {
 			delete(t.inPod.addrs, ident)
 		}
 	case all == nil:
@@ -46,7 +47,8 @@ func (t *elementIndex) updateInPodPeer(a netip.Addr, ident contentID, by int) {
 // countMention counts a class that starts (by = 1) or stops (by = -1) mentioning an identity.
 func (t *elementIndex) countMention(ident contentID, by int) {
 	was := t.inPod.mentions[ident]
-	if t.inPod.mentions[ident] = was + by; was+by == 0 {
+	t.inPod.mentions[ident] = was + by
+	if was+by == 0 {
 		delete(t.inPod.mentions, ident)
 	}
 	if was == 0 || was+by == 0 {

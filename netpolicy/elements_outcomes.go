@@ -32,7 +32,8 @@ func (t *elementIndex) recomputeClass(n contentID) {
 	if old := t.inUse[n]; old != nil {
 		for _, p := range old.policies {
 			for _, g := range p.groups {
-				if delete(t.classesByGroup[g.id], n); len(t.classesByGroup[g.id]) == 0 {
+				delete(t.classesByGroup[g.id], n)
+				if len(t.classesByGroup[g.id]) == 0 {
 					delete(t.classesByGroup, g.id)
 				}
 			}
@@ -172,7 +173,8 @@ func (t *elementIndex) classOutcomes(x *policyClass) map[contentID]pairOutcome {
 			for i, r := range list {
 				matching[i] = classRules[r]
 			}
-			if o = t.outcomeOfRules(x, matching, peer); shared {
+			o = t.outcomeOfRules(x, matching, peer)
+			if shared {
 				known[string(text)] = o
 			}
 		}
@@ -189,7 +191,8 @@ func (t *elementIndex) identityOutcome(x *policyClass, peer *identity) pairOutco
 	mentioned := false // by more than a rule for any peer
 	x.forEachRule(func(r *compiledRule) bool {
 		of := r.selectsIdentity(peer) || r.namesPortOfAnyPeer() && len(peer.ports) > 0
-		if mentioned = mentioned || of; of || r.anyPeer && (x.tier != standardTier || r.limit > 0) {
+		mentioned = mentioned || of
+		if of || r.anyPeer && (x.tier != standardTier || r.limit > 0) {
 			matching = append(matching, r)
 		}
 		return true
@@ -231,8 +234,11 @@ func (t *elementIndex) setOutcome(class, peer contentID, now pairOutcome) {
 			t.pairs[class] = map[contentID]pairOutcome{}
 		}
 		t.pairs[class][peer] = now
-	} else if delete(t.pairs[class], peer); len(t.pairs[class]) == 0 {
-		delete(t.pairs, class)
+	} else {
+		delete(t.pairs[class], peer)
+		if len(t.pairs[class]) == 0 {
+			delete(t.pairs, class)
+		}
 	}
 	t.replacePairElements(class, peer, old, now)
 }

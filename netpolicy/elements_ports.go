@@ -107,7 +107,8 @@ func (t *elementIndex) internElements(text string, n contentID, elements func(co
 
 // countPortSetRef adjusts a reference count. Unreferenced sets are left to sweepPortSets.
 func (t *elementIndex) countPortSetRef(n contentID, by int) {
-	if t.ports[n].refs += by; t.ports[n].refs == 0 {
+	t.ports[n].refs += by
+	if t.ports[n].refs == 0 {
 		t.idle[n] = true
 	}
 }

@@ -183,7 +183,8 @@ func Open(cfg Config) (*Enforcer, error) {
 		e.expiredNames = map[domainAddr]bool{}
 	}
 	if cfg.LogDenied {
-		if e.ns, err = os.Open(cmp.Or(cfg.NetNS, "/proc/thread-self/ns/net")); err != nil {
+		e.ns, err = os.Open(cmp.Or(cfg.NetNS, "/proc/thread-self/ns/net"))
+		if err != nil {
 			return nil, owner.Abort(fmt.Errorf("netpolicy: opening: %w", err))
 		}
 		owner.AddCloser(e.ns)

@@ -37,7 +37,8 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 	p := e.overlayPinsAndNames(base, pods, inputsChanged)
 	d, err := e.writeToKernel(ctx, p)
 	// Changes of domain names alone never cut flows. But new policies may forbid an expired name, which does not show in d.
-	if e.cutPending = e.cutPending || err == nil && inputsChanged && (expired || !d.Empty()); err == nil && e.cutPending && e.owner.Conntrack != nil {
+	e.cutPending = e.cutPending || err == nil && inputsChanged && (expired || !d.Empty())
+	if err == nil && e.cutPending && e.owner.Conntrack != nil {
 		if err = e.cutForbiddenFlows(ctx, p); err == nil {
 			e.cutPending = false
 		}
@@ -49,7 +50,8 @@ func (e *Enforcer) commitUpTo(ctx context.Context, seq uint64) error {
 		e.mu.Unlock()
 		return err
 	}
-	if e.applied, e.base = p, base; len(pods) > 0 {
+	e.applied, e.base = p, base
+	if len(pods) > 0 {
 		e.base = nil
 	}
 	e.appliedSeq = max(e.appliedSeq, now)

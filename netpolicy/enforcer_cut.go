@@ -32,8 +32,11 @@ func (e *Enforcer) cutForbiddenFlows(ctx context.Context, p *Policies) error {
 			}
 		}
 		e.dryRunCuts = would
-	} else if marked, err = e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkPolicyRevoked, revoked); err != nil {
-		return fmt.Errorf("netpolicy: cutting flows: %w", err)
+	} else {
+		marked, err = e.owner.Conntrack.MarkRevoked(ctx, flows, nft.MarkPolicyRevoked, revoked)
+		if err != nil {
+			return fmt.Errorf("netpolicy: cutting flows: %w", err)
+		}
 	}
 	e.mu.Lock()
 	e.stats.Cut += marked

@@ -69,7 +69,8 @@ func (e *Enforcer) receiveLoggedPackets(ctx context.Context, log **conntrack.Log
 	}
 	defer end()
 	if *log == nil {
-		if *log, err = conntrack.OpenLog(conntrack.LogConfig{NetNS: fmt.Sprintf("/proc/self/fd/%d", e.ns.Fd()), Group: nft.LogGroup}); err != nil {
+		*log, err = conntrack.OpenLog(conntrack.LogConfig{NetNS: fmt.Sprintf("/proc/self/fd/%d", e.ns.Fd()), Group: nft.LogGroup})
+		if err != nil {
 			return nil, fmt.Errorf("netpolicy: reading denied packets: %w", err)
 		}
 	}

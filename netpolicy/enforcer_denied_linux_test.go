@@ -29,7 +29,8 @@ func TestCountersAndDenied(t *testing.T) {
 	var last error
 	wg.Go(func() {
 		for d, err := range e.Denied(ctx) {
-			if last = err; err == nil {
+			last = err
+			if err == nil {
 				got <- d
 			}
 		}
@@ -80,7 +81,8 @@ func TestCloseWhileReading(t *testing.T) {
 	go func() {
 		var last error
 		for _, err := range e.Denied(context.Background()) {
-			if last = err; err == nil {
+			last = err
+			if err == nil {
 				if err := e.Close(); err != nil {
 					t.Error(err)
 				}

@@ -113,7 +113,8 @@ func (p *Policies) ownsAddresses(key string, addrs []netip.Addr) bool {
 // Apply.
 func (e *Enforcer) SetPodPrefixes(ctx context.Context, prefixes []netip.Prefix) error {
 	f := newValidator("netpolicy.Config")
-	if checkPodPrefixes(f, prefixes, e.cfg.Pods); f.Err() != nil {
+	checkPodPrefixes(f, prefixes, e.cfg.Pods)
+	if f.Err() != nil {
 		return f.Err()
 	}
 	ctx, end, err := e.owner.BeginCall(ctx)

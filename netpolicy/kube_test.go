@@ -47,7 +47,8 @@ func TestAsKube(t *testing.T) {
 	for k := range kubeLines(t, scale.RaceSample(t, oneIn)) {
 		sets++
 		fail := func(format string, args ...any) {
-			if wrong++; wrong <= 20 {
+			wrong++
+			if wrong <= 20 {
 				t.Errorf("seed %d: "+format, append([]any{k.Seed}, args...)...)
 			}
 		}
@@ -111,7 +112,8 @@ func (k kubePolicies) flows() func(func(Flow, byte) bool) {
 				}
 				for _, q := range k.Ports {
 					f := Flow{Src: netip.AddrPortFrom(src, 40000), Dst: netip.AddrPortFrom(dst, q.Port), Proto: q.Protocol}
-					if n++; !yield(f, k.Answers[n-1]-'0') {
+					n++
+					if !yield(f, k.Answers[n-1]-'0') {
 						return
 					}
 				}
@@ -179,7 +181,8 @@ func kubeLines(t *testing.T, isSampled func(index int) bool) func(func(kubePolic
 		defer f.Close() //nolint:errcheck // it was read only
 		var in io.Reader = f
 		if name == "" {
-			if in, err = gzip.NewReader(f); err != nil {
+			in, err = gzip.NewReader(f)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

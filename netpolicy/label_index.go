@@ -64,7 +64,8 @@ func (x *labelIndex[K, V]) addEntry(e *editToken, labelKeys []stringKey, k K, v 
 func (x *labelIndex[K, V]) removeEntry(e *editToken, labelKeys []stringKey, k K) {
 	for _, at := range labelKeys {
 		b := x.editableBucket(e, at)
-		if b.entries = slices.DeleteFunc(b.entries, func(y trieEntry[K, V]) bool { return y.key == k }); len(b.entries) == 0 {
+		b.entries = slices.DeleteFunc(b.entries, func(y trieEntry[K, V]) bool { return y.key == k })
+		if len(b.entries) == 0 {
 			x.byLabel.Delete(e, at)
 		}
 	}

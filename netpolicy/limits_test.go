@@ -43,7 +43,8 @@ func TestLimitsInManifests(t *testing.T) {
 		t.Errorf("%+v", c)
 	}
 	roundTrip(t, c)
-	if c.Ingress[1].Limit = 1; len(fieldErrors(c.Validate())) != 1 {
+	c.Ingress[1].Limit = 1
+	if len(fieldErrors(c.Validate())) != 1 {
 		t.Errorf("a limit of what is denied: %v", c.Validate())
 	}
 }

@@ -77,14 +77,19 @@ func decodeNetworkPolicy(data []byte, t manifest.TypeMeta, unnamed string, old b
 	if t == (manifest.TypeMeta{}) {
 		f.addFault("apiVersion", "is missing, must be %q", apiVersion)
 		f.addFault("kind", "is missing, must be %q", kindNetworkPolicy)
-	} else if f.Faults = t.Check(apiVersion, kindNetworkPolicy); len(f.Faults) > 0 {
-		return NetworkPolicy{}, f.Err() // another kind, so its fields are not worth checking
+	} else {
+		f.Faults = t.Check(apiVersion, kindNetworkPolicy)
+		if len(f.Faults) > 0 {
+			return NetworkPolicy{}, f.Err() // another kind, so its fields are not worth checking
+		}
 	}
-	if f.Faults = append(f.Faults, shape...); j.Status != nil && !old {
+	f.Faults = append(f.Faults, shape...)
+	if j.Status != nil && !old {
 		f.addFault("status", "unknown field")
 	}
 	f.endPhase()
-	if p.PodSelector = j.Spec.PodSelector; p.PodSelector == nil {
+	p.PodSelector = j.Spec.PodSelector
+	if p.PodSelector == nil {
 		p.PodSelector = new(clusterparts.Selector)
 	}
 	p.Types = j.Spec.PolicyTypes
@@ -140,15 +145,19 @@ func (f *validator) decodePolicyRule(path, peers string, j ruleJSON) Rule {
 func (f *validator) decodePolicyPort(path string, j portJSON) Port {
 	p := Port{Protocol: clusterparts.TCP}
 	if j.Protocol != nil {
-		if p.Protocol = *j.Protocol; p.Protocol == "" {
+		p.Protocol = *j.Protocol
+		if p.Protocol == "" {
 			f.addFault(path+".protocol", `"" is none of TCP, UDP, SCTP`)
 		}
 	}
 	if j.Port != nil {
 		if j.Port.IsInt {
 			p.Port = f.decodePortNumber(path+".port", j.Port.Int)
-		} else if p.Name = j.Port.Name; p.Name == "" {
-			f.addFault(path+".port", `"" is not a port name`)
+		} else {
+			p.Name = j.Port.Name
+			if p.Name == "" {
+				f.addFault(path+".port", `"" is not a port name`)
+			}
 		}
 	}
 	if j.EndPort != nil {

@@ -38,7 +38,8 @@ func TestAgainstOracle(t *testing.T) {
 			if d.Egress.Allows() != egress || d.Ingress.Allows() != ingress || d.Allow != (egress && ingress) {
 				t.Fatalf("seed %d: %s\noracle: egress %v ingress %v\n%s", seed, p.Explain(f), egress, ingress, describeInput(w, o))
 			}
-			if decisions++; i >= 200 {
+			decisions++
+			if i >= 200 {
 				continue // the checks below are too slow to run on every flow
 			}
 			checkNamedRules(t, twin, f, d)
@@ -50,7 +51,8 @@ func TestAgainstOracle(t *testing.T) {
 					decided[string(r.Tier)+" passed"]++
 				}
 			}
-			if flows++; !d.Allow {
+			flows++
+			if !d.Allow {
 				denied++
 			}
 			if d.Ingress.Why == LocalNode || !f.Service && f.Src.Addr() == f.Dst.Addr() {
@@ -212,7 +214,8 @@ func TestInsideAgainstEvaluator(t *testing.T) {
 				d = Decision{} // it does not leave the namespace
 			}
 			kernel.packet(f.Src.Addr(), f.Dst.Addr(), protocolNumberOf(f), f.Dst.Port())
-			if kernel.lo, kernel.nat = from && to, 0; f.Service {
+			kernel.lo, kernel.nat = from && to, 0
+			if f.Service {
 				kernel.nat = nft.StatusDNAT
 			}
 			check := func(hook string, want bool) {
@@ -285,7 +288,8 @@ func TestSwapUnderPacket(t *testing.T) {
 				if now, _ := judge(kernels[1]); now != want {
 					continue
 				}
-				if agreed++; !want {
+				agreed++
+				if !want {
 					denied++
 				}
 				kernel.after = kernels[1]

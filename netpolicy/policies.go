@@ -48,31 +48,36 @@ func New(w World, o Objects) (*Policies, error) {
 		return true
 	}
 	for _, n := range w.Namespaces {
-		if once("Namespace ", n.Key()); !good(validateNamespaceInput(n)) {
+		once("Namespace ", n.Key())
+		if !good(validateNamespaceInput(n)) {
 			continue
 		}
 		b.putNamespace(n.Name, n.Labels, true)
 	}
 	for _, n := range w.Nodes {
-		if once("Node ", n.Key()); !good(validateNodeInput(n)) {
+		once("Node ", n.Key())
+		if !good(validateNodeInput(n)) {
 			continue
 		}
 		b.putNode(n)
 	}
 	for _, p := range o.Policies {
-		if once("NetworkPolicy ", p.Key()); !good(p.Validate()) {
+		once("NetworkPolicy ", p.Key())
+		if !good(p.Validate()) {
 			continue
 		}
 		b.putPolicy(p.compile())
 	}
 	for _, p := range o.ClusterPolicies {
-		if once(kindClusterPolicy+" ", p.Key()); !good(p.Validate()) {
+		once(kindClusterPolicy+" ", p.Key())
+		if !good(p.Validate()) {
 			continue
 		}
 		b.putPolicy(p.compile())
 	}
 	for _, p := range w.Pods {
-		if once("Pod ", p.Key()); !good(podFaults(p).Err()) {
+		once("Pod ", p.Key())
+		if !good(podFaults(p).Err()) {
 			continue
 		}
 		b.putPod(p)

@@ -125,7 +125,8 @@ func (s *sim) width(set string) int {
 func (s *sim) find(set string, r uint32) (string, bool) {
 	k := string(s.at(r, s.width(set)))
 	if s.after != nil {
-		if s.left--; s.left < 0 {
+		s.left--
+		if s.left < 0 {
 			return s.after.get(set, k)
 		}
 	}

@@ -199,7 +199,8 @@ type enforcerGroup []*Enforcer
 // depends on the policies' world, so it is given.
 func (s *site) openEnforcers(inside bool, cfg Config, pods ...clusterparts.Pod) (all enforcerGroup) {
 	s.t.Helper()
-	if cfg.Node = "node1"; !inside {
+	cfg.Node = "node1"
+	if !inside {
 		cfg.NetNS = s.router.Path()
 		return enforcerGroup{openEnforcer(s.t, cfg)}
 	}

@@ -17,7 +17,8 @@ func TestTrackerFollows(t *testing.T) {
 		labels := func(n int) clusterparts.Labels { return clusterparts.Labels{"n": strconv.Itoa(n)} }
 		pods := watchtest.NewSource(store, func(i, n int) clusterparts.Pod {
 			p := testPod(watchtest.Key(i), "x")
-			if p.Labels = labels(n); n < 0 {
+			p.Labels = labels(n)
+			if n < 0 {
 				p.Addrs = append(p.Addrs, netip.Addr{})
 			}
 			return p

@@ -26,7 +26,8 @@ type deferredPod struct {
 
 // putPod reports whether it has kept the pod, which must be valid. If not, it has dropped the previous version.
 func (d *deferredPods) putPod(p *clusterparts.Pod) bool {
-	if d.dropPod(p.Namespace, p.Name); p.Hostname != "" || p.Subdomain != "" || p.Unread != nil {
+	d.dropPod(p.Namespace, p.Name)
+	if p.Hostname != "" || p.Subdomain != "" || p.Unread != nil {
 		return false
 	}
 	if d.byNamespace[p.Namespace] == nil {
@@ -46,14 +47,16 @@ func (d *deferredPods) dropKey(key string) {
 func (d *deferredPods) dropPod(namespace, name string) {
 	if pods := d.byNamespace[namespace]; pods[name] != nil {
 		d.countPod(pods[name], -1)
-		if delete(pods, name); len(pods) == 0 {
+		delete(pods, name)
+		if len(pods) == 0 {
 			delete(d.byNamespace, namespace)
 		}
 	}
 }
 
 func (d *deferredPods) countPod(p *deferredPod, sign int) {
-	if d.count += sign; len(p.addrs) > 0 && !p.hostNetwork && !p.finished {
+	d.count += sign
+	if len(p.addrs) > 0 && !p.hostNetwork && !p.finished {
 		d.addressed += sign
 	}
 }

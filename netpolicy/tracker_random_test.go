@@ -61,7 +61,8 @@ func TestTrackerAgainstNew(t *testing.T) {
 					err = tr.DeletePod(k)
 				case 7:
 					n := g.node(1 + g.IntN(2))
-					if nodes[n.Name] = n; g.chance(40) {
+					nodes[n.Name] = n
+					if g.chance(40) {
 						delete(nodes, n.Name)
 						err = tr.DeleteNode(n.Name)
 					} else {
@@ -119,7 +120,8 @@ func TestTrackerAgainstNew(t *testing.T) {
 				}
 			}
 			whole := now.withOverlay(nil, extra)
-			if steps++; base != nil {
+			steps++
+			if base != nil {
 				if state, ok := snapshotOf(overlay).rebaseDomains(*snapshotOf(base), *snapshotOf(now)); ok {
 					rebased++
 					have, want := kernelSets{}, kernelSets{}

@@ -48,7 +48,8 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 			}
 			n := 0
 			for k, v := range tr.All() {
-				if n++; model[k] != v {
+				n++
+				if model[k] != v {
 					t.Fatalf("seed %d: %v is %d, want %d", seed, k, v, model[k])
 				}
 			}
@@ -98,7 +99,8 @@ func testTrie[K trieKey](t *testing.T, key func(int) K) {
 					t.Fatalf("seed %d: diff of %v again or wrong: %d %v", seed, k, old, had)
 				}
 				seen[k] = true
-				if delete(got, k); has {
+				delete(got, k)
+				if has {
 					got[k] = now
 				}
 			})

@@ -81,7 +81,8 @@ func (e *metricsEncoder) addFields(t reflect.Type, v reflect.Value, outer metric
 
 func (e *metricsEncoder) addValue(t reflect.Type, v reflect.Value, f metricField) {
 	for t.Kind() == reflect.Pointer {
-		if t = t.Elem(); v.IsValid() {
+		t = t.Elem()
+		if v.IsValid() {
 			v = v.Elem()
 		}
 	}
@@ -118,7 +119,8 @@ func (e *metricsEncoder) addNumber(v reflect.Value, f metricField) {
 	number, isCounter := 0.0, false
 	switch moment, isTime := v.Interface().(time.Time); {
 	case isTime:
-		if f.name += "_timestamp_seconds"; !moment.IsZero() {
+		f.name += "_timestamp_seconds"
+		if !moment.IsZero() {
 			number = float64(moment.UnixNano()) / 1e9
 		}
 	case v.Type() == reflect.TypeFor[time.Duration]():

@@ -163,7 +163,8 @@ func TestRestoreRefuses(t *testing.T) {
 			if !op.Kind.Changes() {
 				return disk.Fault{}
 			}
-			if left--; left < 0 {
+			left--
+			if left < 0 {
 				return disk.Fault{Err: stopped}
 			}
 			return disk.Fault{}

@@ -106,7 +106,8 @@ func (c *clientCall) dispatch(ctx context.Context) error {
 // serveOnce serves the write that follows a ticket.
 func (c *clientCall) serveOnce(ctx context.Context) error {
 	c.args.ticket(&c.ticket)
-	if c.Kind = c.args.in.Byte(); c.ticket.Seq == 0 || c.Kind == callOnce {
+	c.Kind = c.args.in.Byte()
+	if c.ticket.Seq == 0 || c.Kind == callOnce {
 		return fmt.Errorf("raftstore: the arguments of call %d: %w", callOnce, codec.ErrMalformed)
 	}
 	if c.ticketsSince() == 0 {
@@ -196,7 +197,8 @@ func (c *clientCall) serveStatus(ctx context.Context) []byte {
 // takeReadOptions reads the first argument of a read.
 func (c *clientCall) takeReadOptions() []ReadOption {
 	var o readOptions
-	if c.args.readOptions(&o); o.mode == linearizable {
+	c.args.readOptions(&o)
+	if o.mode == linearizable {
 		return nil
 	}
 	return []ReadOption{readModeOption(o.mode, o.rev)}
@@ -204,7 +206,8 @@ func (c *clientCall) takeReadOptions() []ReadOption {
 
 // openView begins the reply with the revision that is read.
 func (c *clientCall) openView(ctx context.Context, opts []ReadOption) (v *mvcc.View, at Revision, err error) {
-	if v, at, err = c.store.viewForRead(ctx, opts); err == nil {
+	v, at, err = c.store.viewForRead(ctx, opts)
+	if err == nil {
 		err = c.checkByReplica(ctx)
 	}
 	if err == nil {
@@ -260,7 +263,8 @@ func (c *clientCall) serveRange(ctx context.Context) error {
 	var sendErr error
 	head := len(c.reply.out)
 	err = walkView(v, at, r, func(kv KV) bool {
-		if c.reply.keyValue(&kv); len(c.reply.out) >= rangeMessageBytes {
+		c.reply.keyValue(&kv)
+		if len(c.reply.out) >= rangeMessageBytes {
 			sendErr = c.Send(c.reply.out[1:])
 			c.reply.out = c.reply.out[:head]
 		}
@@ -295,7 +299,8 @@ func (c *clientCall) sendKeys(result mvcc.QueryResult, keysOnly bool) {
 		if c.isClientGone {
 			return
 		}
-		if c.reply.keyValue(new(copyKeyValue(v, keysOnly))); len(c.reply.out) >= rangeMessageBytes {
+		c.reply.keyValue(new(copyKeyValue(v, keysOnly)))
+		if len(c.reply.out) >= rangeMessageBytes {
 			c.isClientGone, c.reply.out = c.SendPart(c.reply.out) != nil, c.reply.out[:0]
 		}
 	}
@@ -311,7 +316,8 @@ func (c *clientCall) sendTxnResult(t *Txn, result *mvcc.Result) {
 	for i, op := range t.chosenBranch(result) {
 		own := &result.Ops[i]
 		c.sendKeys(mvcc.QueryResult{Read: own.Read, Count: own.Count, More: own.More}, op.isKeysOnly())
-		if c.reply.flag(new(own.Txn != nil)); own.Txn != nil {
+		c.reply.flag(new(own.Txn != nil))
+		if own.Txn != nil {
 			c.sendTxnResult(op.Txn, own.Txn)
 		}
 	}
@@ -381,7 +387,8 @@ func (c *clientCall) serveHistory(ctx context.Context) error {
 		if err := c.Send(message.out); err != nil {
 			return err
 		}
-		if message.out = message.out[:0]; cap(message.out) > 1<<10 {
+		message.out = message.out[:0]
+		if cap(message.out) > 1<<10 {
 			message.out = nil // keeps idle watchers small
 		}
 	}

@@ -85,7 +85,8 @@ func (w *wire) text(v *string) {
 // bytes tells nil from empty. What it reads is part of the message.
 func (w *wire) bytes(v *[]byte) {
 	isSet := *v != nil
-	switch w.flag(&isSet); {
+	w.flag(&isSet)
+	switch {
 	case isSet && w.isReading:
 		*v = w.in.Blob()
 	case isSet:
@@ -107,7 +108,8 @@ func wireList[T any](w *wire, list *[]T, element func(*wire, *T)) {
 
 func wireOptional[T any](w *wire, p **T, value func(*wire, *T)) {
 	isSet := *p != nil
-	if w.flag(&isSet); isSet {
+	w.flag(&isSet)
+	if isSet {
 		if w.isReading {
 			*p = new(T)
 		}
@@ -117,7 +119,8 @@ func wireOptional[T any](w *wire, p **T, value func(*wire, *T)) {
 
 func (w *wire) readOptions(o *readOptions) {
 	wireNumber(w, &o.mode)
-	if wireNumber(w, &o.rev); o.mode > minRevision {
+	wireNumber(w, &o.rev)
+	if o.mode > minRevision {
 		w.in.Fail()
 	}
 }
@@ -159,7 +162,8 @@ func (w *wire) page(p *Page) {
 
 // countPart bounds the memory that a small request can ask for.
 func (w *wire) countPart() {
-	if w.parts++; w.parts > maxTxnParts {
+	w.parts++
+	if w.parts > maxTxnParts {
 		w.in.Fail()
 	}
 }

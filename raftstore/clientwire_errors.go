@@ -91,7 +91,8 @@ func (w *wire) callError(err *error) {
 	if *err != nil {
 		e = newRemoteError(*err)
 	}
-	if wireOptional(w, &e, (*wire).remoteError); w.isReading && e != nil {
+	wireOptional(w, &e, (*wire).remoteError)
+	if w.isReading && e != nil {
 		*err = e.simplestForm()
 	}
 }

@@ -82,7 +82,8 @@ func TestErrorsKeepTheirKindOnTheWire(t *testing.T) {
 			var w wire
 			var got error
 			w.callError(&sent)
-			if readWire(w.out).callError(&got); !errors.Is(got, sentinel) || got.Error() != sent.Error() {
+			readWire(w.out).callError(&got)
+			if !errors.Is(got, sentinel) || got.Error() != sent.Error() {
 				t.Errorf("%v became %v", sent, got)
 			}
 		}

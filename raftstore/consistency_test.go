@@ -89,7 +89,8 @@ func TestConsistencyCheck(t *testing.T) {
 				t.Fatal(err)
 			}
 			h, rev, err := s.Hash(ctx, at)
-			if hashes[h] = true; err != nil || rev != at {
+			hashes[h] = true
+			if err != nil || rev != at {
 				t.Fatal(rev, err)
 			}
 		}

@@ -20,7 +20,8 @@ func observeInBackground(ctx context.Context, s *raftstore.Store, name string) (
 	go func() {
 		var last error
 		for l, err := range s.Observe(ctx, name) {
-			if last = err; err == nil {
+			last = err
+			if err == nil {
 				seen <- l
 			}
 		}
@@ -251,7 +252,8 @@ func TestLead(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if kvs++; kvs == 1 && string(kv.Value) == "" {
+			kvs++
+			if kvs == 1 && string(kv.Value) == "" {
 				t.Error("no value")
 			}
 		}
@@ -311,7 +313,8 @@ func TestCampaignGivesUp(t *testing.T) {
 			t.Error(err, h.Err())
 		}
 		<-h.Done()
-		if h, err = s.Lock(ctx, "l"); err != nil {
+		h, err = s.Lock(ctx, "l")
+		if err != nil {
 			t.Fatal(err)
 		}
 		c.Stop("n0")

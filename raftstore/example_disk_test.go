@@ -32,7 +32,8 @@ func ExampleErrStorage() {
 	fmt.Println("full:", errors.Is(store.Err(), syscall.ENOSPC))
 
 	d.Intercept(nil) // space is freed; a real program would retry Open every few seconds
-	if store, err = raftstore.Open(cfg); err != nil {
+	store, err = raftstore.Open(cfg)
+	if err != nil {
 		log.Fatal(err)
 	}
 	defer store.Close()

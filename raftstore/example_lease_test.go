@@ -17,7 +17,8 @@ func openSingleNode() (s *raftstore.Store, stop func()) {
 	if err != nil {
 		log.Fatal(err)
 	}
-	if s, err = raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1}); err != nil {
+	s, err = raftstore.Open(raftstore.Config{Name: "a", Dir: dir, BootstrapExpect: 1})
+	if err != nil {
 		log.Fatal(err)
 	}
 	return s, func() {

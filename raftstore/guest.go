@@ -125,13 +125,15 @@ type guestUses struct {
 func (u *guestUses) survey(t Txn) Txn {
 	t = Txn{slices.Clone(t.If), slices.Clone(t.Then), slices.Clone(t.Else)}
 	for i, c := range t.If {
-		if u.countRange(c.Range); c.unchanged {
+		u.countRange(c.Range)
+		if c.unchanged {
 			t.If[i] = Cond{Key: c.Key, Range: c.Range, Field: Mod, Is: Less, Number: min(c.Number, math.MaxUint64-1) + 1}
 		}
 	}
 	for _, ops := range [...][]Op{t.Then, t.Else} {
 		for i, o := range ops {
-			switch u.countRange(o.Range); {
+			u.countRange(o.Range)
+			switch {
 			case o.Kind == Nested:
 				ops[i] = Op{Kind: Nested, Txn: new(u.survey(*o.Txn))}
 			case o.Query != nil:

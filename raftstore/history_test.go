@@ -260,7 +260,8 @@ func TestHistoryOvertaken(t *testing.T) {
 		follow := func(r raftstore.Range, from raftstore.Revision) {
 			var e end
 			for b, err := range s.History(ctx, r, from) {
-				if e.err = err; err != nil {
+				e.err = err
+				if err != nil {
 					break
 				}
 				e.last = b.Revision

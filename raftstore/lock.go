@@ -128,7 +128,8 @@ func acquireLock(ctx context.Context, s host, call, name string, value []byte, w
 func (h *Held) joinQueue(ctx context.Context, value []byte) (Revision, error) {
 	token, err := h.putOwnKey(ctx, value, IfAbsent())
 	for errors.Is(err, errServerLost) {
-		if token, err = h.putOwnKey(ctx, value, IfAbsent()); errors.Is(err, ErrConflict) {
+		token, err = h.putOwnKey(ctx, value, IfAbsent())
+		if errors.Is(err, ErrConflict) {
 			own, err := h.lease.host.Get(ctx, h.contender.Key)
 			if errors.Is(err, ErrNotFound) {
 				err = ErrLost

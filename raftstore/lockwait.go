@@ -27,7 +27,8 @@ func (s *Store) awaitTurn(ctx context.Context, name string, contender lock.Conte
 		if !contender.ExistsIn(v) {
 			return 0, ErrLost
 		}
-		if older = lock.TrimDeparted(v, older); len(older) == 0 {
+		older = lock.TrimDeparted(v, older)
+		if len(older) == 0 {
 			return v.Rev, nil
 		}
 		if !wait {

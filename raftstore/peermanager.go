@@ -269,7 +269,8 @@ func (pm *peerManager) forgetByName(ctx context.Context, name string) error {
 		}
 		select {
 		case err := <-answer:
-			switch asked = false; {
+			asked = false
+			switch {
 			case errors.Is(err, ErrNoMajority), rpc.IsRefusedCall(err):
 				return fmt.Errorf("raftstore: forgetting %s: %w", id, ErrNoMajority)
 			case errors.Is(err, ErrDenied):

@@ -94,7 +94,8 @@ func (s *Store) viewForRead(ctx context.Context, opts []ReadOption) (*mvcc.View,
 	}
 	at := v.Rev
 	if o.mode == atRevision {
-		if at = o.rev; at > v.Rev {
+		at = o.rev
+		if at > v.Rev {
 			return nil, 0, ErrFuture
 		}
 	}

@@ -59,7 +59,8 @@ func TestRange(t *testing.T) {
 		if err != nil || n != 2 || now != rev+2 {
 			t.Error(n, now, err)
 		}
-		if n, now, err = s.DeleteRange(ctx, raftstore.Range{Prefix: "b/"}); err != nil || n != 0 || now != rev+2 {
+		n, now, err = s.DeleteRange(ctx, raftstore.Range{Prefix: "b/"})
+		if err != nil || n != 0 || now != rev+2 {
 			t.Error(n, now, err)
 		}
 		// Returned values are copies.

@@ -87,7 +87,8 @@ func RecoverWith(cfg Config, o RecoverOptions) (Copy, error) {
 	if !o.DropDamaged || !errors.As(err, &damage) {
 		return c, err
 	}
-	if c, err = recoverDamagedDir(cfg, damage, o); err != nil {
+	c, err = recoverDamagedDir(cfg, damage, o)
+	if err != nil {
 		return Copy{}, fmt.Errorf("raftstore: recovering %s: %w", cfg.Dir, classifyStorageError(err))
 	}
 	return c, nil

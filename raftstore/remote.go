@@ -175,7 +175,8 @@ func (w *wire) finishReply(err error) error {
 
 func (w *wire) finishJSONReply(v any, err error) error {
 	var text []byte
-	if w.bytes(&text); w.finishReply(err) != nil {
+	w.bytes(&text)
+	if w.finishReply(err) != nil {
 		return w.finishReply(err)
 	}
 	return json.Unmarshal(text, v)

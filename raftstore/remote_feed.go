@@ -68,7 +68,8 @@ func (r *Remote) followHistory(ctx context.Context, request historyRequest, next
 		cursor := r.joinFeed(request, next, mayShare)
 		err := cursor.deliverBatches(ctx, &next, progressRequests, deliver)
 		compacted, isCompacted := errors.AsType[*CompactedError](err)
-		if mayShare = !isCompacted; isCompacted && compacted.Oldest <= next && cursor.feed.from != next {
+		mayShare = !isCompacted
+		if isCompacted && compacted.Oldest <= next && cursor.feed.from != next {
 			continue // it was a slower watcher's revision
 		}
 		if !errors.Is(err, errFellBehind) {
@@ -113,8 +114,10 @@ func (f *feed) leave() {
 	feeds := &f.remote.feeds
 	feeds.mu.Lock()
 	defer feeds.mu.Unlock()
-	if f.watchers--; f.watchers == 0 {
-		if f.cancel(); feeds.shared[f.request] == f {
+	f.watchers--
+	if f.watchers == 0 {
+		f.cancel()
+		if feeds.shared[f.request] == f {
 			delete(feeds.shared, f.request)
 		}
 	}
@@ -154,7 +157,8 @@ func (c *feedCursor) deliverBatches(ctx context.Context, next *Revision, progres
 		select {
 		case <-arrived:
 		case _, isOpen := <-progressRequests:
-			if hasAsked = hasAsked || isOpen; isOpen {
+			hasAsked = hasAsked || isOpen
+			if isOpen {
 				c.feed.requestProgress()
 			} else {
 				progressRequests = nil
@@ -174,7 +178,8 @@ func (c *feedCursor) takeBatches(next Revision) (_ []Batch, arrived <-chan struc
 		return nil, nil, errFellBehind
 	}
 	batches := f.batches[max(c.position-f.dropped, 0):]
-	if c.position = f.dropped + len(f.batches); f.unread > 0 {
+	c.position = f.dropped + len(f.batches)
+	if f.unread > 0 {
 		f.unread = 0
 		f.demand.wakeLoop()
 	}
@@ -188,7 +193,8 @@ func (c *feedCursor) takeBatches(next Revision) (_ []Batch, arrived <-chan struc
 func (f *feed) requestProgress() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.wantProgress = true; f.call != nil {
+	f.wantProgress = true
+	if f.call != nil {
 		f.call.Nudge()
 	}
 }
@@ -196,7 +202,8 @@ func (f *feed) requestProgress() {
 func (f *feed) useCall(call *rpc.Call) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.call = call; call != nil && f.wantProgress {
+	f.call = call
+	if call != nil && f.wantProgress {
 		call.Nudge()
 	}
 }
@@ -221,7 +228,8 @@ func (f *feed) receiveBatches(ctx context.Context) error {
 		_, err = receiveStream(ctx, call, func(message *wire) error {
 			var b Batch
 			size := len(message.in.B) + 128
-			if message.batch(&b); message.in.Err != nil {
+			message.batch(&b)
+			if message.in.Err != nil {
 				return message.finishReply(nil)
 			}
 			next = max(next, b.Revision+1)
@@ -259,7 +267,8 @@ func (f *feed) awaitWatchers(ctx context.Context, call *rpc.Call, isFull bool) e
 	if woken := f.wakeWatchers(); woken >= 64 && !isFull {
 		pause := min(time.Duration(woken)*4*time.Microsecond, 5*time.Millisecond) << min(f.pauses, 2)
 		err := f.remote.life.sleepUnlessStopped(ctx, pause)
-		if f.pauses++; !call.HasMore() {
+		f.pauses++
+		if !call.HasMore() {
 			f.pauses = 0
 		}
 		return err
@@ -280,7 +289,8 @@ func (f *feed) awaitWatchers(ctx context.Context, call *rpc.Call, isFull bool) e
 func (f *feed) wakeWatchers() (woken int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if woken, f.waiters = f.waiters, 0; woken > 0 {
+	woken, f.waiters = f.waiters, 0
+	if woken > 0 {
 		close(f.arrived)
 		f.arrived = make(chan struct{})
 	}

@@ -16,7 +16,8 @@ func (r *Remote) newRead(call byte, o readOptions) (*wire, effect) {
 		o.mode, o.rev = minRevision, max(o.rev, r.Revision())
 	}
 	request := newRequest(call)
-	if request.readOptions(&o); o.mode == minRevision {
+	request.readOptions(&o)
+	if o.mode == minRevision {
 		return request, waitsOnReplica
 	}
 	return request, readsFromLeader
@@ -75,7 +76,8 @@ func (r *Remote) fetchRange(ctx context.Context, o readOptions, keys Range, visi
 		r.noteRevision(at)
 		for len(message.in.B) > 0 {
 			var kv KV
-			if message.keyValue(&kv); message.in.Err != nil {
+			message.keyValue(&kv)
+			if message.in.Err != nil {
 				break
 			}
 			kv.Value = slices.Clone(kv.Value) // or one value would keep the whole message alive
@@ -110,7 +112,8 @@ func (r *Remote) fetchRange(ctx context.Context, o readOptions, keys Range, visi
 
 // skipThrough leaves what follows a key in a range without Prefix, whose Limit is not 1.
 func (r *Range) skipThrough(key string) {
-	if r.Limit = max(r.Limit-1, 0); r.Reverse {
+	r.Limit = max(r.Limit-1, 0)
+	if r.Reverse {
 		r.To = key
 	} else {
 		r.From = key + "\x00"
@@ -242,7 +245,8 @@ type remoteReader struct {
 }
 
 func (r *remoteReader) noteRead(at Revision, err error) {
-	if r.err = err; err == nil {
+	r.err = err
+	if err == nil {
 		r.at = readOptions{mode: atRevision, rev: at}
 	}
 }
@@ -269,7 +273,8 @@ func (r *remoteReader) readKey(key string, keysOnly bool) KV {
 }
 
 func (r *remoteReader) walkRange(keys Range, visit func(KV) bool) {
-	if keys.Limit = 0; r.readRevision() == 0 || r.err != nil {
+	keys.Limit = 0
+	if r.readRevision() == 0 || r.err != nil {
 		return
 	}
 	if _, err := r.remote.fetchRange(r.ctx, r.at, keys, visit); err != nil { // visit may have recorded an error of its own

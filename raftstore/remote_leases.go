@@ -23,7 +23,8 @@ func (r *Remote) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	}
 	r.renewerOnce.Do(func() {
 		renewer := newLeaseRenewer(r.life, max(g.heartbeat, 20*time.Millisecond), r.sendRenewals)
-		if r.renewer.Store(renewer); !r.life.goUnlessStopping(renewer.runRenewalLoop) {
+		r.renewer.Store(renewer)
+		if !r.life.goUnlessStopping(renewer.runRenewalLoop) {
 			renewer.leases.Close()
 		}
 	})
@@ -63,7 +64,8 @@ func (r *Remote) sendLeaseRequests(ctx context.Context, requests []lease.Request
 	request, batch := newRequest(callLeaseRequests), lease.AppendRequests(nil, requests)
 	request.bytes(&batch)
 	reply, err := r.callServer(ctx, readsFromLeader, request)
-	if reply.bytes(&batch); reply.finishReply(err) != nil {
+	reply.bytes(&batch)
+	if reply.finishReply(err) != nil {
 		return nil, reply.finishReply(err)
 	}
 	return lease.DecodeResponses(batch, len(requests))

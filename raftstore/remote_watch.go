@@ -43,7 +43,8 @@ func (w *remoteWatch) sendEvent(ctx context.Context, event clusterparts.Event[KV
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if w.hasSent, w.isStopped = true, !w.yield(event, nil); w.isStopped {
+	w.hasSent, w.isStopped = true, !w.yield(event, nil)
+	if w.isStopped {
 		return errEnough
 	}
 	return nil
@@ -114,7 +115,8 @@ func (b Batch) clone() Batch {
 	b.Changes = slices.Clone(b.Changes)
 	for i := range b.Changes {
 		c := &b.Changes[i]
-		if c.KV = c.KV.clone(); c.Prev != nil {
+		c.KV = c.KV.clone()
+		if c.Prev != nil {
 			c.Prev = new(c.Prev.clone())
 		}
 	}

@@ -23,7 +23,8 @@ type ticketBook struct {
 func (b *ticketBook) issue(since uint64) mvcc.Ticket {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.last++; b.last == 1 {
+	b.last++
+	if b.last == 1 {
 		b.client = rand.Uint64()
 	}
 	b.open = append(b.open, b.last)

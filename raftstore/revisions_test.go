@@ -120,7 +120,8 @@ func TestAdvanceRevision(t *testing.T) {
 		kept := mustPut(t, ctx, c.Any(), "k", "v")
 		var events []string
 		for e, err := range c.Follower().Watch(ctx, raftstore.Range{}) {
-			if events = append(events, fmt.Sprint(e.Op, e.Revision)); err != nil || e.Revision == 5000 {
+			events = append(events, fmt.Sprint(e.Op, e.Revision))
+			if err != nil || e.Revision == 5000 {
 				break
 			}
 			if e.Op == clusterparts.Synced {

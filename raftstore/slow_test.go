@@ -23,7 +23,8 @@ func TestLeaderOutlastsPausesBelowTheHeartbeatTimeout(t *testing.T) {
 			}
 			time.Sleep(30 * time.Millisecond)
 		}
-		if mustPut(t, ctx, c.Any(), "k", ""); c.Leader().Stats().Term != term {
+		mustPut(t, ctx, c.Any(), "k", "")
+		if c.Leader().Stats().Term != term {
 			t.Errorf("%d elections", c.Leader().Stats().Term-term)
 		}
 	})

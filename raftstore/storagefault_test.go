@@ -69,7 +69,8 @@ func TestDiskFullOutcomes(t *testing.T) {
 				if !op.Kind.Changes() {
 					return disk.Fault{}
 				}
-				if calls++; calls > at {
+				calls++
+				if calls > at {
 					return disk.Fault{Err: syscall.ENOSPC}
 				}
 				return disk.Fault{}

@@ -22,7 +22,8 @@ type txnSize struct{ parts, valueBytes int }
 
 // add stops counting at the limits of parts and depth.
 func (n *txnSize) add(t *Txn, depth int) {
-	if n.parts += len(t.If) + len(t.Then) + len(t.Else); n.parts > maxTxnParts {
+	n.parts += len(t.If) + len(t.Then) + len(t.Else)
+	if n.parts > maxTxnParts {
 		return
 	}
 	for i := range t.If {
@@ -134,7 +135,8 @@ func convertOps(ops []Op, path string, depth int, bad func(path, reason string))
 			if e.Query == nil {
 				e.Query = &mvcc.Query{}
 			}
-			if e.Query.At = o.At; o.Kind != GetKey {
+			e.Query.At = o.At
+			if o.Kind != GetKey {
 				bad(at("At"), "is only for reading")
 			}
 		}

@@ -186,7 +186,8 @@ func runUpdate(ctx context.Context, h host, f func(*Tx) error, opts []WriteOptio
 	var conflict error
 	for try := range updateTries {
 		var rev Revision
-		if rev, conflict, err = tryUpdate(ctx, h, f, &o); conflict == nil {
+		rev, conflict, err = tryUpdate(ctx, h, f, &o)
+		if conflict == nil {
 			return rev, err
 		}
 		switch err := h.lifecycle().sleepUnlessStopped(ctx, rand.N(retry.Delay(time.Millisecond, 256*time.Millisecond, try))); {

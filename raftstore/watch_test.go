@@ -254,7 +254,8 @@ func TestWatchComplete(t *testing.T) {
 					if fmt.Sprint(m) != have {
 						t.Errorf("at revision %d a watcher had %s, the store %v", r, have, m)
 					}
-					if n++; n == 300 {
+					n++
+					if n == 300 {
 						break
 					}
 				}

@@ -115,7 +115,8 @@ func summarizeWrite(out mvcc.Outcome, err error) (writeOutcome, error) {
 	w := writeOutcome{rev: out.Rev}
 	if err == nil {
 		only := &out.Res.Ops[0]
-		if w.deleted = only.Count; only.Txn != nil && !only.Txn.Succeeded {
+		w.deleted = only.Count
+		if only.Txn != nil && !only.Txn.Succeeded {
 			w.failedCond = only.Txn.FailedCond + 1
 		}
 	}

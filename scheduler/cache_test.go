@@ -81,7 +81,8 @@ func compareIndexWithTree(t *testing.T, r *rand.Rand) {
 			must(t, s.DeleteNode(fmt.Sprintf("n%03d", r.Intn(nodes))))
 		}
 	}
-	if t.Logf("%d pods placed", placements); placements < pods*2/3 {
+	t.Logf("%d pods placed", placements)
+	if placements < pods*2/3 {
 		t.Errorf("only %d pods were placed", placements)
 	}
 }
@@ -182,7 +183,8 @@ func TestSoftSpreadAgreesWithTree(t *testing.T) {
 				n.Labels = clusterparts.Labels{"host": name}
 			}
 			p := Pod{Namespace: "d", Name: fmt.Sprint(i), Labels: clusterparts.Labels{"app": fmt.Sprint(r.Intn(1 + r.Intn(40)))}, Requests: Resources{"cpu": int64(100 * r.Intn(4))}}
-			if p.Profile = pickRandom(r, "", "least", "dot"); r.Intn(9) == 0 {
+			p.Profile = pickRandom(r, "", "least", "dot")
+			if r.Intn(9) == 0 {
 				n.Taints = []Taint{{Key: "k", Effect: PreferNoSchedule}}
 			}
 			same, err := clusterparts.NewSelector(p.Labels)

@@ -28,7 +28,8 @@ func (c Change) countFitting(d *Diagnosis, limit int) int {
 	}
 	n := int64(0)
 	for i := range c.nodes {
-		if n += c.nodes[i].CountFitting(d.template.Spec); n >= int64(limit) {
+		n += c.nodes[i].CountFitting(d.template.Spec)
+		if n >= int64(limit) {
 			return limit
 		}
 	}

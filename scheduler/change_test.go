@@ -92,7 +92,8 @@ func drainQueue(t *testing.T, s *State, q *Queue, now *time.Time, opts PlanOptio
 	opts.Now = *now
 	plan := s.Plan(batch, opts)
 	dropped, err := s.Commit(plan)
-	if must(t, err); len(dropped) > 0 {
+	must(t, err)
+	if len(dropped) > 0 {
 		t.Fatal(dropped)
 	}
 	for _, b := range plan.Bind {

@@ -65,7 +65,8 @@ func (cfg *Config) defaultAndValidate() error {
 	if cfg.Score != nil && cfg.Objective != "" {
 		c.Add("Score", "cannot be set together with Objective")
 	}
-	switch cfg.Objective = cmp.Or(cfg.Objective, BestFit); cfg.Objective {
+	cfg.Objective = cmp.Or(cfg.Objective, BestFit)
+	switch cfg.Objective {
 	case BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation, Packing:
 	default:
 		c.Addf("Objective", "%q is not BestFit, LeastAllocated, Balanced, DotProduct, Fragmentation or Packing", cfg.Objective)

@@ -49,7 +49,8 @@ func compileDaemonSet(template Pod) *compiledSpec {
 	spec := &compiledSpec{pod: asDaemonTemplate(template)}
 	for _, term := range template.NodeAffinity {
 		var c validator
-		if c.checkNodeTerm("", term); len(c.Faults) == 0 { // SetPod reports the others
+		c.checkNodeTerm("", term)
+		if len(c.Faults) == 0 { // SetPod reports the others
 			matcher, _ := term.compileMatcher()
 			spec.required = append(spec.required, matcher)
 		}

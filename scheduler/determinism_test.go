@@ -63,7 +63,8 @@ func TestIrrelevantChangesKeepPlan(t *testing.T) {
 
 		rename := func(name string) string { return strings.Replace(name, "n", "machine-", 1) }
 		check("nodes renamed", plan(all(func(n Node) Node {
-			if n.Name = rename(n.Name); n.Labels["host"] != "" {
+			n.Name = rename(n.Name)
+			if n.Labels["host"] != "" {
 				n.Labels["host"] = n.Name
 			}
 			return n

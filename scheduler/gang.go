@@ -88,16 +88,19 @@ func (s *sharedState) planGang(plan *Plan, key string, opts PlanOptions) {
 	g, running := s.gangs[key], s.runningMembers(key)
 	why := "that is not there"
 	if g != nil {
-		if why = "with too few pods"; len(todo)+len(running) >= g.Min {
+		why = "with too few pods"
+		if len(todo)+len(running) >= g.Min {
 			if s.placeGang(plan, g, todo, running, opts) {
 				return
 			}
-			if why = "that has no room together"; len(g.Within) > 0 && len(s.gangDomains(g.Within[0], nil, running)) == maxGangDomains {
+			why = "that has no room together"
+			if len(g.Within) > 0 && len(s.gangDomains(g.Within[0], nil, running)) == maxGangDomains {
 				why = fmt.Sprintf("that has no room together in the %d tightest domains", maxGangDomains)
 			}
 			waits := slices.ContainsFunc(todo, func(p *engine.Pod) bool { return p.Nominated != "" })
 			if savepoint, evictions := s.savepoint(), len(plan.Evict); opts.Preempt != "" && !waits { // an incomplete gang only blocks other pods
-				if s.evictIncompleteGang(plan, g, PodRef{}); opts.Preempt == PreemptWithinBudget && s.exceedsBudgetSince(savepoint) {
+				s.evictIncompleteGang(plan, g, PodRef{})
+				if opts.Preempt == PreemptWithinBudget && s.exceedsBudgetSince(savepoint) {
 					s.rollbackTo(savepoint)
 					plan.Evict = plan.Evict[:evictions]
 				}

@@ -59,7 +59,8 @@ func TestGang(t *testing.T) {
 			domains = append(domains, b.Node[:2])
 		}
 		slices.Sort(domains)
-		if domains = slices.Compact(domains); len(plan.Bind) != c.placed || !slices.Equal(domains, c.domains) || len(plan.Unplaced) != c.pods-c.placed {
+		domains = slices.Compact(domains)
+		if len(plan.Bind) != c.placed || !slices.Equal(domains, c.domains) || len(plan.Unplaced) != c.pods-c.placed {
 			t.Errorf("%s: %d placed on %v, %d not", c.name, len(plan.Bind), domains, len(plan.Unplaced))
 		}
 		if why := plan.Unplaced[PodRef{"d", "g-00"}]; c.why != "" && why.String() != "0/14 nodes: 14 "+c.why {

@@ -23,7 +23,8 @@ func decodeConstraints(s *kube.PodSpec, p *Pod, l *[]manifest.Fault) {
 		t.IgnoreAffinity = c.NodeAffinityPolicy != "" && kube.ParseEither(path+".nodeAffinityPolicy", c.NodeAffinityPolicy, "Ignore", "Honor", l)
 		t.HonorTaints = c.NodeTaintsPolicy != "" && kube.ParseEither(path+".nodeTaintsPolicy", c.NodeTaintsPolicy, "Honor", "Ignore", l)
 		if c.MinDomains != nil {
-			if t.MinDomains = *c.MinDomains; t.MinDomains == 0 {
+			t.MinDomains = *c.MinDomains
+			if t.MinDomains == 0 {
 				t.MinDomains = -1 // so that Validate rejects it
 			}
 		}

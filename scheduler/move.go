@@ -153,7 +153,8 @@ func (s *State) Consolidate(opts MoveOptions) Moves {
 		}
 		fork.applyMoves(round)
 		if opts.Most > 0 {
-			if opts.Most -= len(round.Moves); opts.Most <= 0 {
+			opts.Most -= len(round.Moves)
+			if opts.Most <= 0 {
 				opts.Most, opts.Stays = 1, func(PodRef) bool { return true }
 			}
 		}

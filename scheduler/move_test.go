@@ -87,7 +87,8 @@ func TestMoves(t *testing.T) {
 		must(t, s.SetBudget(Budget{Namespace: "d", Name: "b", Allowed: allowed}))
 		check("rebalance", s.Rebalance(MoveOptions{}))
 	}
-	if t.Logf("%d nodes emptied", emptied); emptied == 0 {
+	t.Logf("%d nodes emptied", emptied)
+	if emptied == 0 {
 		t.Error("no node was emptied")
 	}
 }

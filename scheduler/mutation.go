@@ -65,7 +65,8 @@ func (m *podMutation) swapInto(s *sharedState) {
 		s.eng.ReleaseTemplate(old.Template)
 	}
 	volumes := m.volumes
-	if m.volumes = nil; old != nil && old.Node != "" && !old.Finished && (next == nil || next.Node != old.Node || next.Finished) {
+	m.volumes = nil
+	if old != nil && old.Node != "" && !old.Finished && (next == nil || next.Node != old.Node || next.Finished) {
 		m.volumes = s.releaseAssumedVolumes(old)
 	}
 	if old != nil && next == nil {
@@ -87,7 +88,8 @@ func (m *podMutation) swapInto(s *sharedState) {
 func nodeMutation(name string, n *Node) mutation {
 	return &valueMutation[*Node]{n, func(s *sharedState, n *Node) *Node {
 		old := s.nodes[name]
-		if delete(s.evictingNodes, name); n == nil {
+		delete(s.evictingNodes, name)
+		if n == nil {
 			delete(s.nodes, name)
 			s.eng.DeleteNode(name)
 			return old
@@ -118,13 +120,15 @@ type mapMutation[T any] struct {
 
 func (m *mapMutation[T]) swapInto(s *sharedState) {
 	old := m.objects[m.key]
-	if m.objects[m.key] = m.value; m.value == nil {
+	m.objects[m.key] = m.value
+	if m.value == nil {
 		delete(m.objects, m.key)
 	}
 	if _, volume := any(old).(*volumeInfo); volume {
 		s.binder.invalidateIndex()
 	}
-	if m.value = old; m.affectedClaims != nil {
+	m.value = old
+	if m.affectedClaims != nil {
 		s.refreshClaimUsers(m.affectedClaims(s, m.key))
 	}
 	s.eng.Events.ClusterChanged = true

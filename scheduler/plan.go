@@ -96,7 +96,8 @@ func (s *sharedState) selectNode(p *engine.Pod) (*engine.Node, int32) {
 	s.clearNominations(p, false)
 	n, device := s.eng.SelectNode(p.Template)
 	if afterOwn := s.savepoint(); n == nil && len(s.eng.NominatedPods) > 0 {
-		if s.clearNominations(p, true); s.savepoint() > afterOwn {
+		s.clearNominations(p, true)
+		if s.savepoint() > afterOwn {
 			n, device = s.eng.SelectNode(p.Template)
 			s.rollbackTo(afterOwn)
 		}

@@ -48,7 +48,8 @@ func (w *oracle) expectedVictims(p Pod, budgets []Budget, within bool) (node str
 		for _, q := range lower {
 			for _, b := range budgets {
 				if b.Namespace == q.Namespace && len(q.Labels) > 0 && !b.Selector.Empty() && b.Selector.Matches(q.Labels) && !slices.Contains(b.Disrupted, q.Name) {
-					if left[b.Key()]--; left[b.Key()] < 0 {
+					left[b.Key()]--
+					if left[b.Key()] < 0 {
 						breaks[q.Key()] = true
 						break // the pod's remaining budgets are not charged
 					}
@@ -168,7 +169,8 @@ func TestPreemptAgainstOracle(t *testing.T) {
 			}
 		}
 	}
-	if t.Logf("%d victims", preempted); preempted < 500*int(scale.Factor()) {
+	t.Logf("%d victims", preempted)
+	if preempted < 500*int(scale.Factor()) {
 		t.Errorf("only %d pods were preempted", preempted)
 	}
 }
@@ -240,7 +242,8 @@ func TestNominated(t *testing.T) {
 		t.Fatal("not woken when its room is free")
 	}
 	now = at
-	if plan = try(); len(plan.Bind) != 1 || plan.Bind[0].Node != "a" {
+	plan = try()
+	if len(plan.Bind) != 1 || plan.Bind[0].Node != "a" {
 		t.Errorf("%+v", plan)
 	}
 }

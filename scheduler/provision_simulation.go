@@ -181,7 +181,8 @@ func (s *State) newNodeOfShape(shape Node, index int) Node {
 	defer s.mu.Unlock()
 	n := shape.clone()
 	for ; ; index++ {
-		if n.Name = fmt.Sprintf("%s-%d", shape.Name, index); s.eng.Node(n.Name) == nil {
+		n.Name = fmt.Sprintf("%s-%d", shape.Name, index)
+		if s.eng.Node(n.Name) == nil {
 			break
 		}
 	}

@@ -73,7 +73,8 @@ func (s *State) missingDomains(shape *Node, pods []PodRef) (missing []spreadDoma
 func (u *scaleUp) withdrawOffers(settled func(spreadDomain) bool) {
 	var open []domainOffer
 	for _, o := range u.offers {
-		if o.domains = slices.DeleteFunc(o.domains, settled); len(o.domains) > 0 {
+		o.domains = slices.DeleteFunc(o.domains, settled)
+		if len(o.domains) > 0 {
 			open = append(open, o)
 		} else {
 			_ = u.fork.DeleteNode(o.node) // never fails

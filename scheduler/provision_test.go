@@ -155,7 +155,8 @@ func TestProvisionOfRandomClusters(t *testing.T) {
 		must(t, err)
 		listed := slices.Clone(plan.Unplaced)
 		for _, a := range plan.Additions {
-			if listed = append(listed, a.Pods...); len(a.Pods) < a.Count {
+			listed = append(listed, a.Pods...)
+			if len(a.Pods) < a.Count {
 				t.Errorf("seed %d: an empty node in %v", seed, a)
 			}
 		}

@@ -167,10 +167,12 @@ func (q *Queue) removePod(e *queuedPod) {
 
 // setWakeup sets e.hasWakeup and returns the old value.
 func (q *Queue) setWakeup(e *queuedPod, wakeup bool) (had bool) {
-	if had = e.hasWakeup; had != wakeup {
+	had = e.hasWakeup
+	if had != wakeup {
 		e.hasWakeup = wakeup
 		id := e.diagnosis.groupKey()
-		if q.wakeups[id] += int(2*engine.BoolToInt(wakeup) - 1); q.wakeups[id] == 0 {
+		q.wakeups[id] += int(2*engine.BoolToInt(wakeup) - 1)
+		if q.wakeups[id] == 0 {
 			delete(q.wakeups, id)
 		}
 	}
@@ -425,7 +427,8 @@ func (q *Queue) leaveSubQueue(e *queuedPod) {
 	case inBackoff:
 		heap.Remove(&q.backoff, e.index)
 	case inFlight:
-		if q.inFlight--; q.inFlight == 0 {
+		q.inFlight--
+		if q.inFlight == 0 {
 			q.inFlightEvents, q.compactedLen = nil, 0
 		}
 	case inUnschedulable:

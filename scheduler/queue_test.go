@@ -327,7 +327,8 @@ func TestNoPodIsStranded(t *testing.T) {
 			}
 		}
 	}
-	if t.Logf("%d placed, %d evicted", placed, evicted); evicted == 0 {
+	t.Logf("%d placed, %d evicted", placed, evicted)
+	if evicted == 0 {
 		t.Error("no pod was preempted")
 	}
 }

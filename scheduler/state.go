@@ -83,7 +83,8 @@ func samePodState(p, o *engine.Pod) bool {
 func exportPod(p *engine.Pod) Pod {
 	v := compiledSpecOf(p.Spec).pod.clone()
 	v.Name, v.Labels, v.Node, v.Terminating, v.Finished = p.Name, maps.Clone(p.Labels.Labels), p.Node, p.Terminating, p.Finished
-	if v.Nominated = p.Nominated; p.Node != "" {
+	v.Nominated = p.Nominated
+	if p.Node != "" {
 		v.Share.Device = p.Device
 	}
 	if p.Started != 0 {
@@ -333,7 +334,8 @@ func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 		if s.claimUsers[key] == nil {
 			s.claimUsers[key] = map[PodRef]struct{}{}
 		}
-		if s.claimUsers[key][podRefOf(p)] = struct{}{}; !add {
+		s.claimUsers[key][podRefOf(p)] = struct{}{}
+		if !add {
 			delete(s.claimUsers[key], podRefOf(p))
 		}
 	}
@@ -348,8 +350,11 @@ func (s *sharedState) indexPod(p *engine.Pod, add bool) {
 	}
 	if add {
 		members[p] = struct{}{}
-	} else if delete(members, p); len(members) == 0 {
-		delete(s.gangMembers, key)
+	} else {
+		delete(members, p)
+		if len(members) == 0 {
+			delete(s.gangMembers, key)
+		}
 	}
 	s.eng.Events.ClusterChanged = true
 }

@@ -175,7 +175,8 @@ func (s *sharedState) internSpec(p *Pod) *engine.Spec {
 	}
 	var staticKey engine.KeyBuilder
 	p.writeStaticKey(&staticKey)
-	if sp.StaticKey = string(staticKey); custom {
+	sp.StaticKey = string(staticKey)
+	if custom {
 		sp.StaticKey = fitKey
 	}
 	s.eng.AddSpec(sp)

@@ -93,7 +93,8 @@ func (r PodRef) MarshalText() ([]byte, error) { return []byte(r.String()), nil }
 
 // UnmarshalText decodes namespace/name.
 func (r *PodRef) UnmarshalText(text []byte) error {
-	if *r = ParseRef(string(text)); r.Name == "" && string(text) != "/" {
+	*r = ParseRef(string(text))
+	if r.Name == "" && string(text) != "/" {
 		return fmt.Errorf("pod %q: want namespace/name", text)
 	}
 	return nil

@@ -156,7 +156,8 @@ func (s *sharedState) exceedsBudgetSince(savepoint int) bool {
 // accountEviction marks a pod as about to be evicted and charges its budgets (delta 1), or reverses that (delta -1). victim
 // means that the pod is preempted.
 func (s *sharedState) accountEviction(p *engine.Pod, delta int32, victim bool) {
-	if p.EvictionPlanned = delta > 0; !p.Terminating {
+	p.EvictionPlanned = delta > 0
+	if !p.Terminating {
 		s.eng.AccountDisruption(p, delta, victim)
 	}
 }

@@ -214,7 +214,8 @@ func (c *validator) checkConstraints(p *Pod) {
 		if h.Port == 0 {
 			c.Add(path+".hostPort", "must be between 1 and 65535")
 		}
-		if h = h.withDefaults(); h.Protocol != clusterparts.TCP && h.Protocol != clusterparts.UDP && h.Protocol != clusterparts.SCTP {
+		h = h.withDefaults()
+		if h.Protocol != clusterparts.TCP && h.Protocol != clusterparts.UDP && h.Protocol != clusterparts.SCTP {
 			c.Addf(path+".protocol", "%q is not TCP, UDP or SCTP", h.Protocol)
 		}
 		if slices.ContainsFunc(p.HostPorts[:i], func(o HostPort) bool { return o.withDefaults() == h }) {

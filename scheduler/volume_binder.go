@@ -97,7 +97,8 @@ func (b *volumeBinder) indexVolumes() {
 
 // assumeBinding reserves the chosen volume for a claim until forgetBinding.
 func (b *volumeBinder) assumeBinding(c VolumeChoice) {
-	if b.assumed[c.Claim] = c; c.Volume != "" {
+	b.assumed[c.Claim] = c
+	if c.Volume != "" {
 		b.assumedClaimOf[c.Volume] = c.Claim
 	}
 }
@@ -132,11 +133,13 @@ func (b *volumeBinder) findMatchingVolume(c *claimInfo, node string, labels clus
 			}
 		}
 	}
-	if search(b.preBound[c.Key]); best != nil {
+	search(b.preBound[c.Key])
+	if best != nil {
 		return best
 	}
 	st := b.available[c.Class]
-	if search(st[nodeLabel{}]); len(st) > 1 {
+	search(st[nodeLabel{}])
+	if len(st) > 1 {
 		for key, value := range labels {
 			search(st[nodeLabel{key, value}])
 		}
@@ -185,7 +188,8 @@ func (b *volumeBinder) resolveClaims(namespace string, claims []string, limit fu
 		default:
 			n.unbound, driver = append(n.unbound, c), b.classes[c.Class].Driver
 		}
-		if a.SinglePod = c != nil && c.SinglePod; driver != "" {
+		a.SinglePod = c != nil && c.SinglePod
+		if driver != "" {
 			a.LimitResource = limit(driver)
 		}
 		if !slices.Contains(claims[:i], name) {

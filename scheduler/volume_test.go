@@ -153,7 +153,8 @@ func TestWakeWhenClaimIsBound(t *testing.T) {
 		t.Errorf("%+v", plan)
 	}
 	version := s.Version()
-	if must(t, s.SetPod(podWithClaims("p", "x"))); s.Version() != version {
+	must(t, s.SetPod(podWithClaims("p", "x")))
+	if s.Version() != version {
 		t.Error("the same pod counts as a change")
 	}
 }

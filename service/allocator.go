@@ -157,7 +157,8 @@ func (x *Allocation) claimNamedValue(path string, c Claim) error {
 	if c == (Claim{}) {
 		return nil
 	}
-	if c.Owner = x.Service.Key(); slices.Contains(x.held, c) || slices.Contains(x.Taken, c) {
+	c.Owner = x.Service.Key()
+	if slices.Contains(x.held, c) || slices.Contains(x.Taken, c) {
 		return nil
 	}
 	if err := x.pools.poolFor(c).takeUnallocated(c); err != nil {
@@ -222,7 +223,8 @@ func (x *Allocation) fillNodePort(path string, port *uint16) (err error) {
 		return nil
 	}
 	c := Claim{Owner: x.Service.Key()}
-	if c.Port, err = x.pools.poolFor(c).takeAnotherPort(c.Owner); err != nil {
+	c.Port, err = x.pools.poolFor(c).takeAnotherPort(c.Owner)
+	if err != nil {
 		return blameField(&x.Service, path, err)
 	}
 	*port, x.Taken = c.Port, append(x.Taken, c)

@@ -41,7 +41,8 @@ func completeSpec(old, s *clusterparts.Service, cluster []clusterparts.Family) e
 // normalizeStored makes the implied fields of a stored service explicit.
 func normalizeStored(s clusterparts.Service) clusterparts.Service {
 	s = cloneService(s)
-	if s.Type = s.EffectiveType(); needsClusterIP(&s) {
+	s.Type = s.EffectiveType()
+	if needsClusterIP(&s) {
 		inferFamilies(&s)
 	}
 	return s

@@ -131,7 +131,8 @@ func TestAllocatorUpdate(t *testing.T) {
 func TestAllocatorKeepsStoredValuesWhenRangesChange(t *testing.T) {
 	old := decodeService(t, "web", "", preferDual+`,"clusterIP":"10.0.0.1"`)
 	x, err := newTestAllocator(t, 2).Update(old, old)
-	if must(t, err); !reflect.DeepEqual(x.Service, old) || len(x.Taken)+len(x.Released) > 0 {
+	must(t, err)
+	if !reflect.DeepEqual(x.Service, old) || len(x.Taken)+len(x.Released) > 0 {
 		t.Errorf("%+v", x)
 	}
 }
@@ -152,7 +153,8 @@ func TestAllocatorRollbackSparesStoredClaims(t *testing.T) {
 	if got := a.ClusterIPs.Snapshot(); !slices.Equal(got, first.Taken) {
 		t.Errorf("the pool has %v, want %v", got, first.Taken)
 	}
-	if deletion.Commit(); len(a.ClusterIPs.Snapshot()) > 0 {
+	deletion.Commit()
+	if len(a.ClusterIPs.Snapshot()) > 0 {
 		t.Error("the deletion freed nothing")
 	}
 	if _, err := (Allocator{}).Create(s); rejectedPath(err) != "ClusterIPs" {
@@ -164,14 +166,16 @@ func TestAllocatorKeepsStoredStatus(t *testing.T) {
 	a, s := newTestAllocator(t, 1), decodeService(t, "web", "", localBalancer)
 	s.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("192.0.2.1")}
 	created, err := a.Create(s)
-	if must(t, err); created.Service.LoadBalancerIPs != nil {
+	must(t, err)
+	if created.Service.LoadBalancerIPs != nil {
 		t.Errorf("a new service has the status %v", created.Service.LoadBalancerIPs)
 	}
 	stored := created.Service
 	stored.LoadBalancerIPs = []netip.Addr{netip.MustParseAddr("203.0.113.5")}
 	for _, s.LoadBalancerIPs = range [][]netip.Addr{s.LoadBalancerIPs, nil} {
 		x, err := a.Update(stored, s)
-		if must(t, err); !slices.Equal(x.Service.LoadBalancerIPs, stored.LoadBalancerIPs) {
+		must(t, err)
+		if !slices.Equal(x.Service.LoadBalancerIPs, stored.LoadBalancerIPs) {
 			t.Errorf("an update with the status %v leaves %v", s.LoadBalancerIPs, x.Service.LoadBalancerIPs)
 		}
 	}

@@ -73,7 +73,8 @@ func (b *bitmap) nextFree(from, to uint64) (uint64, bool) {
 				break
 			}
 		}
-		if level++; level == len(b.levels) {
+		level++
+		if level == len(b.levels) {
 			return 0, false
 		}
 		i = i/64 + 1

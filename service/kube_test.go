@@ -47,7 +47,8 @@ func TestAsKube(t *testing.T) {
 	for k := range kubeWorlds(t, scale.RaceSample(t, oneIn)) {
 		worlds++
 		fail := func(step int, format string, args ...any) {
-			if wrong++; wrong <= 20 {
+			wrong++
+			if wrong <= 20 {
 				t.Errorf("seed %d step %d: "+format, append([]any{k.Seed, step}, args...)...)
 			}
 		}
@@ -121,7 +122,8 @@ func kubeWorlds(t *testing.T, isSampled func(index int) bool) func(func(kubeWorl
 		defer f.Close() //nolint:errcheck // it was read only
 		var in io.Reader = f
 		if name == "" {
-			if in, err = gzip.NewReader(f); err != nil {
+			in, err = gzip.NewReader(f)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -252,7 +254,8 @@ func use(s clusterparts.Service, port string, ipv6 bool, node, zone string) (to 
 		for _, t := range targets {
 			at = append(at, netip.AddrPortFrom(t.Addr, t.Port).String())
 		}
-		if slices.Sort(at); len(at) == 0 {
+		slices.Sort(at)
+		if len(at) == 0 {
 			at = []string{strings.ToLower(none.String())}
 		}
 		to = append(to, strings.Join(at, " "))

@@ -105,10 +105,12 @@ func (p *sharedPool) commitAddrs(s *clusterparts.Service, addrs []netip.Addr) {
 func (p *sharedPool) leaveAddrs(key string, keep []netip.Addr) {
 	for _, a := range p.shared[key] {
 		owner := LoadBalancerOwner(*p.users[a][key])
-		if delete(p.users[a], key); len(p.users[a]) > 0 {
+		delete(p.users[a], key)
+		if len(p.users[a]) > 0 {
 			continue
 		}
-		if delete(p.users, a); !slices.Contains(keep, a) {
+		delete(p.users, a)
+		if !slices.Contains(keep, a) {
 			p.FreeClaim(Claim{Owner: owner, Addr: a})
 		}
 	}

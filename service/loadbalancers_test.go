@@ -167,7 +167,8 @@ func checkRandomAssignments(t *testing.T, rng *rand.Rand) {
 		held := 0
 		for _, p := range b.Pools {
 			for _, c := range p.Snapshot() {
-				if held++; owner[c.Addr] != c.Owner {
+				held++
+				if owner[c.Addr] != c.Owner {
 					t.Fatalf("step %d: %s is held by %s, and %q has it", step, c.Addr, c.Owner, owner[c.Addr])
 				}
 			}

@@ -300,7 +300,8 @@ func (p *Pool) Stats() PoolStats {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s := p.stats
-	if s.Addrs = len(p.addrs); p.prefixBits != 0 {
+	s.Addrs = len(p.addrs)
+	if p.prefixBits != 0 {
 		s.Addrs, s.Prefixes = 0, s.Addrs
 	}
 	if p.ports != nil {

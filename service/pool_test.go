@@ -279,7 +279,8 @@ func TestLargeRanges(t *testing.T) {
 	// thousands of times slower.
 	for range 3 {
 		few, full := timeTake(t, bits, 1), timeTake(t, bits, 95)
-		if t.Logf("/%d: %v for Free and Take at 1 %%, %v at 95 %%", bits, few, full); full < 100*few {
+		t.Logf("/%d: %v for Free and Take at 1 %%, %v at 95 %%", bits, few, full)
+		if full < 100*few {
 			return
 		}
 	}

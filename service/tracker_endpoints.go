@@ -108,7 +108,8 @@ func (p *pod) copyFields(new *clusterparts.Pod) {
 	case (*last).areThoseOf(new):
 		p.names = *last
 	default:
-		if p.names = (&podNames{new.Hostname, new.Subdomain, slices.Clone(new.Ports)}); p.names.isEmpty() {
+		p.names = (&podNames{new.Hostname, new.Subdomain, slices.Clone(new.Ports)})
+		if p.names.isEmpty() {
 			p.names = nil
 		}
 		*last = p.names

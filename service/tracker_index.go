@@ -219,7 +219,8 @@ func (sp *namespace) indexService(v *service) {
 	for _, k := range sortedKeys(v.Selector) {
 		l := sp.internLabel(k, v.Selector[k])
 		l.selectors++
-		if v.selector = append(v.selector, l); v.indexLabel == nil || len(l.services) < len(v.indexLabel.services) {
+		v.selector = append(v.selector, l)
+		if v.indexLabel == nil || len(l.services) < len(v.indexLabel.services) {
 			v.indexLabel = l
 		}
 	}

@@ -47,7 +47,8 @@ func TestTrackerIsSmall(t *testing.T) {
 	before := liveHeapBytes()
 	tr := newLargeTracker(t, services)
 	each := (liveHeapBytes() - before) / uint64(services*25)
-	if t.Logf("%d bytes an endpoint", each); each > 150e6/250000 {
+	t.Logf("%d bytes an endpoint", each)
+	if each > 150e6/250000 {
 		t.Errorf("%d bytes an endpoint, at most 600", each)
 	}
 	if st := tr.Stats(); st.Endpoints != services*25 {

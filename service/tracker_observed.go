@@ -33,7 +33,8 @@ func (t *Tracker) validatePod(p *clusterparts.Pod) error {
 			return nil
 		}
 		own := *p
-		if own.Labels, own.Ports = nil, nil; own.Validate() == nil {
+		own.Labels, own.Ports = nil, nil
+		if own.Validate() == nil {
 			return nil
 		}
 	}

@@ -285,7 +285,8 @@ func TestUnreadFieldsAreReported(t *testing.T) {
 	if s := tr.Stats(); s.Unread != 1 || s.Endpoints != 1 || strings.Count(log.String(), "spec.later") != 1 {
 		t.Errorf("%+v\n%s", s, &log)
 	}
-	if must(t, tr.SetPod(webPod(1))); tr.Stats().Unread != 0 {
+	must(t, tr.SetPod(webPod(1)))
+	if tr.Stats().Unread != 0 {
 		t.Error("the pod still counts as unread")
 	}
 }

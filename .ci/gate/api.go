@@ -85,7 +85,8 @@ func pinAPI(out io.Writer, release string, dirs []string) error {
 		if _, err := os.Stat(file); err == nil {
 			return fmt.Errorf("%s exists, and a release never changes", file)
 		}
-		if files[file], err = encodeExport(current[path].fset, current[path].types); err != nil {
+		files[file], err = encodeExport(current[path].fset, current[path].types)
+		if err != nil {
 			return err
 		}
 	}
@@ -137,7 +138,8 @@ func loadPublicPackages() (map[string]*publicPackage, error) {
 				paths = append(paths, p.ImportPath)
 			}
 		}
-		if all, err = goList(dir, append([]string{"-export", "-deps"}, paths...)...); err != nil {
+		all, err = goList(dir, append([]string{"-export", "-deps"}, paths...)...)
+		if err != nil {
 			return nil, err
 		}
 		exports := map[string]string{}
@@ -147,7 +149,8 @@ func loadPublicPackages() (map[string]*publicPackage, error) {
 		fset, world := token.NewFileSet(), map[string]*types.Package{}
 		compiled := importer.ForCompiler(fset, "gc", func(path string) (io.ReadCloser, error) { return os.Open(exports[path]) })
 		for path := range exports {
-			if world[path], err = compiled.Import(path); err != nil {
+			world[path], err = compiled.Import(path)
+			if err != nil {
 				return nil, err
 			}
 		}

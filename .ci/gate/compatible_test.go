@@ -23,7 +23,8 @@ func compile(t *testing.T, sources ...string) (world, *token.FileSet) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if w[file.Name.Name], err = (&types.Config{Importer: w}).Check(file.Name.Name, fset, []*ast.File{file}, nil); err != nil {
+		w[file.Name.Name], err = (&types.Config{Importer: w}).Check(file.Name.Name, fset, []*ast.File{file}, nil)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -54,8 +54,11 @@ func decodeExport(packed []byte) ([]*types.Package, error) {
 	if !bytes.HasPrefix(data, []byte("PK")) {
 		path, export, _ := bytes.Cut(data, []byte("\n"))
 		exports[string(path)] = export
-	} else if exports, err = unzipModule(data); err != nil {
-		return nil, err
+	} else {
+		exports, err = unzipModule(data)
+		if err != nil {
+			return nil, err
+		}
 	}
 	var packages []*types.Package
 	for path, export := range exports {
@@ -79,7 +82,8 @@ func unzipModule(data []byte) (map[string][]byte, error) {
 	exports := map[string][]byte{}
 	for _, file := range archive.File {
 		if path, ok := strings.CutSuffix(file.Name, ".x"); ok {
-			if exports[path], err = fs.ReadFile(archive, file.Name); err != nil {
+			exports[path], err = fs.ReadFile(archive, file.Name)
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -43,7 +43,8 @@ func Main(works map[string]Work) {
 	f, err := works[os.Args[1]](ctx, os.Args[3:])
 	if err == nil {
 		var text []byte
-		if text, err = json.Marshal(f); err == nil {
+		text, err = json.Marshal(f)
+		if err == nil {
 			err = os.WriteFile(os.Args[2], text, 0o600)
 		}
 	}
@@ -133,7 +134,8 @@ func onCluster(start func(ctx context.Context, dir string) (Cluster, error), pre
 		var c Cluster
 		var from []int // each client's next operation
 		return inTurns(args, func(dir string) (_ func() error, err error) {
-			if c, err = start(ctx, dir); err != nil {
+			c, err = start(ctx, dir)
+			if err != nil {
 				return nil, err
 			}
 			if err := prepare(ctx, c); err != nil {

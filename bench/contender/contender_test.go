@@ -27,7 +27,8 @@ const callLatency = time.Millisecond
 var errStore = errors.New("store")
 
 func (s *store) call() error {
-	if s.calls++; s.failEvery > 0 && s.calls%s.failEvery == 0 {
+	s.calls++
+	if s.failEvery > 0 && s.calls%s.failEvery == 0 {
 		return errStore
 	}
 	return nil

@@ -17,7 +17,8 @@ type flakyNode struct {
 func (l *flakyNode) Leads() bool { return l.puts > 0 }
 
 func (l *flakyNode) Put(context.Context, string, []byte) error {
-	if l.tries++; l.tries%3 != 0 {
+	l.tries++
+	if l.tries%3 != 0 {
 		return errors.New("no leader")
 	}
 	l.puts++

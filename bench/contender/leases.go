@@ -36,7 +36,8 @@ func grantLeases(ctx context.Context, c Leaser, ids []int64) error {
 	for n := range clients {
 		wg.Go(func() {
 			for i := n; i < len(ids) && errs[n] == nil; i += clients {
-				if ids[i], errs[n] = c.Grant(ctx, 10*time.Minute); errs[n] == nil && ids[i] == 0 {
+				ids[i], errs[n] = c.Grant(ctx, 10*time.Minute)
+				if errs[n] == nil && ids[i] == 0 {
 					errs[n] = fmt.Errorf("lease %d has no ID", i)
 				}
 			}

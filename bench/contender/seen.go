@@ -26,7 +26,8 @@ func Seen(share float64, start func(ctx context.Context, dir string) (Seer, erro
 		var c Seer
 		n := 0
 		return inTurns(args, func(dir string) (_ func() error, err error) {
-			if c, err = start(ctx, dir); err != nil {
+			c, err = start(ctx, dir)
+			if err != nil {
 				return nil, err
 			}
 			seen, err = c.See(ctx)

@@ -106,10 +106,12 @@ func OfState(start func(ctx context.Context, dir string) (Big, error)) Work {
 		if err := f.State.measureMemory(); err != nil {
 			return f, err
 		}
-		if f.State.Pages, err = measureRanges(ctx, c, 1000, false); err != nil {
+		f.State.Pages, err = measureRanges(ctx, c, 1000, false)
+		if err != nil {
 			return f, err
 		}
-		if f.State.Ranges, err = measureRanges(ctx, c, 100, true); err != nil {
+		f.State.Ranges, err = measureRanges(ctx, c, 100, true)
+		if err != nil {
 			return f, err
 		}
 		if err := f.State.measureSnapshot(ctx, c, args[0]); err != nil {

@@ -65,7 +65,8 @@ func watchWorkload(start func(ctx context.Context, dir string) (Watched, error),
 		defer stop()
 		w := &watchers{ctx: ctx, key: key, began: time.Now()}
 		return inTurns(args, func(dir string) (_ func() error, err error) {
-			if w.c, err = start(ctx, dir); err != nil {
+			w.c, err = start(ctx, dir)
+			if err != nil {
 				return nil, err
 			}
 			return func() error { stop(); return w.c.Close() }, nil

@@ -26,7 +26,8 @@ func (s *watchable) Put(ctx context.Context, key string, value []byte) error {
 	for prefix, all := range s.saw {
 		for _, saw := range all {
 			if strings.HasPrefix(key, prefix) {
-				if s.lost--; s.lost != 0 {
+				s.lost--
+				if s.lost != 0 {
 					saw(value)
 				}
 			}

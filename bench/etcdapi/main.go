@@ -51,7 +51,8 @@ func startOurs(ctx context.Context, dir string) (addrs []string, stop func() err
 		if err := errors.Join(err, store.WaitReady(ctx)); err != nil {
 			return nil, nil, errors.Join(err, stop())
 		}
-		if addrs = append(addrs, server.Addr().String()); store.Stats().Leading {
+		addrs = append(addrs, server.Addr().String())
+		if store.Stats().Leading {
 			addrs[0], addrs[i] = addrs[i], addrs[0]
 		}
 	}

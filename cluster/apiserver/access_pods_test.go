@@ -109,7 +109,8 @@ func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 			l.check(err)
 			fmt.Fprintf(c, `{"pod":"shop/p","placement":%d}`, r.Status.Placement)
 			answer, _ := io.ReadAll(c)
-			if c.Close(); bytes.Contains(answer, []byte(`"tokens"`)) != isOwn {
+			c.Close()
+			if bytes.Contains(answer, []byte(`"tokens"`)) != isOwn {
 				t.Errorf("%s gets %s", worker, answer)
 			}
 			if _, err := l.Node(worker).KV.Get(t.Context(), pki.StoreKey); !errors.Is(err, raftstore.ErrDenied) {
@@ -124,7 +125,8 @@ func TestAccessOfAWorkerIsOnlyForItsPods(t *testing.T) {
 		l.check(os.RemoveAll(r.VolumeDir(podtoken.Volume))) // as a reboot does
 		_, err = l.Start("w1")
 		l.check(err)
-		if r = next(); r.read(podtoken.Volume, "namespace") != "shop" || r.read(podtoken.Volume, "token") != "" || r.Env["KUBERNETES_SERVICE_PORT"] != "443" {
+		r = next()
+		if r.read(podtoken.Volume, "namespace") != "shop" || r.read(podtoken.Volume, "token") != "" || r.Env["KUBERNETES_SERVICE_PORT"] != "443" {
 			t.Errorf("after a reboot it runs as %+v", r.Pod)
 		}
 		l.Heal()

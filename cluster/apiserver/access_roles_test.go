@@ -30,7 +30,8 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 		tried := 0
 		try := func(path, openTo string) {
 			for _, method := range []string{"GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"} {
-				if c.As().Refused(401, "Unauthorized", method, path, ""); method != openTo {
+				c.As().Refused(401, "Unauthorized", method, path, "")
+				if method != openTo {
 					c.As("neighbour").Refused(403, `User "neighbour" cannot`, method, path, "")
 				}
 			}
@@ -52,7 +53,8 @@ func TestAccessToEachRouteNeedsARole(t *testing.T) {
 				} else if strings.HasPrefix(plural, "selfsubject") {
 					openTo = "POST"
 				}
-				if try(base+scope+plural+"/x/"+sub, openTo); sub == "" {
+				try(base+scope+plural+"/x/"+sub, openTo)
+				if sub == "" {
 					try(base+scope+plural, openTo)
 					c.As("neighbour").Refused(403, "cannot watch", "GET", base+"/watch/"+plural, "")
 				}

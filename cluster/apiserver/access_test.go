@@ -57,7 +57,8 @@ func inAccessLab(t *testing.T, local cluster.LocalConfig, test func(*testing.T, 
 }
 
 func (l accessLab) check(err error) {
-	if l.T.Helper(); err != nil {
+	l.T.Helper()
+	if err != nil {
 		l.T.Fatal(err)
 	}
 }
@@ -65,7 +66,8 @@ func (l accessLab) check(err error) {
 // connect verifies the server unless ca is nil.
 func (l accessLab) connect(server int, ca, cert, key []byte) *servertest.Client {
 	config := &tls.Config{RootCAs: x509.NewCertPool(), InsecureSkipVerify: ca == nil}
-	if config.RootCAs.AppendCertsFromPEM(ca); cert != nil {
+	config.RootCAs.AppendCertsFromPEM(ca)
+	if cert != nil {
 		pair, err := tls.X509KeyPair(cert, key)
 		l.check(err)
 		config.Certificates = []tls.Certificate{pair}
@@ -80,7 +82,8 @@ func (l accessLab) logIn(u apiserver.User, ttl time.Duration) []*servertest.Clie
 	text, err := l.Server.Kubeconfig(l.T.Context(), u, ttl)
 	token, tokenErr := l.Server.Token(l.T.Context(), u, ttl)
 	config, readErr := clientcmd.RESTConfigFromKubeConfig(text)
-	if l.check(cmp.Or(err, tokenErr, readErr)); config.Host != "https://"+l.Server.Addr().String() {
+	l.check(cmp.Or(err, tokenErr, readErr))
+	if config.Host != "https://"+l.Server.Addr().String() {
 		l.T.Errorf("the kubeconfig names %s", config.Host)
 	}
 	last := len(l.Clients) - 1
@@ -310,7 +313,8 @@ func BenchmarkAccess(b *testing.B) {
 	r.Header.Set("Authorization", "Bearer "+c.Do("POST", accessAccounts+"/default/token", "{}").At("status.token"))
 	for b.Loop() {
 		w := httptest.NewRecorder()
-		if c.Server.Handler().ServeHTTP(w, r); w.Code != 404 {
+		c.Server.Handler().ServeHTTP(w, r)
+		if w.Code != 404 {
 			b.Fatal(w.Body)
 		}
 	}

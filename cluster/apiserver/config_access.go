@@ -27,7 +27,8 @@ type Limits struct {
 
 func (cfg *Config) checkAccess(errs *validation.FieldErrors) {
 	check := func(name string, limit *int, byDefault int) {
-		if *limit = cmp.Or(*limit, byDefault); *limit < -1 || *limit > 1_000_000 {
+		*limit = cmp.Or(*limit, byDefault)
+		if *limit < -1 || *limit > 1_000_000 {
 			errs.Addf("Limits."+name, "is %d; must be 1 to 1000000, or -1", *limit)
 		}
 	}

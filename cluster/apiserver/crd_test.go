@@ -200,7 +200,8 @@ func TestCustomResourceIsConvertedByWebhook(t *testing.T) {
 			review.Response = &apiextensionsv1.ConversionResponse{UID: review.Request.UID, Result: metav1.Status{Status: metav1.StatusSuccess}}
 			for _, raw := range review.Request.Objects {
 				o, _ := kube.Decode([]byte(strings.NewReplacer(`"size"`, `"count"`, `"count"`, `"size"`).Replace(string(raw.Raw))))
-				if o.SetAPIVersion(review.Request.DesiredAPIVersion); renames.Load() {
+				o.SetAPIVersion(review.Request.DesiredAPIVersion)
+				if renames.Load() {
 					o.SetName("other")
 				}
 				o.SetFinalizers([]string{"shop.example/smuggled"})

@@ -93,7 +93,8 @@ func TestCloseDoesNotWaitForStalledClients(t *testing.T) {
 		defer stallGizmoWatch(c).Close()
 		defer c.Send("GET", gizmosV1, "").Body.Close()
 		began := time.Now()
-		if c.Server.Close(); time.Since(began) > 5*time.Second {
+		c.Server.Close()
+		if time.Since(began) > 5*time.Second {
 			t.Errorf("Close takes %v", time.Since(began))
 		}
 	})

@@ -28,7 +28,8 @@ func (w *wiring) openListener() (err error) {
 	if w.cfg.Listen == "" {
 		return nil
 	}
-	if w.listener, err = w.cfg.Network.Listen(w.life, "tcp", w.cfg.Listen); err != nil {
+	w.listener, err = w.cfg.Network.Listen(w.life, "tcp", w.cfg.Listen)
+	if err != nil {
 		return fmt.Errorf("apiserver: %w", err)
 	}
 	w.closers = append(w.closers, func() { w.listener.Close() })
@@ -67,7 +68,8 @@ func (w *wiring) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 	if r.TLS == nil {
 		err = apierrors.NewBadRequest("the API is served only with TLS")
 	}
-	if w.requests.all.Add(1); err == nil {
+	w.requests.all.Add(1)
+	if err == nil {
 		err = retry.CatchPanic(func() error { return w.serveRequest(out, r, q) })
 	}
 	if err == nil {

@@ -60,7 +60,8 @@ func TestConnectionsOfStrangersAreBounded(t *testing.T) {
 				go func() { _, _ = io.Copy(io.Discard, conn); closed.Add(1) }()
 				synctest.Wait()
 			}
-			if time.Sleep(time.Second); closed.Load() != 600-512 {
+			time.Sleep(time.Second)
+			if closed.Load() != 600-512 {
 				t.Errorf("%d connections were closed", closed.Load())
 			}
 			var wg sync.WaitGroup

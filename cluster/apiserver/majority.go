@@ -16,11 +16,15 @@ func (w *wiring) followMajority(ctx context.Context) error {
 	const looks = 4
 	for missed := 0; retry.Sleep(ctx, w.node.Config().Failover/looks); {
 		if s := w.node.Store.Stats(); s.Leader != "" || s.DiskFull { // that is the only voter
-			if missed = 0; w.inTouch.Load().ctx.Err() != nil {
+			missed = 0
+			if w.inTouch.Load().ctx.Err() != nil {
 				w.inTouch.Store(newPeriod())
 			}
-		} else if missed++; missed >= looks {
-			w.inTouch.Load().end()
+		} else {
+			missed++
+			if missed >= looks {
+				w.inTouch.Load().end()
+			}
 		}
 	}
 	return nil

@@ -126,7 +126,8 @@ func newHoppingInformer(t *testing.T, c *servertest.Cluster, kind schema.GroupVe
 			return nil, errors.New("the watch should have sent the first events")
 		},
 		WatchFuncWithContext: func(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
-			if opts.LabelSelector = selector; opts.SendInitialEvents != nil {
+			opts.LabelSelector = selector
+			if opts.SendInitialEvents != nil {
 				i.lists.Add(1)
 			}
 			w, err := i.servers[random.IntN(3)].Watch(ctx, opts)
@@ -152,8 +153,11 @@ func cutWatch(ctx context.Context, w watch.Interface, isListing bool, left int) 
 			}
 			if isListing {
 				isListing = ev.Type != watch.Bookmark
-			} else if left--; left == 0 {
-				return
+			} else {
+				left--
+				if left == 0 {
+					return
+				}
 			}
 		}
 	}()

@@ -168,7 +168,8 @@ func TestPodEvictionsOnAllServersKeepTheBudget(t *testing.T) {
 			})
 		}
 		wg.Wait()
-		if slices.Sort(codes); !slices.Equal(codes, []int{201, 429, 429}) {
+		slices.Sort(codes)
+		if !slices.Equal(codes, []int{201, 429, 429}) {
 			t.Errorf("the answers are %v", codes)
 		}
 		c.Await(podsAt, "items.#", "2")

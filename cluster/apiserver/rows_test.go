@@ -78,7 +78,8 @@ func TestAppliedRowsShowAndCanBeChanged(t *testing.T) {
 			}
 			time.Sleep(100 * time.Millisecond)
 			first := c.Get(all + "/x")
-			if rowsWant(t, first, k.path, k.want); first.At("metadata.creationTimestamp") == "<nil>" {
+			rowsWant(t, first, k.path, k.want)
+			if first.At("metadata.creationTimestamp") == "<nil>" {
 				t.Errorf("no creation time: %s", first.Body)
 			}
 			rowsWant(t, c.Do("PUT", all+"/x", first.Body), "metadata.resourceVersion", first.GetResourceVersion())

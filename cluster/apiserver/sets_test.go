@@ -95,7 +95,8 @@ func undoRollout(c *servertest.Cluster, revision string) appsv1.ReplicaSet {
 func TestADeploymentRollsOutStallsAndGoesBack(t *testing.T) {
 	runSets(t, func(t *testing.T, c *servertest.Cluster, _ *cluster.Node) {
 		made := c.Do("POST", setsApps+"deployments", setManifest("apps/v1", "Deployment", "replicas: 2, progressDeadlineSeconds: 20, "+setsSelected))
-		if expectOfSet(t, made, "metadata.generation=1 status.observedGeneration=<nil>"); made.Header.Get("Warning") != "" {
+		expectOfSet(t, made, "metadata.generation=1 status.observedGeneration=<nil>")
+		if made.Header.Get("Warning") != "" {
 			t.Error(made.Header.Values("Warning"))
 		}
 		expectOfSet(t, settledSet(c, setsWeb), "status.availableReplicas=2 status.conditions.0.status=True status.conditions.1.reason=NewReplicaSetAvailable")
@@ -262,7 +263,8 @@ func TestJobsEndAsTheirPoliciesSay(t *testing.T) {
 			{"completions: 9, backoffLimitPerIndex: 0, successPolicy: {rules: [{succeededIndexes: 1-8, succeededCount: 2}]}", "Complete", "SuccessPolicy", "status.completedIndexes=0,2,4"},
 		} {
 			made := c.Do("POST", setsBatch+"jobs", setManifest("batch/v1", "Job", "completionMode: Indexed, "+job.spec+", "+setsJob))
-			if expectOfSet(t, made, "spec.template.metadata.labels.controller-uid="+made.At("metadata.uid")); made.Header.Get("Warning") != "" {
+			expectOfSet(t, made, "spec.template.metadata.labels.controller-uid="+made.At("metadata.uid"))
+			if made.Header.Get("Warning") != "" {
 				t.Error(made.Header.Values("Warning"))
 			}
 			expectOfSet(t, c.Await(setsBatch+"jobs/web", "status.conditions.1.type", job.end), job.status+" status.conditions.1.reason="+job.reason)

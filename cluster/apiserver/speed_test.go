@@ -31,7 +31,8 @@ func BenchmarkCreate(b *testing.B) {
 				for pb.Next() {
 					r, w := httptest.NewRequest("POST", "https://api"+coreNS+plural, strings.NewReader(fmt.Sprintf(body, count.Add(1)))), httptest.NewRecorder()
 					r.Header = c.Header.Clone()
-					if c.Server.Handler().ServeHTTP(w, r); w.Code != http.StatusCreated {
+					c.Server.Handler().ServeHTTP(w, r)
+					if w.Code != http.StatusCreated {
 						b.Error(w.Body)
 					}
 				}

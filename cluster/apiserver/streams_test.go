@@ -214,7 +214,8 @@ func TestStreamsEndWithTheirClientOrServer(t *testing.T) {
 		}
 		expect := func(streams int, commands int32) {
 			t.Helper()
-			if time.Sleep(5 * time.Second); c.Server.Stats().Streams != streams || pod.waiting.Load() != commands {
+			time.Sleep(5 * time.Second)
+			if c.Server.Stats().Streams != streams || pod.waiting.Load() != commands {
 				t.Errorf("%d streams and %d commands", c.Server.Stats().Streams, pod.waiting.Load())
 			}
 		}

@@ -46,7 +46,8 @@ func TestConcurrentPatchesAllCount(t *testing.T) {
 		for i := range 12 {
 			wg.Go(func() { c.Clients[i%3].Try("MERGE", coreNS+"configmaps/a", fmt.Sprintf(`{data: {k%d: v}}`, i)) })
 		}
-		if wg.Wait(); len(kube.Field[map[string]any](c.Get(coreNS+"configmaps/a").Object, "data")) != 12 {
+		wg.Wait()
+		if len(kube.Field[map[string]any](c.Get(coreNS+"configmaps/a").Object, "data")) != 12 {
 			t.Error(c.Get(coreNS + "configmaps/a").Body)
 		}
 	})
@@ -177,7 +178,8 @@ func TestStalledWatchHoldsUpNobody(t *testing.T) {
 		if events := c.Watch(path + "&resourceVersion=" + from); len(events) < 10 || time.Since(began) > 2*time.Second || c.Server.Stats().Streams != 1 {
 			t.Errorf("another watch has got %d events after %v; %+v", len(events), time.Since(began), c.Server.Stats())
 		}
-		if time.Sleep(2 * time.Minute); c.Server.Stats().Streams != 0 {
+		time.Sleep(2 * time.Minute)
+		if c.Server.Stats().Streams != 0 {
 			t.Error("the watch that nobody reads is still open")
 		}
 	})
@@ -195,7 +197,8 @@ func TestServerWithoutMajorityServesOnlyWhatMayBeStale(t *testing.T) {
 		c.Heal()
 		c.Refused(404, "not found", "GET", leasesNS+"/a", "")
 		c.Node("n1").Close()
-		if <-c.Server.Done(); !errors.Is(c.Server.Err(), clusterparts.ErrClosed) {
+		<-c.Server.Done()
+		if !errors.Is(c.Server.Err(), clusterparts.ErrClosed) {
 			t.Error(c.Server.Err())
 		}
 	})

@@ -82,7 +82,8 @@ func (w *wiring) ensureAuthority(ctx context.Context) error {
 	for {
 		brief, cancel := context.WithTimeout(ctx, w.node.Config().Failover/4)
 		err := w.node.WaitReady(brief)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return w.issuer.Ensure(ctx)
 		} else if !errors.Is(err, context.DeadlineExceeded) {
 			return err

@@ -136,7 +136,8 @@ func (w *wiring) prepareCluster() {
 			} else if i >= len(w.preparations) && kube.StatusOf(err).Code == http.StatusInsufficientStorage {
 				markReady() // for the deletions that make room
 			}
-			if w.logFailure("start", err); !retry.Sleep(w.life, pause.Next()) {
+			w.logFailure("start", err)
+			if !retry.Sleep(w.life, pause.Next()) {
 				return
 			}
 		}

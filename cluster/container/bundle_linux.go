@@ -139,7 +139,8 @@ func (c *containerRun) addProgram(ctx context.Context, b *bundle, img image.Imag
 		maps.DeleteFunc(where, func(name, _ string) bool { return strings.HasPrefix(name, "VOLUME_") }) // paths of the machine
 		maps.Copy(b.baseEnv, where)
 	}
-	if b.env, err = c.pod.Environ(b.baseEnv); err != nil {
+	b.env, err = c.pod.Environ(b.baseEnv)
+	if err != nil {
 		return err
 	}
 	args, err := b.env.Expand(slices.Concat(c.pod.Command, c.pod.Args))
@@ -177,7 +178,8 @@ func signalNumber(name string) string {
 			}
 		}
 	}
-	if number = cmp.Or(number, int(unix.SignalNum("SIG"+name))); number < 1 || number > last {
+	number = cmp.Or(number, int(unix.SignalNum("SIG"+name)))
+	if number < 1 || number > last {
 		return ""
 	}
 	return strconv.Itoa(number)

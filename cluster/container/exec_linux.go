@@ -56,7 +56,8 @@ func diskUsage(dir string) (bytes int64) {
 		if err == nil { // files come and go
 			if info, err := entry.Info(); err == nil {
 				stat := info.Sys().(*syscall.Stat_t)
-				if bytes += stat.Blocks * 512; !entry.IsDir() && stat.Nlink > 1 {
+				bytes += stat.Blocks * 512
+				if !entry.IsDir() && stat.Nlink > 1 {
 					bytes -= stat.Blocks * 512 * int64(stat.Nlink-1) / int64(stat.Nlink)
 				}
 			}
@@ -127,10 +128,12 @@ func (t *target) writeProcess(p specs.Process, e runner.Exec, env runner.Environ
 	if len(e.Command) == 0 {
 		return "", errors.New("container: the command is empty")
 	}
-	if p.Args, err = env.Expand(e.Command); err != nil {
+	p.Args, err = env.Expand(e.Command)
+	if err != nil {
 		return "", err
 	}
-	if p.Terminal = e.TTY; e.TTY && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
+	p.Terminal = e.TTY
+	if e.TTY && !slices.ContainsFunc(p.Env, func(entry string) bool { return strings.HasPrefix(entry, "TERM=") }) {
 		p.Env = append(p.Env, "TERM=xterm")
 	}
 	data, _ := json.Marshal(p) // it was JSON
@@ -175,7 +178,8 @@ func (t *target) connect(ctx context.Context, e runner.Exec, own bool, dial func
 		return keeper.Exit{}, p.err
 	}
 	call, err := dial(stdin, stdout, stderr)
-	if p.closeTheirs(); err != nil {
+	p.closeTheirs()
+	if err != nil {
 		return keeper.Exit{}, err
 	}
 	defer call.Close()

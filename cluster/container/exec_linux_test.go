@@ -120,7 +120,8 @@ func TestExecEndsWithItsProcess(t *testing.T) {
 
 		s = m.begin("a", cluster.ExecOptions{Command: []string{"sleep", "3605"}})
 		m.awaitProcess("sleep 3605")
-		if m.remove("a"); <-s.done == nil {
+		m.remove("a")
+		if <-s.done == nil {
 			m.Error("a command has succeeded although its container has ended")
 		}
 	})
@@ -171,7 +172,8 @@ func TestAttach(t *testing.T) {
 			sizes <- workload.TerminalSize{Width: 101, Height: 33}
 			second := m.begin(name, cluster.ExecOptions{TTY: tty, Resize: sizes})
 			second.say("two")
-			if second.expect("[two]"); tty {
+			second.expect("[two]")
+			if tty {
 				m.exec(name, `until [ "$(stty -F /dev/pts/0 size)" = "33 101" ]; do sleep 0.02; done`)
 			}
 			second.say("end")

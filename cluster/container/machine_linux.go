@@ -56,7 +56,8 @@ func openMachine(life context.Context, cfg Config) (machine, *image.Store, error
 	cfg.RuntimeClasses = maps.Clone(cfg.RuntimeClasses)
 	m := &linuxMachine{cfg: cfg, life: life, dir: keeper.Dir(lock.Name()), lock: lock, cgroup: chooseCgroup(cfg), pods: map[string]*podUse{}}
 	err = os.MkdirAll(m.dir.Pods(), 0o700)
-	if m.ownsImages = cfg.Images == nil; m.ownsImages && err == nil {
+	m.ownsImages = cfg.Images == nil
+	if m.ownsImages && err == nil {
 		m.cfg.Images, err = image.Open(image.Config{Dir: filepath.Join(lock.Name(), "images"), Logger: cfg.Logger})
 	}
 	if err != nil {

@@ -62,12 +62,14 @@ func runNode() {
 		Name: "n1", Dir: s.Dir + "/node", Listen: s.Listen, Run: cluster.Processes{}.Run, PodNetwork: cluster.PodNetwork{Mode: s.Mode}, Waive: s.Waive,
 		Failover: 5 * time.Minute, Logger: log,
 		Tune: func(p *cluster.Parts) {
-			if p.Pressure, p.Forward = nil, nil; s.LogFileSize > 0 {
+			p.Pressure, p.Forward = nil, nil
+			if s.LogFileSize > 0 {
 				p.LogFileSize, p.LogFiles = s.LogFileSize, 100
 			}
 		},
 	}
-	if s.Runtime.Logger = log; !s.WithoutAddon {
+	s.Runtime.Logger = log
+	if !s.WithoutAddon {
 		rt := must(container.Open(s.Runtime))
 		defer func() { check(rt.Close()) }()
 		cfg.Addons = []cluster.Addon{rt.Addon()}
@@ -165,7 +167,8 @@ func (m *machine) start() {
 	cmd.Stdout, cmd.Stderr, cmd.SysProcAttr.Credential = log, log, m.user
 	check(cmd.Start())
 	go func() { cmd.Wait(); close(ended) }()
-	if m.process, m.ended = cmd, ended; m.Client != nil {
+	m.process, m.ended = cmd, ended
+	if m.Client != nil {
 		m.Close()
 	}
 	m.await("the node's port", func() bool { return hasListener(m.Listen) || m.hasEnded() })
@@ -185,7 +188,8 @@ func (m *machine) hasEnded() bool {
 func (m *machine) stop(signal unix.Signal) {
 	m.Helper()
 	m.process.Process.Signal(signal)
-	if m.await("the end of the node's program", m.hasEnded); signal == unix.SIGTERM && !m.process.ProcessState.Success() {
+	m.await("the end of the node's program", m.hasEnded)
+	if signal == unix.SIGTERM && !m.process.ProcessState.Success() {
 		m.Error("the node's program has ended with", m.process.ProcessState)
 	}
 }
@@ -241,7 +245,8 @@ func (m *machine) ctx() context.Context {
 }
 
 func (m *machine) ok(_ any, err error) {
-	if m.Helper(); err != nil {
+	m.Helper()
+	if err != nil {
 		m.Fatal(err)
 	}
 }
@@ -295,7 +300,8 @@ func (m *machine) awaitPod(name string, holds func(workload.PodStatus) bool) (s 
 	m.Helper()
 	m.awaitNil(func() error {
 		row, err := m.Pods.Get(m.ctx(), "default/"+name)
-		if s = row.Value.Status; err != nil || holds(s) {
+		s = row.Value.Status
+		if err != nil || holds(s) {
 			return err
 		}
 		err = fmt.Errorf("pod %s has the status %s", name, must(json.Marshal(s)))
@@ -363,7 +369,8 @@ func (m *machine) execIn(name, container, script string) string {
 }
 
 func (m *machine) equal(what string, got, want any) {
-	if m.Helper(); got != want {
+	m.Helper()
+	if got != want {
 		m.Errorf("%s is %#v; want %#v", what, got, want)
 	}
 }

@@ -48,7 +48,8 @@ func TestMain(m *testing.M) {
 	switch os.Getenv(roleEnv) {
 	case "":
 		cmd := isolated(os.Args[1:]...)
-		if isolationError = cmd.Start(); isolationError == nil {
+		isolationError = cmd.Start()
+		if isolationError == nil {
 			cmd.Wait()
 			os.Exit(cmd.ProcessState.ExitCode())
 		}

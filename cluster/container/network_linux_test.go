@@ -71,7 +71,8 @@ func TestHostNetwork(t *testing.T) {
 	for _, mode := range []cluster.NetworkMode{cluster.Loopback, cluster.SharedAddress, cluster.Namespaces} {
 		t.Run(string(mode), func(t *testing.T) {
 			m := newMachine(t, "crun")
-			if m.Mode = mode; mode == cluster.Namespaces {
+			m.Mode = mode
+			if mode == cluster.Namespaces {
 				m.useNamespaces()
 				need(t, "ip")
 				m.ok(nil, exec.Command("ip", "address", "replace", "192.0.2.1/32", "dev", "lo").Run()) // pods cannot reach 127.0.0.1

@@ -83,7 +83,8 @@ func (c *containerRun) startPause(ctx context.Context, ref keeper.Ref, program s
 	if ids := userns.Current(); ids.HasUser(65535) && ids.HasGroup(65535) {
 		b.spec.Process.User = specs.User{UID: 65535, GID: 65535}
 	}
-	if b.spec.Linux.Seccomp, err = seccomp.GetDefaultProfile(&b.spec); err == nil {
+	b.spec.Linux.Seccomp, err = seccomp.GetDefaultProfile(&b.spec)
+	if err == nil {
 		err = c.keeper.Remove(ctx, ref)
 	}
 	if err == nil {

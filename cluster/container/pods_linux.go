@@ -51,7 +51,8 @@ type podUse struct {
 func (m *linuxMachine) usePod(id string) (use *podUse, alone bool, done func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if use = m.pods[id]; use == nil {
+	use = m.pods[id]
+	if use == nil {
 		use = &podUse{turn: make(chan struct{}, 1)}
 		m.pods[id] = use
 	}
@@ -59,7 +60,8 @@ func (m *linuxMachine) usePod(id string) (use *podUse, alone bool, done func()) 
 	return use, use.calls == 1, func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		if use.calls--; use.calls == 0 {
+		use.calls--
+		if use.calls == 0 {
 			delete(m.pods, id)
 		}
 	}

@@ -119,7 +119,8 @@ func TestReusedPIDIsLeftAlone(t *testing.T) {
 		defer stranger.Wait()
 		defer stranger.Process.Kill()
 		for _, file := range m.glob("pods/*/*/process.json") {
-			if changeJSON(file, "pid", stranger.Process.Pid); filepath.Dir(file) != first {
+			changeJSON(file, "pid", stranger.Process.Pid)
+			if filepath.Dir(file) != first {
 				changeJSON(file, "start", strings.Fields(string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", stranger.Process.Pid)))))[21])
 				changeJSON(filepath.Dir(file)+"/plan.json", "boot", "an earlier one")
 			}

@@ -73,7 +73,8 @@ func (m *linuxMachine) reach(step string) {
 // its node has a lease, and its exit status must survive that.
 func (c *containerRun) resume(ctx context.Context) (err error) {
 	var found bool
-	if c.record, found, err = readRecord(c.pod.StateDir); err != nil {
+	c.record, found, err = readRecord(c.pod.StateDir)
+	if err != nil {
 		return waiting(fmt.Errorf("container: %w", err))
 	} else if !found {
 		return errAgain
@@ -131,7 +132,8 @@ func (c *containerRun) start(ctx context.Context) error {
 		if !o.NotStarted || o.stopped || c.hasExpired() {
 			return result
 		}
-		if c.failedStarts.Add(1); !o.ByRuntime {
+		c.failedStarts.Add(1)
+		if !o.ByRuntime {
 			return waiting(errors.New(o.Error))
 		}
 		refusals = append(refusals, b.env.Hide(o.Error))
@@ -146,7 +148,8 @@ func (c *containerRun) hasExpired() bool {
 // conclude removes a run that is over, and returns the runner's result.
 func (c *containerRun) conclude(o outcome) error {
 	c.reach("ended")
-	if c.record.Over = true; o.Exit != nil && !o.stopped && !o.Exit.Expired {
+	c.record.Over = true
+	if o.Exit != nil && !o.stopped && !o.Exit.Expired {
 		c.record.Exit = o.Exit
 	}
 	if o.seen {
@@ -197,12 +200,14 @@ func (c *containerRun) callKeeper(start bool) (*keeper.Call, error) {
 	if agent, fromNode := c.pod.Agent.(interface{ LogRotation() podlog.Rotation }); fromNode {
 		log.Rotation = agent.LogRotation()
 	}
-	if c.renew(); !start {
+	c.renew()
+	if !start {
 		return c.keeper.Watch(c.life, c.record.Ref, c.deadline, log)
 	}
 	var netNS *os.File
 	if hasOwnNetwork(c.pod) {
-		if netNS, err = os.Open(c.pod.NetNS); err != nil {
+		netNS, err = os.Open(c.pod.NetNS)
+		if err != nil {
 			return nil, err
 		}
 		defer netNS.Close()
@@ -224,7 +229,8 @@ func (c *containerRun) supervise(ctx context.Context, start bool) (o outcome, er
 		if err == nil {
 			c.reach("called")
 			err = c.follow(ctx, call, &o, func() { c.announce(session, start) })
-			if call.Close(); !errors.Is(err, keeper.ErrGone) {
+			call.Close()
+			if !errors.Is(err, keeper.ErrGone) {
 				o.ByRuntime = o.ByRuntime && deaths == 0
 				return o, err
 			}

@@ -86,7 +86,8 @@ func Open(cfg Config) (*Runtime, error) {
 	rt := new(Runtime)
 	rt.life, rt.end = context.WithCancelCause(context.Background())
 	var err error
-	if rt.machine, rt.images, err = openMachine(rt.life, cfg); err != nil {
+	rt.machine, rt.images, err = openMachine(rt.life, cfg)
+	if err != nil {
 		rt.end(err)
 		return nil, fmt.Errorf("container: %w", err)
 	}
@@ -156,7 +157,8 @@ func (rt *Runtime) whileOpen(call func() error) error {
 		rt.calls.Add(1)
 		defer rt.calls.Done()
 	}
-	if rt.mu.Unlock(); err != nil {
+	rt.mu.Unlock()
+	if err != nil {
 		return err
 	}
 	return call()

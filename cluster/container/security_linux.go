@@ -33,7 +33,8 @@ func (c *containerRun) declareGuards(nonRoot bool) error {
 	}
 	obstacles := map[string]string{}
 	judge := func(guard string, holds bool, otherwise string) {
-		if obstacles[guard] = otherwise; holds {
+		obstacles[guard] = otherwise
+		if holds {
 			guards = append(guards, guard)
 		}
 	}

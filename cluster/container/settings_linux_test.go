@@ -60,7 +60,8 @@ func TestSettingsOfImages(t *testing.T) {
 		}
 		m.start()
 		for name, c := range cases {
-			if c.pod.Image = "test.invalid/" + name + ":1"; !c.skip {
+			c.pod.Image = "test.invalid/" + name + ":1"
+			if !c.skip {
 				m.put(name, c.script, c.pod)
 			}
 		}

@@ -43,7 +43,8 @@ func (c *containerRun) findUser(img image.Image) (u specs.User, home string, err
 		found.Gid = *s.Group
 	} else if err == nil && group != "" {
 		var with *user.ExecUser
-		if with, err = lookUp(name + ":" + group); err == nil {
+		with, err = lookUp(name + ":" + group)
+		if err == nil {
 			found.Gid = with.Gid
 		}
 	}
@@ -94,7 +95,8 @@ func (c *containerRun) readAccounts(img image.Image) (passwd, groups []byte, err
 			return err
 		}
 		defer root.Close()
-		if passwd, err = readInRoot(root, "/etc/passwd"); err == nil {
+		passwd, err = readInRoot(root, "/etc/passwd")
+		if err == nil {
 			groups, err = readInRoot(root, "/etc/group")
 		}
 		return err

@@ -36,7 +36,8 @@ var userTests = flag.String("user-tests", "PodsOnANode/crun|Namespaces|NewUserNa
 
 // TestOrdinaryUser runs other tests again without root.
 func TestOrdinaryUser(t *testing.T) {
-	if need(t, "crun", "runc", "busybox"); userns.Current().Nested {
+	need(t, "crun", "runc", "busybox")
+	if userns.Current().Nested {
 		t.Skip("all tests run as an ordinary user")
 	} else if scale.ForRace(false, true) {
 		t.Skip("it repeats what root has run under the race detector")
@@ -84,7 +85,8 @@ func TestNodeInANewUserNamespaceFindsItsContainers(t *testing.T) {
 		}
 		before := owner()
 		m.stop(unix.SIGTERM)
-		if m.start(); owner() == before {
+		m.start()
+		if owner() == before {
 			m.Fatal("the node is in the same user namespace")
 		}
 		m.awaitExec("a")

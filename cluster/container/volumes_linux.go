@@ -42,7 +42,8 @@ func (c *containerRun) addVolumes(b *bundle) (err error) {
 		case dir == "":
 			return c.fieldError(field+"volume", "is %q, for which this node has no directory", m.Volume)
 		default:
-			if source.Path, err = filepath.Abs(dir); err != nil {
+			source.Path, err = filepath.Abs(dir)
+			if err != nil {
 				return err
 			}
 		}
@@ -164,7 +165,8 @@ func (c *containerRun) openVolume(ctx context.Context, name string) error {
 	}
 	report, count := c.progress(), 0
 	return shareTree(top, ".", *group, func() error {
-		if count++; count%1000 == 0 {
+		count++
+		if count%1000 == 0 {
 			report("giving volume %s to group %d: %d files so far", name, *group, count)
 		}
 		return context.Cause(ctx)

@@ -25,7 +25,8 @@ func TestContainersOnAWorker(t *testing.T) {
 	c := must(cluster.Local(m.ctx(), cluster.LocalConfig{
 		Nodes: 1, Workers: 1, Dir: m.Dir, Node: cluster.Config{Token: cluster.NewCluster, Failover: time.Minute},
 		Configure: func(c *cluster.Config) {
-			if c.Addons = []cluster.Addon{onServer.Addon()}; c.Name == "w1" {
+			c.Addons = []cluster.Addon{onServer.Addon()}
+			if c.Name == "w1" {
 				c.Addons = []cluster.Addon{rt.Addon(), onWorker.Addon()}
 			}
 		},

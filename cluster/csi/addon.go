@@ -53,7 +53,8 @@ type Driver struct {
 
 func (c *Config) defaultAndValidate() error {
 	errs := validation.FieldErrors{Object: "csi.Config"}
-	if c.Drivers = slices.Clone(c.Drivers); len(c.Drivers) == 0 {
+	c.Drivers = slices.Clone(c.Drivers)
+	if len(c.Drivers) == 0 {
 		errs.Add("Drivers", "is required")
 	}
 	for i, d := range c.Drivers {
@@ -66,7 +67,8 @@ func (c *Config) defaultAndValidate() error {
 			errs.Addf(fmt.Sprintf("Drivers[%d].Name", i), "is %.80q; must be like disks.example.com", d.Name)
 		}
 	}
-	if c.Timeout = cmp.Or(c.Timeout, 2*time.Minute); c.Timeout < time.Second || c.Timeout > time.Hour {
+	c.Timeout = cmp.Or(c.Timeout, 2*time.Minute)
+	if c.Timeout < time.Second || c.Timeout > time.Hour {
 		errs.Addf("Timeout", "is %v; must be 1s to 1h", c.Timeout)
 	}
 	if c.Dial == nil {
@@ -179,7 +181,8 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if err != nil {
 		return err
 	}
-	if p.Driver = d; !isDriverName(p.name) {
+	p.Driver = d
+	if !isDriverName(p.name) {
 		return fmt.Errorf("its name %.80q is invalid", p.name)
 	} else if d.Name != "" && d.Name != p.name {
 		return fmt.Errorf("its name is %s, and Driver.Name %s", p.name, d.Name)
@@ -189,14 +192,16 @@ func (a *addon) register(ctx context.Context, d Driver) error {
 	if other == nil || other.Socket == d.Socket {
 		a.plugins[p.name], other = p, nil
 	}
-	if a.mu.Unlock(); other != nil {
+	a.mu.Unlock()
+	if other != nil {
 		return fmt.Errorf("the driver at %s has the name %s too", other.Socket, p.name)
 	}
 	err = a.node.SetAttributes(func(own *membership.Attributes) {
 		labels := clusterparts.Labels{workload.LabelCSIDriver + p.name: "true"}
 		maps.Copy(labels, own.Labels)
 		maps.Copy(labels, p.topology)
-		if own.Labels = labels; p.maxVolumes > 0 {
+		own.Labels = labels
+		if p.maxVolumes > 0 {
 			resources := map[string]int64{scheduler.AttachLimit + p.name: p.maxVolumes}
 			maps.Copy(resources, own.Resources) // an operator's limit holds
 			own.Resources = resources

@@ -44,7 +44,8 @@ func (a *addon) control(ctx context.Context, d Driver, volumes *table.Cache[work
 		if err != nil && d.ControllerSocket != "" { // of the other socket, register warns
 			return err
 		}
-		if c.plugin, _ = a.findPlugin(name); c.plugin != nil {
+		c.plugin, _ = a.findPlugin(name)
+		if c.plugin != nil {
 			break
 		}
 		if !retry.Sleep(ctx, wait.Next()) {
@@ -269,7 +270,8 @@ func (c *controller) expand(ctx context.Context, v workload.PersistentVolume) er
 		size, needsNode = max(size, reply.GetCapacityBytes()), needsNode && reply.GetNodeExpansionRequired()
 	}
 	return c.store(ctx, v, func(v *workload.PersistentVolume) {
-		if v.Status.DeviceSize = size; !needsNode {
+		v.Status.DeviceSize = size
+		if !needsNode {
 			v.Status.Size, v.Status.DeviceSize = size, 0
 		}
 	})

@@ -57,7 +57,8 @@ func logRun(ctx context.Context, r cluster.Running) error {
 
 func (a *array) runCluster(inMemory bool, configure func(node string) csi.Config, test func(*lab)) {
 	cfg := cluster.LocalConfig{Nodes: len(a.servers), Workers: len(a.workers), InMemory: inMemory, Node: cluster.Config{Run: logRun}, Configure: func(c *cluster.Config) {
-		if c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}; a.storesOnDisk && slices.Contains(a.servers, c.Name) {
+		c.Addons = []cluster.Addon{csi.Addon(configure(c.Name))}
+		if a.storesOnDisk && slices.Contains(a.servers, c.Name) {
 			c.Tune = func(p *cluster.Parts) { p.Store.FS = nil }
 		}
 	}}
@@ -206,7 +207,8 @@ func (l *lab) liveAWholeLife() {
 	if log := l.readLog(); log != "n2 n3 " {
 		l.t.Errorf("the volume has %q", log)
 	}
-	if l.deleteAll(); l.countCalls("forced") > 0 {
+	l.deleteAll()
+	if l.countCalls("forced") > 0 {
 		l.t.Error("the volume was detached while it was mounted")
 	}
 }
@@ -236,7 +238,8 @@ func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
 		failures := 0
 		simulate(t, func(a *array) {
 			a.fault = func(string) (codes.Code, bool) {
-				if failures++; failures%3 == 0 || random.IntN(3) == 0 {
+				failures++
+				if failures%3 == 0 || random.IntN(3) == 0 {
 					return codes.OK, true
 				}
 				return codes.DeadlineExceeded, random.IntN(2) == 0
@@ -247,7 +250,8 @@ func TestCallsThatFailOrSeemToAreRepeated(t *testing.T) {
 			l.resize(200)
 			l.awaitSize(200)
 			l.moveDatabase("n3")
-			if l.deleteAll(); l.countCalls("forced") > 0 {
+			l.deleteAll()
+			if l.countCalls("forced") > 0 {
 				t.Error("the volume was detached while it was mounted")
 			}
 		})
@@ -260,7 +264,8 @@ func TestVolumeWhoseCreationSeemedToFailIsDeleted(t *testing.T) {
 		l.await("the pod has the driver's error", func() bool { return strings.Contains(l.pod("db-0").Message, "planted fault") })
 		l.check(l.n.Sets.Delete(l.ctx, "default/db"))
 		l.check(l.n.Claims.Delete(l.ctx, claimKey))
-		if time.Sleep(time.Minute); l.countCalls("CreateVolume") > 60 {
+		time.Sleep(time.Minute)
+		if l.countCalls("CreateVolume") > 60 {
 			t.Errorf("the failing driver was called %d times in a minute", l.countCalls("CreateVolume"))
 		}
 		l.locked(func() { l.fault = nil })
@@ -290,7 +295,8 @@ func TestVolumeThatCannotBeTakenWaitsForItsNode(t *testing.T) {
 		l.awaitDatabase("n4")
 		l.putDatabase("n3")
 		l.Partition("n4")
-		if time.Sleep(time.Minute); l.pod("db-0").Node != "" {
+		time.Sleep(time.Minute)
+		if l.pod("db-0").Node != "" {
 			t.Errorf("the pod has %+v while its volume is mounted on n4", l.pod("db-0"))
 		}
 		l.Heal()
@@ -325,7 +331,8 @@ func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
 		l.awaitDatabase("n3")
 		l.putDatabase("n1", "n2")
 		l.check(l.n.Pods.Delete(l.ctx, "default/db-0"))
-		if time.Sleep(30 * time.Second); l.pod("db-0").Node != "" {
+		time.Sleep(30 * time.Second)
+		if l.pod("db-0").Node != "" {
 			t.Errorf("the pod has %+v", l.pod("db-0"))
 		}
 		l.putDatabase("n1", "n2", "n4")
@@ -334,7 +341,8 @@ func TestPodStaysInTheZoneOfItsVolume(t *testing.T) {
 		// The driver allows a node three volumes.
 		l.putDatabase("n4")
 		l.check(l.n.Sets.Put(l.ctx, "default/s", workload.Set{Kind: workload.StatefulSet, Replicas: 3, Claims: []workload.Claim{{Name: "d", Size: 1}}}))
-		if time.Sleep(30 * time.Second); !l.pod("s-1").Ready || l.pod("s-2").Node != "" {
+		time.Sleep(30 * time.Second)
+		if !l.pod("s-1").Ready || l.pod("s-2").Node != "" {
 			t.Errorf("the third has %+v, and the fourth %+v", l.pod("s-1"), l.pod("s-2"))
 		}
 	})

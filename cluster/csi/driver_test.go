@@ -100,7 +100,8 @@ func (d *driver) intercept(ctx context.Context, request any, info *grpc.UnarySer
 	if !hasID && method != "CreateVolume" {
 		return handle(ctx, request)
 	}
-	if d.calls = append(d.calls, method); d.called != nil {
+	d.calls = append(d.calls, method)
+	if d.called != nil {
 		d.called(d.node, method)
 	}
 	if r, takes := request.(interface{ GetSecrets() map[string]string }); takes {
@@ -255,8 +256,11 @@ func (d *driver) ControllerUnpublishVolume(_ context.Context, r *spec.Controller
 	v, node := d.disks[r.GetVolumeId()], r.GetNodeId()[len("id-"):]
 	if v == nil {
 		d.require(d.expectsInvalidRequests, "a volume is detached after it was deleted")
-	} else if delete(v.attached, node); v.staged[node] != "" {
-		d.calls = append(d.calls, "forced")
+	} else {
+		delete(v.attached, node)
+		if v.staged[node] != "" {
+			d.calls = append(d.calls, "forced")
+		}
 	}
 	return &spec.ControllerUnpublishVolumeResponse{}, nil
 }

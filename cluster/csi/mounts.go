@@ -101,7 +101,8 @@ func (a *addon) mount(ctx context.Context, d volumeDir, v workload.PersistentVol
 	}
 	// No other node can have been given a volume of this machine's own, so a worker mounts it after a reboot without its servers.
 	if at := v.Status.Attachment(a.node.Name()); !p.PerNode || !wasMounted || !isUsable(at) || at.Since != before.Attachment().Since {
-		if v, err = a.awaitAttachment(ctx, p, v.Name); err != nil {
+		v, err = a.awaitAttachment(ctx, p, v.Name)
+		if err != nil {
 			return err
 		}
 	}

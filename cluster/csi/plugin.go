@@ -84,14 +84,16 @@ func askName(ctx context.Context, c connection) (string, error) {
 
 func inspectPlugin(ctx context.Context, c connection) (p *plugin, err error) {
 	p = &plugin{conn: c, node: spec.NewNodeClient(c), can: map[spec.NodeServiceCapability_RPC_Type]bool{}}
-	if p.name, err = askName(ctx, c); err != nil {
+	p.name, err = askName(ctx, c)
+	if err != nil {
 		return nil, err
 	}
 	info, err := p.node.NodeGetInfo(ctx, &spec.NodeGetInfoRequest{})
 	if err != nil {
 		return nil, err
 	}
-	if p.nodeID, p.topology, p.maxVolumes = info.GetNodeId(), info.GetAccessibleTopology().GetSegments(), info.GetMaxVolumesPerNode(); p.nodeID == "" {
+	p.nodeID, p.topology, p.maxVolumes = info.GetNodeId(), info.GetAccessibleTopology().GetSegments(), info.GetMaxVolumesPerNode()
+	if p.nodeID == "" {
 		return nil, errors.New("NodeGetInfo has no node_id")
 	}
 	abilities, err := p.node.NodeGetCapabilities(ctx, &spec.NodeGetCapabilitiesRequest{})

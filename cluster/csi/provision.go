@@ -52,7 +52,8 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 	var made *spec.Volume
 	if refusal == nil {
 		var err error
-		if made, err = c.callCreate(ctx, v); isRefusal(err) {
+		made, err = c.callCreate(ctx, v)
+		if isRefusal(err) {
 			refusal = err
 		} else if err != nil {
 			return err
@@ -66,7 +67,8 @@ func (c *controller) create(ctx context.Context, v workload.PersistentVolume) er
 	}
 	return c.store(ctx, v, func(stored *workload.PersistentVolume) {
 		stored.Handle, stored.Attributes, stored.FSType, stored.Secrets = made.GetVolumeId(), made.GetVolumeContext(), v.FSType, v.Secrets
-		if stored.Status.Size = max(made.GetCapacityBytes(), v.Size); !c.plugin.PerNode {
+		stored.Status.Size = max(made.GetCapacityBytes(), v.Size)
+		if !c.plugin.PerNode {
 			stored.Node = ""
 		}
 		if terms := termsOf(made.GetAccessibleTopology()); len(terms) > 0 {
@@ -85,11 +87,13 @@ func (c *controller) callCreate(ctx context.Context, v workload.PersistentVolume
 		Name: v.Name, CapacityRange: &spec.CapacityRange{RequiredBytes: v.Size}, Parameters: v.Attributes,
 		VolumeCapabilities: []*spec.VolumeCapability{c.capability(v)},
 	}
-	if request.Secrets, err = c.readSecret(ctx, v, "provisioner"); err != nil {
+	request.Secrets, err = c.readSecret(ctx, v, "provisioner")
+	if err != nil {
 		return nil, err
 	}
 	if c.hasTopology && len(c.plugin.topology) > 0 {
-		if request.AccessibilityRequirements, err = c.findTopologies(ctx, v); err != nil {
+		request.AccessibilityRequirements, err = c.findTopologies(ctx, v)
+		if err != nil {
 			return nil, err
 		}
 	}

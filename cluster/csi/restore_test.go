@@ -84,7 +84,8 @@ func TestVolumeThatMovedAfterTheBackupIsNotMountedTwice(t *testing.T) {
 			l.await("the pod waits for n3", func() bool { return strings.Contains(l.pod("db-0").Message, "waits for node n3") })
 			l.open("n3")
 			l.awaitDatabase("n2")
-			if l.deleteAll(); l.countCalls("forced") > 0 {
+			l.deleteAll()
+			if l.countCalls("forced") > 0 {
 				t.Error("the volume was detached while it was mounted")
 			}
 		})
@@ -118,7 +119,8 @@ func TestMountThatTheBackupHasStays(t *testing.T) {
 		l.open("n2")
 		l.await("the pod runs before the other nodes are back", func() bool { return l.readLog() == "n2 n2 " })
 		l.open("n3", "n4")
-		if time.Sleep(time.Minute); l.countCalls("Unpublish") > 0 {
+		time.Sleep(time.Minute)
+		if l.countCalls("Unpublish") > 0 {
 			t.Error("the volume was taken from its pod")
 		}
 	})
@@ -206,7 +208,8 @@ func TestNewControllerGoesOnInTheMiddleOfEachStep(t *testing.T) {
 			}
 			l.deleteAll()
 			l.locked(func() { l.require(cutOff != "", "%s was never called", step) })
-			if l.Heal(); l.countCalls("forced") > 0 {
+			l.Heal()
+			if l.countCalls("forced") > 0 {
 				t.Errorf("%s: the volume was detached while it was mounted", step)
 			}
 		})

@@ -27,7 +27,8 @@ func TestDriverOfTheTestsPassesSanity(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), program, "-ginkgo.no-color", "-csi.endpoint", socket.Addr().String(),
 		"-csi.mountdir", filepath.Join(dir, "mount"), "-csi.stagingdir", filepath.Join(dir, "stage")).CombinedOutput()
 	summary := regexp.MustCompile(`SUCCESS! -- [1-9]\d+ Passed.*`).Find(out)
-	if t.Logf("%s", summary); err != nil || summary == nil {
+	t.Logf("%s", summary)
+	if err != nil || summary == nil {
 		t.Errorf("%v\n%s", err, out)
 	}
 }

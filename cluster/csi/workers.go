@@ -114,7 +114,8 @@ func (a *addon) nameAtSocket(socket string) string {
 func (w *workersController) countCall(worker string, delta int) int {
 	w.busyMu.Lock()
 	defer w.busyMu.Unlock()
-	if w.busy[worker] += delta; w.busy[worker] == 0 {
+	w.busy[worker] += delta
+	if w.busy[worker] == 0 {
 		delete(w.busy, worker)
 	}
 	return w.busy[worker]
@@ -141,7 +142,8 @@ func (w *workersController) reconcileOnWorker(ctx context.Context, name string) 
 		return 250 * time.Millisecond, nil
 	}
 	c.home, c.conn = home.Name, w.connectToWorker(home.Name, w.driver, controllerService)
-	if c.plugin, err = inspectPlugin(ctx, w.connectToWorker(home.Name, w.driver, nodeService)); err == nil {
+	c.plugin, err = inspectPlugin(ctx, w.connectToWorker(home.Name, w.driver, nodeService))
+	if err == nil {
 		c.plugin.name, c.plugin.PerNode = w.driver, true
 		err = c.inspect(ctx)
 	}
@@ -164,7 +166,8 @@ func (w *workersController) findHome(ctx context.Context, v workload.PersistentV
 			return home, err
 		}
 		if isOpenWorker(row.Value) && reaches(row.Value, v) {
-			if candidates++; rand.N(candidates) == 0 {
+			candidates++
+			if rand.N(candidates) == 0 {
 				home = row.Value
 			}
 		}

@@ -39,14 +39,16 @@ func TestPodMovesWithItsDataAmongWorkers(t *testing.T) {
 		l.resize(200)
 		l.awaitSize(200)
 		l.moveDatabase("n1")
-		if l.moveDatabase("w2"); l.countCalls("forced") > 0 {
+		l.moveDatabase("w2")
+		if l.countCalls("forced") > 0 {
 			t.Error("the volume was detached while it was mounted")
 		}
 		l.putDatabase("w1")
 		l.Partition("w2")
 		l.awaitDatabase("w1")
 		l.Heal()
-		if l.moveDatabase("w2"); l.readLog() != "w1 n1 w2 w1 w2 " || l.countCalls("forced") != 1 {
+		l.moveDatabase("w2")
+		if l.readLog() != "w1 n1 w2 w1 w2 " || l.countCalls("forced") != 1 {
 			t.Errorf("the volume has %q", l.readLog())
 		}
 		l.deleteAll()
@@ -60,7 +62,8 @@ func TestDriverPerNodeOnWorkers(t *testing.T) {
 			a.perNode, a.onlyOnWorkers, a.secret, a.zones = true, onlyOnWorkers, "open", map[string]string{"n1": "0", "w1": "1", "w2": "2"}
 		}, func(l *lab) {
 			home := "w2"
-			if l.putSecrets(); onlyOnWorkers {
+			l.putSecrets()
+			if onlyOnWorkers {
 				l.check(l.n.StorageClasses.Update(l.ctx, "disks", func(c *workload.StorageClass) error { c.Immediate = true; return nil }))
 				l.check(l.n.Claims.Put(l.ctx, claimKey, workload.Claim{Size: 100}))
 				l.await("the volume is made without a pod", func() bool { return l.volume().Handle != "" })
@@ -105,7 +108,8 @@ func TestVolumeThatMovedAmongWorkersAfterTheBackupIsNotMountedTwice(t *testing.T
 		l.await("the pod waits for w2", func() bool { return strings.Contains(l.pod("db-0").Message, "waits for node w2") })
 		l.open("w2")
 		l.awaitDatabase("w1")
-		if l.deleteAll(); l.countCalls("forced") > 0 {
+		l.deleteAll()
+		if l.countCalls("forced") > 0 {
 			t.Error("the volume was detached while it was mounted")
 		}
 	})

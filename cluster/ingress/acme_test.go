@@ -118,7 +118,8 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 			}
 			defer response.Body.Close()
 			root, _ := io.ReadAll(response.Body)
-			if response, err = authority.Client.Get(authority.Directory); err == nil {
+			response, err = authority.Client.Get(authority.Directory)
+			if err == nil {
 				response.Body.Close()
 			}
 			return err == nil && response.StatusCode == http.StatusOK && roots.AppendCertsFromPEM(root)
@@ -152,7 +153,8 @@ func TestOneCertificateIsOrderedAndRenewedForAllGateways(t *testing.T) {
 
 		due := time.Now().Add(2 * time.Second).Truncate(time.Second)
 		l.check(l.n.Secrets.Put(l.ctx, "default/shop-tls", agedSecret(l, authority, due, "shop.test", "www.shop.test")))
-		if expectIssued("shop.test", 3); time.Now().Before(due) {
+		expectIssued("shop.test", 3)
+		if time.Now().Before(due) {
 			l.Error("it was renewed before two thirds of its life")
 		}
 

@@ -118,7 +118,8 @@ func (a *addon) openGateway(ctx context.Context) error {
 	if len(cfg.CookieKey) == 0 {
 		_, err := a.node.Store.Update(ctx, func(tx *raftstore.Tx) error {
 			kv, err := tx.Get(cookieKey)
-			if cfg.CookieKey = kv.Value; err != nil || len(kv.Value) < 16 { // an error of the store also fails the transaction
+			cfg.CookieKey = kv.Value
+			if err != nil || len(kv.Value) < 16 { // an error of the store also fails the transaction
 				cfg.CookieKey = []byte(rand.Text())
 				tx.Put(cookieKey, cfg.CookieKey)
 			}

@@ -71,7 +71,8 @@ func newFeeder(a *addon, g *gateway.Gateway) (f *feeder, err error) {
 	if len(f.options.Advertise) == 0 {
 		f.options.Advertise = []string{anyGateway}
 	}
-	if f.controller, err = kube.NewController(kube.Config{Gateway: g, Options: f.options, Logger: a.log}); err != nil {
+	f.controller, err = kube.NewController(kube.Config{Gateway: g, Options: f.options, Logger: a.log})
+	if err != nil {
 		return nil, err
 	}
 	for _, class := range a.Classes {
@@ -136,7 +137,8 @@ func (f *feeder) follow(ctx context.Context) error {
 func (f *feeder) reachRevision(rev uint64) error {
 	f.mu.Lock()
 	isFirst := !f.hasSynced
-	if f.revision, f.hasSynced = rev, true; f.isDirty { // with a port that cannot be bound, each Sync translates all objects
+	f.revision, f.hasSynced = rev, true
+	if f.isDirty { // with a port that cannot be bound, each Sync translates all objects
 		f.syncController()
 	}
 	f.mu.Unlock()
@@ -180,7 +182,8 @@ func (f *feeder) setService(s clusterparts.Service) error {
 	defer f.mu.Unlock()
 	err := f.controller.SetService(s)
 	old, had := f.services[s.Key()]
-	if s.Slices = nil; !had || !slices.Equal(old.Ports, s.Ports) || old.ExternalName != s.ExternalName || !maps.Equal(old.Annotations, s.Annotations) ||
+	s.Slices = nil
+	if !had || !slices.Equal(old.Ports, s.Ports) || old.ExternalName != s.ExternalName || !maps.Equal(old.Annotations, s.Annotations) ||
 		s.Key() == f.Service && (!slices.Equal(old.LoadBalancerIPs, s.LoadBalancerIPs) || !maps.Equal(old.Selector, s.Selector)) {
 		f.services[s.Key()] = s
 		f.noteService(s.Key())
@@ -197,14 +200,16 @@ func (f *feeder) deleteService(key string) error {
 }
 
 func (f *feeder) noteService(key string) {
-	if f.changedServices[key], f.isDirty = true, true; key == f.Service {
+	f.changedServices[key], f.isDirty = true, true
+	if key == f.Service {
 		chans.Signal(f.serviceChanged)
 	}
 }
 
 func (f *feeder) setMaterial(manifest []byte) {
 	o, _ := kube.Decode(manifest) // the controller logs what is wrong with it
-	if f.materials[o.Key()], f.isDirty = o, true; f.sources[o.Key()] == nil {
+	f.materials[o.Key()], f.isDirty = o, true
+	if f.sources[o.Key()] == nil {
 		_ = f.controller.SetObject(o)
 	}
 }
@@ -223,12 +228,14 @@ func (f *feeder) loadSecret(key string) {
 	if err != nil && f.lockedSecrets[key] != nil && !errors.Is(err, raftstore.ErrNotFound) {
 		return
 	}
-	if delete(f.lockedSecrets, key); err == nil {
+	delete(f.lockedSecrets, key)
+	if err == nil {
 		s := row.Value
 		f.setMaterial(encodeManifest("v1", "Secret", metadata{Namespace: s.Namespace, Name: s.Name}, "data", s.Data))
 		return
 	}
-	if f.deleteMaterial("Secret/" + key); !errors.Is(err, raftstore.ErrNotFound) {
+	f.deleteMaterial("Secret/" + key)
+	if !errors.Is(err, raftstore.ErrNotFound) {
 		f.lockedSecrets[key] = err
 	}
 }

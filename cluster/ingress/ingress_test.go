@@ -82,7 +82,8 @@ func rollUnderLoad(l *lab) {
 	l.rollOut("2")
 	time.Sleep(time.Second)
 	stop()
-	if wg.Wait(); len(answers) != 3 || answers["200 0"] == 0 || answers["200 1"] == 0 || answers["200 2"] == 0 {
+	wg.Wait()
+	if len(answers) != 3 || answers["200 0"] == 0 || answers["200 1"] == 0 || answers["200 2"] == 0 {
 		l.Errorf("answers: %v", answers)
 	}
 	for _, n := range l.Nodes()[:3] {
@@ -157,7 +158,8 @@ func TestANodeThatLeavesWithdrawsItsGatewayFirst(t *testing.T) {
 		}
 		l.eventually("the route has all gateways", func() bool { return countAddresses() == 3 })
 		l.check(nil, l.Node("n3").Leave(l.ctx))
-		if time.Sleep(100 * time.Millisecond); countAddresses() != 2 { // far less than its lease
+		time.Sleep(100 * time.Millisecond)
+		if countAddresses() != 2 { // far less than its lease
 			l.Errorf("the route has %d addresses; want 2", countAddresses())
 		}
 	})
@@ -175,7 +177,8 @@ func TestCloseDoesNotWaitForAMajority(t *testing.T) {
 			}
 		}
 		began := time.Now()
-		if l.check(nil, leader.Close()); time.Since(began) > time.Second {
+		l.check(nil, leader.Close())
+		if time.Since(began) > time.Second {
 			l.Errorf("Close has taken %v", time.Since(began))
 		}
 	})
@@ -199,7 +202,8 @@ func TestGatewaysAreTheEndpointsOfTheirService(t *testing.T) {
 			row, _ := l.n.Routes.Get(l.ctx, "default/shop")
 			return slices.Equal(row.Value.Status.Addresses, []string{shared.String()})
 		})
-		if l.check(nil, l.Node("n3").Shutdown(l.ctx)); slices.Contains(listNodes(), "n3") {
+		l.check(nil, l.Node("n3").Shutdown(l.ctx))
+		if slices.Contains(listNodes(), "n3") {
 			l.Error("a gateway that has shut down is an endpoint")
 		}
 		l.check(l.Start("n3"))

@@ -77,7 +77,8 @@ func (i *issuer) collectRequests(o kube.Object, wanted map[string][]string) (pro
 		case slices.ContainsFunc(hosts, func(host string) bool { return strings.HasPrefix(host, "*") }):
 			problem = "a wildcard cannot be ordered"
 		default:
-			if wanted[secret] = append(wanted[secret], hosts...); i.orders[secret] != nil {
+			wanted[secret] = append(wanted[secret], hosts...)
+			if i.orders[secret] != nil {
 				problem = i.orders[secret].problem
 			}
 		}
@@ -212,7 +213,8 @@ func (i *issuer) startDueOrders(ctx context.Context, wg *sync.WaitGroup) (wait t
 func (i *issuer) finishOrder(secret string, o *order, renewal time.Time, err error) {
 	i.ordersMu.Lock()
 	defer i.ordersMu.Unlock()
-	if o.isBusy, o.problem = false, ""; err == nil {
+	o.isBusy, o.problem = false, ""
+	if err == nil {
 		o.backoff.Reset()
 	} else {
 		o.problem, renewal = err.Error(), time.Now().Add(o.backoff.Next())
@@ -255,7 +257,8 @@ func (i *issuer) ensureCertificate(ctx context.Context, key string, hosts []stri
 		secret = state.Secret{Type: "kubernetes.io/tls", Annotations: map[string]string{}}
 	}
 	secret.Annotations[AnnotationIssuedBy], secret.Data = i.ACME.Directory, map[string][]byte{"tls.crt": chain, "tls.key": private}
-	if renewal = findRenewal(secret, hosts); !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
+	renewal = findRenewal(secret, hosts)
+	if !time.Now().Before(renewal) { // it would be ordered again at once, and for ever
 		return renewal, errors.New("the authority's certificate does not fit the order, or this node's clock is ahead")
 	}
 	_, err = i.node.Store.Update(ctx, func(tx *raftstore.Tx) error {

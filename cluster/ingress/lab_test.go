@@ -79,7 +79,8 @@ func (l *lab) check(_ any, err error) {
 func (l *lab) eventually(what string, holds func() bool) {
 	l.Helper()
 	for !holds() {
-		if time.Sleep(20 * time.Millisecond); l.ctx.Err() != nil {
+		time.Sleep(20 * time.Millisecond)
+		if l.ctx.Err() != nil {
 			l.Fatal("it is still not so that ", what)
 		}
 	}
@@ -105,7 +106,8 @@ func (l *lab) apply(text string) {
 func (l *lab) awaitProblem(key, words string) (status workload.RouteStatus) {
 	l.Helper()
 	for !strings.Contains(strings.Join(status.Problems, "\n"), words) {
-		if time.Sleep(20 * time.Millisecond); l.ctx.Err() != nil {
+		time.Sleep(20 * time.Millisecond)
+		if l.ctx.Err() != nil {
 			l.Fatalf("%s has %+v; want the problem %q", key, status, words)
 		}
 		if route, isRoute := strings.CutPrefix(key, "Route/"); isRoute {

@@ -29,7 +29,8 @@ type leader struct {
 func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 	l := &leader{feeder: a.feeder.Load(), held: held}
 	l.issuer = newIssuer(l.feeder, held)
-	if l.gateways, err = table.OpenCache(ctx, a.presences()); err != nil {
+	l.gateways, err = table.OpenCache(ctx, a.presences())
+	if err != nil {
 		return err
 	}
 	defer l.gateways.Close()
@@ -69,7 +70,8 @@ func (l *leader) keepStatuses(ctx context.Context) error {
 			return err
 		}
 		pause := max(10*time.Millisecond, 4*time.Since(began)) // a report translates all objects, and holds up the feeder
-		if reports = slices.DeleteFunc(reports, report.isStored); len(reports) > 0 {
+		reports = slices.DeleteFunc(reports, report.isStored)
+		if len(reports) > 0 {
 			if err := l.node.WaitRevision(ctx, rev); err != nil {
 				return err
 			}

@@ -108,10 +108,12 @@ func (f *feeder) setSource(key string, s *source) {
 		return
 	}
 	var err error
-	if s.object, err = kube.Decode(s.manifest); err == nil {
+	s.object, err = kube.Decode(s.manifest)
+	if err == nil {
 		s.lastValid = s.object
 	} else {
-		if s.lastValid = old.lastValid; s.stored.LastValid != nil && (!s.isServed() || s.stored.Generation == s.Generation) {
+		s.lastValid = old.lastValid
+		if s.stored.LastValid != nil && (!s.isServed() || s.stored.Generation == s.Generation) {
 			s.lastValid, _ = kube.Decode(s.stored.LastValid)
 		}
 		if _ = f.controller.DeleteObject(key); s.isServed() {

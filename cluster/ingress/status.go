@@ -42,7 +42,8 @@ func (l *leader) report() (reports []report, rev uint64, err error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	if found.addresses = l.Options.Advertise; len(found.addresses) == 0 {
+	found.addresses = l.Options.Advertise
+	if len(found.addresses) == 0 {
 		found.addresses = listAddresses(l.services[l.Service], l.gateways.All())
 	}
 	wanted, locked := map[string][]string{}, l.explainLockedSecrets()
@@ -97,7 +98,8 @@ func (f *feeder) examineRoutes() (findings, error) {
 		}
 	}
 	for _, s := range f.sources {
-		if snapshot.Objects = append(snapshot.Objects, s.object); s.isServed() && s.object.Err() != nil {
+		snapshot.Objects = append(snapshot.Objects, s.object)
+		if s.isServed() && s.object.Err() != nil {
 			snapshot.Objects = append(snapshot.Objects, s.lastValid)
 		}
 	}
@@ -113,7 +115,8 @@ func (f *feeder) examineRoutes() (findings, error) {
 	count := func(name string, backends []gateway.Backend, answersItself bool) {
 		parts := strings.SplitN(name, "/", 4) // kind, namespace, name and rule
 		key := strings.Join(parts[:min(len(parts), 3)], "/")
-		if found.routes[key]++; len(backends) == 0 && !answersItself {
+		found.routes[key]++
+		if len(backends) == 0 && !answersItself {
 			found.failures[key] = append(found.failures[key], "a rule has no backend")
 		}
 		for _, b := range backends {
@@ -135,7 +138,8 @@ func (f *feeder) examineRoutes() (findings, error) {
 func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus bool) workload.RouteStatus {
 	status := workload.RouteStatus{Generation: s.Generation, Serving: s.object.Err() == nil && len(f.failures[key]) == 0}
 	refuse := func(why string) {
-		if status.Serving = false; len(status.Problems) == 0 {
+		status.Serving = false
+		if len(status.Problems) == 0 {
 			status.Problems = []string{why}
 		}
 	}
@@ -175,7 +179,8 @@ func (f findings) describe(key string, s *source, theirs kube.Status, hasStatus 
 		refuse("it leads to no Gateway of this controller")
 	}
 	if hasStatus {
-		if status.Addresses = f.fillInAddresses(&theirs); s.route == nil {
+		status.Addresses = f.fillInAddresses(&theirs)
+		if s.route == nil {
 			status.Kubernetes, _ = json.Marshal(theirs) // plain fields
 		}
 	}
@@ -250,7 +255,8 @@ func isIP(address string) bool {
 
 func tidyProblems(problems []string) (tidy []string) {
 	for _, p := range problems {
-		if p = fmt.Sprintf("%.1000s", strings.ReplaceAll(p, schema.RouteIngressSuffix, " (a Route)")); len(tidy) < 20 && !slices.Contains(tidy, p) {
+		p = fmt.Sprintf("%.1000s", strings.ReplaceAll(p, schema.RouteIngressSuffix, " (a Route)"))
+		if len(tidy) < 20 && !slices.Contains(tidy, p) {
 			tidy = append(tidy, p)
 		}
 	}

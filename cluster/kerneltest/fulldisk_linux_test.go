@@ -38,7 +38,8 @@ func inOwnNamespaces(t *testing.T, test func(dir string)) {
 	cmd.Env = append(os.Environ(), mountDirEnv+"="+t.TempDir())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWNET}
 	out, err := cmd.CombinedOutput()
-	if t.Logf("%s", out); err != nil {
+	t.Logf("%s", out)
+	if err != nil {
 		t.Fatal(err)
 	}
 }
@@ -123,7 +124,8 @@ func TestPodsThatFillRealDisks(t *testing.T) {
 				t.Errorf("%s has evicted %d pods, and its bystander is %+v", name, n.Stats().Evictions, now)
 			}
 			var disk syscall.Statfs_t
-			if s.must(syscall.Statfs(filepath.Join(dir, name), &disk)); disk.Bavail < disk.Blocks/2 {
+			s.must(syscall.Statfs(filepath.Join(dir, name), &disk))
+			if disk.Bavail < disk.Blocks/2 {
 				t.Errorf("%s has %d of %d blocks free", name, disk.Bavail, disk.Blocks)
 			}
 		}

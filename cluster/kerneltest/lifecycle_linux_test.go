@@ -109,7 +109,8 @@ func (s *site) describeKernel(name string) (lines []string) {
 		c, err := nft.Open(nft.Config{NetNS: host.Path(), Table: table})
 		s.must(err)
 		missing, err := c.TableMissing(s.ctx)
-		if s.must(errors.Join(err, c.Close())); !missing {
+		s.must(errors.Join(err, c.Close()))
+		if !missing {
 			lines = append(lines, "table "+table)
 		}
 	}
@@ -255,7 +256,8 @@ func TestOpenFails(t *testing.T) {
 	if _, err := cluster.Open(s.nodeConfig("n1")); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("with port 53 taken: %v", err)
 	}
-	if taken.Close(); !slices.Equal(s.describeKernel("n1"), before) {
+	taken.Close()
+	if !slices.Equal(s.describeKernel("n1"), before) {
 		t.Errorf("an Open that failed has left %q", s.describeKernel("n1"))
 	}
 
@@ -282,7 +284,8 @@ func openUnprivileged(dir string) (status int) {
 	_, err := cluster.Open(cluster.Config{
 		Name: "n1", Dir: dir, PodNetwork: cluster.PodNetwork{Mode: cluster.Namespaces}, Tune: func(p *cluster.Parts) { p.Forward = nil },
 	})
-	if fmt.Println(err); !errors.Is(err, os.ErrPermission) || !strings.Contains(err.Error(), "Namespaces") {
+	fmt.Println(err)
+	if !errors.Is(err, os.ErrPermission) || !strings.Contains(err.Error(), "Namespaces") {
 		return 1
 	}
 	return 0

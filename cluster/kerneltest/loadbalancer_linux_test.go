@@ -28,7 +28,8 @@ func TestAnotherNodeTakesOverALoadBalancersAddress(t *testing.T) {
 	awaitAnnouncer := func(other string) (status loadbalancer.Status) {
 		s.eventually("a node announces it", func() error {
 			row, err := loadbalancer.Statuses(n.Store).Get(s.ctx, "default/web")
-			if status = row.Value; err == nil && (status.Node == "" || status.Node == other || len(status.Addrs) != 2) {
+			status = row.Value
+			if err == nil && (status.Node == "" || status.Node == other || len(status.Addrs) != 2) {
 				err = fmt.Errorf("%+v", status)
 			}
 			return err

@@ -70,7 +70,8 @@ func TestProcess(t *testing.T) {
 		return answer
 	}
 	first, pid := ask(), 0
-	if fmt.Sscan(first, &pid); first != fmt.Sprintln(pid, "web", addr, nil) {
+	fmt.Sscan(first, &pid)
+	if first != fmt.Sprintln(pid, "web", addr, nil) {
 		t.Errorf("the process answers %q", first)
 	}
 

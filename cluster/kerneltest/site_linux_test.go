@@ -207,7 +207,8 @@ func (s *site) awaitReady(name string) (p workload.Pod) {
 	s.Helper()
 	s.eventually(name+" is ready", func() error {
 		row, err := s.nodes["n1"].Pods.Get(s.ctx, "default/"+name)
-		if p = row.Value; err == nil && !p.Status.Ready {
+		p = row.Value
+		if err == nil && !p.Status.Ready {
 			err = fmt.Errorf("%+v", p.Status)
 		}
 		return err
@@ -262,10 +263,14 @@ func (s *site) runPod(ctx context.Context, r cluster.Running) (err error) {
 			s.Errorf("%s runs already, but got another namespace; resumed: %v", r.Name, r.Resumed)
 		}
 		p.resumed.Add(1)
-	} else if p, err = s.launchPod(r); err != nil {
-		return err
+	} else {
+		p, err = s.launchPod(r)
+		if err != nil {
+			return err
+		}
 	}
-	if <-ctx.Done(); errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
+	<-ctx.Done()
+	if errors.Is(context.Cause(ctx), cluster.ErrNodeClosed) {
 		return cluster.ErrDetached
 	}
 	if p.linger != nil {
@@ -282,7 +287,8 @@ func (s *site) launchPod(r cluster.Running) (p *pod, err error) {
 	p = &pod{Running: r, sockets: r.Network}
 	address := r.Addr("").String()
 	if r.NetNS != "" {
-		if p.ns, err = netns.Open(r.NetNS); err != nil {
+		p.ns, err = netns.Open(r.NetNS)
+		if err != nil {
 			return nil, err
 		}
 		p.sockets, address = p.ns, ":8080"
@@ -292,7 +298,8 @@ func (s *site) launchPod(r cluster.Running) (p *pod, err error) {
 	}
 	s.mu.Lock() // before it can be found ready
 	defer s.mu.Unlock()
-	if p.listener, err = p.sockets.Listen(s.ctx, "tcp", address); err != nil {
+	p.listener, err = p.sockets.Listen(s.ctx, "tcp", address)
+	if err != nil {
 		return nil, err
 	}
 	p.served.Go(func() { serveNameAndClient(p.listener, r.Name) })
@@ -302,7 +309,8 @@ func (s *site) launchPod(r cluster.Running) (p *pod, err error) {
 
 func (p *pod) stop() {
 	p.listener.Close()
-	if p.served.Wait(); p.ns != nil {
+	p.served.Wait()
+	if p.ns != nil {
 		p.ns.Close()
 	}
 }

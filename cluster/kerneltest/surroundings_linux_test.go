@@ -34,7 +34,8 @@ func (s *site) awaitPageState(node, text string) {
 	s.Helper()
 	s.eventually("the page of "+node, func() error {
 		w := httptest.NewRecorder()
-		if s.nodes[node].Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/state.json", nil)); !strings.Contains(w.Body.String(), text) {
+		s.nodes[node].Handler().ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/state.json", nil))
+		if !strings.Contains(w.Body.String(), text) {
 			return fmt.Errorf("lacks %s: %s", text, w.Body)
 		}
 		return nil
@@ -64,7 +65,8 @@ func TestNamesWhileTheNodeProcessIsAway(t *testing.T) {
 	resolves()
 	s.startNodes("n2")
 	s.eventually("n2 answers itself", func() error {
-		if resolves(); s.nodes["n2"].DNS.Stats().UDP == 0 {
+		resolves()
+		if s.nodes["n2"].DNS.Stats().UDP == 0 {
 			return errors.New("it has had no query")
 		}
 		return nil
@@ -99,7 +101,8 @@ func TestHostPorts(t *testing.T) {
 	}
 	in := s.openInbox(web.sockets)
 	s.eventually("the flow leads to the pod", func() error {
-		if fmt.Fprint(early, "later"); in.countPrefix("later") == 0 {
+		fmt.Fprint(early, "later")
+		if in.countPrefix("later") == 0 {
 			return errors.New("nothing has arrived")
 		}
 		return nil

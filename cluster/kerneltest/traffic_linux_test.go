@@ -36,7 +36,8 @@ func TestTraffic(t *testing.T) {
 				s.configure = s.useTLS()
 			case "IPv6":
 				s.configure = func(c *cluster.Config) { // a seed tells the first node which address to advertise
-					if c.Listen = "[::]:7000"; c.Name == "n1" {
+					c.Listen = "[::]:7000"
+					if c.Name == "n1" {
 						c.Join, c.BootstrapExpect = []string{netip.AddrPortFrom(s.machineAddrs(2)[0], 7000).String()}, 1
 					}
 				}

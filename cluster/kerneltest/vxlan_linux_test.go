@@ -49,7 +49,8 @@ func (s *site) spanSubnets(change func(*cluster.Config)) (far []netip.Addr) {
 		s.host(name).SetSysctl("net.ipv4.conf.all.rp_filter", "1") // so an answer must take the way of its question
 	}
 	s.configure = func(c *cluster.Config) {
-		if c.PodNetwork.VXLAN.Mode = cluster.VXLANCrossSubnet; c.Name == "n3" {
+		c.PodNetwork.VXLAN.Mode = cluster.VXLANCrossSubnet
+		if c.Name == "n3" {
 			c.Listen = netip.AddrPortFrom(far[0], 7000).String()
 		}
 		if change != nil {
@@ -214,7 +215,8 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 		s.must(errors.Join(err, c.Close()))
 	}
 	s.awaitDatagrams(in, "node", 1) // so the packets are well made
-	if s.flushInbox(in, client.sockets, db.Status.Addrs[0]); in.countPrefix("refused") > 0 {
+	s.flushInbox(in, client.sockets, db.Status.Addrs[0])
+	if in.countPrefix("refused") > 0 {
 		t.Errorf("the pod has got %q", in.seen)
 	}
 
@@ -224,7 +226,8 @@ func TestOnlyNodesGetIntoTheTunnel(t *testing.T) {
 	defer fromPort.Close()
 	_, err = fromPort.WriteTo([]byte("refused"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.machineAddrs(worldHost)[0], inboxPort)))
 	s.must(err)
-	if s.flushInbox(outside, other.sockets, s.machineAddrs(worldHost)[0]); outside.countPrefix("refused") > 0 {
+	s.flushInbox(outside, other.sockets, s.machineAddrs(worldHost)[0])
+	if outside.countPrefix("refused") > 0 {
 		t.Error("a pod has sent from the tunnel's port of its node")
 	}
 }
@@ -233,7 +236,8 @@ func TestTheTunnelIsTurnedOnRepairedAndRemoved(t *testing.T) {
 	s := newSite(t, dualStack)
 	vxlan := map[string]cluster.VXLAN{}
 	s.spanSubnets(func(c *cluster.Config) {
-		if c.PodNetwork.VXLAN = vxlan[c.Name]; c.Name == "n2" {
+		c.PodNetwork.VXLAN = vxlan[c.Name]
+		if c.Name == "n2" {
 			c.Run = nil
 		}
 	})

@@ -46,7 +46,8 @@ func (a *addon) followStatuses(ctx context.Context, store leasingStore) error {
 	sync := func(rev uint64) error {
 		addrs := slices.Concat(slices.Collect(maps.Values(own))...)
 		slices.SortFunc(addrs, netip.Addr.Compare)
-		if addrs = slices.Compact(addrs); slices.Equal(addrs, announced) && !isFirst {
+		addrs = slices.Compact(addrs)
+		if slices.Equal(addrs, announced) && !isFirst {
 			return nil
 		}
 		if a.node.Proxy != nil && len(addrs) > len(announced) { // the first packet is to find its rule; a broken proxy holds up no withdrawal

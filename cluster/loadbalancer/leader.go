@@ -36,19 +36,23 @@ func (a *addon) lead(ctx context.Context, held *raftstore.Held) (err error) {
 	l.bareServices = table.New(store, a.node.Services.Prefix(), table.Index[clusterparts.Service]{
 		Name: byType, Keys: func(s clusterparts.Service) []string { return []string{string(s.EffectiveType())} },
 	})
-	if l.services, err = table.OpenCache(ctx, l.bareServices); err != nil {
+	l.services, err = table.OpenCache(ctx, l.bareServices)
+	if err != nil {
 		return err
 	}
 	defer l.services.Close()
-	if l.statuses, err = table.OpenCache(ctx, l.statusTable); err != nil {
+	l.statuses, err = table.OpenCache(ctx, l.statusTable)
+	if err != nil {
 		return err
 	}
 	defer l.statuses.Close()
-	if l.nodes, err = table.OpenCache(ctx, a.node.Nodes); err != nil {
+	l.nodes, err = table.OpenCache(ctx, a.node.Nodes)
+	if err != nil {
 		return err
 	}
 	defer l.nodes.Close()
-	if l.announcers, err = table.OpenCache(ctx, table.New[struct{}](store, announcerPrefix)); err != nil {
+	l.announcers, err = table.OpenCache(ctx, table.New[struct{}](store, announcerPrefix))
+	if err != nil {
 		return err
 	}
 	defer l.announcers.Close()
@@ -130,7 +134,8 @@ func (l *leader) applyPlan(ctx context.Context, endpoints *localEndpoints) error
 	}
 	for _, row := range l.announcers.All() {
 		if node, ok := l.nodes.Get(row.Key); ok && !l.isExcluded(node.Value) {
-			if in.announcers = append(in.announcers, row.Key); !node.Value.Status.Worker {
+			in.announcers = append(in.announcers, row.Key)
+			if !node.Value.Status.Worker {
 				in.servers = append(in.servers, row.Key)
 			}
 		}

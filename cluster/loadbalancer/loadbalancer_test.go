@@ -99,7 +99,8 @@ func TestAProviderIsAskedUntilItHasReleased(t *testing.T) {
 	provided := []netip.Addr{netip.MustParseAddr("198.51.100.7")}
 	provider := &loadbalancer.Provider{
 		Ensure: func(_ context.Context, s clusterparts.Service, nodes []clusterparts.Node) (loadbalancer.Provided, error) {
-			if exists.Store(true); isBroken.Load() || len(nodes) != 3 || s.Ports[0].NodePort == 0 {
+			exists.Store(true)
+			if isBroken.Load() || len(nodes) != 3 || s.Ports[0].NodePort == 0 {
 				return loadbalancer.Provided{}, errors.New("over quota")
 			}
 			return loadbalancer.Provided{Addrs: provided, Direct: true}, nil
@@ -192,7 +193,8 @@ func TestAddressIsHandedOverAtAShutdown(t *testing.T) {
 	}), func(l lab) {
 		before, _ := l.put("web", "")
 		l.check(nil, l.Node(before.Node).Shutdown(l.Context()))
-		if time.Sleep(failover / 50); announcer.Load() == before.Node { // far less than its lease
+		time.Sleep(failover / 50)
+		if announcer.Load() == before.Node { // far less than its lease
 			t.Error("no other node announces")
 		}
 		if after := l.status("web"); !slices.Equal(after.Addrs, before.Addrs) || after.Node != announcer.Load() {

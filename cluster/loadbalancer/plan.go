@@ -80,7 +80,8 @@ func (in *planInput) ableNodes(s *clusterparts.Service) []string {
 
 func assignAddresses(pools *service.LoadBalancers, in planInput) []Status {
 	hold := func(s clusterparts.Service, addrs []netip.Addr) {
-		if s = withoutRequests(s); len(addrs) > 0 {
+		s = withoutRequests(s)
+		if len(addrs) > 0 {
 			s.LoadBalancerIPs = addrs
 			_, _ = pools.Assign(s) // what is taken, or no longer in a pool, is replaced below
 		}
@@ -102,7 +103,8 @@ func assignAddresses(pools *service.LoadBalancers, in planInput) []Status {
 		if err != nil && len(got.LoadBalancerIPs) == 0 && len(s.LoadBalancerIPs) > 0 {
 			got, err = pools.Assign(got)
 		}
-		if statuses[i].Service = s.Key(); len(got.LoadBalancerIPs) > 0 {
+		statuses[i].Service = s.Key()
+		if len(got.LoadBalancerIPs) > 0 {
 			statuses[i].Addrs = got.LoadBalancerIPs
 		}
 		if err != nil {

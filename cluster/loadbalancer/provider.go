@@ -117,7 +117,8 @@ func (p *providerTerm) ensure(ctx context.Context, s clusterparts.Service, store
 	if last.arguments != string(arguments) {
 		p.ensured.Delete(s.Key())
 		err := callProvider(ctx, func(ctx context.Context) (err error) {
-			if last.result, err = p.Provider.Ensure(ctx, s, nodes); err != nil {
+			last.result, err = p.Provider.Ensure(ctx, s, nodes)
+			if err != nil {
 				return err
 			}
 			wanted.LoadBalancerIPs = last.result.Addrs

@@ -27,7 +27,8 @@ func simulateWorkers(t *testing.T, configure func(node string) loadbalancer.Conf
 		c, err := cluster.Local(t.Context(), cluster.LocalConfig{Nodes: 1, Workers: 2, InMemory: true, Node: cluster.Config{Token: cluster.NewCluster}, Configure: func(c *cluster.Config) {
 			cfg := configure(c.Name)
 			cfg.Workers, _ = clusterparts.NewSelector(edge)
-			if c.Addons = []cluster.Addon{loadbalancer.Addon(cfg)}; c.Name != "n1" {
+			c.Addons = []cluster.Addon{loadbalancer.Addon(cfg)}
+			if c.Name != "n1" {
 				c.Labels, c.Run = edge, func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 			}
 		}})
@@ -95,7 +96,8 @@ func TestWorkerWritesOnlyItsOffer(t *testing.T) {
 		l.check(nil, err)
 		defer c.Close()
 		expectDenial := func(_ any, err error) {
-			if l.Helper(); !errors.Is(err, raftstore.ErrDenied) {
+			l.Helper()
+			if !errors.Is(err, raftstore.ErrDenied) {
 				l.Errorf("%v; want ErrDenied", err)
 			}
 		}
@@ -128,11 +130,13 @@ func TestProviderGetsTheSelectedWorkersThatHaveEndpoints(t *testing.T) {
 	}
 	simulateWorkers(t, func(string) loadbalancer.Config { return loadbalancer.Config{Provider: provider} }, func(l lab) {
 		l.labelEdge("w2", "true")
-		if time.Sleep(failover); given.Load() != "n1w2" {
+		time.Sleep(failover)
+		if given.Load() != "n1w2" {
 			l.Error("the provider has", given.Load())
 		}
 		l.check(l.Node("n1").Sets.Delete(l.Context(), "default/web"))
-		if time.Sleep(2 * failover); given.Load() != "n1" {
+		time.Sleep(2 * failover)
+		if given.Load() != "n1" {
 			l.Error("without pods, the provider has", given.Load())
 		}
 	})

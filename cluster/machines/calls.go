@@ -125,7 +125,8 @@ func (l *leader) deleteMachine(ctx context.Context, m machine) error {
 		if err = errors.Join(err, l.catchUp(ctx)); err != nil {
 			return err
 		}
-		if l.observeNode(&m); row.Value.Phase != deleting || m.isInUse() {
+		l.observeNode(&m)
+		if row.Value.Phase != deleting || m.isInUse() {
 			return nil
 		}
 		if err := step(); err != nil {

@@ -94,7 +94,8 @@ func (c *Config) defaultAndValidate() error {
 	}
 	for i, g := range c.Groups {
 		path := fmt.Sprintf("Groups[%d].", i)
-		if g.validate(&errs, path); slices.ContainsFunc(c.Groups[:i], func(other Group) bool { return other.Name == g.Name }) {
+		g.validate(&errs, path)
+		if slices.ContainsFunc(c.Groups[:i], func(other Group) bool { return other.Name == g.Name }) {
 			errs.Addf(path+"Name", "is %.60q again; must be unique", g.Name)
 		}
 	}

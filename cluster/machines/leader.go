@@ -69,16 +69,19 @@ func (a *addon) lead(ctx context.Context, env *workload.Env) (err error) {
 		addon: a, env: env, records: table.New[record](env.Store, recordPrefix), clusterID: a.node.Store.Stats().Cluster,
 		slots: make(chan struct{}, maxCalls), busy: map[string]bool{}, pauses: map[string]pause{},
 	}
-	if l.nodes, err = table.OpenCache(ctx, a.node.Nodes); err != nil {
+	l.nodes, err = table.OpenCache(ctx, a.node.Nodes)
+	if err != nil {
 		return err
 	}
 	defer l.nodes.Close()
-	if l.claims, err = table.OpenCache(ctx, table.New(env.Store, env.Claims.Prefix(), table.Index[workload.Claim]{Name: byNode, Keys: nodesOfClaim})); err != nil {
+	l.claims, err = table.OpenCache(ctx, table.New(env.Store, env.Claims.Prefix(), table.Index[workload.Claim]{Name: byNode, Keys: nodesOfClaim}))
+	if err != nil {
 		return err
 	}
 	defer l.claims.Close()
 	volumes := table.New(env.Store, env.PersistentVolumes.Prefix(), table.Index[workload.PersistentVolume]{Name: byNode, Keys: nodesOfVolume})
-	if l.volumes, err = table.OpenCache(ctx, volumes); err != nil {
+	l.volumes, err = table.OpenCache(ctx, volumes)
+	if err != nil {
 		return err
 	}
 	defer l.volumes.Close()
@@ -119,7 +122,8 @@ func nodesOfVolume(v workload.PersistentVolume) []string {
 func (l *leader) reconcile(ctx context.Context) (err error) {
 	listed := l.listMachines(ctx)
 	p := planner{Config: &l.Config}
-	if p.machines, err = l.observeMachines(ctx, listed); err != nil {
+	p.machines, err = l.observeMachines(ctx, listed)
+	if err != nil {
 		return err
 	}
 	l.countMachines(p.machines, len(listed))
@@ -181,7 +185,8 @@ func (l *leader) observeMachines(ctx context.Context, listed map[string]bool) (a
 		if h == nil || h.phase != m.Phase {
 			h = &history{phase: m.Phase}
 		}
-		if h.missed++; listed == nil || m.isListed {
+		h.missed++
+		if listed == nil || m.isListed {
 			h.missed = 0
 		}
 		histories[m.name], m.missed, m.inPhaseFor = h, h.missed, h.inPhase.observe(true)

@@ -44,7 +44,8 @@ type operator struct {
 }
 
 func (o *operator) check(_ any, err error) {
-	if o.Helper(); err != nil {
+	o.Helper()
+	if err != nil {
 		o.Fatal(err)
 	}
 }
@@ -60,7 +61,8 @@ func (o *operator) await(what string, holds func() bool) {
 
 func (o *operator) workers() (names []string) {
 	for row, err := range o.node.Nodes.All(o.Context()) {
-		if o.check(nil, err); row.Value.Status.Worker {
+		o.check(nil, err)
+		if row.Value.Status.Worker {
 			names = append(names, row.Key)
 		}
 	}
@@ -137,7 +139,8 @@ func (c *cloud) open(cfg cluster.Config) (*cluster.Node, error) {
 	host := c.network.Host(cfg.Name)
 	cfg.Dir, cfg.Network, cfg.Listen = filepath.Join(c.dir, cfg.Name), host, netip.AddrPortFrom(host.Addr(), 7000).String()
 	cfg.Addons, cfg.Tune = []cluster.Addon{c.addon}, func(p *cluster.Parts) {
-		if p.Endpoints, p.Pressure = nil, nil; p.Store != nil {
+		p.Endpoints, p.Pressure = nil, nil
+		if p.Store != nil {
 			p.Store.FS, p.Gossip.Dir = disk.New(), ""
 		}
 	}
@@ -200,7 +203,8 @@ func (c *cloud) Delete(_ context.Context, name string) error {
 
 func (c *cloud) powerOff(name string) {
 	var n *cluster.Node
-	if c.locked(func() { n = c.nodes[name] }); n != nil {
+	c.locked(func() { n = c.nodes[name] })
+	if n != nil {
 		n.Close()
 	}
 }
@@ -231,7 +235,8 @@ func TestMachinesFollowThePods(t *testing.T) {
 		c.awaitSize(3, 1)
 		c.scale(0)
 		c.awaitSize(0, 0)
-		if c.awaitOnlyWorkers(); !slices.Equal(c.calls(), []int{1, 1, 1}) {
+		c.awaitOnlyWorkers()
+		if !slices.Equal(c.calls(), []int{1, 1, 1}) {
 			c.Errorf("calls of Create: %v", c.calls())
 		}
 		credentials, err := c.node.Credentials.List(c.Context())
@@ -254,10 +259,12 @@ func TestNextLeaderAsksForTheSameMachines(t *testing.T) {
 		c.await("both are asked for", func() bool { return len(c.calls()) == 2 })
 		c.setCreate(c.boot)
 		leader := c.servers[c.node.Leader()]
-		if leader.Close(); leader == c.node {
+		leader.Close()
+		if leader == c.node {
 			c.node = c.servers["s1"]
 		}
-		if c.awaitSize(6, 2); !slices.Equal(c.calls(), []int{2, 2}) {
+		c.awaitSize(6, 2)
+		if !slices.Equal(c.calls(), []int{2, 2}) {
 			c.Errorf("calls of Create: %v", c.calls())
 		}
 	})
@@ -280,7 +287,8 @@ func TestAnotherGroupStandsInForOneThatFails(t *testing.T) {
 				c.scale(2)
 				c.awaitSize(2, 1)
 				time.Sleep(listLag)
-				if c.awaitOnlyWorkers(); !strings.HasPrefix(c.workers()[0], "dear-") || len(c.calls()) != 2 {
+				c.awaitOnlyWorkers()
+				if !strings.HasPrefix(c.workers()[0], "dear-") || len(c.calls()) != 2 {
 					c.Errorf("workers %v after %d machines", c.workers(), len(c.calls()))
 				}
 			})
@@ -298,7 +306,8 @@ func TestGoneMachinesAreForgottenOnlyByAList(t *testing.T) {
 			c.Delete(c.Context(), name)
 		}
 		c.isDown.Store(true)
-		if time.Sleep(timeout); slices.ContainsFunc(old, func(name string) bool { return !slices.Contains(c.workers(), name) }) {
+		time.Sleep(timeout)
+		if slices.ContainsFunc(old, func(name string) bool { return !slices.Contains(c.workers(), name) }) {
 			c.Errorf("without a list, %v have become %v", old, c.workers())
 		}
 		c.isDown.Store(false)
@@ -326,7 +335,8 @@ func TestDataAndOthersNodesStay(t *testing.T) {
 		c.check(token, err)
 		c.check(nil, c.boot(ctx, machines.Machine{Name: "cheap-lookalike", Join: []string{c.node.Addr().String()}, Token: token, Resources: oneCore}))
 		expectBoth := func(why string) {
-			if time.Sleep(3 * idleAfter); len(c.workers()) != 2 || len(c.existing()) != 2 {
+			time.Sleep(3 * idleAfter)
+			if len(c.workers()) != 2 || len(c.existing()) != 2 {
 				c.Fatalf("with %s: workers %v, machines %v", why, c.workers(), c.existing())
 			}
 		}
@@ -348,7 +358,8 @@ func TestMachineStaysUntilItIsBackFromARestore(t *testing.T) {
 		c.powerOff(name)
 		c.check(rows.Update(c.Context(), name, func(i *cluster.NodeInfo) error { i.Status.Cluster = "earlier"; return nil }))
 		c.scale(0)
-		if time.Sleep(2 * timeout); !slices.Contains(c.existing(), name) {
+		time.Sleep(2 * timeout)
+		if !slices.Contains(c.existing(), name) {
 			c.Fatal("it was deleted")
 		}
 		c.check(nil, c.node.Forget(c.Context(), name))

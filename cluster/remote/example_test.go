@@ -26,7 +26,8 @@ func ExampleClient_Logs() {
 	}
 	for err = state.ErrPodMoved; errors.Is(err, state.ErrPodMoved); {
 		var output io.ReadCloser
-		if output, err = c.Logs(ctx, "default/build", state.LogOptions{Follow: true}); err == nil {
+		output, err = c.Logs(ctx, "default/build", state.LogOptions{Follow: true})
+		if err == nil {
 			_, err = io.Copy(os.Stdout, output)
 			output.Close()
 		}

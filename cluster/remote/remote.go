@@ -83,7 +83,8 @@ func OpenWithToken(ctx context.Context, cfg client.Config, token string) (*Clien
 }
 
 func withDefaults(cfg client.Config) client.Config {
-	if cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second); cfg.Network == nil {
+	cfg.Timeout = cmp.Or(cfg.Timeout, 2*time.Second)
+	if cfg.Network == nil {
 		cfg.Network = clusterparts.SystemNetwork{}
 	}
 	return cfg

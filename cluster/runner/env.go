@@ -72,7 +72,8 @@ func (r Running) Environ(base map[string]string) (Environment, error) {
 	env := Environment{values: map[string]string{}, implied: map[string]string{}}
 	described := r.PodVariables()
 	for _, name := range []string{"POD_NAME", "POD_NAMESPACE", "NODE_NAME", "POD_IP"} {
-		if env.implied["="+name] = described[name]; described[name] != "" {
+		env.implied["="+name] = described[name]
+		if described[name] != "" {
 			env.implied[name] = described[name]
 		}
 	}
@@ -87,7 +88,8 @@ func (r Running) Environ(base map[string]string) (Environment, error) {
 
 // Lookup returns what $(name) stands for.
 func (env Environment) Lookup(name string) (value string, known bool) {
-	if value, known = env.values[name]; !known {
+	value, known = env.values[name]
+	if !known {
 		value, known = env.implied[name]
 	}
 	return value, known
@@ -100,7 +102,8 @@ func (env Environment) addExpanded(values map[string]string) (tooLong string) {
 	resolve = func(name string) (string, bool) {
 		if text, own := values[name]; own && !begun[name] && tooLong == "" {
 			begun[name] = true
-			if env.values[name] = expandReferences(text, resolve); len(env.values[name]) > maxExpandedBytes && tooLong == "" {
+			env.values[name] = expandReferences(text, resolve)
+			if len(env.values[name]) > maxExpandedBytes && tooLong == "" {
 				tooLong = name
 			}
 		}
@@ -116,7 +119,8 @@ func (env Environment) addExpanded(values map[string]string) (tooLong string) {
 func (env Environment) Expand(words []string) ([]string, error) {
 	var args []string
 	for i, word := range words {
-		if word = expandReferences(word, env.Lookup); len(word) > maxExpandedBytes {
+		word = expandReferences(word, env.Lookup)
+		if len(word) > maxExpandedBytes {
 			return nil, fmt.Errorf("cluster: word %d of the command expands to more than 128 KiB", i)
 		}
 		args = append(args, word)
@@ -152,7 +156,8 @@ func expandReferences(text string, lookUp func(name string) (string, bool)) stri
 	var out strings.Builder
 	for text != "" && out.Len() <= maxExpandedBytes {
 		before, rest, found := strings.Cut(text, "$")
-		if out.WriteString(before); !found {
+		out.WriteString(before)
+		if !found {
 			break
 		}
 		name, after, closed := "", rest, false

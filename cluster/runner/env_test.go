@@ -39,7 +39,8 @@ func FuzzExpandReferences(f *testing.F) {
 	f.Fuzz(func(t *testing.T, text string) {
 		escaped := strings.ReplaceAll(text, "$", "$$")
 		known := func(string) (string, bool) { return "$(A)", true }
-		if expandReferences(text, known); len(text) < maxExpandedBytes && expandReferences(escaped, known) != text {
+		expandReferences(text, known)
+		if len(text) < maxExpandedBytes && expandReferences(escaped, known) != text {
 			t.Errorf("%q does not expand to %q", escaped, text)
 		}
 	})

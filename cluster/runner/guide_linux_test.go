@@ -68,7 +68,8 @@ func TestGuideQuotesThisFile(t *testing.T) {
 	guide, err := os.ReadFile("../../docs/runner.md")
 	source, _ := os.ReadFile("guide_linux_test.go")
 	_, code, _ := strings.Cut(string(guide), "```go\n")
-	if code, _, _ = strings.Cut(code, "```"); err != nil || code == "" || !strings.Contains(string(source), code) {
+	code, _, _ = strings.Cut(code, "```")
+	if err != nil || code == "" || !strings.Contains(string(source), code) {
 		t.Errorf("the first code of docs/runner.md is not that of this file (%v)", err)
 	}
 }

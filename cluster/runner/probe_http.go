@@ -54,7 +54,8 @@ func (r Running) checkHTTP(ctx context.Context, p *workload.Probe) error {
 			return fmt.Errorf("GET %s: %s", target.RequestURI(), response.Status)
 		}
 		var next netip.AddrPort
-		if target, next = findRedirect(target, response); next != addr && !r.ownsPort(next) {
+		target, next = findRedirect(target, response)
+		if next != addr && !r.ownsPort(next) {
 			return nil
 		}
 		addr = next

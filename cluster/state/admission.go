@@ -47,7 +47,8 @@ func checkLimitRange(data json.RawMessage) ([]string, error) {
 		} `json:"spec"`
 	}
 	errs, unread := decodeObject("LimitRange", data, &m, &m.Metadata)
-	if checkNames(errs, &m.Metadata); len(m.Spec.Limits) > 0 {
+	checkNames(errs, &m.Metadata)
+	if len(m.Spec.Limits) > 0 {
 		unread = append(unread, "spec.limits")
 	}
 	slices.Sort(unread)

@@ -118,7 +118,8 @@ func (o *manifestObject) preparePut() error {
 	o.Unread, o.write = unread, func(tx *raftstore.Tx) error {
 		replaced, err := put(tx, o.Key)
 		nameObject(name, err)
-		if o.Unread = unread; len(unread) > 0 && o.kind.rows.narrowUnread != nil {
+		o.Unread = unread
+		if len(unread) > 0 && o.kind.rows.narrowUnread != nil {
 			o.Unread = o.kind.rows.narrowUnread(tx, o.data, unread)
 		}
 		if len(replaced) > 0 {

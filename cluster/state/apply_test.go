@@ -157,7 +157,8 @@ var samples = joinSamples(routeSamples, kindSamples{
 // sampleOf returns a manifest with one further field, if extra is not "", and the path of that.
 func sampleOf(k state.Kind, extra string) (text, path string) {
 	fields := samples[k.Name].fields
-	if path = extra; strings.HasPrefix(fields, "spec") {
+	path = extra
+	if strings.HasPrefix(fields, "spec") {
 		path = "spec." + extra
 	}
 	if extra != "" {
@@ -225,7 +226,8 @@ func TestAServiceIsReadWithoutItsUnknownFields(t *testing.T) {
 			l.Errorf("%+v, %v; unread: %q", s, err, got)
 		}
 		_, _, err = l.Apply(l.ctx, fmt.Appendf(nil, text, 0))
-		if l.expectRefused(err, "spec.ports[0].port"); strings.Contains(err.Error(), "later") {
+		l.expectRefused(err, "spec.ports[0].port")
+		if strings.Contains(err.Error(), "later") {
 			l.Errorf("an unknown field is among the errors: %v", err)
 		}
 	})
@@ -276,7 +278,8 @@ func TestObjectsOfPodsAndClaimsLastAsLongAsTheirRows(t *testing.T) {
 
 		l.check(l.store.Delete(l.ctx, schema.ObjectKey(running.Key))) // as a release has stored it
 		for _, text := range []string{pod, pod, strings.Replace(pod, "laterField", "otherField", 1)} {
-			if l.apply(text); !reflect.DeepEqual(l.expectWritten(pods, "applied again", text).Row, running) {
+			l.apply(text)
+			if !reflect.DeepEqual(l.expectWritten(pods, "applied again", text).Row, running) {
 				l.Errorf("the row of the pod was changed by %s", text)
 			}
 		}

@@ -44,7 +44,8 @@ func (c ConfigMap) Values() map[string][]byte {
 func (c ConfigMap) Validate() error {
 	errs := checkConfigHead("ConfigMap", c.Namespace, c.Name, c.Labels)
 	for _, key := range slices.Sorted(maps.Keys(c.Data)) {
-		if checkDataKey(errs, "data", key); strings.ToValidUTF8(c.Data[key], "") != c.Data[key] {
+		checkDataKey(errs, "data", key)
+		if strings.ToValidUTF8(c.Data[key], "") != c.Data[key] {
 			errs.Addf("data", "has %.40q, which is not UTF-8; put it into Binary", key)
 		}
 	}
@@ -130,7 +131,8 @@ func decodeObject(kind string, data []byte, into any, meta *manifest.Meta) (errs
 
 // checkNames is for a kind with a namespace whose table does not check them.
 func checkNames(errs *validation.FieldErrors, meta *manifest.Meta) {
-	if errs.Check("metadata.name", manifest.DNSSubdomain(meta.Name)); meta.Namespace != "" {
+	errs.Check("metadata.name", manifest.DNSSubdomain(meta.Name))
+	if meta.Namespace != "" {
 		errs.Check("metadata.namespace", manifest.DNSLabel(meta.Namespace))
 	}
 }

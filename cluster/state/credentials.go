@@ -148,7 +148,8 @@ func (c *Credentials) CreateToken(ctx context.Context, opts TokenOptions) (token
 		}
 		t, now := trust.NewToken(string(opts.Role), authority), time.Now().UTC()
 		g := trust.Grant{Role: t.Role, Name: opts.Name, Token: true, Created: now, Expires: now.Add(cmp.Or(opts.TTL, 24*time.Hour))}
-		if token = t.Encode(); opts.Role != WorkerRole {
+		token = t.Encode()
+		if opts.Role != WorkerRole {
 			trust.PutGrantTx(tx, t.ID(), g)
 			return nil
 		}

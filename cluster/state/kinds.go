@@ -89,7 +89,8 @@ func (t *Tables) Kind(name string) (Kind, error) {
 	}
 	var names []string
 	for _, k := range *t.kinds {
-		if names = append(names, k.Name); k.Name == name {
+		names = append(names, k.Name)
+		if k.Name == name {
 			return k, nil
 		}
 	}

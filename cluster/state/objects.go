@@ -181,7 +181,8 @@ type keptObject struct {
 func hashRow(row []byte) string {
 	var members map[string]any
 	d := json.NewDecoder(bytes.NewReader(row))
-	if d.UseNumber(); d.Decode(&members) == nil {
+	d.UseNumber()
+	if d.Decode(&members) == nil {
 		delete(members, "status")
 		row, _ = json.Marshal(members) // it was decoded
 	}
@@ -222,7 +223,8 @@ func unpackObject(row, kept raftstore.KV) json.RawMessage {
 }
 
 func readRowAndObject(tx *raftstore.Tx, rowKey string) (row raftstore.KV, written json.RawMessage, err error) {
-	if row, err = tx.Get(rowKey); err != nil {
+	row, err = tx.Get(rowKey)
+	if err != nil {
 		return row, nil, err
 	}
 	kept, err := tx.Get(schema.ObjectKey(rowKey))

@@ -124,7 +124,8 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	}
 	checkRanges(errs, "Services", p.Services, 2, nil)
 	if p.Mode == SharedAddress {
-		if p.Ports = cmp.Or(p.Ports, [2]uint16{20000, 29999}); p.Ports[0] == 0 || p.Ports[0] > p.Ports[1] {
+		p.Ports = cmp.Or(p.Ports, [2]uint16{20000, 29999})
+		if p.Ports[0] == 0 || p.Ports[0] > p.Ports[1] {
 			errs.Addf("Ports", "is %v; must be a first and a last port", p.Ports)
 		}
 		if len(p.Pods) > 0 || p.NodeBits != 0 {
@@ -135,7 +136,8 @@ func (p *PodNetwork) defaultAndValidate(errs *validation.FieldErrors) {
 	if p.Ports != [2]uint16{} {
 		errs.Addf("Mode", "is %s; Ports needs SharedAddress", p.Mode)
 	}
-	if p.NodeBits = cmp.Or(p.NodeBits, 8); p.NodeBits < 3 || p.NodeBits > 16 {
+	p.NodeBits = cmp.Or(p.NodeBits, 8)
+	if p.NodeBits < 3 || p.NodeBits > 16 {
 		errs.Addf("NodeBits", "is %d; must be 3 to 16", p.NodeBits)
 	}
 	if len(p.Pods) == 0 {

@@ -92,7 +92,8 @@ func (o *RouteObject) check(errs *validation.FieldErrors) {
 	if versions := k.apiVersions(); !slices.Contains(versions, o.APIVersion) {
 		errs.Addf("apiVersion", "is %q; must be one of %v", o.APIVersion, versions)
 	}
-	if errs.Check("metadata.name", manifest.DNSSubdomain(o.Name)); o.Kind == "Ingress" && strings.HasSuffix(o.Name, schema.RouteIngressSuffix) {
+	errs.Check("metadata.name", manifest.DNSSubdomain(o.Name))
+	if o.Kind == "Ingress" && strings.HasSuffix(o.Name, schema.RouteIngressSuffix) {
 		errs.Addf("metadata.name", "must not end with %s", schema.RouteIngressSuffix)
 	}
 	if !k.global {

@@ -134,7 +134,8 @@ func (b *ingressBackendFields) check(faults *manifest.Faults, path string) {
 	if (b.Resource == nil) == (b.Service == nil) {
 		faults.Add(path, "must have either service or resource")
 	} else if s := b.Service; s != nil {
-		if faults.Check(path+".service.name", manifest.DNSLabel(s.Name)); (s.Port.Name == "") == (s.Port.Number == 0) {
+		faults.Check(path+".service.name", manifest.DNSLabel(s.Name))
+		if (s.Port.Name == "") == (s.Port.Number == 0) {
 			faults.Add(path+".service.port", "must have either name or number")
 		}
 	}

@@ -110,7 +110,8 @@ func TestRoutesAreCheckedAndCounted(t *testing.T) {
 		for _, port := range []string{"", "", "http", "http", "80"} {
 			l.check(l.Routes.Put(l.ctx, "default/a", workload.Route{Service: "a", Port: port, Hosts: []string{}, Status: workload.RouteStatus{Serving: true}}))
 			row, err := l.Routes.Get(l.ctx, "default/a")
-			if generations = append(generations, row.Value.Generation); err != nil || row.Value.Status.Serving {
+			generations = append(generations, row.Value.Generation)
+			if err != nil || row.Value.Status.Serving {
 				l.Errorf("%+v, %v", row.Value, err)
 			}
 		}

@@ -128,7 +128,8 @@ func (s *sealedSecret) seal(ring keyring.Ring, key string, packed []byte) (err e
 // sealLastApplied moves that annotation into the status, whose Key is set.
 func (s *sealedSecret) sealLastApplied(key string) (err error) {
 	text, has := s.Annotations[lastApplied]
-	if s.Status.LastApplied = nil; has {
+	s.Status.LastApplied = nil
+	if has {
 		s.Annotations = maps.Clone(s.Annotations)
 		delete(s.Annotations, lastApplied)
 		s.Status.LastApplied, err = keyring.Seal(s.Status.Key, "last applied "+key, []byte(text))
@@ -201,7 +202,8 @@ func (t *Secrets) Get(ctx context.Context, key string, opts ...raftstore.ReadOpt
 	kv, err := t.store.Get(ctx, schema.Secrets+key, opts...)
 	for err == nil {
 		var stored raftstore.KV
-		if stored, err = t.store.Get(ctx, schema.Keyring, opts...); err != nil && !errors.Is(err, raftstore.ErrNotFound) {
+		stored, err = t.store.Get(ctx, schema.Keyring, opts...)
+		if err != nil && !errors.Is(err, raftstore.ErrNotFound) {
 			break
 		}
 		ring, _ := keyring.Decode(stored.Value) // a damaged one has no key
@@ -210,7 +212,8 @@ func (t *Secrets) Get(ctx context.Context, key string, opts ...raftstore.ReadOpt
 			return row, openErr
 		}
 		read := kv.Mod // a rotation may have come between the two reads
-		if kv, err = t.store.Get(ctx, kv.Key, opts...); err == nil && kv.Mod == read {
+		kv, err = t.store.Get(ctx, kv.Key, opts...)
+		if err == nil && kv.Mod == read {
 			err = openErr
 		}
 	}
@@ -283,7 +286,8 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 		locked := map[string]raftstore.KV{}
 		send := func(kv raftstore.KV, rev raftstore.Revision) bool {
 			row, err := t.openRow(ring, kv)
-			if delete(locked, kv.Key); err != nil {
+			delete(locked, kv.Key)
+			if err != nil {
 				locked[kv.Key] = kv
 				return true
 			}
@@ -300,7 +304,8 @@ func (t *Secrets) Watch(ctx context.Context) iter.Seq2[clusterparts.Event[Secret
 			case err == nil && ev.Op == clusterparts.Put:
 				more = send(ev.Value, ev.Revision)
 			default:
-				if delete(locked, ev.Key); ev.Op == clusterparts.Reset {
+				delete(locked, ev.Key)
+				if ev.Op == clusterparts.Reset {
 					clear(locked)
 				}
 				more = yield(clusterparts.Event[Secret]{Op: ev.Op, Key: strings.TrimPrefix(ev.Key, schema.Secrets), Revision: ev.Revision}, err)

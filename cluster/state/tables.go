@@ -144,7 +144,8 @@ func (f tableFactory) checkEnforceable(tx *raftstore.Tx, key string) error {
 func (f tableFactory) admitService(tx *raftstore.Tx, key string, old, s *clusterparts.Service) (err error) {
 	var network PodNetwork
 	if s != nil {
-		if network, err = f.findNetwork(tx); err != nil {
+		network, err = f.findNetwork(tx)
+		if err != nil {
 			return err
 		}
 		if len(network.Services) == 0 {

@@ -44,7 +44,8 @@ const overhead = 80
 
 func (c *Config) defaultAndValidate(network cluster.PodNetwork) error {
 	errs := validation.FieldErrors{Object: "wireguard.Config"}
-	if c.Port = cmp.Or(c.Port, 51820); c.Endpoint != (netip.AddrPort{}) && !isEndpoint(c.Endpoint, network) {
+	c.Port = cmp.Or(c.Port, 51820)
+	if c.Endpoint != (netip.AddrPort{}) && !isEndpoint(c.Endpoint, network) {
 		errs.Addf("Endpoint", "is %v; must be a unicast address outside the pod network, with a port", c.Endpoint)
 	}
 	if len(c.Site) > 63 || strings.Trim(c.Site, "abcdefghijklmnopqrstuvwxyz0123456789-.") != "" {
@@ -147,7 +148,8 @@ func (a *addon) apply(nodes []cluster.TunnelNode, all bool) (err error) {
 			err = a.device.configure(changes)
 		}
 	}
-	if a.failed = err != nil; a.failed {
+	a.failed = err != nil
+	if a.failed {
 		clear(a.mesh.have.peers) // their endpoints may not have been set
 		return fmt.Errorf("wireguard: %w", err)
 	}

@@ -49,7 +49,8 @@ func findKernelModule() error {
 func findLink(machine *netns.NS, kind string) (link rtnetlink.Link, err error) {
 	err = machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
 		const attributeHeader = 4 // IFLA_INFO_KIND comes first
-		if link, err = c.Link(cluster.TunnelLink); err == nil && !bytes.HasPrefix(link.Info[min(attributeHeader, len(link.Info)):], []byte(kind+"\x00")) {
+		link, err = c.Link(cluster.TunnelLink)
+		if err == nil && !bytes.HasPrefix(link.Info[min(attributeHeader, len(link.Info)):], []byte(kind+"\x00")) {
 			link, err = rtnetlink.Link{}, c.DeleteLink(cluster.TunnelLink)
 		}
 		return err

@@ -54,7 +54,8 @@ func (k *kernelDevice) prepareLink(link rtnetlink.Link) (err error) {
 			return err
 		})
 	}
-	if k.index = link.Index; err == nil {
+	k.index = link.Index
+	if err == nil {
 		err = k.client.ConfigureDevice(cluster.TunnelLink, wgtypes.Config{PrivateKey: &k.key, ListenPort: new(int(k.Port))})
 	}
 	if err != nil {

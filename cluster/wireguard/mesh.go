@@ -85,7 +85,8 @@ func (m *mesh) update(nodes []cluster.TunnelNode, all bool) []wgtypes.PeerConfig
 			delete(m.members, node.Name)
 		default:
 			now := m.admit(node, was)
-			if m.members[node.Name] = now; now.proved && !now.Worker {
+			m.members[node.Name] = now
+			if now.proved && !now.Worker {
 				m.servers = append(m.servers, now)
 			}
 		}
@@ -136,7 +137,8 @@ func (m *mesh) planWayTo(to *member, table peerTable) {
 	case !m.self.Worker: // it learns the endpoint from the worker's packets
 		table.peers[to.key] = peer{}
 	default:
-		if via = m.chooseRelay(to); via == nil {
+		via = m.chooseRelay(to)
+		if via == nil {
 			return
 		}
 	}

@@ -105,7 +105,8 @@ func TestDevicesFollowTheNodes(t *testing.T) {
 		changed := random.IntN(len(sites))
 		node := testNode(changed, byte(random.IntN(2)), announcement{Site: sites[changed], Device: fmt.Sprint(random.IntN(2))})
 		node.Up = random.IntN(3) > 0
-		if nodes[changed] = node; random.IntN(5) == 0 {
+		nodes[changed] = node
+		if random.IntN(5) == 0 {
 			delete(nodes, changed)
 			node = cluster.TunnelNode{Name: node.Name}
 		}

@@ -66,7 +66,8 @@ func newSite(t *testing.T, machines []netip.Prefix, network cluster.PodNetwork) 
 func statsOf(s *sitetest.Site) Stats { return s.Server.Stats().Addons["wireguard"].(Stats) }
 
 func expectNothingPlain(s *sitetest.Site) {
-	if s.Helper(); s.RouterSawPods() {
+	s.Helper()
+	if s.RouterSawPods() {
 		s.Error("a packet for a pod has left a machine unencrypted")
 	}
 }
@@ -159,7 +160,8 @@ func TestACopiedKeyCutsOnlyTheCopier(t *testing.T) {
 	copier := s.Machine("w0", s.NAT("home"), "announce="+row.Value.Status.Tunnel)
 	s.Join(copier)
 	copier.StartPod("default/other").Misses(web)
-	if client.Reaches(web); statsOf(s).Refused != 1 {
+	client.Reaches(web)
+	if statsOf(s).Refused != 1 {
 		t.Errorf("the server has %+v", statsOf(s))
 	}
 	s.Eventually(func() error {
@@ -193,7 +195,8 @@ func TestNothingPassesInPlain(t *testing.T) {
 		s.Must(errors.Join(err, c.Close()))
 	}
 	client := s3.StartPod("default/client", stranger)
-	if client.Reaches(web); len(web.Greetings())+len(stranger.Greetings()) > 0 || !s.RouterSawPods() {
+	client.Reaches(web)
+	if len(web.Greetings())+len(stranger.Greetings()) > 0 || !s.RouterSawPods() {
 		t.Errorf("plain packets have come in from %q, and gone out from %q", web.Greetings(), stranger.Greetings())
 	}
 
@@ -229,7 +232,8 @@ func TestRestartRepairAndLeave(t *testing.T) {
 	web.Expose()
 	client.Reaches(web)
 	s2.Ruleset() // nft can load what it lists
-	if w1.Call(sitetest.Close); !statsOf(s).Userspace {
+	w1.Call(sitetest.Close)
+	if !statsOf(s).Userspace {
 		client.Await("web:8080", "web") // a server answers for names
 	}
 	w1.Call(sitetest.Open, sitetest.WaitReady)
@@ -248,14 +252,17 @@ func TestRestartRepairAndLeave(t *testing.T) {
 	expectNothingPlain(s)
 
 	s.Stored(s.Server.Pods.Delete(s.Ctx, client.Key))
-	if w1.Call(sitetest.Leave); !slices.Equal(linksOf(s, w1), untouched) || w1.Ruleset() != "" {
+	w1.Call(sitetest.Leave)
+	if !slices.Equal(linksOf(s, w1), untouched) || w1.Ruleset() != "" {
 		t.Errorf("left on the machine: %q\n%s", linksOf(s, w1), w1.Ruleset())
 	}
-	if s.Stored(s.Server.Store.Revision(), nil); statsOf(s).Peers != 1 {
+	s.Stored(s.Server.Store.Revision(), nil)
+	if statsOf(s).Peers != 1 {
 		t.Errorf("after Leave the server has %+v", statsOf(s))
 	}
 	s2.Option = "plain"
-	if s2.Call(sitetest.Close, sitetest.Open, sitetest.WaitReady); slices.Contains(linksOf(s, s2), cluster.TunnelLink) {
+	s2.Call(sitetest.Close, sitetest.Open, sitetest.WaitReady)
+	if slices.Contains(linksOf(s, s2), cluster.TunnelLink) {
 		t.Error("the link stays without the addon")
 	}
 }

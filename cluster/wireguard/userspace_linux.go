@@ -138,7 +138,8 @@ func (u *userspaceDevice) repair(afterError bool) (*peerTable, error) {
 func (u *userspaceDevice) configure(changes []wgtypes.PeerConfig) error {
 	var text strings.Builder
 	for _, c := range changes {
-		if fmt.Fprintf(&text, "public_key=%x\n", c.PublicKey[:]); c.Remove {
+		fmt.Fprintf(&text, "public_key=%x\n", c.PublicKey[:])
+		if c.Remove {
 			text.WriteString("remove=true\n")
 		}
 		if c.Endpoint != nil {

@@ -52,7 +52,8 @@ func (m AccessModes) orDefault() AccessModes { return cmp.Or(m, ReadWriteOnce) }
 
 // offered is what claims may ask of a volume with these modes. The scheduler keeps a second pod away from any volume.
 func (m AccessModes) offered() AccessModes {
-	if m = m.orDefault(); m&ReadWriteOnce != 0 {
+	m = m.orDefault()
+	if m&ReadWriteOnce != 0 {
 		m |= ReadWriteOncePod
 	}
 	return m

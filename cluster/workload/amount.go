@@ -58,7 +58,8 @@ func (a *Amount) UnmarshalJSON(data []byte) error {
 	if err != nil || n < 0 || n > maxPods {
 		return fmt.Errorf(`is %s; must be a number of pods or a percentage such as "25%%"`, text)
 	}
-	if *a = Amount(n); isPercent {
+	*a = Amount(n)
+	if isPercent {
 		*a = Percent(n)
 	}
 	return nil

@@ -90,7 +90,8 @@ func (f *APIFile) takeSource(kind string, source jsonObject) {
 	if kind == "serviceAccountToken" {
 		f.Audience, f.Lifetime = source.takeString("audience"), time.Duration(source.takeInt("expirationSeconds", 0, 600, 1<<31-1))*time.Second
 	} else {
-		if f.Signer = source.takeString("signerName"); f.Signer == "" {
+		f.Signer = source.takeString("signerName")
+		if f.Signer == "" {
 			source.requireFields("name")
 		}
 		f.Bundle, f.Selector, f.Optional = source.takeString("name"), source.takeSelector("labelSelector"), source.takeBool("optional")
@@ -106,7 +107,8 @@ func (a APIAccess) addSources(projected sparse, volume string) sparse {
 		} else if f.Bundle != "" || f.Signer != "" {
 			kind, source = "clusterTrustBundle", sparse{"name": f.Bundle, "signerName": f.Signer, "labelSelector": f.Selector, "optional": f.Optional}
 		}
-		if source["path"] = f.Path; f.Mode != nil {
+		source["path"] = f.Path
+		if f.Mode != nil {
 			projected["defaultMode"] = f.Mode
 		}
 		projected.addTo("sources", sparse{kind: source})

@@ -20,7 +20,8 @@ func TestAPIAccessIsReadAndExported(t *testing.T) {
 	p := s.Pod
 	p.Name = "p"
 	p, _, err := PodFromManifest(PodToManifest(p))
-	if expectSameJSON(t, "exported", p.API, want); err != nil {
+	expectSameJSON(t, "exported", p.API, want)
+	if err != nil {
 		t.Fatal(err)
 	}
 	p.API.Files[0].Path, p.API.Files[1].Volume = "../t", "other"
@@ -28,7 +29,8 @@ func TestAPIAccessIsReadAndExported(t *testing.T) {
 
 	stored := s
 	stored.Pod.API = APIAccess{}
-	if keepSecondReading(&stored, &s); s.templateHash() != stored.templateHash() {
+	keepSecondReading(&stored, &s)
+	if s.templateHash() != stored.templateHash() {
 		t.Error("the same manifest replaces the pods that an earlier version has stored")
 	}
 }

@@ -122,7 +122,8 @@ func (r *plan) wantedReplicas() int {
 	}
 	wanted := min(max(current, a.Min), a.Max)
 	if a.isDue(r.in.Status, now) {
-		if m.Evaluated, m.Current = now, r.summarizeReadings(current); wanted == current {
+		m.Evaluated, m.Current = now, r.summarizeReadings(current)
+		if wanted == current {
 			wanted = r.evaluateAutoscale(current)
 		}
 	}
@@ -169,7 +170,8 @@ func (r *plan) evaluateAutoscale(current int) int {
 	m.Unscaled = ""
 	for _, t := range a.Targets {
 		n, ok := r.proposeReplicas(t, current, tolerated)
-		if proposal = max(proposal, n); !ok {
+		proposal = max(proposal, n)
+		if !ok {
 			m.Unscaled = "autoscaling has no reading of " + t.Metric
 		}
 		if r.in.Readings[t.Metric].Set != nil {

@@ -49,7 +49,8 @@ func TestPodsThatComeAndGoDoNotScaleASet(t *testing.T) {
 				}
 			}
 			m.in.Readings = map[string]Readings{"load": readings}
-			if m.planOnce(); m.in.Status.Replicas != wanted {
+			m.planOnce()
+			if m.in.Status.Replicas != wanted {
 				t.Errorf("%s, with %d pods: %d replicas", name, pods, m.in.Status.Replicas)
 			}
 		}
@@ -165,7 +166,8 @@ func TestAnAutoscalerThatLeavesASetLeavesItsNumber(t *testing.T) {
 	}
 	expect := func(l *upgradeLab, after string, want int) {
 		l.Helper()
-		if l.settle(); l.status(databaseKey).Replicas != want {
+		l.settle()
+		if l.status(databaseKey).Replicas != want {
 			l.Fatalf("after %s: %+v", after, l.status(databaseKey))
 		}
 	}

@@ -39,7 +39,8 @@ func bindClaims(ctx context.Context, env *Env) (err error) {
 	ofClaim := table.Index[PersistentVolume]{Name: byClaim, Keys: func(v PersistentVolume) []string { return listUnlessEmpty(v.Status.Claim) }}
 	b := &binder{Env: env, claims: cachesOf(env).claims}
 	b.volumes = openCacheUnlessFailed(ctx, table.New(env.Store, volumePrefix, ofClaim), &closers, &err)
-	if b.classes = openCacheUnlessFailed(ctx, env.StorageClasses, &closers, &err); err != nil {
+	b.classes = openCacheUnlessFailed(ctx, env.StorageClasses, &closers, &err)
+	if err != nil {
 		return err
 	}
 	config := func(also ...func(context.Context, func(string)) error) table.ReconcileConfig {
@@ -98,7 +99,8 @@ func (b *binder) reconcileClaim(ctx context.Context, key string) (_ time.Duratio
 }
 
 func (b *binder) bind(ctx context.Context, rows ...table.Row[Claim]) (again time.Duration, err error) {
-	if rows = slices.DeleteFunc(rows, func(row table.Row[Claim]) bool { return !row.Value.isUnbound() }); len(rows) == 0 {
+	rows = slices.DeleteFunc(rows, func(row table.Row[Claim]) bool { return !row.Value.isUnbound() })
+	if len(rows) == 0 {
 		return 0, nil
 	}
 	if node, err := b.rejoining.AwaitedNode(ctx, b.Store); err != nil || node != "" { // it may bring the claim's volume

@@ -162,7 +162,8 @@ func TestStorageStaysSoundWhateverIsDone(t *testing.T) {
 			}
 			w.startLeading(FromManifest)
 			for step := range 300 {
-				if w.move(); w.random.IntN(3) == 0 {
+				w.move()
+				if w.random.IntN(3) == 0 {
 					time.Sleep(100 * time.Millisecond)
 				}
 				if state := w.readState(); state.findFault() != "" {

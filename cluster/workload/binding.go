@@ -49,10 +49,12 @@ func planBinding(c Claim, classes []StorageClass, volumes []PersistentVolume, re
 	if b.class.Immediate { // a pod that is placed before the binder has acted must go where the volume is
 		within = nil
 	}
-	if b.volume = findSmallestVolume(c, b.class.Name, volumes, within); b.volume != "" {
+	b.volume = findSmallestVolume(c, b.class.Name, volumes, within)
+	if b.volume != "" {
 		return b
 	}
-	if b.obstacle = b.describeLack(c, volumes); b.obstacle != "" {
+	b.obstacle = b.describeLack(c, volumes)
+	if b.obstacle != "" {
 		return b
 	}
 	if reaches != nil && !reaches(b.class.ForScheduler().Nodes) {

@@ -113,7 +113,8 @@ type multiMap[K, V comparable] map[K]map[V]struct{}
 
 func (m multiMap[K, V]) setEntry(key K, value V, present bool) {
 	if !present {
-		if delete(m[key], value); len(m[key]) == 0 {
+		delete(m[key], value)
+		if len(m[key]) == 0 {
 			delete(m, key)
 		}
 		return
@@ -161,7 +162,8 @@ func (l *budgetLedger) countPodIn(b *budgetTally, key string, add bool) {
 		b.healthy += signOf(add)
 	}
 	if !p.finished {
-		if b.byOwner[p.owner] += signOf(add); b.byOwner[p.owner] == 0 {
+		b.byOwner[p.owner] += signOf(add)
+		if b.byOwner[p.owner] == 0 {
 			delete(b.byOwner, p.owner)
 		}
 		l.budgetsByOwner.setEntry(p.owner, b, b.byOwner[p.owner] > 0)
@@ -199,7 +201,8 @@ func (l *budgetLedger) observePod(key string, pod *Pod) {
 			}
 		}
 		l.settleSpending(key, pod)
-		if l.pods[key] = p; p == nil {
+		l.pods[key] = p
+		if p == nil {
 			delete(l.pods, key)
 		}
 	})
@@ -255,7 +258,8 @@ func (l *budgetLedger) observeBudget(key string, budget *Budget) {
 func (l *budgetLedger) observeStatus(owner string, s *Status) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if delete(l.replicas, owner); s != nil && s.Kind != Job {
+	delete(l.replicas, owner)
+	if s != nil && s.Kind != Job {
 		l.replicas[owner] = s.Replicas
 	}
 	for b := range l.budgetsByOwner[owner] {

@@ -151,8 +151,10 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 	if err := validation.NameFromKey("Claim", key, &c.Namespace, &c.Name); err != nil {
 		return err
 	}
-	if c.Status = (ClaimStatus{}); old != nil {
-		if c.Status = old.Status; c.Status.Deleting {
+	c.Status = (ClaimStatus{})
+	if old != nil {
+		c.Status = old.Status
+		if c.Status.Deleting {
 			return fmt.Errorf("workload: claim %s is being deleted: %w", key, raftstore.ErrConflict)
 		}
 		if c.Shared != old.Shared {
@@ -160,7 +162,8 @@ func (t *Claims) admit(tx *raftstore.Tx, key string, old, c *Claim) error {
 		}
 		v := newValidator("Claim", key)
 		v.checkNewOwner(tx, old.asDependent(), c.asDependent())
-		if v.checkBoundClaim(old, c); len(v.Faults) > 0 {
+		v.checkBoundClaim(old, c)
+		if len(v.Faults) > 0 {
 			return v.Err()
 		}
 	}

@@ -186,7 +186,8 @@ func (e *Env) openCaches(ctx context.Context) (closeAll func(), err error) {
 
 func openCacheUnlessFailed[T any](ctx context.Context, t *table.Table[T], closers *[]func() error, err *error) (c *table.Cache[T]) {
 	if *err == nil {
-		if c, *err = table.OpenCache(ctx, t); *err == nil {
+		c, *err = table.OpenCache(ctx, t)
+		if *err == nil {
 			*closers = append(*closers, c.Close)
 		}
 	}

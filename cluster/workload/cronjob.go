@@ -65,7 +65,8 @@ func (r *plan) findScheduleStart() time.Time {
 	if m.Schedule != schedule && m.Schedule != "" {
 		m.Since = r.in.Now
 	}
-	if m.Schedule = schedule; s.Scheduled.Sub(r.in.Now) > maxClockSetBack {
+	m.Schedule = schedule
+	if s.Scheduled.Sub(r.in.Now) > maxClockSetBack {
 		s.Scheduled, m.Since = time.Time{}, r.in.Now
 	}
 	return laterOf(cmp.Or(s.Scheduled, s.Started), m.Since)
@@ -120,7 +121,8 @@ func (s *Status) noteJob(name string, job Status) {
 // findScheduledTimes returns the last time in (after, now] and the first one after now. Each is zero if there is none.
 func findScheduledTimes(schedule cron.Schedule, after, now time.Time) (last, next time.Time) {
 	if every, ok := schedule.(cron.ConstantDelaySchedule); ok { // its times count from the previous one
-		if next = every.Next(after); !next.After(now) {
+		next = every.Next(after)
+		if !next.After(now) {
 			last = next.Add(now.Sub(next).Truncate(every.Delay))
 			next = last.Add(every.Delay)
 		}
@@ -128,7 +130,8 @@ func findScheduledTimes(schedule cron.Schedule, after, now time.Time) (last, nex
 	}
 	// Looking back in growing steps costs little even after years of missed times.
 	for back, from := time.Minute, now; last.IsZero() && from.After(after) && back > 0; back *= 2 {
-		if from = now.Add(-back); from.Before(after) {
+		from = now.Add(-back)
+		if from.Before(after) {
 			from = after
 		}
 		for t := schedule.Next(from); !t.IsZero() && !t.After(now); t = schedule.Next(t) {

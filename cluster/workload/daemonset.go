@@ -64,13 +64,15 @@ func (x *daemonIndex) findRefusal(n scheduler.Node) scheduler.Refusal {
 func (x *daemonIndex) setDaemonNode(name string, n *scheduler.Node) {
 	if why, ok := x.refusals[name]; ok {
 		delete(x.refusals, name)
-		if x.refused[why]--; x.refused[why] == 0 {
+		x.refused[why]--
+		if x.refused[why] == 0 {
 			delete(x.refused, why)
 		}
 	}
 	x.changeDaemonNode(name, func(d *daemonNode) {
 		d.wanted = n != nil && x.templateFits(*n)
-		if d.tolerated = d.wanted; n != nil && !d.wanted {
+		d.tolerated = d.wanted
+		if n != nil && !d.wanted {
 			x.refusals[name] = x.findRefusal(*n)
 			x.refused[x.refusals[name]]++
 			lenient := *n
@@ -105,7 +107,8 @@ func (x *daemonIndex) changeDaemonNode(name string, change func(*daemonNode)) {
 		x.nodes[name] = d
 	}
 	wasWanted := d.wanted
-	if change(d); d.wanted != wasWanted {
+	change(d)
+	if d.wanted != wasWanted {
 		x.wanted += signOf(d.wanted)
 	}
 	x.outdated.Delete(name)
@@ -162,7 +165,8 @@ func (r *plan) planDaemonSet() {
 		}
 		settled = settled && x.outdated.Len() == 0
 		x.outdated.Scan(func(name string) bool {
-			if allowed--; surge > 0 {
+			allowed--
+			if surge > 0 {
 				return allowed >= 0 && r.createDaemonPod(name)
 			}
 			return allowed >= 0 && r.replacePod(x.nodes[name].onlyActivePod())

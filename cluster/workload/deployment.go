@@ -62,7 +62,8 @@ func (r *plan) rolloutLimits() (surge, unavailable int) {
 	if !r.set.Pod.AtMostOne {
 		surge = maxSurge.resolve(replicas, true)
 	}
-	if unavailable = maxUnavailable.resolve(replicas, false); surge == 0 && unavailable == 0 {
+	unavailable = maxUnavailable.resolve(replicas, false)
+	if surge == 0 && unavailable == 0 {
 		unavailable = 1
 	}
 	return surge, min(unavailable, replicas)
@@ -146,7 +147,8 @@ func (r *plan) sumTemplateReplicas() (total int) {
 func (r *plan) recreateTemplates() {
 	for i := range r.status.Templates {
 		t := &r.status.Templates[i]
-		if t.Replicas = 0; t.Hash == r.hash {
+		t.Replicas = 0
+		if t.Hash == r.hash {
 			t.Replicas = r.status.Replicas
 		}
 		r.deleteSurplusPods(*t)
@@ -288,7 +290,8 @@ func (r *plan) createMissingPods() {
 func (r *plan) judgeRollout(before Status) {
 	s := r.status
 	if r.set.Paused {
-		if s.State = Paused; before.State != Stalled && before.State != Paused { // a pause does not undo a stall
+		s.State = Paused
+		if before.State != Stalled && before.State != Paused { // a pause does not undo a stall
 			s.Progressed = time.Time{}
 		}
 		return

@@ -66,7 +66,8 @@ func (r *plan) replaceLeavingPods(surge int) {
 			left--
 		}
 	}
-	if r.successors = min(left, surge); left > 0 {
+	r.successors = min(left, surge)
+	if left > 0 {
 		s.addMessage("replaces " + pluralize(left, "pod") + " for a drain")
 	}
 }
@@ -112,7 +113,8 @@ func (r *plan) successorsOf(t TemplateStatus) int {
 func (c *ownerController) watchDrains(ctx context.Context, due func(string)) error {
 	note := func(node string, draining bool) {
 		c.mu.Lock()
-		if delete(c.draining, node); draining {
+		delete(c.draining, node)
+		if draining {
 			c.draining[node] = true
 		}
 		c.mu.Unlock()
@@ -149,7 +151,8 @@ func (c *ownerController) listLeavingPods(ctx context.Context, m *managedSet) (n
 		}
 	}
 	c.mu.Unlock()
-	if m.pinned = false; len(pods) == 0 {
+	m.pinned = false
+	if len(pods) == 0 {
 		return nil, nil
 	}
 	if err := c.awaitLedger(ctx); err != nil {

@@ -25,7 +25,8 @@ func (x *jobIndexes) tallyJobPod(p *indexedPod, added bool) {
 	}
 	if p.isActive() || p.Status.Phase == Succeeded || p.AtMostOne && !p.Finished() {
 		i := p.Origin.Index
-		if x.pods[i] += signOf(added); x.pods[i] == 0 {
+		x.pods[i] += signOf(added)
+		if x.pods[i] == 0 {
 			delete(x.pods, i)
 		}
 		x.covered.setMember(i, x.pods[i] > 0)
@@ -47,16 +48,19 @@ func (r *plan) planJob() {
 		}
 		r.advanceJob()
 	}
-	if s.Message = cmp.Or(s.Memory.Failure, s.Message); s.Finished.IsZero() {
+	s.Message = cmp.Or(s.Memory.Failure, s.Message)
+	if s.Finished.IsZero() {
 		return
 	}
-	if s.State = Complete; s.Memory.Failure != "" {
+	s.State = Complete
+	if s.Memory.Failure != "" {
 		s.State = JobFailed
 	} else if s.Succeeded < s.Replicas && s.Reason != reasonSuccessPolicy {
 		s.Message = fmt.Sprintf("it had ended before Completions became %d", s.Replicas)
 	}
 	if end := s.Finished.Add(r.set.TTL); r.set.TTL > 0 {
-		if r.out.Expired = !r.in.Now.Before(end); !r.out.Expired {
+		r.out.Expired = !r.in.Now.Before(end)
+		if !r.out.Expired {
 			r.planAgainAt(end)
 		}
 	}
@@ -70,7 +74,8 @@ func (r *plan) rememberRemovedPods() {
 			r.rememberFailure(&p)
 			continue
 		}
-		if m.Succeeded++; r.set.Indexed {
+		m.Succeeded++
+		if r.set.Indexed {
 			m.Indexes = addToRuns(m.Indexes, p.Origin.Index)
 		}
 	}
@@ -197,7 +202,8 @@ func (r *plan) backsOff() bool {
 		if p.Status.Phase == Succeeded { // on a clock that stands still, ignored failures would otherwise follow it without end
 			return r.failures != nil && r.failures.ignored > 0 && wait == 0 && p.exitTime().Equal(r.in.Now)
 		}
-		if wait *= 2; wait == 0 {
+		wait *= 2
+		if wait == 0 {
 			last, wait = p.exitTime(), r.set.effectiveBackoff()
 		}
 		return wait < maxJobBackoff
@@ -225,7 +231,8 @@ func (r *plan) createJobPods(n int) {
 		if p == nil {
 			return
 		}
-		if p.Restart = cmp.Or(p.Restart, Never); p.Restart == OnFailure {
+		p.Restart = cmp.Or(p.Restart, Never)
+		if p.Restart == OnFailure {
 			p.Backoff = r.set.effectiveBackoff()
 		}
 		if r.set.Manifest != nil { // a CronJob's template cannot have them

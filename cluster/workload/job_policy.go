@@ -72,7 +72,8 @@ func (v *validator) checkJobPolicy(s *Set) {
 		}
 	}
 	if p.countsByIndex() {
-		if checkRange(v, "policy.retriesPerIndex", *p.RetriesPerIndex, 0, math.MaxInt32); !s.Indexed || restarts {
+		checkRange(v, "policy.retriesPerIndex", *p.RetriesPerIndex, 0, math.MaxInt32)
+		if !s.Indexed || restarts {
 			v.Add("policy.retriesPerIndex", "needs an indexed Job with the restart policy Never")
 		}
 	}
@@ -139,7 +140,8 @@ func (r *plan) rememberFailure(p *Pod) {
 	if action == IgnoreFailure {
 		return
 	}
-	if m.Failed++; r.set.Policy.countsByIndex() && !r.status.isDecided() && r.status.Finished.IsZero() {
+	m.Failed++
+	if r.set.Policy.countsByIndex() && !r.status.isDecided() && r.status.Finished.IsZero() {
 		if m.IndexFailures == nil {
 			m.IndexFailures = map[int]int64{}
 		}
@@ -156,7 +158,8 @@ func (r *plan) applyJobPolicy() {
 	if x == nil {
 		return
 	}
-	if s.Failed -= x.ignored; s.isDecided() || !s.Finished.IsZero() {
+	s.Failed -= x.ignored
+	if s.isDecided() || !s.Finished.IsZero() {
 		return
 	}
 	switch failed, limit := r.barFailedIndexes(), x.policy.MaxFailedIndexes; {

@@ -54,7 +54,8 @@ func TestAsKube(t *testing.T) {
 	defer f.Close()
 	var in io.Reader = f
 	if name == "" {
-		if in, err = gzip.NewReader(f); err != nil {
+		in, err = gzip.NewReader(f)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -74,14 +75,18 @@ func TestAsKube(t *testing.T) {
 			if pods, status := k.describePods(), k.describeStatus(); !slices.Equal(pods, step.Pods) || !slices.Equal(status, step.Status) {
 				if k.intended != "" {
 					ended[k.intended]++
-				} else if wrong++; wrong <= 20 {
-					t.Errorf("seed %d step %d, %s:\n%q\n%q\nin Kubernetes:\n%q\n%q", scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
+				} else {
+					wrong++
+					if wrong <= 20 {
+						t.Errorf("seed %d step %d, %s:\n%q\n%q\nin Kubernetes:\n%q\n%q", scenario.Seed, i, k.mainSet().Set.Kind, pods, status, step.Pods, step.Status)
+					}
 				}
 				break
 			}
 		}
 	}
-	if t.Logf("steps: %v; ended as intended: %v; %d scenarios differ", steps, ended, wrong); len(steps) == 0 {
+	t.Logf("steps: %v; ended as intended: %v; %d scenarios differ", steps, ended, wrong)
+	if len(steps) == 0 {
 		t.Error("no scenario")
 	}
 }
@@ -110,7 +115,8 @@ type replayedSet struct {
 func (k *kubeReplay) mainSet() *replayedSet { return k.sets["w"] }
 
 func (k *kubeReplay) playStep(step kubeStep) {
-	if k.expected = step.Pods; k.autoscaler == nil { // an autoscaler's window remembers what it has proposed
+	k.expected = step.Pods
+	if k.autoscaler == nil { // an autoscaler's window remembers what it has proposed
 		k.intended = ""
 	}
 	k.passTimeUntil(time.Unix(step.At, 0))
@@ -176,7 +182,8 @@ func (k *kubeReplay) passTimeUntil(end time.Time) {
 				next = s.due
 			}
 		}
-		if k.now = next; next.Equal(end) {
+		k.now = next
+		if next.Equal(end) {
 			return
 		}
 		k.planToRest()
@@ -185,7 +192,8 @@ func (k *kubeReplay) passTimeUntil(end time.Time) {
 
 func (k *kubeReplay) planToRest() {
 	for round, changed := 0, true; changed; round++ {
-		if changed = false; round > 100 {
+		changed = false
+		if round > 100 {
 			k.t.Fatalf("the plans do not come to rest: %q", k.describePods())
 		}
 		for _, name := range slices.Sorted(maps.Keys(k.sets)) {
@@ -198,7 +206,8 @@ func (k *kubeReplay) planToRest() {
 
 func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 	in := s.Input
-	if in.Now, in.Jobs = k.now, k.listJobs(); in.Set.Kind == DaemonSet {
+	in.Now, in.Jobs = k.now, k.listJobs()
+	if in.Set.Kind == DaemonSet {
 		k.rankNodes(&in)
 	}
 	if k.autoscaler != nil {
@@ -210,7 +219,8 @@ func (k *kubeReplay) planSet(s *replayedSet) (changed bool) {
 	}
 	k.noteIntended(in, c)
 	changed = !reflect.DeepEqual(s.Status, c.Status) || len(c.Create)+len(c.Delete)+len(c.CreateJobs)+len(c.DeleteJobs) > 0
-	if s.Status, s.due = c.Status, (time.Time{}); c.Again > 0 {
+	s.Status, s.due = c.Status, (time.Time{})
+	if c.Again > 0 {
 		s.due = k.now.Add(c.Again)
 	}
 	for _, p := range c.Delete {
@@ -282,7 +292,8 @@ func (k *kubeReplay) noteIntended(in Input, c Changes) {
 
 func (s *replayedSet) deletePod(name string) {
 	i := slices.IndexFunc(s.Pods, func(p Pod) bool { return p.Name == name })
-	if s.Pods[i].Status.Stop = Delete; s.Pods[i].Status.Phase != Running {
+	s.Pods[i].Status.Stop = Delete
+	if s.Pods[i].Status.Phase != Running {
 		s.Pods = slices.Delete(s.Pods, i, i+1)
 	}
 }

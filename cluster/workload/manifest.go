@@ -85,7 +85,8 @@ func readSet(data json.RawMessage, whole bool) (Set, error) {
 		s.converted.nearMisses, r.nearMisses = r.nearMisses, nil
 		s.converted.omitsReplicas = omitsReplicas
 	}
-	if s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) }); err != nil {
+	s.Unread, err = r.finishReading(func() error { return validateSet(r.namespacedName(), &s) })
+	if err != nil {
 		return Set{}, err
 	}
 	s.converted.left, s.converted.upToRunner = leftOut{s.Unread, r.needNamespaces}, s.Unread
@@ -160,7 +161,8 @@ func (a Amount) isNone() bool { return a == 0 || a == Percent(0) }
 func (r *manifestReader) readDeployment(spec jsonObject, s *Set) {
 	r.readSelectedTemplate(spec, s)
 	s.Replicas, s.Paused, s.History = spec.takeInt("replicas", 1, 0, maxPods), spec.takeBool("paused"), readHistoryLimit(spec)
-	switch s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600); {
+	s.ProgressDeadline = spec.takeSeconds("progressDeadlineSeconds", 600)
+	switch {
 	case s.ProgressDeadline <= s.MinReady:
 		r.Add(spec.pathOf("progressDeadlineSeconds"), "must be greater than minReadySeconds")
 	case s.ProgressDeadline == math.MaxInt32*time.Second:
@@ -188,7 +190,8 @@ func (r *manifestReader) readStatefulSet(spec jsonObject, s *Set) {
 	s.DeleteClaimsOnScaleDown = takeOneOf(retention, "whenScaled", "Retain", "Delete") == "Delete"
 	if rolling, ok := readStrategy(spec.takeObject("updateStrategy"), OnDelete, s); ok {
 		s.Partition = min(rolling.takeInt("partition", 0, 0, math.MaxInt32), maxPods)
-		if s.MaxUnavailable = rolling.takeAmount("maxUnavailable", 1, 100); s.MaxUnavailable.isNone() {
+		s.MaxUnavailable = rolling.takeAmount("maxUnavailable", 1, 100)
+		if s.MaxUnavailable.isNone() {
 			r.Add(rolling.pathOf("maxUnavailable"), "must not be 0")
 		}
 	}
@@ -236,10 +239,12 @@ func (r *manifestReader) readJob(spec jsonObject, s *Set) {
 	s.Indexed = takeOneOf(spec, "completionMode", "NonIndexed", "Indexed") == "Indexed"
 	s.Deadline, s.TTL = spec.takeTimeLimit("activeDeadlineSeconds"), spec.takeTimeLimit("ttlSecondsAfterFinished")
 	s.Retries = 6
-	if spec.dropIfEqual("podReplacementPolicy", "TerminatingOrFailed"); spec.hasField("podFailurePolicy") {
+	spec.dropIfEqual("podReplacementPolicy", "TerminatingOrFailed")
+	if spec.hasField("podFailurePolicy") {
 		spec.dropIfEqual("podReplacementPolicy", "Failed") // the default there
 	}
-	if r.readJobPolicy(spec, s); s.Policy.countsByIndex() {
+	r.readJobPolicy(spec, s)
+	if s.Policy.countsByIndex() {
 		s.Retries = math.MaxInt32
 	} else if spec.hasField("backoffLimitPerIndex") { // in a stored row with a faulty policy, which is not to retry for ever
 		spec.dropIfEqual("backoffLimit", math.MaxInt32)
@@ -312,7 +317,8 @@ func copyJSONField(to, from json.RawMessage, path []string) (_ json.RawMessage, 
 	if json.Unmarshal(to, &target) != nil || json.Unmarshal(from, &source) != nil || target == nil {
 		return nil, fieldError("Manifest", "to roll back", path[0], "must be within an object")
 	}
-	if target[path[0]], err = copyJSONField(target[path[0]], source[path[0]], path[1:]); err != nil {
+	target[path[0]], err = copyJSONField(target[path[0]], source[path[0]], path[1:])
+	if err != nil {
 		return nil, err
 	}
 	return json.Marshal(target)

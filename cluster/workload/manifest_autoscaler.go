@@ -91,7 +91,8 @@ func (a *autoscaler) readMetric(metric jsonObject) {
 	}
 	named.requireFields("name")
 	t, target := Target{Metric: notInMetricNames.ReplaceAllString(named.takeString("name"), "_")}, source.takeObject("target")
-	if t.stepsPerUnit = 1000; t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
+	t.stepsPerUnit = 1000
+	if t.Metric == "cpu" && strings.HasSuffix(kind, "Resource") { // reported in millicores, like requests
 		t.stepsPerUnit = 1
 	}
 	takeValue := func(name string) float64 {
@@ -193,7 +194,8 @@ func (c autoscalerCache) applyAutoscaler(ctx context.Context, key string, writte
 // admitAutoscaler is the Admit of a row under autoscalerPrefix.
 func admitAutoscaler(tx *raftstore.Tx, key string, row any) error {
 	v := newValidator(autoscalerKind, key)
-	if v.checkSize("", row, maxRowBytes); len(v.Faults) > 0 {
+	v.checkSize("", row, maxRowBytes)
+	if len(v.Faults) > 0 {
 		return v.Err()
 	}
 	data, _ := json.Marshal(row) // checkSize has encoded it

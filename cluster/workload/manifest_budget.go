@@ -29,7 +29,8 @@ func BudgetFromManifest(data json.RawMessage) (b Budget, unread []string, err er
 	}
 	b.MaxUnavailable = spec.takeAmount("maxUnavailable", 0, 100)
 	b.AlwaysEvictUnready = takeOneOf(spec, "unhealthyPodEvictionPolicy", "IfHealthyBudget", "AlwaysAllow") == "AlwaysAllow"
-	if unread, err = r.finishReading(b.Validate); err != nil {
+	unread, err = r.finishReading(b.Validate)
+	if err != nil {
 		return Budget{}, nil, err
 	}
 	return b, unread, nil

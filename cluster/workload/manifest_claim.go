@@ -25,7 +25,8 @@ func ClaimFromManifest(data json.RawMessage) (c Claim, unread []string, err erro
 		c.Volume = ""
 	}
 	c.Namespace, c.Name, c.Class = r.namespace, r.name, classOf(r.annotations, c.Class)
-	if unread, err = r.finishReading(c.Validate); err != nil {
+	unread, err = r.finishReading(c.Validate)
+	if err != nil {
 		return Claim{}, nil, err
 	}
 	return c, unread, nil
@@ -56,7 +57,8 @@ func readClaimSpec(spec jsonObject) Claim {
 	requests.requireFields("storage")
 	c := Claim{Modes: takeAccessModes(spec), Size: requests.takeQuantity("storage", "storage")}
 	if spec.hasField("storageClassName") {
-		if c.Class = spec.takeString("storageClassName"); c.Class != "" {
+		c.Class = spec.takeString("storageClassName")
+		if c.Class != "" {
 			spec.r.Check(spec.pathOf("storageClassName"), manifest.DNSSubdomain(c.Class))
 		}
 		c.Class = cmp.Or(c.Class, NoClass)
@@ -65,7 +67,8 @@ func readClaimSpec(spec jsonObject) Claim {
 	r, faults, missed := spec.r, len(spec.r.Faults), len(*spec.missed)
 	r.noteNearMisses(spec.path, spec.fields, "volumeName", "selector", "dataSource", "dataSourceRef", "volumeMode")
 	readClaimChoice(spec, &c)
-	if *spec.missed = (*spec.missed)[:missed]; len(r.Faults) > faults {
+	*spec.missed = (*spec.missed)[:missed]
+	if len(r.Faults) > faults {
 		r.nearMisses, r.Faults = append(r.nearMisses, r.Faults[faults:]...), r.Faults[:faults]
 		c.Modes, c.Volume, c.Selector, c.Other = 0, "", "", "invalid fields"
 	}
@@ -74,7 +77,8 @@ func readClaimSpec(spec jsonObject) Claim {
 
 func readClaimChoice(spec jsonObject, c *Claim) {
 	spec.r.checkModes(spec.pathOf("accessModes"), c.Modes)
-	if c.Volume = spec.takeString("volumeName"); c.Volume != "" {
+	c.Volume = spec.takeString("volumeName")
+	if c.Volume != "" {
 		spec.r.Check(spec.pathOf("volumeName"), manifest.DNSSubdomain(c.Volume))
 	}
 	var selector *clusterparts.Selector
@@ -83,11 +87,13 @@ func readClaimChoice(spec jsonObject, c *Claim) {
 		c.Selector = selector.String()
 		spec.r.Check(spec.pathOf("selector"), checkClaimSelector(c.Selector))
 	}
-	if spec.dropIfEqual("volumeMode", "Filesystem"); spec.hasField("volumeMode") {
+	spec.dropIfEqual("volumeMode", "Filesystem")
+	if spec.hasField("volumeMode") {
 		c.Other = "a block device"
 	}
 	for _, name := range []string{"dataSource", "dataSourceRef"} {
-		if spec.dropIfEqual(name, struct{}{}); spec.hasField(name) {
+		spec.dropIfEqual(name, struct{}{})
+		if spec.hasField(name) {
 			c.Other = "a data source"
 		}
 	}

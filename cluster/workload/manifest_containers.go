@@ -45,7 +45,8 @@ func (r podReader) readContainers(spec jsonObject, claims []Claim) {
 	}
 	first.readContainer(lifecycle, preStop, floor, true)
 	first.into.Requests = p.Requests
-	if *p = p.Only(*first.into); !r.whole {
+	*p = p.Only(*first.into)
+	if !r.whole {
 		r.unread = append(r.unread, paths[1:]...)
 		return
 	}
@@ -117,7 +118,8 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	}
 	o.dropFields("ports")
 	c.Readiness, c.Liveness, c.Startup = r.readProbe("readiness"), r.readProbe("liveness"), r.readProbe("startup")
-	if r.readLimits(o.takeObject("resources"), &c.Limits, floor); !r.whole {
+	r.readLimits(o.takeObject("resources"), &c.Limits, floor)
+	if !r.whole {
 		return
 	}
 	o.convertsTo("imagePullPolicy", r.prefix+"pullPolicy")
@@ -126,10 +128,12 @@ func (r containerReader) readContainer(lifecycle, preStop jsonObject, floor map[
 	if _, isText := o.fields["terminationMessagePath"].(string); isText { // a stored row may have any value
 		c.TerminationMessagePath = o.takeString("terminationMessagePath")
 	}
-	if c.TerminationMessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"; c.TerminationMessageFromLog {
+	c.TerminationMessageFromLog = o.fields["terminationMessagePolicy"] == "FallbackToLogsOnError"
+	if c.TerminationMessageFromLog {
 		o.dropFields("terminationMessagePolicy")
 	}
-	if c.StdinOnce = o.fields["stdinOnce"] == true && !c.TTY; c.StdinOnce {
+	c.StdinOnce = o.fields["stdinOnce"] == true && !c.TTY
+	if c.StdinOnce {
 		o.dropFields("stdinOnce")
 	}
 	r.readMounts()
@@ -162,12 +166,14 @@ func (r containerReader) readPorts() {
 		if port.Name != "" && slices.ContainsFunc(ofOthers, func(other clusterparts.PodPort) bool { return other.Name == port.Name }) {
 			r.unnamedPorts[port.Name], port.Name = strconv.Itoa(int(port.Port)), "" // in Kubernetes too, a service finds the first
 		}
-		if p.Ports, r.into.Ports = append(p.Ports, port), append(r.into.Ports, port.Port); !r.whole {
+		p.Ports, r.into.Ports = append(p.Ports, port), append(r.into.Ports, port.Port)
+		if !r.whole {
 			continue
 		}
 		o.dropFields("hostIP") // readPlacement has it
 		if host := uint16(o.takeInt("hostPort", 0, 0, math.MaxUint16)); host != 0 && !p.HostNetwork {
-			if o.markNeedsNamespaces("hostPort"); host != port.Port {
+			o.markNeedsNamespaces("hostPort")
+			if host != port.Port {
 				p.PortMappings = append(p.PortMappings, PortMapping{Host: host, Pod: port.Port, Protocol: port.Protocol})
 			}
 		}

@@ -188,7 +188,8 @@ func TestChecksMayNameOnlyTheLoopbackOfTheHostsNetwork(t *testing.T) {
 	s := convertText(t, text)
 	expectSameJSON(t, "the hosts", hosts(s.Pod), []string{"127.0.0.1", "::1", "", "127.0.0.1"})
 	expectSameJSON(t, "unread", listUnread(t, withContainers, text), "containers[0].startupProbe.httpGet.host")
-	if s.Pod.Startup.Host = "127.96.0.1"; s.Validate() == nil {
+	s.Pod.Startup.Host = "127.96.0.1"
+	if s.Validate() == nil {
 		t.Error("another host is valid")
 	}
 	text = manifestText("DaemonSet", "", "", checks)

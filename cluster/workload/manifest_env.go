@@ -48,7 +48,8 @@ func (r containerReader) readEnv() {
 			case defined && extended[name] && last[name] < at: // its value has its own name, which means another thing elsewhere
 			case defined:
 				differsIf(extended[name] && name != own)
-				if room -= len(value); room >= 0 { // each variable can double the size
+				room -= len(value)
+				if room >= 0 { // each variable can double the size
 					return value
 				}
 			case later[name]: // Kubernetes leaves it as it is
@@ -72,12 +73,15 @@ func (r containerReader) readEnv() {
 		if source := v.takeValue("valueFrom"); source != nil {
 			sources := len(r.into.EnvFrom)
 			var ok bool
-			if value, ok = r.resolveFieldRef(fieldPathOf(source), replaced); !ok {
-				if delete(later, name); !r.whole {
+			value, ok = r.resolveFieldRef(fieldPathOf(source), replaced)
+			if !ok {
+				delete(later, name)
+				if !r.whole {
 					v.markUnread("valueFrom")
 					continue
 				}
-				if value, ok = r.readValueFrom(name, r.openObject(v.pathOf("valueFrom"), source)); !ok {
+				value, ok = r.readValueFrom(name, r.openObject(v.pathOf("valueFrom"), source))
+				if !ok {
 					if _, had := env[name]; had && len(r.into.EnvFrom) > sources && r.into.EnvFrom[sources].Optional {
 						r.unread = append(r.unread, defaults[name]) // Env overrides all sources, so it cannot have one's default
 					}
@@ -139,7 +143,8 @@ func (r containerReader) readEnvFrom() {
 
 // readReference reads an object that names a ConfigMap or a Secret.
 func readReference(ref jsonObject, field string, isSecret bool) (configMap, secret string, optional bool) {
-	if ref.requireFields(field); isSecret {
+	ref.requireFields(field)
+	if isSecret {
 		return "", ref.takeString(field), ref.takeBool("optional")
 	}
 	return ref.takeString(field), "", ref.takeBool("optional")
@@ -158,7 +163,8 @@ func (r containerReader) readValueFrom(name string, from jsonObject) (value stri
 		var container string
 		s.Field, s.Divisor, container = readResourceFieldRef(ref)
 		container = cmp.Or(container, r.into.Name)
-		if value, known = r.findResource(container, s.Field, s.Divisor); known {
+		value, known = r.findResource(container, s.Field, s.Divisor)
+		if known {
 			return value, true
 		} else if container != r.into.Name && r.resources[r.into.Name][s.Field] != nil { // the node would give this one's limit
 			r.unread = append(r.unread, ref.path)

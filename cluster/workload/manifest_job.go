@@ -20,7 +20,8 @@ func (o jsonObject) readLearntFields(read func(jsonObject), names ...string) boo
 	apart := &manifestReader{validator: newValidator("", ""), pathsOfConvertedField: map[string]string{}}
 	read(apart.openObject(o.path, copied))
 	unread, err := apart.finishReading(func() error { return nil })
-	if o.r.nearMisses = append(o.r.nearMisses, apart.Faults...); err == nil {
+	o.r.nearMisses = append(o.r.nearMisses, apart.Faults...)
+	if err == nil {
 		o.r.unread = append(o.r.unread, unread...)
 		o.dropFields(names...)
 	}
@@ -44,7 +45,8 @@ func (r *manifestReader) readJobPolicy(spec jsonObject, s *Set) {
 
 func takeJobPolicy(spec jsonObject) *JobPolicy {
 	takeLimit := func(name, converted string) *int {
-		if spec.convertsTo(name, converted); !spec.hasField(name) {
+		spec.convertsTo(name, converted)
+		if !spec.hasField(name) {
 			return nil
 		}
 		return new(spec.takeInt(name, 0, 0, math.MaxInt32))

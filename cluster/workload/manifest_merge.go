@@ -19,21 +19,24 @@ func ChangeByManifest(s Set, before, after json.RawMessage) (changed Set, unread
 	}
 	var sides [2]Set
 	for i, data := range withoutSameTemplate(before, after) {
-		if sides[i], err = FromManifest(data); err != nil {
+		sides[i], err = FromManifest(data)
+		if err != nil {
 			return Set{}, nil, err
 		}
 		r, _ := openManifest(data, workloadVersions) // it has been read once
 		sides[i].Labels, sides[i].Annotations, sides[i].Unread = r.labels, r.annotations, nil
 	}
 	from, to, v := &sides[0], &sides[1], newValidator(string(s.effectiveKind()), "")
-	if v.Faults = slices.DeleteFunc(to.nearMisses(), func(f manifest.Fault) bool { return slices.Contains(from.nearMisses(), f) }); len(v.Faults) > 0 {
+	v.Faults = slices.DeleteFunc(to.nearMisses(), func(f manifest.Fault) bool { return slices.Contains(from.nearMisses(), f) })
+	if len(v.Faults) > 0 {
 		return Set{}, nil, v.Err()
 	}
 	if err := json.Unmarshal(encodeTree(mergeChange(asTree(s), asTree(from), asTree(to))), &changed); err != nil {
 		return Set{}, nil, err
 	}
 	// Their bytes count for the template's hash.
-	if changed.Pod.Data, changed.Manifest = s.Pod.Data, s.Manifest; s.Manifest != nil && !bytes.Equal(from.Manifest, to.Manifest) {
+	changed.Pod.Data, changed.Manifest = s.Pod.Data, s.Manifest
+	if s.Manifest != nil && !bytes.Equal(from.Manifest, to.Manifest) {
 		changed.Manifest = to.Manifest
 	}
 	unread = slices.DeleteFunc(to.converted.left.always, func(path string) bool { return slices.Contains(from.converted.left.always, path) })

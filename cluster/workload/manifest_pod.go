@@ -32,13 +32,15 @@ func readPodManifest(data json.RawMessage, whole bool) (p Pod, left leftOut, err
 		dropAdmittedFields(spec)
 	}
 	delete(r.annotations, "kubectl.kubernetes.io/last-applied-configuration")
-	if spec.dropIfEqual("hostname", r.name); !spec.hasField("hostname") {
+	spec.dropIfEqual("hostname", r.name)
+	if !spec.hasField("hostname") {
 		spec.convertsTo("subdomain", "service")
 		p.Service = spec.takeString("subdomain")
 	} else if subdomain, _ := spec.fields["subdomain"].(string); whole && manifest.DNSLabel(subdomain)+manifest.DNSLabel(r.name) == "" {
 		p.Service, p.HostnameInDNS = spec.takeString("subdomain"), true
 	}
-	if p.Namespace, p.Name, p.Labels = r.namespace, r.name, r.labels; len(r.annotations) > 0 {
+	p.Namespace, p.Name, p.Labels = r.namespace, r.name, r.labels
+	if len(r.annotations) > 0 {
 		p.Annotations = r.annotations
 	}
 	podReader{r, &p, ""}.readPodSpec("", spec, nil)
@@ -109,7 +111,8 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 	r.readContainers(spec, claims)
 	r.readVolumes(spec, claims)
 	resources := spec.takeObject("resources")
-	if r.readLimits(resources, &p.Limits, p.Requests); len(p.Init)+len(p.Containers) > 0 && resources.isPresent() {
+	r.readLimits(resources, &p.Limits, p.Requests)
+	if len(p.Init)+len(p.Containers) > 0 && resources.isPresent() {
 		spec.markUnread("resources") // its limits bound the main container alone
 	}
 }
@@ -117,7 +120,8 @@ func (r podReader) readPodSpec(path string, spec jsonObject, claims []Claim) {
 // readStayOnNode reads an annotation. Kubernetes says it with a toleration, but stored sets have that one and expect to move.
 func (r podReader) readStayOnNode(path string) {
 	value, set := r.pod.Annotations[AnnotationStayOnNode]
-	if r.pod.StayOnNode = value == "true"; set && value != "true" && value != "false" {
+	r.pod.StayOnNode = value == "true"
+	if set && value != "true" && value != "false" {
 		at := joinPath(path, "metadata.annotations["+AnnotationStayOnNode+"]")
 		r.nearMisses = append(r.nearMisses, manifest.Fault{Path: at, Reason: `must be "true" or "false"`}) // a stored row stays valid
 	}
@@ -131,7 +135,8 @@ func (r podReader) readSharedFields(spec jsonObject) {
 	p := r.pod
 	p.HostNetwork, p.HostPID, p.SharePID = spec.takeBool("hostNetwork"), spec.takeBool("hostPID"), spec.takeBool("shareProcessNamespace")
 	p.RuntimeClass = spec.takeString("runtimeClassName")
-	if p.ServiceAccount = spec.takeString("serviceAccountName"); p.ServiceAccount != "" && spec.fields["automountServiceAccountToken"] != false {
+	p.ServiceAccount = spec.takeString("serviceAccountName")
+	if p.ServiceAccount != "" && spec.fields["automountServiceAccountToken"] != false {
 		spec.markUnread("serviceAccountName") // it asks for a token
 	}
 	if class, _ := spec.fields["priorityClassName"].(string); systemPriorities[class] != 0 {
@@ -163,7 +168,8 @@ func (r podReader) readSharedFields(spec jsonObject) {
 func (r podReader) readResolver(spec jsonObject) {
 	resolver := &r.pod.Resolver
 	spec.dropIfEqual("dnsPolicy", "ClusterFirstWithHostNet")
-	if resolver.Only = spec.fields["dnsPolicy"] == "None"; resolver.Only {
+	resolver.Only = spec.fields["dnsPolicy"] == "None"
+	if resolver.Only {
 		spec.dropFields("dnsPolicy")
 		spec.markNeedsNamespaces("dnsPolicy")
 	}

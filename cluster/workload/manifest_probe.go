@@ -25,7 +25,8 @@ func (r containerReader) readProbe(purpose string) *Probe {
 		r.Add(o.path, "must have exactly one of exec, httpGet, tcpSocket and grpc")
 		return nil
 	}
-	if r.readCheck(checks[0], o.takeObject(checks[0]), p, r.prefix+purpose); checks[0] == "grpc" && !r.whole {
+	r.readCheck(checks[0], o.takeObject(checks[0]), p, r.prefix+purpose)
+	if checks[0] == "grpc" && !r.whole {
 		o.markUnread("grpc")
 	}
 	return p

@@ -45,7 +45,8 @@ type jsonObject struct {
 func openManifest(data []byte, versions map[string][]string) (*manifestReader, error) {
 	r := &manifestReader{validator: newValidator("Manifest", ""), pathsOfConvertedField: map[string]string{}}
 	var doc map[string]any
-	if r.Faults = manifest.Decode(data, &doc); len(r.Faults) > 0 {
+	r.Faults = manifest.Decode(data, &doc)
+	if len(r.Faults) > 0 {
 		return nil, r.Err()
 	}
 	r.root = r.openObject("", doc)
@@ -68,7 +69,8 @@ func openManifest(data []byte, versions map[string][]string) (*manifestReader, e
 		return nil, r.Err()
 	}
 	r.labels, r.annotations = meta.takeLabels("labels"), meta.takeStringMap("annotations")
-	if r.exported = meta.takeString("uid") != ""; r.exported {
+	r.exported = meta.takeString("uid") != ""
+	if r.exported {
 		meta.dropFields("finalizers")
 	}
 	meta.dropFields("generateName", "selfLink", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp",
@@ -385,7 +387,8 @@ func (r *manifestReader) decodeKnownFields(path string, value any, decode func([
 		removed := manifest.DropUnknown(value, found.Faults)
 		for _, f := range removed {
 			f.Path = joinPath(path, f.Path)
-			if r.unread = append(r.unread, f.Path); f.IsNearMiss() {
+			r.unread = append(r.unread, f.Path)
+			if f.IsNearMiss() {
 				r.nearMisses = append(r.nearMisses, f)
 			}
 		}

@@ -38,7 +38,8 @@ func (r containerReader) readSecurity(spec jsonObject, templates []Claim) {
 	if asked, _ := fields["capabilities"].value.(map[string]any); asked["add"] != nil { // nor does this; what it drops stays a guard
 		path, rest := fields["capabilities"].path, maps.Clone(asked)
 		delete(rest, "add")
-		if fields["capabilities"] = (securityField{path, rest}); r.whole {
+		fields["capabilities"] = (securityField{path, rest})
+		if r.whole {
 			r.unread = append(r.unread, path+".add")
 		}
 	}
@@ -112,7 +113,8 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 		s.Privileged = r.whole && f.value == true
 	case "seLinuxChangePolicy", "supplementalGroupsPolicy", "procMount", "windowsOptions": // they grant, say how to do what others ask for, or are for another system
 		if r.whole && f.value != "Default" && f.value != "Merge" && string(encodeTree(f.value)) != "{}" {
-			if r.unread = append(r.unread, f.path); name == "supplementalGroupsPolicy" { // Strict takes the image's groups away
+			r.unread = append(r.unread, f.path)
+			if name == "supplementalGroupsPolicy" { // Strict takes the image's groups away
 				s.Other = append(s.Other, name)
 			}
 		}
@@ -124,7 +126,8 @@ func (r containerReader) readSecurityField(name string, f securityField) {
 			s.Sysctls = readSysctls(f.value)
 		}
 		if text != "{}" && text != `{"type":"Unconfined"}` {
-			if s.Other = append(s.Other, name); r.whole && (name != "seccompProfile" || s.Seccomp == "") && (name != "sysctls" || s.Sysctls == nil) {
+			s.Other = append(s.Other, name)
+			if r.whole && (name != "seccompProfile" || s.Seccomp == "") && (name != "sysctls" || s.Sysctls == nil) {
 				r.unread = append(r.unread, f.path)
 			}
 		}

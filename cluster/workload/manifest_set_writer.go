@@ -32,7 +32,8 @@ func ToManifest(key string, s Set) (json.RawMessage, error) {
 
 func (s *Set) encodeTemplate(labels clusterparts.Labels) json.RawMessage {
 	p := s.Pod
-	if p.Labels, p.Service = labels, ""; s.Kind == Job || s.Kind == CronJob {
+	p.Labels, p.Service = labels, ""
+	if s.Kind == Job || s.Kind == CronJob {
 		p.Restart = cmp.Or(p.Restart, Never)
 	}
 	return PodToManifest(p)
@@ -135,7 +136,8 @@ func (s *Set) writeStrategy() map[string]any {
 	}
 	surge, unavailable := s.MaxSurge, s.MaxUnavailable
 	if surge == 0 && unavailable == 0 && s.effectiveKind() == Deployment {
-		if unavailable = Percent(25); !s.Pod.AtMostOne {
+		unavailable = Percent(25)
+		if !s.Pod.AtMostOne {
 			surge = Percent(25)
 		}
 	} else if surge.isNone() && unavailable.isNone() {

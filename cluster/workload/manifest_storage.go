@@ -38,7 +38,8 @@ func StorageClassFromManifest(data json.RawMessage) (c StorageClass, unread []st
 		}
 		c.Nodes = append(c.Nodes, term)
 	}
-	if unread, err = r.finishReading(c.Validate); err != nil {
+	unread, err = r.finishReading(c.Validate)
+	if err != nil {
 		return StorageClass{}, nil, err
 	}
 	return c, unread, nil
@@ -61,7 +62,8 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		spec.convertsTo(name, converted)
 	}
 	v = PersistentVolume{Name: r.name, Labels: r.labels, Size: capacity.takeQuantity("storage", "storage"), Modes: takeAccessModes(spec)}
-	if v.Class = classOf(r.annotations, spec.takeString("storageClassName")); v.Class == NoClass {
+	v.Class = classOf(r.annotations, spec.takeString("storageClassName"))
+	if v.Class == NoClass {
 		v.Class = ""
 	}
 	if ref := spec.takeObject("claimRef"); len(ref.fields) > 0 {
@@ -72,14 +74,17 @@ func PersistentVolumeFromManifest(data json.RawMessage) (v PersistentVolume, unr
 		v.Nodes = append(v.Nodes, scheduler.NodeTerm{Labels: takeRequirements(term, "matchExpressions"), Names: takeRequirements(term, "matchFields")})
 	}
 	policy := takeOneOf(spec, "persistentVolumeReclaimPolicy", "Retain", "Delete", "Recycle")
-	if readPersistentSource(spec, &v); isBuiltIn(v.Driver) {
+	readPersistentSource(spec, &v)
+	if isBuiltIn(v.Driver) {
 		spec.convertsTo("nodeAffinity", "node")
 		v.Node = findOnlyNode(v.Nodes)
 	}
-	if v.DeleteWithClaim = policy == "Delete" && v.Driver != ""; !v.DeleteWithClaim && policy != "Retain" {
+	v.DeleteWithClaim = policy == "Delete" && v.Driver != ""
+	if !v.DeleteWithClaim && policy != "Retain" {
 		spec.markUnread("persistentVolumeReclaimPolicy")
 	}
-	if unread, err = r.finishReading(v.Validate); err != nil {
+	unread, err = r.finishReading(v.Validate)
+	if err != nil {
 		return PersistentVolume{}, nil, err
 	}
 	return v, unread, nil
@@ -115,7 +120,8 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 		}
 	}
 	known := slices.DeleteFunc([]string{"hostPath", "local", "csi"}, func(name string) bool { return !spec.hasField(name) })
-	switch spec.dropIfEqual("volumeMode", "Filesystem"); {
+	spec.dropIfEqual("volumeMode", "Filesystem")
+	switch {
 	case len(known) > 1 || len(known)+len(sources) == 0:
 		spec.r.Add("spec", "must have one source, such as hostPath, local or csi")
 	case spec.hasField("volumeMode"):
@@ -132,7 +138,8 @@ func readPersistentSource(spec jsonObject, v *PersistentVolume) {
 		source.requireFields("path")
 		source.convertsTo("path", "path")
 		source.convertsTo("type", "pathType")
-		if v.Path, v.PathType, v.Local = source.takeString("path"), "Directory", known[0] == "local"; !v.Local {
+		v.Path, v.PathType, v.Local = source.takeString("path"), "Directory", known[0] == "local"
+		if !v.Local {
 			v.PathType = source.takeString("type")
 		} else if len(v.Nodes) == 0 {
 			spec.r.Add(spec.pathOf("nodeAffinity"), "is required with local")
@@ -150,7 +157,8 @@ func readCSISource(csi jsonObject, v *PersistentVolume) {
 		"node-stage": "nodeStageSecretRef", "node-publish": "nodePublishSecretRef", "node-expand": "nodeExpandSecretRef",
 	} {
 		if ref := csi.takeObject(name); ref.isPresent() {
-			if csi.convertsTo(name, "secrets."+use); v.Secrets == nil {
+			csi.convertsTo(name, "secrets."+use)
+			if v.Secrets == nil {
 				v.Secrets = map[string]string{}
 			}
 			v.Secrets[use] = ref.takeString("namespace") + "/" + ref.takeString("name")

@@ -107,7 +107,8 @@ func TestManifestDefaultsAndZeros(t *testing.T) {
 		},
 	} {
 		got := convertText(t, manifestText(c.kind, c.spec, "", ""))
-		if got.Pod, got.Manifest = (Pod{}), nil; c.want.Kind == "" {
+		got.Pod, got.Manifest = (Pod{}), nil
+		if c.want.Kind == "" {
 			c.want.Kind = Kind(c.kind)
 		}
 		expectSameJSON(t, c.kind+" "+c.spec, got, c.want)
@@ -239,7 +240,8 @@ status: {phase: Running, podIP: 10.1.2.3}
 
 func TestExportedManifestsNameNoNoise(t *testing.T) {
 	written := convertText(t, manifestText("Job", "", "", "image: 'registry.example:5000/web', livenessProbe: {httpGet: {port: 80}}"))
-	if expectSameJSON(t, "the job", convertText(t, exportedJob), written); written.Unread != nil || written.Pod.Labels["job-name"] != "web" {
+	expectSameJSON(t, "the job", convertText(t, exportedJob), written)
+	if written.Unread != nil || written.Pod.Labels["job-name"] != "web" {
 		t.Errorf("unread %q, labels %v", written.Unread, written.Pod.Labels)
 	}
 	p, unread, err := PodFromManifest(yamlToJSON(t, exportedPod))
@@ -370,7 +372,8 @@ func replaceOneField(data []byte, n, choice int) []byte {
 		}
 		fields, _ := value.(map[string]any)
 		for _, name := range slices.Sorted(maps.Keys(fields)) {
-			if n--; n == 0 {
+			n--
+			if n == 0 {
 				fields[name] = odd[choice%len(odd)]
 			}
 			visit(fields[name])
@@ -408,7 +411,8 @@ func FuzzManifests(f *testing.F) {
 		a, err := decodeAutoscaler(data)
 		expectValid(err, func() error { v := newValidator(autoscalerKind, ""); v.checkAutoscale(&a.Autoscale); return v.Err() })
 		s, err := FromManifest(data)
-		if expectValid(err, s.Validate); err != nil {
+		expectValid(err, s.Validate)
+		if err != nil {
 			return
 		}
 		restored, err := restoreTemplate(data, data)
@@ -418,7 +422,8 @@ func FuzzManifests(f *testing.F) {
 		var template map[string]any
 		manifest.Decode(s.Manifest, &template)
 		before := encodeTree(template)
-		if canonicalizeTemplate(template, ""); string(encodeTree(template)) != string(before) {
+		canonicalizeTemplate(template, "")
+		if string(encodeTree(template)) != string(before) {
 			t.Fatalf("%s becomes %s", before, encodeTree(template))
 		}
 	})

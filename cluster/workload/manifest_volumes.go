@@ -50,7 +50,8 @@ func (r podReader) readVolume(o jsonObject) {
 	files := volumeReader{podReader{r.manifestReader, r.pod, at + "."}, v}
 	switch kind, source := o.takeUnion("persistentVolumeClaim", "emptyDir", "hostPath", "configMap", "secret", "downwardAPI", "projected"); kind {
 	case "persistentVolumeClaim":
-		if v.Claim = r.readClaimName(source); !r.restrictMounts(v.Name, source.takeBool("readOnly")) {
+		v.Claim = r.readClaimName(source)
+		if !r.restrictMounts(v.Name, source.takeBool("readOnly")) {
 			return // Pod.Claims says it all
 		}
 	case "emptyDir":
@@ -116,14 +117,16 @@ func (r volumeReader) readFiles(kind string, source jsonObject, nameField string
 	}
 	all, items := FileSource{Mode: mode}, source.takeObjects("items")
 	if kind != "downwardAPI" {
-		if all.ConfigMap, all.Secret, all.Optional = readReference(source, nameField, kind == "secret"); len(items) == 0 {
+		all.ConfigMap, all.Secret, all.Optional = readReference(source, nameField, kind == "secret")
+		if len(items) == 0 {
 			add(source, all)
 		}
 	}
 	for _, item := range items {
 		s := all
 		item.requireFields("path")
-		if s.Path, s.Mode = item.takeString("path"), takeMode(item, "mode", mode); kind != "downwardAPI" {
+		s.Path, s.Mode = item.takeString("path"), takeMode(item, "mode", mode)
+		if kind != "downwardAPI" {
 			item.requireFields("key")
 			s.Key = item.takeString("key")
 		} else if kind, ref := item.takeUnion("fieldRef", "resourceFieldRef"); kind == "fieldRef" {
@@ -145,7 +148,8 @@ func (r containerReader) readMounts() {
 			o.convertsTo(field, fmt.Sprintf("%smounts[%d].%s", r.prefix, i, converted))
 		}
 		o.dropIfEqual("mountPropagation", "None")
-		if o.dropIfEqual("recursiveReadOnly", "Disabled"); o.hasField("recursiveReadOnly") && o.fields["recursiveReadOnly"] != "IfPossible" {
+		o.dropIfEqual("recursiveReadOnly", "Disabled")
+		if o.hasField("recursiveReadOnly") && o.fields["recursiveReadOnly"] != "IfPossible" {
 			r.into.Security.Other = append(r.into.Security.Other, "recursiveReadOnly")
 		}
 		r.into.Mounts = append(r.into.Mounts, Mount{

@@ -72,7 +72,8 @@ func (o Owner[T]) convertRow(rowKey string, row T) (s Set, err error) {
 			return Set{}, err
 		}
 	}
-	if s, err = o.Set(row); err != nil {
+	s, err = o.Set(row)
+	if err != nil {
 		return Set{}, err
 	}
 	if s.Owner != "" && o.Prefix != setPrefix {

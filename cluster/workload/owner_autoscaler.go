@@ -54,7 +54,8 @@ func (c *ownerController) findOwnAutoscaler(ctx context.Context, m *managedSet, 
 	if rows := c.autoscalers.By("target", target); len(rows) > 0 {
 		return rows[0].Value.key, "", nil
 	}
-	if key = m.status.Memory.Autoscaler; key == "" {
+	key = m.status.Memory.Autoscaler
+	if key == "" {
 		return "", "", nil
 	}
 	last, exists := c.autoscalers.Get(strings.TrimPrefix(key, autoscalerKind+"/"))

@@ -87,7 +87,8 @@ func (c *ownerController) findClaimsByName(ctx context.Context, m *managedSet) (
 			}
 		}
 	}
-	if slices.Sort(keys); len(keys) == 0 {
+	slices.Sort(keys)
+	if len(keys) == 0 {
 		return nil, nil
 	}
 	for _, row := range c.PodCache.All() {
@@ -111,7 +112,8 @@ func disownClaimsTx(tx *raftstore.Tx, prefix, key string) (all bool, err error) 
 		if !isClaimOfSet(kv.Key, key) || json.Unmarshal(kv.Value, &c) != nil || c.Owner != prefix+key || c.OwnerCreated == 0 {
 			continue
 		}
-		if done++; done > maxPodsPerWrite {
+		done++
+		if done > maxPodsPerWrite {
 			return false, nil
 		}
 		disown := func(c *Claim) error { c.Owner, c.OwnerCreated = "", 0; return nil }

@@ -15,7 +15,8 @@ import (
 // listClaims returns the keys of those that are not being deleted.
 func (l *upgradeLab) listClaims() (keys []string) {
 	for row, err := range l.Claims.All(l.Context()) {
-		if l.check(nil, err); !row.Value.Status.Deleting {
+		l.check(nil, err)
+		if !row.Value.Status.Deleting {
 			keys = append(keys, row.Key)
 		}
 	}
@@ -76,7 +77,8 @@ func TestClaimsStayOnceTheSetIsToLeaveThem(t *testing.T) {
 			l.leadWith(FromManifest)
 			l.settle()
 			l.check(l.Sets.Delete(l.Context(), "default/db"))
-			if l.settle(); len(l.listClaims()) != claims {
+			l.settle()
+			if len(l.listClaims()) != claims {
 				l.Errorf("%d claims are left", len(l.listClaims()))
 			}
 		})
@@ -105,7 +107,8 @@ func TestANewSetGetsNoClaimThatIsAboutToBeDeleted(t *testing.T) {
 		defer c.PodCache.Close()
 		m := &managedSet{owner: setPrefix + "default/db", row: raftstore.KV{Create: 9}, set: set}
 		changes, err := Plan(Input{Key: "default/db", Owner: m.owner, Created: 9, Set: set, Now: time.Now()})
-		if c.dropBlockedPods(l.Context(), m, &changes); err != nil || len(changes.Create)+len(changes.CreateClaims) > 0 {
+		c.dropBlockedPods(l.Context(), m, &changes)
+		if err != nil || len(changes.Create)+len(changes.CreateClaims) > 0 {
 			l.Errorf("%v, %+v", err, changes)
 		}
 	})

@@ -32,7 +32,8 @@ var errOutdated = errors.New("workload: the plan is outdated")
 func (c *ownerController) commitChanges(ctx context.Context, m *managedSet, changes Changes, expiredReadings []string) (time.Duration, error) {
 	c.dropBlockedPods(ctx, m, &changes)
 	s := &changes.Status
-	if s.Created, s.Observed, s.Puts = m.row.Create, m.row.Mod, m.row.Version; m.invalid != nil {
+	s.Created, s.Observed, s.Puts = m.row.Create, m.row.Mod, m.row.Version
+	if m.invalid != nil {
 		s.State, s.Message = Invalid, m.invalid.Error()
 	}
 	if s.State != m.status.State {

@@ -63,7 +63,8 @@ func readReloaderAnnotations(annotations map[string]string, prefix string) (roll
 			rollOn = append(rollOn, kind+"/*")
 		}
 		for name := range strings.SplitSeq(annotations[typed+"reload"], ",") {
-			switch name = strings.TrimSpace(name); {
+			name = strings.TrimSpace(name)
+			switch {
 			case name == "":
 			case manifest.DNSSubdomain(name) == "" && len(rollOn) < maxRollOn-1: // the last place is for "Secret/*"
 				rollOn = append(rollOn, kind+"/"+name)
@@ -197,7 +198,8 @@ func (c *ownerController) followConfig(ctx context.Context, m *managedSet) error
 			versions[source] = missingVersion
 		}
 	}
-	if memory.Config = versions; len(versions) == 0 {
+	memory.Config = versions
+	if len(versions) == 0 {
 		memory.Config = nil
 	}
 	if !changed {

@@ -90,7 +90,8 @@ func runOwnerController(ctx context.Context, env *Env, prefix string, decode fun
 		table.Mapped(c.statuses.Watch, c.rowsToPlanFor),
 	}
 	if prefix == manifestPrefix || prefix == setPrefix {
-		if c.autoscalers, err = openAutoscalerCache(ctx, env); err != nil {
+		c.autoscalers, err = openAutoscalerCache(ctx, env)
+		if err != nil {
 			return err
 		}
 		defer c.autoscalers.Close()
@@ -191,7 +192,8 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 	if err != nil {
 		return 0, err
 	}
-	if c.noteCancellation(m); m.planner == nil {
+	c.noteCancellation(m)
+	if m.planner == nil {
 		after, err := c.commitChanges(ctx, m, Changes{Status: m.status}, nil)
 		return retryIfOutdated(after, err)
 	}
@@ -221,12 +223,14 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 				return "that cannot be read"
 			}
 		}
-		if exhausted = c.ledger.spendOn(p, true); exhausted == "" {
+		exhausted = c.ledger.spendOn(p, true)
+		if exhausted == "" {
 			spent = append(spent, p.Key())
 		}
 		return exhausted
 	})
-	if m.explainExposure(&changes); changes.Status.Kind == Deployment {
+	m.explainExposure(&changes)
+	if changes.Status.Kind == Deployment {
 		c.surges.Store(m.owner, changes.Surges)
 	}
 	if changes.waitsForBudget || m.pinned { // the pods of other sets may be what frees it, or a change of the budget
@@ -254,7 +258,8 @@ func (c *ownerController) reconcileRow(ctx context.Context, key string) (time.Du
 func (m *managedSet) paceDaemonSet() (wait time.Duration) {
 	const unpaced, perNode = 100, 20 * time.Microsecond
 	if x := m.planner.daemons; x != nil {
-		if wait = time.Until(m.plannedAt.Add(perNode * time.Duration(x.unsettled.Len()-unpaced))); wait <= 0 {
+		wait = time.Until(m.plannedAt.Add(perNode * time.Duration(x.unsettled.Len()-unpaced)))
+		if wait <= 0 {
 			m.plannedAt = time.Now()
 		}
 	}
@@ -312,7 +317,8 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 		if _, damaged := errors.AsType[*table.DecodeError](err); !damaged && ignoreNotFound(err) != nil {
 			return nil, err
 		}
-		if m.stored, m.inherited = row.Value, row.Value.Created != kv.Create; !m.inherited {
+		m.stored, m.inherited = row.Value, row.Value.Created != kv.Create
+		if !m.inherited {
 			m.status = m.stored
 		}
 		c.mu.Lock()
@@ -326,7 +332,8 @@ func (c *ownerController) loadSet(ctx context.Context, key string, kv raftstore.
 		c.noteRetirement(ctx, m)
 	}
 	m.row, m.busyAt = kv, time.Now()
-	if m.invalid = c.adoptRow(ctx, m, kv.Value); m.invalid == nil {
+	m.invalid = c.adoptRow(ctx, m, kv.Value)
+	if m.invalid == nil {
 		return m, nil
 	}
 	c.Logger.Warn("invalid row; its last valid version stays in effect", "key", kv.Key, "error", m.invalid)
@@ -410,7 +417,8 @@ func boundTimes(p *Pod, now time.Time) *Pod {
 		if t.IsZero() {
 			return t
 		}
-		if t = laterOf(t, p.Status.Created); t.After(now) {
+		t = laterOf(t, p.Status.Created)
+		if t.After(now) {
 			return now
 		}
 		return t
@@ -420,7 +428,8 @@ func boundTimes(p *Pod, now time.Time) *Pod {
 		return p
 	}
 	q := *p
-	if q.Status.ReadySince = readySince; p.Status.Exit != nil {
+	q.Status.ReadySince = readySince
+	if p.Status.Exit != nil {
 		exit := *p.Status.Exit
 		exit.Time, q.Status.Exit = bound(ended), &exit
 	}
@@ -441,11 +450,13 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	}
 	in.Status.Memory.Autoscaler = ""
 	if target := c.nameAsTarget(ctx, m); target != "" {
-		if in.Set, err = c.autoscalers.applyAutoscaler(ctx, target, m.row.Mod, m.set); err != nil {
+		in.Set, err = c.autoscalers.applyAutoscaler(ctx, target, m.row.Mod, m.set)
+		if err != nil {
 			return in, nil, err
 		}
 		var until string
-		if in.Status.Memory.Autoscaler, until, err = c.findOwnAutoscaler(ctx, m, target); err != nil {
+		in.Status.Memory.Autoscaler, until, err = c.findOwnAutoscaler(ctx, m, target)
+		if err != nil {
 			return in, nil, err
 		}
 		in.Set = m.keepScaledReplicas(in.Set, until)
@@ -456,7 +467,8 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 	}
 	in.Limit = min(max(room/(m.podBytes+perPodOverhead*(1+len(m.set.Claims))), 1), max(maxPodsPerWrite/(1+len(m.set.Claims)), 1))
 	if m.set.effectiveKind() == Deployment {
-		if in.Leaving, err = c.listLeavingPods(ctx, m); err != nil {
+		in.Leaving, err = c.listLeavingPods(ctx, m)
+		if err != nil {
 			return in, nil, err
 		}
 	}
@@ -464,7 +476,8 @@ func (c *ownerController) gatherInput(ctx context.Context, m *managedSet) (in In
 		in.Jobs, err = c.readJobs(ctx, m)
 	}
 	if in.Set.Autoscale.isDue(m.status, in.Now) {
-		if in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, in.Set.Autoscale, in.Now); err == nil {
+		in.Readings, expired, err = loadReadings(ctx, c.Store, m.owner, in.Set.Autoscale, in.Now)
+		if err == nil {
 			c.addMeasurements(ctx, m, in.Set.Autoscale, in.Readings)
 		}
 	}

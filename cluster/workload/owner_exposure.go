@@ -48,7 +48,8 @@ func newExposure(setKey string, services []clusterparts.Service, routes []Route)
 		if taken[[2]string{field, *name}] {
 			v.Addf(path+"name", "is %.70q again; must be unique", *name)
 		}
-		if taken[[2]string{field, *name}] = true; owner != "" {
+		taken[[2]string{field, *name}] = true
+		if owner != "" {
 			v.Add(path+"owner", "must be empty: the row is the owner")
 		}
 		return path
@@ -217,7 +218,8 @@ func (m *managedSet) explainExposure(changes *Changes) {
 		return
 	}
 	s := &changes.Status
-	if s.addMessage(m.unexposed); s.State == Complete && s.Kind != Job {
+	s.addMessage(m.unexposed)
+	if s.State == Complete && s.Kind != Job {
 		s.State = Progressing
 	}
 	changes.Again = soonerOf(changes.Again, time.Second)

@@ -134,7 +134,8 @@ func (t *ownedRows) awaitComplete(ctx context.Context, key string) (Status, erro
 			if json.Unmarshal(ev.Value.Value, &next) != nil || next.Observed < kv.Mod {
 				continue
 			}
-			switch s = next; s.State {
+			s = next
+			switch s.State {
 			case Complete:
 				return s, nil
 			case Stalled, JobFailed, Invalid:

@@ -168,7 +168,8 @@ const maxStorageRowBytes = 64 << 10
 func (v PersistentVolume) Validate() error {
 	c := newValidator("PersistentVolume", v.Name)
 	v.Status = VolumeStatus{}
-	if c.checkSize("", v, maxStorageRowBytes); len(c.Faults) > 0 {
+	c.checkSize("", v, maxStorageRowBytes)
+	if len(c.Faults) > 0 {
 		return c.Err()
 	}
 	c.Check("name", manifest.DNSSubdomain(v.Name))
@@ -202,7 +203,8 @@ func (v *validator) checkVolumeSource(pv PersistentVolume) {
 	case pv.IsCSI():
 		v.Check("driver", checkDriverName(pv.Driver))
 	case pv.Driver != "":
-		if v.Check("handle", manifest.DNSSubdomain(pv.Handle)); pv.Node == "" { // the handle names a directory
+		v.Check("handle", manifest.DNSSubdomain(pv.Handle))
+		if pv.Node == "" { // the handle names a directory
 			v.Add("node", "is required with this driver")
 		}
 	}

@@ -121,7 +121,8 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 		v.Status = VolumeStatus{Phase: VolumeAvailable, Size: v.Size}
 		return checkHandleTx(tx, v)
 	}
-	switch v.Status = old.Status; {
+	v.Status = old.Status
+	switch {
 	case v.Status.Phase == VolumeDeleting:
 		return fmt.Errorf("workload: volume %s is being deleted: %w", key, raftstore.ErrConflict)
 	case v.Path != old.Path || v.Driver != old.Driver || v.Handle != old.Handle || v.Other != old.Other || v.Node != old.Node ||
@@ -132,7 +133,8 @@ func admitVolume(tx *raftstore.Tx, key string, old, v *PersistentVolume) error {
 	default: // its claim may have grown since the manifest was written
 		v.Size = max(v.Size, old.Size)
 	}
-	if v.Status.Removed = false; v.Status.Phase != VolumeReleased {
+	v.Status.Removed = false
+	if v.Status.Phase != VolumeReleased {
 		return nil
 	}
 	switch {
@@ -166,7 +168,8 @@ func checkHandleTx(tx *raftstore.Tx, v *PersistentVolume) error {
 
 // release applies the reclaim policy. A Path is the operator's, and is never deleted.
 func (v *PersistentVolume) release() {
-	if v.Status.Phase = VolumeReleased; v.DeleteWithClaim && v.Driver != "" {
+	v.Status.Phase = VolumeReleased
+	if v.DeleteWithClaim && v.Driver != "" {
 		v.Status.Phase = VolumeDeleting
 	}
 }

@@ -212,7 +212,8 @@ func (r *plan) beginStatus() {
 // of a deleted pod to go.
 func (r *plan) skipUsedNumbers() {
 	if m := &r.status.Memory; r.set.Manifest != nil && r.set.Kind != StatefulSet {
-		if m.Numbered = max(m.Numbered, r.pods.numbers.lastBelow(math.MaxInt)+1); m.Numbered < maxPods {
+		m.Numbered = max(m.Numbered, r.pods.numbers.lastBelow(math.MaxInt)+1)
+		if m.Numbered < maxPods {
 			r.nextNumber = m.Numbered
 		}
 	}

@@ -22,7 +22,8 @@ func prepareOneChange(kind Kind, pods int) (step func()) {
 	}
 	planAndStart := func(want int) {
 		c := p.planChanges(in, nil)
-		if in.Status = c.Status; len(c.Create) != want {
+		in.Status = c.Status
+		if len(c.Create) != want {
 			panic(fmt.Sprint("created ", len(c.Create)))
 		}
 		for _, pod := range c.Create {

@@ -122,7 +122,8 @@ func (m *modelCluster) planOnce() bool {
 	m.trace = append(m.trace, fmt.Sprintf("plan: +%v -%v %+v %v", namesOf(c.Create), namesOf(c.Delete), c.Status.PodCounts, c.Status.Templates))
 	m.check(c)
 	for _, p := range c.Delete {
-		if p.Status.Stop = Delete; p.Status.Node == "" || p.Finished() {
+		p.Status.Stop = Delete
+		if p.Status.Node == "" || p.Finished() {
 			m.removePod(p.Name)
 		} else {
 			m.storePod(p)
@@ -179,7 +180,8 @@ func (m *modelCluster) troublePod(p Pod) {
 			s.Stop = Move
 		}
 	case 2:
-		if s.Stop = Delete; s.Node == "" {
+		s.Stop = Delete
+		if s.Node == "" {
 			m.removePod(p.Name)
 			return
 		}
@@ -251,7 +253,8 @@ func eachModel(t *testing.T, kind Kind, test func(*modelCluster)) {
 		m.trace = []string{fmt.Sprint("seed ", seed)}
 		m.in.Limit = []int{0, 0, 1, 3}[m.rng.IntN(4)]
 		m.changeSet(func(s *Set) {
-			if s.Pod.AtMostOne = m.rng.IntN(4) == 0; kind != Job {
+			s.Pod.AtMostOne = m.rng.IntN(4) == 0
+			if kind != Job {
 				s.MinReady = time.Duration(m.rng.IntN(3)) * time.Second
 			}
 		})
@@ -282,13 +285,15 @@ func TestDeploymentKeepsItsLimits(t *testing.T) {
 	eachModel(t, Deployment, func(m *modelCluster) {
 		replicas := 1 + m.rng.IntN(12)
 		m.changeSet(func(s *Set) {
-			if s.Replicas, s.MaxUnavailable = replicas, m.randomAmount(); !s.Pod.AtMostOne {
+			s.Replicas, s.MaxUnavailable = replicas, m.randomAmount()
+			if !s.Pod.AtMostOne {
 				s.MaxSurge = m.randomAmount()
 			}
 		})
 		surge, unavailable := m.in.Set.MaxSurge.resolve(replicas, true), m.in.Set.MaxUnavailable.resolve(replicas, false)
 		if m.in.Set.MaxSurge == 0 && m.in.Set.MaxUnavailable == 0 {
-			if surge, unavailable = (replicas+3)/4, replicas/4; m.in.Set.Pod.AtMostOne {
+			surge, unavailable = (replicas+3)/4, replicas/4
+			if m.in.Set.Pod.AtMostOne {
 				surge = 0
 			}
 		}
@@ -380,7 +385,8 @@ func TestStatefulSetKeepsItsOrder(t *testing.T) {
 func TestDaemonSetFollowsTheNodes(t *testing.T) {
 	eachModel(t, DaemonSet, func(m *modelCluster) {
 		m.changeSet(func(s *Set) {
-			if s.Pod.NodeSelector = (clusterparts.Labels{"edge": "yes"}); m.rng.IntN(2) == 0 && !s.Pod.AtMostOne {
+			s.Pod.NodeSelector = (clusterparts.Labels{"edge": "yes"})
+			if m.rng.IntN(2) == 0 && !s.Pod.AtMostOne {
 				s.MaxSurge = 2
 			}
 		})

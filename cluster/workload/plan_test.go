@@ -15,7 +15,8 @@ func TestDeploymentStallsAndRecovers(t *testing.T) {
 	m.settle()
 	m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
 	began := m.in.Now
-	if m.settle(); m.in.Status.State != Stalled || m.in.Now.Sub(began) != time.Minute || m.in.Status.Available != 3 {
+	m.settle()
+	if m.in.Status.State != Stalled || m.in.Now.Sub(began) != time.Minute || m.in.Status.Available != 3 {
 		m.failf("after %v", m.in.Now.Sub(began))
 	}
 	survivors := namesOf(m.listPods(m.isAvailable))
@@ -71,7 +72,8 @@ func TestJobBacksOffThenFailsAndExpires(t *testing.T) {
 		m.failf("%+v", m.last)
 	}
 	m.in.Now = m.in.Now.Add(time.Hour)
-	if m.planOnce(); !m.last.Expired {
+	m.planOnce()
+	if !m.last.Expired {
 		m.failf("it has not expired")
 	}
 }
@@ -86,7 +88,8 @@ func TestJobDeadlineRestartsAfterPause(t *testing.T) {
 		m.failf("%+v", m.last)
 	}
 	m.in.Now = m.in.Now.Add(time.Minute)
-	if m.settle(); m.in.Status.State != JobFailed || len(m.pods) > 0 {
+	m.settle()
+	if m.in.Status.State != JobFailed || len(m.pods) > 0 {
 		m.failf("%d pods", len(m.pods))
 	}
 }
@@ -96,7 +99,8 @@ func cronStarts(t *testing.T, set Set, from time.Time, n int) (starts []string) 
 	set.Kind = CronJob
 	m := newModelCluster(t, 1, set)
 	for m.in.Now = from; len(starts) < n; m.in.Now = m.in.Now.Add(m.last.Again) {
-		if m.planOnce(); len(m.last.CreateJobs) > 0 {
+		m.planOnce()
+		if len(m.last.CreateJobs) > 0 {
 			starts = append(starts, m.in.Now.UTC().Format("01-02 15:04:05"))
 		}
 	}
@@ -196,7 +200,8 @@ func TestAManifestsPodDoesNotGetTheNameOfAnEarlierOne(t *testing.T) {
 	m.settle()
 	first := m.listPods(anyPod)[0].Name
 	m.removePod(first)
-	if m.settle(); len(m.pods) != 1 || m.pods[first] != nil {
+	m.settle()
+	if len(m.pods) != 1 || m.pods[first] != nil {
 		m.failf("after %s: %v", first, namesOf(m.listPods(anyPod)))
 	}
 }

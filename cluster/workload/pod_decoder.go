@@ -85,7 +85,8 @@ func (d *podDecoder) decodeWithTemplate(data []byte) *packedPod {
 		k.addrs, k.ready, k.readySince = s.Addrs, s.Ready, packTime(s.ReadySince)
 		k.serial, k.waited, k.started = s.Serial, uint32(s.Waited/time.Second), packSecond(s.Started)
 	default:
-		if k.unusual = (&unusualFields{index, node, s}); !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {
+		k.unusual = (&unusualFields{index, node, s})
+		if !ends && !decodeRestOfStatus(c.rest, &k.unusual.status) {
 			return nil
 		}
 	}
@@ -108,14 +109,17 @@ func (d *podDecoder) readTemplate(c *jsonCursor, namespace []byte) *Pod {
 		return nil
 	}
 	d.key = append(append(d.key[:0], namespace...), members[:len(members)-len(c.rest)]...)
-	if d.last = d.templates[string(d.key)]; d.last != nil {
+	d.last = d.templates[string(d.key)]
+	if d.last != nil {
 		return d.last
 	}
-	if d.last = decodeTemplate(members[1:end]); d.last == nil {
+	d.last = decodeTemplate(members[1:end])
+	if d.last == nil {
 		return nil
 	}
 	d.last.Namespace, d.last.Origin = string(namespace), Origin{Kind: Kind(kind), Created: created, Template: string(hash)}
-	if d.bytes += len(d.key); d.bytes > maxCachedTemplateBytes {
+	d.bytes += len(d.key)
+	if d.bytes > maxCachedTemplateBytes {
 		d.templates, d.bytes = map[string]*Pod{}, len(d.key)
 	}
 	d.templates[string(d.key)] = d.last
@@ -163,7 +167,8 @@ type jsonCursor struct {
 }
 
 func (c *jsonCursor) skipText(text string) (ok bool) {
-	if ok = len(c.rest) >= len(text) && string(c.rest[:len(text)]) == text; ok {
+	ok = len(c.rest) >= len(text) && string(c.rest[:len(text)]) == text
+	if ok {
 		c.rest = c.rest[len(text):]
 	}
 	return ok
@@ -216,7 +221,8 @@ func (c *jsonCursor) readTime(before string) (t time.Time) {
 func (c *jsonCursor) readAddrs(before string) (addrs []netip.Addr) {
 	for text := c.readQuoted(before); text != nil; text = c.readQuoted(",") {
 		addr, err := netip.ParseAddr(string(text))
-		if addrs, c.failed = append(addrs, addr), c.failed || err != nil; c.skipText("]") {
+		addrs, c.failed = append(addrs, addr), c.failed || err != nil
+		if c.skipText("]") {
 			return addrs
 		}
 	}

@@ -71,7 +71,8 @@ func (p *Pod) exportSpec() sparse {
 		name, value, _ := strings.Cut(option, ":")
 		resolver.addTo("options", sparse{"name": name, "value": value})
 	}
-	if spec["dnsConfig"] = resolver; p.Resolver.Only {
+	spec["dnsConfig"] = resolver
+	if p.Resolver.Only {
 		spec["dnsPolicy"] = "None"
 	}
 	p.exportPlacement(spec)
@@ -184,7 +185,8 @@ func (p *Pod) exportContainer(c Container) sparse {
 func (c *Container) exportEnv(o sparse) {
 	for _, s := range c.EnvFrom {
 		kind, ref := exportReference(s.ConfigMap, s.Secret, s.Optional)
-		switch ref["key"] = s.Key; {
+		ref["key"] = s.Key
+		switch {
 		case s.Field != "":
 			o.addTo("env", sparse{"name": s.Name, "valueFrom": exportFieldRef(s.Field, s.Divisor, "")})
 		case s.Key != "":
@@ -197,7 +199,8 @@ func (c *Container) exportEnv(o sparse) {
 	var add func(name string)
 	add = func(name string) { // after those that it refers to
 		value, isLeft := left[name]
-		if delete(left, name); !isLeft {
+		delete(left, name)
+		if !isLeft {
 			return
 		}
 		for field, variable := range fieldVariables {
@@ -266,7 +269,8 @@ func (p *Pod) exportProbe(probe *Probe) sparse {
 	case probe.TCP:
 		o["tcpSocket"] = check
 	case probe.HTTP != "":
-		if o["httpGet"], check["path"] = check, probe.HTTP; probe.HTTPS {
+		o["httpGet"], check["path"] = check, probe.HTTP
+		if probe.HTTPS {
 			check["scheme"] = "HTTPS"
 		}
 		for _, name := range slices.Sorted(maps.Keys(probe.Headers)) {
@@ -338,7 +342,8 @@ func (p *Pod) exportFiles(files []FileSource) sparse {
 		if s.Field != "" {
 			kind, source, item = "downwardAPI", sparse{}, exportFieldRef(s.Field, s.Divisor, cmp.Or(s.Container, p.MainName()))
 		}
-		if item["path"], item["mode"] = cmp.Or(s.Path, s.Key), s.Mode; s.Field+s.Key != "" {
+		item["path"], item["mode"] = cmp.Or(s.Path, s.Key), s.Mode
+		if s.Field+s.Key != "" {
 			source.addTo("items", item)
 		} else if s.Mode != nil {
 			projected["defaultMode"] = s.Mode

@@ -42,7 +42,8 @@ func TestSetOfSecondReadingKeepsItsPods(t *testing.T) {
 	stored, same, edited := read(), read(), read()
 	stored.Pod.NoServiceLinks, stored.Pod.TerminationMessageFromLog, edited.Pod.Deadline = false, false, time.Hour
 	keepSecondReading(stored, same)
-	if keepSecondReading(stored, edited); same.templateHash() != stored.templateHash() || edited.Pod.Deadline == 0 {
+	keepSecondReading(stored, edited)
+	if same.templateHash() != stored.templateHash() || edited.Pod.Deadline == 0 {
 		t.Errorf("the same is %+v, and the edited one %+v", same.Pod, edited.Pod)
 	}
 }

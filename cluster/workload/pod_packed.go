@@ -50,7 +50,8 @@ func (k *packedPod) unpack(scratch *any) *Pod {
 	if b.template != k.template {
 		b.template, b.pod = k.template, *k.template
 	}
-	if k.fillOwnFields(&b.pod); k.unusual != nil { // a usual pod would not overwrite all of those
+	k.fillOwnFields(&b.pod)
+	if k.unusual != nil { // a usual pod would not overwrite all of those
 		b.template = nil
 	}
 	return &b.pod
@@ -69,7 +70,8 @@ func (k *packedPod) unpackShared() *Pod {
 }
 
 func (k *packedPod) fillOwnFields(p *Pod) {
-	if p.Name, p.Origin.Number = k.name, int(k.number); k.unusual != nil {
+	p.Name, p.Origin.Number = k.name, int(k.number)
+	if k.unusual != nil {
 		p.Origin.Index, p.Origin.Node, p.Status = k.unusual.index, k.unusual.node, k.unusual.status
 	} else {
 		s := &p.Status

@@ -31,10 +31,12 @@ func TestBorrowedPodHasNothingOfThePreviousOne(t *testing.T) {
 		buffers := map[*Pod]bool{}
 		for ev := range table.WatchBorrowed(cache)(t.Context()) {
 			var want *Pod
-			if json.Unmarshal([]byte(rows[0]), &want); !reflect.DeepEqual(ev.Value, want) {
+			json.Unmarshal([]byte(rows[0]), &want)
+			if !reflect.DeepEqual(ev.Value, want) {
 				t.Errorf("%+v\nwant %+v", ev.Value, want)
 			}
-			if buffers[ev.Value], rows = true, rows[1:]; len(rows) == 0 {
+			buffers[ev.Value], rows = true, rows[1:]
+			if len(rows) == 0 {
 				break
 			}
 		}

@@ -40,7 +40,8 @@ func cutStatus(row []byte, s *PodStatus) (head []byte, ok bool) {
 	}
 	head, status := row[:at+len(name)], row[at+len(name):]
 	c := jsonCursor{rest: status[1:]}
-	if *s = c.readUsualStatus(); c.failed || string(c.rest) == "}}" {
+	*s = c.readUsualStatus()
+	if c.failed || string(c.rest) == "}}" {
 		return head, !c.failed
 	}
 	if !decodeRestOfStatus(c.rest, s) {

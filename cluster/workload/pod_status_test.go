@@ -35,7 +35,8 @@ func TestReportChangesNothingElseInTheRow(t *testing.T) {
 			var got, want map[string]any
 			json.Unmarshal(kv.Value, &got)
 			json.Unmarshal([]byte(row), &want)
-			if want["status"].(map[string]any)["ready"] = true; err != nil || !reflect.DeepEqual(got, want) {
+			want["status"].(map[string]any)["ready"] = true
+			if err != nil || !reflect.DeepEqual(got, want) {
 				t.Errorf("%s became %s, %v", row, kv.Value, err)
 			}
 		}
@@ -52,7 +53,8 @@ func FuzzCutStatus(f *testing.F) {
 		if head, ok := cutStatus(row, &s); ok && json.Unmarshal(row, &want) == nil {
 			var whole PodStatus
 			json.Unmarshal(want.Status, &whole)
-			if json.Unmarshal(slices.Concat(head, []byte("1}")), &got); string(got.Status) != "1" || !reflect.DeepEqual(s, whole) {
+			json.Unmarshal(slices.Concat(head, []byte("1}")), &got)
+			if string(got.Status) != "1" || !reflect.DeepEqual(s, whole) {
 				t.Errorf("%s and %+v", head, s)
 			}
 		}

@@ -151,8 +151,11 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 		setTreeMember(x.finished, p, add)
 		if p.Status.Phase == Succeeded {
 			x.counts.Succeeded += sign
-		} else if x.counts.Failed += sign; x.onFailed != nil {
-			x.onFailed(p, add)
+		} else {
+			x.counts.Failed += sign
+			if x.onFailed != nil {
+				x.onFailed(p, add)
+			}
 		}
 		if p.Origin.Kind != Job || p.Status.Stop == Delete {
 			x.discarded.setMember(number, add)
@@ -161,7 +164,8 @@ func (x *podIndex) tallyPod(p *indexedPod, add bool) {
 		x.tallyActivePod(p, add)
 	default:
 		x.counts.Stopping += sign
-		if x.stopping[p.Origin.Template] += sign; x.stopping[p.Origin.Template] == 0 {
+		x.stopping[p.Origin.Template] += sign
+		if x.stopping[p.Origin.Template] == 0 {
 			delete(x.stopping, p.Origin.Template)
 		}
 	}

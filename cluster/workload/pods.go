@@ -47,7 +47,8 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if err := validation.NameFromKey("Pod", key, &p.Namespace, &p.Name); err != nil {
 		return err
 	}
-	if p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC(), Serial: tx.Revision()}); old != nil {
+	p.Origin, p.Status = (Origin{}), (PodStatus{Created: time.Now().UTC(), Serial: tx.Revision()})
+	if old != nil {
 		p.Origin, p.Status = old.Origin, old.Status
 	}
 	if err := errors.Join(p.Validate(), checkPodUnits(old, p)); err != nil || old == nil {
@@ -61,7 +62,8 @@ func admitPod(tx *raftstore.Tx, key string, old, p *Pod) error {
 	if changed && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(withoutStdinOnce(*p))) {
 		changed, *p = false, withoutStdinOnce(*p)
 	}
-	if before.Container = p.Container; changed && old.Container == "" && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p)) {
+	before.Container = p.Container
+	if changed && old.Container == "" && bytes.Equal(encodeImmutablePart(before), encodeImmutablePart(*p)) {
 		changed, p.Container = false, "" // earlier releases did not read that name from a manifest
 	}
 	switch {

@@ -29,7 +29,8 @@ func (t *Pods) putManifestTx(tx *raftstore.Tx, data, previous json.RawMessage, r
 	after := p
 	if err != nil {
 		before = row.Value
-		if before.Status = (PodStatus{}); before.Container == "" { // every later reader names it
+		before.Status = (PodStatus{})
+		if before.Container == "" { // every later reader names it
 			after, _, _ = readPodManifest(data, false) // read has accepted it
 			after = keepFirstReading(after)
 		}

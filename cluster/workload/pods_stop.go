@@ -15,7 +15,8 @@ func (s *PodStatus) askToStop(how Stop) {
 }
 
 func (p *Pod) markEvicted(why string) {
-	if p.Status.Evicted, p.Status.Message = true, why; p.DeleteOnEviction {
+	p.Status.Evicted, p.Status.Message = true, why
+	if p.DeleteOnEviction {
 		p.Status.askToStop(Delete)
 	} else {
 		p.Status.askToStop(Move)
@@ -76,11 +77,13 @@ func (t *Pods) DisruptTx(ctx context.Context, tx *raftstore.Tx, key, why string,
 	moves := false
 	err := t.raw.UpdateTx(tx, key, func(p *Pod) error {
 		runs := p.Status.Node != "" && !p.Finished()
-		if moves = runs && p.Origin.Kind == "" && !p.DeleteOnEviction; !runs || p.Status.Stop != "" {
+		moves = runs && p.Origin.Kind == "" && !p.DeleteOnEviction
+		if !runs || p.Status.Stop != "" {
 			return nil
 		}
 		err := t.checkBudgetsTx(ctx, tx, p)
-		if p.Status.Evicted, p.Status.Message = true, why; moves {
+		p.Status.Evicted, p.Status.Message = true, why
+		if moves {
 			p.Status.askToStop(Move)
 		}
 		return err

@@ -64,7 +64,8 @@ func TestUpdatesWithinMinReadyKeepThePodsThatServe(t *testing.T) {
 		}
 		for _, version := range []string{"2", "3", "4"} {
 			m.changeSet(func(s *Set) { s.Pod.Image, s.Pod.WorkDir = "bad", version })
-			if m.runAtOnce(); m.in.Status.Ready < 3 {
+			m.runAtOnce()
+			if m.in.Status.Ready < 3 {
 				m.failf("%s: %d pods are ready after the update to %s", name, m.in.Status.Ready, version)
 			}
 		}
@@ -102,7 +103,8 @@ func TestStatefulSetGetsOverAVersionThatCrashes(t *testing.T) {
 			m.crashPods("crashes", 2*time.Second)
 		}
 		m.changeSet(func(s *Set) { s.Pod.Image = "" })
-		if m.planOnce(); len(m.last.Delete) != 1 || m.last.Delete[0].Image != "crashes" {
+		m.planOnce()
+		if len(m.last.Delete) != 1 || m.last.Delete[0].Image != "crashes" {
 			m.failf("with MinReady %v it deletes %v", c.minReady, namesOf(m.last.Delete))
 		}
 		m.settle()
@@ -114,7 +116,8 @@ func TestStatefulSetKeepsAProvenPodFromASuspectVersion(t *testing.T) {
 	m := newRunningModel(t, Set{Kind: StatefulSet, MinReady: 5 * time.Second, Pod: Pod{Image: "old"}})
 	m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
 	for range 3 {
-		if m.crashPods("old", time.Minute); len(m.last.Delete) > 0 {
+		m.crashPods("old", time.Minute)
+		if len(m.last.Delete) > 0 {
 			m.failf("it deletes %v", namesOf(m.last.Delete))
 		}
 	}
@@ -132,13 +135,15 @@ func TestPodsOfAnEarlierVersionCountAsProven(t *testing.T) {
 	m := newRunningModel(t, Set{Kind: StatefulSet, MinReady: 5 * time.Second, Pod: Pod{Image: "old"}})
 	m.changeSet(func(s *Set) { s.Pod.Image = "bad" })
 	m.runAtOnce()
-	if becomeUnready(m, func(p *Pod) bool { return p.Image == "old" }); len(m.last.Delete) > 0 {
+	becomeUnready(m, func(p *Pod) bool { return p.Image == "old" })
+	if len(m.last.Delete) > 0 {
 		m.failf("it deletes %v", namesOf(m.last.Delete))
 	}
 
 	m = newRunningModel(t, Set{Kind: DaemonSet, MinReady: 5 * time.Second})
 	m.setNode(scheduler.Node{Name: "n0", Taints: []scheduler.Taint{{Key: "down", Effect: scheduler.NoSchedule}}})
-	if becomeUnready(m, func(p *Pod) bool { return p.Origin.Node == "n0" }); m.in.Status.State != Complete {
+	becomeUnready(m, func(p *Pod) bool { return p.Origin.Node == "n0" })
+	if m.in.Status.State != Complete {
 		m.failf("it waits for a node that was down before the upgrade")
 	}
 }
@@ -161,11 +166,13 @@ func TestDaemonSetStopsAtANodeThatItsUpdateTakesDown(t *testing.T) {
 				}
 			}
 		}
-		if m.settle(); m.in.Status.Updated != 1 || m.in.Status.State != Stalled || !strings.Contains(m.in.Status.Message, "node n1") {
+		m.settle()
+		if m.in.Status.Updated != 1 || m.in.Status.State != Stalled || !strings.Contains(m.in.Status.Message, "node n1") {
 			m.failf("with a surge of %v", surge)
 		}
 		m.changeSet(func(s *Set) { s.Pod.Image = "good" })
-		if m.settle(); m.in.Status.Updated != 2 || m.in.Status.State != Complete {
+		m.settle()
+		if m.in.Status.Updated != 2 || m.in.Status.State != Complete {
 			m.failf("the mended version is held up")
 		}
 	}
@@ -175,7 +182,8 @@ func TestDaemonSetThatFitsNoNodeSaysWhy(t *testing.T) {
 	m := newModelCluster(t, 1, Set{Kind: DaemonSet, Pod: Pod{NodeSelector: clusterparts.Labels{"os": "plan9"}}})
 	expect := func(want string) {
 		t.Helper()
-		if m.settle(); m.in.Status.Message != want {
+		m.settle()
+		if m.in.Status.Message != want {
 			m.failf("want %q", want)
 		}
 	}
@@ -194,7 +202,8 @@ func TestStatusGivesThePendingPodsReason(t *testing.T) {
 	p := m.last.Create[0]
 	p.Status.Message = "0/1 nodes: 1 too small in memory"
 	m.storePod(p)
-	if m.planOnce(); m.in.Status.Pending != 1 || m.in.Status.Troubled != 1 || m.in.Status.Message != "pod "+p.Name+": "+p.Status.Message {
+	m.planOnce()
+	if m.in.Status.Pending != 1 || m.in.Status.Troubled != 1 || m.in.Status.Message != "pod "+p.Name+": "+p.Status.Message {
 		m.failf("no reason")
 	}
 }
@@ -202,7 +211,8 @@ func TestStatusGivesThePendingPodsReason(t *testing.T) {
 func TestStatusSaysWhatASetWaitsForOrLeaves(t *testing.T) {
 	expect := func(m *modelCluster, want string) {
 		t.Helper()
-		if m.planOnce(); !strings.Contains(m.in.Status.Message, want) {
+		m.planOnce()
+		if !strings.Contains(m.in.Status.Message, want) {
 			m.failf("want %q", want)
 		}
 	}
@@ -227,7 +237,8 @@ func TestStatusSaysWhatASetWaitsForOrLeaves(t *testing.T) {
 
 	m = newModelCluster(t, 1, Set{Kind: CronJob, Schedule: "@daily"})
 	m.in.Jobs = map[string]Status{"a": {Finished: modelEpoch, Memory: Memory{Failure: "no database"}}}
-	if expect(m, "no database"); m.in.Status.Troubled != 1 {
+	expect(m, "no database")
+	if m.in.Status.Troubled != 1 {
 		m.failf("its failed job is no trouble")
 	}
 }
@@ -237,14 +248,16 @@ func TestTimesInTheFutureHoldUpNothing(t *testing.T) {
 	m := newModelCluster(t, 1, Set{Replicas: 1, MinReady: time.Second})
 	m.runAtOnce()
 	m.in.Now = m.in.Now.Add(-day)
-	if m.planOnce(); !strings.Contains(m.in.Status.Message, "lies in the future") {
+	m.planOnce()
+	if !strings.Contains(m.in.Status.Message, "lies in the future") {
 		m.failf("no reason")
 	}
 
 	m = newModelCluster(t, 1, Set{Kind: Job, Deadline: time.Minute})
 	m.planOnce()
 	m.in.Now = m.in.Now.Add(-day)
-	if m.planOnce(); m.last.Again != time.Minute {
+	m.planOnce()
+	if m.last.Again != time.Minute {
 		m.failf("the deadline is in %v", m.last.Again)
 	}
 
@@ -259,7 +272,8 @@ func TestTimesInTheFutureHoldUpNothing(t *testing.T) {
 			l.check(l.Pods.Report(l.Context(), &pods[0], func(s *PodStatus) { s.Ready, s.ReadySince = true, began.Add(skew) }))
 			time.Sleep(3 * time.Second)
 			early := l.status("default/a")
-			if time.Sleep(3 * time.Second); early.State != Progressing || l.status("default/a").State != Complete {
+			time.Sleep(3 * time.Second)
+			if early.State != Progressing || l.status("default/a").State != Complete {
 				l.Errorf("%s, and then %s", early.State, l.status("default/a").State)
 			}
 		})
@@ -310,7 +324,8 @@ func TestBudgetThatAllowsNothingLetsAnUpdateTakeOnePod(t *testing.T) {
 			old := l.settle()
 			c.set.Pod.Image = "2"
 			l.check(l.Sets.Put(l.Context(), "default/a", c.set))
-			if time.Sleep(2 * time.Second); l.status("default/a").Stopping != 1 {
+			time.Sleep(2 * time.Second)
+			if l.status("default/a").Stopping != 1 {
 				l.Errorf("%+v", l.status("default/a"))
 			}
 			l.expectReplaced("the update", old)

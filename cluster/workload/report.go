@@ -92,7 +92,8 @@ func (e *Env) readReport(ctx context.Context, row raftstore.KV) (r schema.Report
 }
 
 func (e *Env) writeReport(ctx context.Context, row raftstore.KV, before, now schema.Report) error {
-	if now.Puts = row.Version; bytes.Equal(encodeTree(before), encodeTree(now)) {
+	now.Puts = row.Version
+	if bytes.Equal(encodeTree(before), encodeTree(now)) {
 		return nil
 	}
 	now.Written = time.Now().UTC()

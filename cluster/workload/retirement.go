@@ -48,7 +48,8 @@ func (r *plan) planRetirement() {
 	if !s.Finished.IsZero() {
 		s.State = before.State
 	}
-	if r.removeDiscardedPods(); s.Retirement != DeletePods {
+	r.removeDiscardedPods()
+	if s.Retirement != DeletePods {
 		return
 	}
 	r.pods.active.Scan(func(number int) bool { return r.deletePod(r.pods.byNumber[number]) })

@@ -52,7 +52,8 @@ func (t *ownedRows) readHistory(ctx context.Context, key string) (all []Revision
 		if ignoreNotFound(err) != nil {
 			return nil, err
 		}
-		if r.Number = template.Number; err == nil {
+		r.Number = template.Number
+		if err == nil {
 			all = append(all, r)
 		}
 	}

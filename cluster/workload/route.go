@@ -102,7 +102,8 @@ func (r Route) SecretName() string {
 func (r Route) Validate() error {
 	v := newValidator("Route", r.Key())
 	v.Check("namespace", manifest.DNSLabel(r.Namespace))
-	if v.Check("name", manifest.DNSSubdomain(r.Name)); len(r.Name) > 200 {
+	v.Check("name", manifest.DNSSubdomain(r.Name))
+	if len(r.Name) > 200 {
 		v.Add("name", "must have at most 200 characters")
 	}
 	v.checkSize("owner", r.Owner, 1024)
@@ -118,8 +119,11 @@ func (r Route) Validate() error {
 		path := fmt.Sprintf("hosts[%d]", i)
 		if _, err := netip.ParseAddr(host); err == nil {
 			v.Add(path, "must be a name, not an IP address")
-		} else if v.Check(path, manifest.DNSSubdomain(strings.TrimPrefix(host, "*."))); r.ACME && strings.HasPrefix(host, "*.") {
-			v.Add(path, "is a wildcard, which acme cannot order")
+		} else {
+			v.Check(path, manifest.DNSSubdomain(strings.TrimPrefix(host, "*.")))
+			if r.ACME && strings.HasPrefix(host, "*.") {
+				v.Add(path, "is a wildcard, which acme cannot order")
+			}
 		}
 	}
 	if r.ACME && len(r.Hosts) == 0 {
@@ -133,7 +137,8 @@ func (r Route) Validate() error {
 	}
 	for i, p := range r.Paths {
 		prefix := fmt.Sprintf("paths[%d].", i)
-		if v.checkBackend(prefix, p.Service, p.Port); !strings.HasPrefix(p.Path, "/") {
+		v.checkBackend(prefix, p.Service, p.Port)
+		if !strings.HasPrefix(p.Path, "/") {
 			v.Add(prefix+"path", `must begin with "/"`)
 		}
 	}

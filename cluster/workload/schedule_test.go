@@ -25,7 +25,8 @@ func TestSummerTimeNeitherSkipsNorRepeatsAJob(t *testing.T) {
 	} {
 		from, _ := time.Parse(time.DateOnly, c.from)
 		got := strings.Join(cronStarts(t, Set{Schedule: c.schedule, TimeZone: c.zone}, from, 3), ", ") + ","
-		if got = strings.ReplaceAll(got, ":00,", ","); got != c.want+"," {
+		got = strings.ReplaceAll(got, ":00,", ",")
+		if got != c.want+"," {
 			t.Errorf("%q in %s: %s want %s", c.schedule, c.zone, got, c.want)
 		}
 	}
@@ -51,11 +52,13 @@ func TestOnlyTimesAfterAChangeOfTheScheduleCount(t *testing.T) {
 			m.planOnce()
 		}
 		m.changeSet(change)
-		if m.planOnce(); len(m.last.CreateJobs) > 0 || m.last.Again != 19*time.Hour {
+		m.planOnce()
+		if len(m.last.CreateJobs) > 0 || m.last.Again != 19*time.Hour {
 			m.failf("it starts %d jobs, and the next in %v", len(m.last.CreateJobs), m.last.Again)
 		}
 		m.in.Now = m.in.Now.Add(m.last.Again)
-		if m.planOnce(); len(m.last.CreateJobs) != 1 {
+		m.planOnce()
+		if len(m.last.CreateJobs) != 1 {
 			m.failf("it starts no job")
 		}
 	}
@@ -63,7 +66,8 @@ func TestOnlyTimesAfterAChangeOfTheScheduleCount(t *testing.T) {
 
 func TestScheduleThatNeverComesIsStalled(t *testing.T) {
 	m := newModelCluster(t, 1, Set{Kind: CronJob, Schedule: "0 0 31 4 *", TimeZone: "Europe/Berlin"})
-	if m.planOnce(); m.in.Status.State != Stalled || !strings.Contains(m.in.Status.Message, "never comes") {
+	m.planOnce()
+	if m.in.Status.State != Stalled || !strings.Contains(m.in.Status.Message, "never comes") {
 		m.failf("it does not say so")
 	}
 }
@@ -76,7 +80,8 @@ func TestCronJobGoesOnAfterItsClockWasAhead(t *testing.T) {
 		warns  bool
 	}{{30, 0, false}, {60, 1, false}, {59, 0, true}, {60, 0, false}, {25 * 60, 1, false}, {90, 0, false}, {120, 1, false}, {180, 1, false}} {
 		m.in.Now = modelEpoch.Add(step.minute * time.Minute)
-		if m.planOnce(); len(m.last.CreateJobs) != step.jobs || strings.Contains(m.in.Status.Message, "future") != step.warns {
+		m.planOnce()
+		if len(m.last.CreateJobs) != step.jobs || strings.Contains(m.in.Status.Message, "future") != step.warns {
 			m.failf("%d jobs at minute %d", len(m.last.CreateJobs), int(step.minute))
 		}
 	}

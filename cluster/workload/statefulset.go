@@ -64,8 +64,11 @@ func (r *plan) startOrdinals(first, end int) bool {
 	}
 	if p := r.pods.byNumber[n]; p == nil {
 		r.createOrdinal(n)
-	} else if r.status.Message = "waits for " + p.Name; n >= first+r.set.Partition {
-		r.replaceIfBroken(p)
+	} else {
+		r.status.Message = "waits for " + p.Name
+		if n >= first+r.set.Partition {
+			r.replaceIfBroken(p)
+		}
 	}
 	return false
 }
@@ -155,7 +158,8 @@ func (r *plan) removeOrdinalsOutside(first, end int) bool {
 			r.status.Message = "waits for " + p.Name
 			return false
 		}
-		if r.deletePod(p); !r.set.Unordered {
+		r.deletePod(p)
+		if !r.set.Unordered {
 			return false
 		}
 	}
@@ -200,7 +204,8 @@ func (r *plan) deleteClaimsOutside(first, end int) {
 
 func (r *plan) firstUnavailableOrdinal() int {
 	for n := r.pods.numbers.memberAt(0); ; n = r.pods.numbers.memberAt(r.pods.numbers.countBelow(n)) {
-		if n = r.pods.available.firstMissing(n); r.pods.numbers.Contains(n) {
+		n = r.pods.available.firstMissing(n)
+		if r.pods.numbers.Contains(n) {
 			return n
 		}
 	}

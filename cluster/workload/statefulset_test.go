@@ -13,7 +13,8 @@ func TestClaimsOfAScaleDownGoAfterTheirPods(t *testing.T) {
 	expectDeleted := func(want ...string) Changes {
 		t.Helper()
 		c, err := Plan(in)
-		if in.Status = c.Status; err != nil || !slices.Equal(c.DeleteClaims, want) {
+		in.Status = c.Status
+		if err != nil || !slices.Equal(c.DeleteClaims, want) {
 			t.Fatalf("deletes %q, want %q; %v", c.DeleteClaims, want, err)
 		}
 		return c

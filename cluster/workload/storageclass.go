@@ -85,7 +85,8 @@ func (c StorageClass) ForScheduler() scheduler.StorageClass {
 // Validate returns nil, or an error that joins a *clusterparts.FieldError for each invalid field.
 func (c StorageClass) Validate() error {
 	v := newValidator("StorageClass", c.Name)
-	if v.checkSize("", c, maxStorageRowBytes/2); len(v.Faults) > 0 { // its volumes get a copy
+	v.checkSize("", c, maxStorageRowBytes/2)
+	if len(v.Faults) > 0 { // its volumes get a copy
 		return v.Err()
 	}
 	v.Check("name", manifest.DNSSubdomain(c.Name))

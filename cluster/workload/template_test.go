@@ -84,7 +84,8 @@ func readMore(revise bool) readFunc {
 			return s, err
 		}
 		for _, p := range []*Pod{&s.Pod, &asRead} {
-			if learnMore(p); revise {
+			learnMore(p)
+			if revise {
 				p.Readiness = &Probe{Command: []string{"grpc-probe"}}
 			}
 		}
@@ -169,7 +170,8 @@ func (l *upgradeLab) settle() (pods []Pod) {
 		for row, err := range l.Pods.All(l.Context()) {
 			l.check(nil, err)
 			p := row.Value
-			switch pods = append(pods, p); {
+			pods = append(pods, p)
+			switch {
 			case p.Status.Stop != "":
 				l.check(l.Pods.Release(l.Context(), &p, ""))
 			case p.Status.Node == "":
@@ -303,7 +305,8 @@ func TestPodsOfAnEarlierTemplateGetTheFullerReading(t *testing.T) {
 		l.expectKept("the upgrade", pods)
 		time.Sleep(30 * time.Second)
 		history, err := l.rows.History(l.Context(), "CronJob/default/web")
-		if pods = l.settle(); err != nil || len(history) != 1 || len(pods) != 2 || pods[0].Data != nil || pods[1].Data == nil {
+		pods = l.settle()
+		if err != nil || len(history) != 1 || len(pods) != 2 || pods[0].Data != nil || pods[1].Data == nil {
 			l.Errorf("%d revisions, %v; the pods of two jobs: %+v", len(history), err, pods)
 		}
 	})
@@ -333,7 +336,8 @@ func TestTheSamePodManifestReplacesNoPod(t *testing.T) {
 				return l.settle()[0]
 			}
 			stored, _, err := readPodManifest(first, c.previous != nil)
-			if l.check(nil, err); c.previous == nil {
+			l.check(nil, err)
+			if c.previous == nil {
 				stored = keepFirstReading(stored)
 			}
 			l.check(l.Pods.Put(l.Context(), stored.Key(), stored))
@@ -405,7 +409,8 @@ func TestAStoredRowWithFaultsThatWereNotReadRunsOn(t *testing.T) {
 		l.leadWith(FromManifest)
 		l.expectKept("the upgrade", pods)
 		l.check(l.rows.Put(l.Context(), key, faulty("replicas: 2")))
-		if pods = l.settle(); len(pods) != 2 {
+		pods = l.settle()
+		if len(pods) != 2 {
 			l.Errorf("it was scaled to %d", len(pods))
 		}
 		l.check(l.rows.Delete(l.Context(), key))
@@ -457,7 +462,8 @@ func TestTheSameManifestPutAsASetReplacesNoPod(t *testing.T) {
 			l.leadWith(FromManifest)
 			pods := put(editAfter(readFirstOnly, "B", "b"))
 			put(editAfter(FromManifest, "B", "b"))
-			if l.expectKept("the same manifest", pods); kind != "Job" {
+			l.expectKept("the same manifest", pods)
+			if kind != "Job" {
 				put(editAfter(FromManifest, "B", "c"))
 				l.expectReplaced("another edit", pods)
 			}

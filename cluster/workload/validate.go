@@ -148,7 +148,8 @@ func (v *validator) checkProbe(path string, p *Probe, ports []clusterparts.PodPo
 	if p.HTTP == "" && (p.HTTPS || len(p.Headers) > 0) {
 		v.Add(path+".http", "is required with https and headers")
 	}
-	if checkOneOf(v, path+".host", p.Host, "127.0.0.1", "::1"); !network && p.Host != "" {
+	checkOneOf(v, path+".host", p.Host, "127.0.0.1", "::1")
+	if !network && p.Host != "" {
 		v.Add(path+".host", "needs tcp or http")
 	}
 	number, err := strconv.ParseUint(p.Port, 10, 16)
@@ -343,7 +344,8 @@ func (v *validator) checkAutoscale(a *Autoscale) {
 		checkRange(v, path+"tolerance", max(rules.Tolerance, 0), 0, 1000)
 		for i, rate := range rules.Rates {
 			path := fmt.Sprintf("%srates[%d].", path, i)
-			if v.checkAmount(path+"pods", rate.Pods, maxPods); rate.Pods.resolve(100, true) == 0 {
+			v.checkAmount(path+"pods", rate.Pods, maxPods)
+			if rate.Pods.resolve(100, true) == 0 {
 				v.Add(path+"pods", "must be above 0")
 			}
 			checkRange(v, path+"per", rate.Per, time.Millisecond, maxRatePeriod)

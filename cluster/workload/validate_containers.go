@@ -22,7 +22,8 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 	volumes := slices.Clone(claims)
 	for i, volume := range p.Volumes {
 		at := fmt.Sprintf("%svolumes[%d].", prefix, i)
-		if v.checkVolume(at, p, volume); slices.Contains(volumes[len(claims):], volume.Name) {
+		v.checkVolume(at, p, volume)
+		if slices.Contains(volumes[len(claims):], volume.Name) {
 			v.Addf(at+"name", "is %q again; must be unique", volume.Name)
 		}
 		volumes = append(volumes, volume.Name)
@@ -42,7 +43,8 @@ func (v *validator) checkContainers(prefix string, p *Pod, claims []string) {
 		} else if !isInit {
 			at = fmt.Sprintf("%scontainers[%d].", prefix, i-len(p.Init))
 		}
-		if v.Check(at+"name", manifest.DNSLabel(c.Name)); slices.Contains(names, c.Name) {
+		v.Check(at+"name", manifest.DNSLabel(c.Name))
+		if slices.Contains(names, c.Name) {
 			v.Addf(at+"name", "is %q again; must be unique", c.Name)
 		}
 		names = append(names, c.Name)
@@ -125,7 +127,8 @@ func (v *validator) checkContainer(prefix string, p *Pod, c Container, volumes [
 	v.checkHook(prefix+"preStop", c.PreStop, p.Ports)
 	for i, s := range c.EnvFrom {
 		at := fmt.Sprintf("%senvFrom[%d].", prefix, i)
-		if v.checkSource(at, s.ConfigMap, s.Secret, s.Field, s.Key); s.Field != "" && s.Name == "" || strings.ContainsAny(s.Name, "=\x00") {
+		v.checkSource(at, s.ConfigMap, s.Secret, s.Field, s.Key)
+		if s.Field != "" && s.Name == "" || strings.ContainsAny(s.Name, "=\x00") {
 			v.Add(at+"name", "is required with a field, and must not contain '=' or NUL")
 		}
 	}

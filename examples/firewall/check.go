@@ -203,7 +203,8 @@ func (c *invocation) checkSingleFlow(w *world) (int, error) {
 	}
 	host, name := c.to, ""
 	if hasPorts(proto) {
-		if host, name, err = net.SplitHostPort(c.to); err != nil {
+		host, name, err = net.SplitHostPort(c.to)
+		if err != nil {
 			return exitUsage, fmt.Errorf("-to: %w; a pod is namespace/name:port, an address 10.0.0.1:80 or [fd00::1]:80", err)
 		}
 	}

@@ -260,7 +260,8 @@ func (a *placeholderAllocator) assignAddress(p *clusterparts.Pod) error {
 	if !a.last.IsValid() {
 		a.last = placeholderPrefix.Addr()
 	}
-	if a.last = a.last.Next(); !placeholderPrefix.Contains(a.last) {
+	a.last = a.last.Next()
+	if !placeholderPrefix.Contains(a.last) {
 		return fmt.Errorf("too many pods without an address: %v has no more", placeholderPrefix)
 	}
 	p.Addrs = []netip.Addr{a.last}

@@ -175,7 +175,8 @@ func kernelFlags(f *flag.FlagSet, c *invocation) {
 func keepFlag(f *flag.FlagSet, c *invocation) {
 	f.BoolFunc("keep", "leave the rules in force at the end; the next apply of the same table takes them over", func(s string) error {
 		keep, err := strconv.ParseBool(s)
-		if c.config.OnClose = netpolicy.Remove; keep {
+		c.config.OnClose = netpolicy.Remove
+		if keep {
 			c.config.OnClose = netpolicy.Keep
 		}
 		return err

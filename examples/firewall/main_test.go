@@ -92,7 +92,8 @@ func TestFamilies(t *testing.T) {
 	if !strings.Contains(errs, "Namespace n is not among the manifests") {
 		t.Errorf("said %q", errs)
 	}
-	if _, out, _ = firewall(t, dual, "matrix"); !strings.Contains(out, "1 a + +  n/*\n") || !strings.Contains(out, "\na every port (IPv4)\n") {
+	_, out, _ = firewall(t, dual, "matrix")
+	if !strings.Contains(out, "1 a + +  n/*\n") || !strings.Contains(out, "\na every port (IPv4)\n") {
 		t.Errorf("matrix\n%s", out)
 	}
 }

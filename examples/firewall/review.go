@@ -43,7 +43,8 @@ func runDiff(_ context.Context, c *invocation) (int, error) {
 	var stdin []byte // both may read it
 	if slices.Contains(append(c.with, c.paths...), "-") {
 		var err error
-		if stdin, err = io.ReadAll(c.stdin); err != nil {
+		stdin, err = io.ReadAll(c.stdin)
+		if err != nil {
 			return exitFailed, fmt.Errorf("reading standard input: %w", err)
 		}
 	}

@@ -225,7 +225,8 @@ func (s *session) answerFlow(l *inputLine) (*answer, error) {
 	}
 	port := uint16(0)
 	if hasPorts(proto) {
-		if port, err = to.lookupPort(strings.Trim(string(l.Port), `"`), proto); err != nil {
+		port, err = to.lookupPort(strings.Trim(string(l.Port), `"`), proto)
+		if err != nil {
 			return nil, fmt.Errorf("port: %w", err)
 		}
 	}

@@ -101,11 +101,13 @@ func (c *invocation) packetFromFlags() (p zones.Packet, err error) {
 	src, in, _ := strings.Cut(c.from, "@")
 	dst, out, _ := strings.Cut(c.to, "@")
 	p.In, p.Out = in, out
-	if p.Src, err = netip.ParseAddr(src); err != nil {
+	p.Src, err = netip.ParseAddr(src)
+	if err != nil {
 		return p, fmt.Errorf("-from: %w; it is as in 10.1.0.7@eth0", err)
 	}
 	if !hasPorts(p.Protocol) {
-		if p.Dst, err = netip.ParseAddr(dst); err != nil {
+		p.Dst, err = netip.ParseAddr(dst)
+		if err != nil {
 			return p, fmt.Errorf("-to: %w; it is as in 10.2.0.9@eth1, for %s has no ports", err, p.Protocol)
 		}
 		return p, nil

@@ -83,7 +83,8 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 	if err := cli.Parse(f, args); err != nil {
 		return opt, err
 	}
-	if opt.paths = f.Args(); opt.grace < 0 {
+	opt.paths = f.Args()
+	if opt.grace < 0 {
 		return opt, errors.New("-grace must not be negative")
 	}
 	if command == "explain" {
@@ -91,7 +92,8 @@ func parseFlags(command string, args []string, stderr io.Writer) (options, error
 			return opt, errors.New("explain needs a URL")
 		}
 		var err error
-		if opt.request, err = newRequest(method, opt.paths[0], header); err != nil {
+		opt.request, err = newRequest(method, opt.paths[0], header)
+		if err != nil {
 			return opt, err
 		}
 		opt.paths = opt.paths[1:]
@@ -156,7 +158,8 @@ func declareKubeFlags(f *flag.FlagSet, o *kube.Options) (finish func()) {
 		for _, l := range []gateway.Listener{
 			{Name: "Ingress/http", Protocol: gateway.HTTP, PublicPort: 80}, {Name: "Ingress/https", Protocol: gateway.HTTPS, PublicPort: 443},
 		} {
-			if l.Addr = fmt.Sprint(":", o.ListenPort(l.PublicPort)); !address.IsUnspecified() {
+			l.Addr = fmt.Sprint(":", o.ListenPort(l.PublicPort))
+			if !address.IsUnspecified() {
 				l.Addr = netip.AddrPortFrom(address, o.ListenPort(l.PublicPort)).String()
 			}
 			o.IngressListeners = append(o.IngressListeners, l)
@@ -174,7 +177,8 @@ func declareServeFlags(f *flag.FlagSet, opt *options) {
 	f.Func("cookie-key-file", "`file` with at least 16 secret bytes, the same for all instances, that keep sticky sessions (default: random)",
 		func(path string) error {
 			key, err := os.ReadFile(path)
-			if opt.gateway.CookieKey = bytes.TrimSpace(key); err == nil && len(opt.gateway.CookieKey) < 16 {
+			opt.gateway.CookieKey = bytes.TrimSpace(key)
+			if err == nil && len(opt.gateway.CookieKey) < 16 {
 				return errors.New("must hold at least 16 bytes")
 			}
 			return err

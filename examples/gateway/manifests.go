@@ -49,7 +49,8 @@ func newInput(paths []string, stdin io.Reader, stderr io.Writer) (in *input, err
 	for _, kind := range kube.Kinds() {
 		kinds[kind] = decodeObject
 	}
-	if in.Input, err = manifests.NewInput("gateway", paths, kinds, stdin, stderr); err == nil {
+	in.Input, err = manifests.NewInput("gateway", paths, kinds, stdin, stderr)
+	if err == nil {
 		in.OtherKinds, in.KeepsFiles = decodeForeignPolicy, true
 	}
 	return in, err
@@ -84,7 +85,8 @@ func (in *input) readContents(ctx context.Context) (contents, error) {
 	if err != nil {
 		return contents{}, err
 	}
-	if in.groups, err = groupServices(ctx, all, in.groups); err != nil {
+	in.groups, err = groupServices(ctx, all, in.groups)
+	if err != nil {
 		return contents{}, err
 	}
 	var faulty []string

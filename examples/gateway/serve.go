@@ -74,11 +74,13 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 
 	s := &server{in: in, opt: opt, stdout: stdout}
 	s.report.Store(&liveReport{whole: func() report { return report{Objects: []objectReport{}} }})
-	if s.gateway, err = gateway.Open(opt.gateway); err != nil {
+	s.gateway, err = gateway.Open(opt.gateway)
+	if err != nil {
 		return err
 	}
 	defer s.gateway.Close()
-	if s.controller, err = kube.NewController(kube.Config{Gateway: s.gateway, Options: opt.kube}); err != nil {
+	s.controller, err = kube.NewController(kube.Config{Gateway: s.gateway, Options: opt.kube})
+	if err != nil {
 		return err
 	}
 	defer s.controller.Close()
@@ -88,7 +90,8 @@ func serveManifests(ctx context.Context, in *input, opt options, stdout, stderr 
 			return fmt.Errorf("-metrics: %w", err)
 		}
 		defer page.Close()
-		if s.opt.metrics = page.Addr; !opt.json {
+		s.opt.metrics = page.Addr
+		if !opt.json {
 			in.Say("metrics are on http://%s/", page.Addr)
 		}
 	}
@@ -256,7 +259,8 @@ func (s *server) reportChanges() error {
 	if maps.Equal(listeners, s.listeners) {
 		return nil
 	}
-	if s.listeners = listeners; s.opt.json {
+	s.listeners = listeners
+	if s.opt.json {
 		return json.NewEncoder(s.stdout).Encode(struct {
 			Listeners map[string]netip.AddrPort `json:"listeners"`
 			Metrics   string                    `json:"metrics,omitempty"`

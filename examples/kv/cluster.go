@@ -121,7 +121,8 @@ type nodeStatus struct {
 }
 
 func fetchStatus(ctx context.Context, store *client.Client) (status nodeStatus, err error) {
-	if status.Stats, err = store.ServerStats(ctx); err == nil {
+	status.Stats, err = store.ServerStats(ctx)
+	if err == nil {
 		status.Peers, err = store.Peers(ctx)
 	}
 	return status, err

@@ -136,7 +136,8 @@ func (v *server) handleList(ctx context.Context, w http.ResponseWriter, r *http.
 	}
 	if n := r.FormValue("limit"); n != "" {
 		var err error
-		if in.Limit, err = strconv.Atoi(n); err != nil {
+		in.Limit, err = strconv.Atoi(n)
+		if err != nil {
 			return &badRequest{fmt.Errorf("limit: %w", err)}
 		}
 	}

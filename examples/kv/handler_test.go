@@ -95,7 +95,8 @@ func checkPermissionsOverHTTP(t *testing.T, certs, url, lease string) {
 	} {
 		for _, request := range requests {
 			response := sendHTTP(t, cfg, url, request, "1")
-			if response.Body.Close(); response.StatusCode != status {
+			response.Body.Close()
+			if response.StatusCode != status {
 				t.Errorf("app: %s: %s; want %d", request, response.Status, status)
 			}
 		}

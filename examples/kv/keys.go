@@ -43,7 +43,8 @@ func putCommand(ctx context.Context, args []string, stdin io.Reader, stdout, std
 	}
 	value := []byte(f.Arg(1))
 	if f.Arg(1) == "-" {
-		if value, err = io.ReadAll(stdin); err != nil {
+		value, err = io.ReadAll(stdin)
+		if err != nil {
 			return fmt.Errorf("reading standard input: %w", err)
 		}
 	}

@@ -48,7 +48,8 @@ func lockCommand(ctx context.Context, args []string, stdin io.Reader, stdout, st
 	isHeld := false
 	err := c.runStream(ctx, func(store *client.Client) error {
 		held, err := store.Lock(ctx, f.Arg(0))
-		if isHeld = err == nil; !isHeld {
+		isHeld = err == nil
+		if !isHeld {
 			return err
 		}
 		defer c.releaseLock(ctx, held)

@@ -214,7 +214,8 @@ func TestLockSignal(t *testing.T) {
 	if out, code := kv(t, "", "lock", "-server", url, "l", "cat", file); code != exitOK || !strings.HasSuffix(out, "\ncleaned\n") {
 		t.Errorf("the next holder: exit code %d, %q", code, out)
 	}
-	if p.Wait(); p.ProcessState.ExitCode() != 7 {
+	p.Wait()
+	if p.ProcessState.ExitCode() != 7 {
 		t.Errorf("exit code %d", p.ProcessState.ExitCode())
 	}
 }

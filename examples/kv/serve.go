@@ -73,7 +73,8 @@ func serveCommand(ctx context.Context, args []string, _ io.Reader, stdout, stder
 		if !opened && errors.As(err, new(*wal.CorruptError)) { // waiting does not fix that
 			return fmt.Errorf("%w; rejoin with an empty folder, or if there is no other copy see kv recover -h", err)
 		}
-		if ran = ran || opened; !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {
+		ran = ran || opened
+		if !ran || ctx.Err() != nil || !errors.Is(err, raftstore.ErrStorage) {
 			return err
 		}
 		fmt.Fprintf(stderr, "node %s tries again in 5 s: %v\n", cfg.Name, err)

@@ -46,7 +46,8 @@ func start(t *testing.T, args ...string) *process {
 	p.cmd.Stderr = p.err
 	in, err1 := p.cmd.StdinPipe()
 	out, err := p.cmd.StdoutPipe()
-	if p.in = in; err1 != nil || err != nil {
+	p.in = in
+	if err1 != nil || err != nil {
 		t.Fatal(err)
 	}
 	if err := p.cmd.Start(); err != nil {
@@ -244,7 +245,8 @@ func TestLines(t *testing.T) {
 			c.m.Agreed = true
 		}
 		out.Reset()
-		if p.printNotice("message", c.m.Name, "hi\x1b[2J"); strings.Contains(out.String(), "\x1b") {
+		p.printNotice("message", c.m.Name, "hi\x1b[2J")
+		if strings.Contains(out.String(), "\x1b") {
 			t.Errorf("%q commands the terminal", out.String())
 		}
 	}

@@ -29,7 +29,8 @@ func newShell(t *testing.T, dir, script string) *shell {
 	in, err1 := s.cmd.StdinPipe()
 	out, err2 := s.cmd.StdoutPipe()
 	s.cmd.Stderr = s.cmd.Stdout
-	if s.in = in; err1 != nil || err2 != nil {
+	s.in = in
+	if err1 != nil || err2 != nil {
 		t.Fatal(err1, err2)
 	}
 	if err := s.cmd.Start(); err != nil {

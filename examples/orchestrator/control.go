@@ -64,7 +64,8 @@ func (n *node) openControlSocket() error {
 
 func (n *node) serveCommand(w io.Writer, r *http.Request) error {
 	c, err := parseCommandLine(r.URL.Query()["line"])
-	switch c.in, c.out = r.Body, w; {
+	c.in, c.out = r.Body, w
+	switch {
 	case err != nil || c.serve == nil:
 		return errors.Join(errors.New("the running node is of another version; restart it"), err)
 	case n.IsWorker() && !c.onWorkers:

@@ -97,10 +97,12 @@ func runCommandLine(ctx context.Context, line []string, stdout, stderr io.Writer
 		c.printUsage(stderr)
 		return 2
 	}
-	if c.out = stdout; c.run == nil {
+	c.out = stdout
+	if c.run == nil {
 		c.run = askNode
 	}
-	if c.settings, err = loadSettings(c.configFile, c.dir); err == nil {
+	c.settings, err = loadSettings(c.configFile, c.dir)
+	if err == nil {
 		err = c.run(ctx, c)
 	}
 	if err != nil {
@@ -130,7 +132,8 @@ func parseCommandLine(line []string) (*call, error) {
 		if err := flags.Parse(rest); err != nil {
 			return c, err
 		}
-		if rest = flags.Args(); len(rest) > 0 {
+		rest = flags.Args()
+		if len(rest) > 0 {
 			c.args, rest = append(c.args, rest[0]), rest[1:]
 		}
 	}
@@ -156,7 +159,8 @@ func (c *call) flagSet() *flag.FlagSet {
 	// An unset variable in a script must not stand for "any node", or for the administrator.
 	notEmpty := func(name, usage string, set func(string)) {
 		all.Func(name, usage, func(value string) error {
-			if set(value); value == "" {
+			set(value)
+			if value == "" {
 				return errors.New("must not be empty")
 			}
 			return nil

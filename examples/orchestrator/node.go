@@ -52,7 +52,8 @@ type node struct {
 func runNode(ctx context.Context, c *call) (err error) {
 	s := c.settings
 	cfg, _ := s.clusterConfig() // loadSettings has tried it
-	if cfg.Join, cfg.Token, err = chooseCluster(s, c.args); err != nil {
+	cfg.Join, cfg.Token, err = chooseCluster(s, c.args)
+	if err != nil {
 		return err
 	} else if runtime.GOOS != "linux" || os.Geteuid() != 0 {
 		return errors.New("a node needs Linux and root, for the network of its pods")
@@ -107,16 +108,19 @@ func chooseCluster(s *settings, given []string) (servers []string, token string,
 }
 
 func (n *node) open(cfg cluster.Config) (err error) {
-	if cfg.Addons, err = n.openAddons(); errors.Is(err, image.ErrLocked) {
+	cfg.Addons, err = n.openAddons()
+	if errors.Is(err, image.ErrLocked) {
 		return fmt.Errorf("a node is running in %s already", cfg.Dir)
 	} else if err != nil {
 		return err
 	}
 	cfg.Logger = n.log
-	if n.Node, err = cluster.Open(cfg); err != nil {
+	n.Node, err = cluster.Open(cfg)
+	if err != nil {
 		return err
 	}
-	if n.closers = append(n.closers, n.Close); !n.IsWorker() {
+	n.closers = append(n.closers, n.Close)
+	if !n.IsWorker() {
 		if err := n.openAPI(); err != nil {
 			return err
 		}
@@ -148,7 +152,8 @@ func (n *node) openAddons() (addons []cluster.Addon, err error) {
 		return nil, err
 	}
 	n.closers = append(n.closers, containers.Close)
-	if n.registry, err = registry.Open(registry.Config{Dir: s.path("registry"), Images: n.images, Logger: n.log}); err != nil {
+	n.registry, err = registry.Open(registry.Config{Dir: s.path("registry"), Images: n.images, Logger: n.log})
+	if err != nil {
 		return nil, err
 	}
 	n.closers = append(n.closers, n.registry.Close)
@@ -173,7 +178,8 @@ func (n *node) openAPI() (err error) {
 		}
 		cfg.Audit, n.closers = file, append(n.closers, file.Close)
 	}
-	if n.api, err = apiserver.Open(cfg); err == nil {
+	n.api, err = apiserver.Open(cfg)
+	if err == nil {
 		n.closers = append(n.closers, n.api.Close)
 	}
 	return err
@@ -184,7 +190,8 @@ func (n *node) announceWhenReady(ctx context.Context, c *call) error {
 	for patience := 5 * time.Second; ; patience = time.Minute {
 		attempt, cancel := context.WithTimeout(ctx, patience)
 		err := n.saveWhenReady(attempt, len(c.args) > 0)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			break
 		} else if !errors.Is(attempt.Err(), context.DeadlineExceeded) {
 			return err

@@ -18,7 +18,8 @@ import (
 const stagedImage = "orchestrator.invalid/push:staged"
 
 func sendImage(ctx context.Context, c *call) error {
-	if c.in = os.Stdin; c.args[0] != "-" {
+	c.in = os.Stdin
+	if c.args[0] != "-" {
 		file, err := os.Open(c.args[0])
 		if err != nil {
 			return err

@@ -112,7 +112,8 @@ func (s *settings) clusterConfig() (cfg cluster.Config, err error) {
 			p.Worker.Namespaces, p.Scheduler.Scheduler.Score = s.Network.Namespaces, scoreByUse
 		},
 	}
-	if cfg.Failover, err = time.ParseDuration(cmp.Or(s.Failover, "30s")); err != nil {
+	cfg.Failover, err = time.ParseDuration(cmp.Or(s.Failover, "30s"))
+	if err != nil {
 		return cfg, fmt.Errorf("failover: %w", err)
 	}
 	for i, text := range s.Taints {

@@ -57,7 +57,8 @@ func bootMachines(t *testing.T, names ...string) (machines []*machine) {
 }
 
 func (m *machine) check(err error) {
-	if m.t.Helper(); err != nil {
+	m.t.Helper()
+	if err != nil {
 		m.t.Fatal(err)
 	}
 }
@@ -85,7 +86,8 @@ func (m *machine) stop() {
 func (m *machine) succeeds(script, want string) string {
 	m.t.Helper()
 	said, err := m.Run(m.ctx, nil, script)
-	if m.check(err); !strings.Contains(said, want) {
+	m.check(err)
+	if !strings.Contains(said, want) {
 		m.t.Fatalf("%s says %q; want %q", script, said, want)
 	}
 	return said

@@ -44,7 +44,8 @@ func TestTutorial(t *testing.T) {
 			said = m.succeeds("exec bash -ec '"+strings.ReplaceAll(command, "'", `'\''`)+"'", "")
 		}
 		shown := "(?m)^" + strings.ReplaceAll(regexp.QuoteMeta(step.output), `\.\.\.`, ".*")
-		if t.Logf("%s# %.80s\n%.400s", m.Name, command, said); step.output == "<token>\n" {
+		t.Logf("%s# %.80s\n%.400s", m.Name, command, said)
+		if step.output == "<token>\n" {
 			token = said
 		} else if !regexp.MustCompile(shown).MatchString(said + "\n") {
 			t.Fatalf("the tutorial shows:\n%s", step.output)

@@ -132,7 +132,8 @@ func (c *cluster) addPodGroup(k podGroup) error {
 	}
 	c.warnOfIgnoredFields(object, ignored)
 	c.labeledGangs[g.Key()] = g.Min > 0
-	if g.Min = cmp.Or(g.Min, policy.Gang.MinCount); policy.Basic != nil {
+	g.Min = cmp.Or(g.Min, policy.Gang.MinCount)
+	if policy.Basic != nil {
 		g.Min = 1
 	}
 	for _, t := range constraints.Topology {

@@ -42,7 +42,8 @@ func TestAsKube(t *testing.T) {
 	defer f.Close() //nolint:errcheck // it was read only
 	var in io.Reader = f
 	if name == "" {
-		if in, err = gzip.NewReader(f); err != nil {
+		in, err = gzip.NewReader(f)
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -71,7 +72,8 @@ func TestAsKube(t *testing.T) {
 		}
 		clusters++
 		fail := func(format string, args ...any) {
-			if wrong++; wrong <= 20 {
+			wrong++
+			if wrong <= 20 {
 				t.Errorf("seed %d: "+format, append([]any{k.Seed}, args...)...)
 			}
 		}
@@ -122,7 +124,8 @@ func TestAsKube(t *testing.T) {
 	if clusters < recorded {
 		minPreempts = clusters / 50 // a sample varies
 	}
-	if t.Logf("%d clusters, %d answers of nodes, %d preemptions; %d differ", clusters, nodes, preempts, wrong); clusters < len(sample) || preempts < minPreempts {
+	t.Logf("%d clusters, %d answers of nodes, %d preemptions; %d differ", clusters, nodes, preempts, wrong)
+	if clusters < len(sample) || preempts < minPreempts {
 		t.Error("too few cases were compared")
 	}
 }

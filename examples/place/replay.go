@@ -133,7 +133,8 @@ func (tr *trace) arrivalOrder(seed uint64, asked float64) ([]*tracePod, error) {
 		if seed != 0 {
 			t = &tr.pods[random.IntN(len(tr.pods))]
 		}
-		if sum += tr.requestedMilli(&t.Pod); sum > enough {
+		sum += tr.requestedMilli(&t.Pod)
+		if sum > enough {
 			return all, nil
 		}
 		all = append(all, t)

@@ -54,7 +54,8 @@ func readTable(path string, schema tableSchema) (*table, error) {
 	if err != nil {
 		return nil, err
 	}
-	if text, err = unpackText(text); err != nil {
+	text, err = unpackText(text)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return parseTable(path, text, schema)
@@ -69,7 +70,8 @@ func unpackText(data []byte) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if data, err = io.ReadAll(z); err != nil {
+		data, err = io.ReadAll(z)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -129,7 +131,8 @@ func (t *table) findHeader(text []byte) (body []byte) {
 			names, _ := newCSVReader(line, separator).Read() // a title need not be CSV
 			known := 0
 			for i, name := range names {
-				if names[i] = joinWords(name, "_"); names[i] == t.key || slices.Contains(t.amounts, names[i]) {
+				names[i] = joinWords(name, "_")
+				if names[i] == t.key || slices.Contains(t.amounts, names[i]) {
 					known++
 				}
 			}
@@ -191,7 +194,8 @@ func (r tableRow) isSumOf(rows []tableRow) bool {
 		rest, _ := parseWholeNumber(r.textCell(column), r.separator) // numberCell reports errors, in the order of the lines
 		for _, o := range rows {
 			n, _ := parseWholeNumber(o.textCell(column), r.separator)
-			if rest -= n; rest < 0 {
+			rest -= n
+			if rest < 0 {
 				break
 			}
 		}

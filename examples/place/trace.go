@@ -88,7 +88,8 @@ func (tr *trace) addNodes(t *table) error {
 		tr.nodes = append(tr.nodes, scheduler.Node{Name: names.assignName(key, r.line), Labels: clusterparts.Labels{}, Allocatable: has})
 		tr.models, cpus, gpus = append(tr.models, r.textCell("model")), cpus+has["cpu"], gpus+has[gpu]
 	}
-	if tr.resource, tr.total = gpu, 1000*gpus; gpus == 0 {
+	tr.resource, tr.total = gpu, 1000*gpus
+	if gpus == 0 {
 		tr.resource, tr.total = "cpu", cpus
 	}
 	if tr.total == 0 {

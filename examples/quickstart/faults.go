@@ -131,7 +131,8 @@ func (s *story) killWorker(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if answers[who]++; len(answers) < 3 {
+		answers[who]++
+		if len(answers) < 3 {
 			return fmt.Errorf("only %v answered", answers)
 		}
 		return nil

@@ -34,8 +34,11 @@ func newTestbed(ctx context.Context, kernel bool, names []string) (_ *testbed, e
 	}()
 	if !kernel {
 		err = g.chooseAddressBlock(ctx)
-	} else if g.switches, err = netns.New(); err == nil {
-		err = g.switches.Bridge("br0")
+	} else {
+		g.switches, err = netns.New()
+		if err == nil {
+			err = g.switches.Bridge("br0")
+		}
 	}
 	for i, name := range names {
 		m := &machine{testbed: g, pods: map[string]*process{}, network: clusterparts.SystemNetwork{}}
@@ -64,7 +67,8 @@ func (g *testbed) chooseAddressBlock(ctx context.Context) (err error) {
 
 func (g *testbed) close() (err error) {
 	for _, m := range g.machines {
-		if m.killPods(); m.ns != nil {
+		m.killPods()
+		if m.ns != nil {
 			err = errors.Join(err, m.ns.Close())
 		}
 	}
@@ -91,7 +95,8 @@ type machine struct {
 
 // plugIn makes the machine's namespace, with a cable to the switch.
 func (m *machine) plugIn(switchPort string, addr netip.Addr) (err error) {
-	if m.ns, err = netns.New(); err != nil {
+	m.ns, err = netns.New()
+	if err != nil {
 		return fmt.Errorf("machine of %s: %w", switchPort, err)
 	}
 	m.network, m.listen = m.ns, netip.AddrPortFrom(addr, 0)

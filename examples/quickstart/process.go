@@ -30,7 +30,8 @@ type process struct {
 func (m *machine) runAsProcess(ctx context.Context, r cluster.Running, program func(context.Context, cluster.Running) error) (err error) {
 	p := m.findProcess(r.Key())
 	if p == nil {
-		if p, err = m.startProcess(r, program); err != nil {
+		p, err = m.startProcess(r, program)
+		if err != nil {
 			return err
 		}
 	}
@@ -48,7 +49,8 @@ func (m *machine) runAsProcess(ctx context.Context, r cluster.Running, program f
 func (m *machine) startProcess(r cluster.Running, program func(context.Context, cluster.Running) error) (_ *process, err error) {
 	p := &process{key: r.Key(), addr: r.Status.Addrs[0], failed: make(chan error, 1), ended: make(chan struct{})}
 	if r.NetNS != "" {
-		if p.ns, err = netns.Open(r.NetNS); err != nil {
+		p.ns, err = netns.Open(r.NetNS)
+		if err != nil {
 			return nil, err
 		}
 		r.Network = p.ns
@@ -69,7 +71,8 @@ func (m *machine) startProcess(r cluster.Running, program func(context.Context, 
 
 func (m *machine) stopProcess(p *process) {
 	p.cancel()
-	if <-p.ended; p.ns != nil {
+	<-p.ended
+	if p.ns != nil {
 		p.ns.Close()
 	}
 	m.mu.Lock()

@@ -50,7 +50,8 @@ func sabotaged(st step) func(*story, context.Context) error {
 			limit += s.leastFailover()
 		case "close":
 			var leaked *os.File
-			if leaked, err = os.Open(os.DevNull); err == nil {
+			leaked, err = os.Open(os.DevNull)
+			if err == nil {
 				defer leaked.Close()
 			}
 		}

@@ -69,11 +69,13 @@ const (
 // runSteps runs the steps in order and stops at the first one that fails.
 func (s *story) runSteps(ctx context.Context) (err error) {
 	s.before = listResources()
-	if s.dir, err = os.MkdirTemp("", "quickstart"); err != nil {
+	s.dir, err = os.MkdirTemp("", "quickstart")
+	if err != nil {
 		return err
 	}
 	s.nodes = map[string]*cluster.Node{}
-	if s.testbed, err = newTestbed(ctx, s.kernel, sortedKeys(roles)); err != nil {
+	s.testbed, err = newTestbed(ctx, s.kernel, sortedKeys(roles))
+	if err != nil {
 		return errors.Join(err, s.cleanUp())
 	}
 	for _, st := range steps {
@@ -117,7 +119,8 @@ func (s *story) startNode(name string) error {
 	m := s.testbed.machines[name]
 	n, err := openNode(name, join, func(cfg *cluster.Config) {
 		cfg.Dir, cfg.Failover = filepath.Join(s.dir, name), max(cfg.Failover, s.leastFailover())
-		if m.hostNode(cfg); s.configure != nil {
+		m.hostNode(cfg)
+		if s.configure != nil {
 			s.configure(cfg)
 		}
 	})
@@ -363,7 +366,8 @@ func (s *story) reachService(ctx context.Context) error {
 			if err != nil {
 				return err
 			}
-			if answers[who]++; len(answers) < 3 {
+			answers[who]++
+			if len(answers) < 3 {
 				return fmt.Errorf("only %v answered", answers)
 			}
 			return nil

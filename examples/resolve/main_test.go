@@ -143,7 +143,8 @@ func TestLive(t *testing.T) {
 	}
 	write("10.0.0.66")
 	for got := []string(nil); len(got) != 1 || got[0] != "10.0.0.66"; time.Sleep(10 * time.Millisecond) {
-		if got, err = resolver.LookupHost(ctx, "web.shop.svc.cluster.local."); err != nil {
+		got, err = resolver.LookupHost(ctx, "web.shop.svc.cluster.local.")
+		if err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -154,7 +155,8 @@ func TestLive(t *testing.T) {
 			t.Fatal(err)
 		}
 		text, err := io.ReadAll(resp.Body)
-		if resp.Body.Close(); err != nil || resp.StatusCode != http.StatusOK || !strings.Contains(string(text), want) {
+		resp.Body.Close()
+		if err != nil || resp.StatusCode != http.StatusOK || !strings.Contains(string(text), want) {
 			t.Errorf("%s: %d %s", path, resp.StatusCode, text)
 		}
 	}
@@ -203,7 +205,8 @@ func TestReload(t *testing.T) {
 	is := func(name, want string) {
 		t.Helper()
 		for got := []string(nil); len(got) != 1 || got[0] != want; time.Sleep(10 * time.Millisecond) {
-			if got, err = resolver.LookupHost(ctx, name+".cluster.local."); err != nil {
+			got, err = resolver.LookupHost(ctx, name+".cluster.local.")
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -278,7 +281,8 @@ func TestCommandLine(t *testing.T) {
 	out, status := make(lines, 1), make(chan int)
 	go func() { status <- runResolve(ctx, []string{"testdata", "-o", "json"}, nil, out, out) }()
 	got := <-out
-	if cancel(); <-status != 0 || !strings.HasPrefix(got, `{"listen":["127.0.0.1:`) || !strings.Contains(got, `"zone":"cluster.local."`) {
+	cancel()
+	if <-status != 0 || !strings.HasPrefix(got, `{"listen":["127.0.0.1:`) || !strings.Contains(got, `"zone":"cluster.local."`) {
 		t.Errorf("serving: %q", got)
 	}
 }

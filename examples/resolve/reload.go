@@ -105,7 +105,8 @@ func (l *zoneLoader) loadManifests(ctx context.Context) error {
 			rejected = errors.Join(rejected, deleteZoneObject(l.zone, old))
 		}
 	}
-	if l.objects = objects; rejected != nil {
+	l.objects = objects
+	if rejected != nil {
 		l.in.Fault(rejected)
 	}
 	return nil

@@ -64,7 +64,8 @@ func (opt *options) applyTLSFlags(caFile, serverName string) error {
 		if err != nil {
 			return fmt.Errorf("-tls-ca: %w", err)
 		}
-		if roots = x509.NewCertPool(); !roots.AppendCertsFromPEM(pem) {
+		roots = x509.NewCertPool()
+		if !roots.AppendCertsFromPEM(pem) {
 			return fmt.Errorf("-tls-ca: %s has no PEM certificate", caFile)
 		}
 	}

@@ -50,7 +50,8 @@ func TestItStaysShort(t *testing.T) {
 	own, _, _ = strings.Cut(own, "// The rest is the demonstration")
 	code := -1 // the rest of the first comment
 	for line := range strings.Lines(own) {
-		if line = strings.TrimSpace(line); line != "" && !strings.HasPrefix(line, "//") {
+		line = strings.TrimSpace(line)
+		if line != "" && !strings.HasPrefix(line, "//") {
 			code++
 		}
 	}

@@ -99,7 +99,8 @@ func parseProxyFlags(args []string, stderr io.Writer) (options, error) {
 	f.StringVar(&c.Table, "table", "", "`name` of the nftables table (nftables only; default: clusterparts-proxy)")
 	f.BoolFunc("keep", "leave the rules in the kernel at the end; the next vip of the same table takes them over (nftables only)", func(s string) error {
 		keep, err := strconv.ParseBool(s)
-		if c.OnClose = proxy.Remove; keep {
+		c.OnClose = proxy.Remove
+		if keep {
 			c.OnClose = proxy.Keep
 		}
 		return err

@@ -89,7 +89,8 @@ func printChoices(ctx context.Context, tracker *service.Tracker, opt options, st
 					for _, t := range use {
 						c.Endpoints = append(c.Endpoints, netip.AddrPortFrom(t.Addr, t.Port).String())
 					}
-					if slices.Sort(c.Endpoints); len(use) == 0 {
+					slices.Sort(c.Endpoints)
+					if len(use) == 0 {
 						c.None = none.String()
 					}
 					return c

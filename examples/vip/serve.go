@@ -66,7 +66,8 @@ func runProxy(ctx context.Context, in *input, opt options, stdout io.Writer) (er
 		}
 		next = nil
 		if files.Changed() {
-			if next, err = in.loadTracker(ctx); err != nil && ctx.Err() == nil {
+			next, err = in.loadTracker(ctx)
+			if err != nil && ctx.Err() == nil {
 				in.Say("keeping the previous services: %v", err)
 			}
 		}

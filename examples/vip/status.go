@@ -137,7 +137,8 @@ func (v *statusView) printChanges(all []frontend) error {
 		if !f.Address.IsValid() {
 			key += f.Note
 		}
-		if now[key] = f; !reflect.DeepEqual(v.printed[key], f) {
+		now[key] = f
+		if !reflect.DeepEqual(v.printed[key], f) {
 			news = append(news, f)
 		}
 	}

@@ -107,7 +107,8 @@ func Dialling(cfg *tls.Config, nc net.Conn, name string) (*tls.Config, error) {
 		if err != nil {
 			return &tls.CertificateVerificationError{UnverifiedCertificates: cs.PeerCertificates, Err: err}
 		}
-		if cs.VerifiedChains = chains; peer != nil {
+		cs.VerifiedChains = chains
+		if peer != nil {
 			raw := make([][]byte, len(cs.PeerCertificates))
 			for i, x := range cs.PeerCertificates {
 				raw[i] = x.Raw

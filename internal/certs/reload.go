@@ -99,7 +99,8 @@ func (f *reloader) readPEMFiles(old *loadedFiles) (*loadedFiles, error) {
 	c := &loadedFiles{}
 	for i, name := range f.paths {
 		var err error
-		if c.bytes[i], err = os.ReadFile(name); err != nil {
+		c.bytes[i], err = os.ReadFile(name)
+		if err != nil {
 			return nil, fmt.Errorf("certs: %w", err)
 		}
 	}
@@ -126,7 +127,8 @@ func parseCertPool(b []byte) (*x509.CertPool, error) {
 	pool, n := x509.NewCertPool(), 0
 	for {
 		var block *pem.Block
-		if block, b = pem.Decode(b); block == nil {
+		block, b = pem.Decode(b)
+		if block == nil {
 			break
 		}
 		if block.Type != "CERTIFICATE" {

@@ -16,7 +16,8 @@ type Latest[T comparable] struct {
 func (l *Latest[T]) Set(v T) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.value = v; l.changed != nil {
+	l.value = v
+	if l.changed != nil {
 		close(l.changed)
 		l.changed = nil
 	}

@@ -119,7 +119,8 @@ func (l *Log) configureGroup(typ uint16, data []byte) error {
 	// Once the group is bound, packets may arrive before the acknowledgement. They are discarded.
 	for err == nil {
 		var msgs []netlink.Message
-		if msgs, err = l.nl.Receive(); errors.Is(err, syscall.ENOBUFS) {
+		msgs, err = l.nl.Receive()
+		if errors.Is(err, syscall.ENOBUFS) {
 			err = nil
 		}
 		if slices.ContainsFunc(msgs, func(m netlink.Message) bool {

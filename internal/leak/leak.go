@@ -207,7 +207,8 @@ func parseGoroutine(stack string) (goroutine, bool) {
 	g := goroutine{id: id, stack: stack}
 	if i := strings.LastIndex(rest, "]"); i > 0 {
 		for _, attr := range strings.Split(rest[:i], ",") {
-			if attr = strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(attr), "[")); strings.HasPrefix(attr, "synctest bubble ") {
+			attr = strings.TrimSpace(strings.TrimPrefix(strings.TrimSpace(attr), "["))
+			if strings.HasPrefix(attr, "synctest bubble ") {
 				g.bubble = attr
 			}
 		}

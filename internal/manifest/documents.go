@@ -177,7 +177,8 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 		// Multiple errors come as indented lines below a heading.
 		for _, fault := range strings.Split(strings.TrimPrefix(err.Error(), "yaml: unmarshal errors:\n  "), "\n  ") {
 			// The faults without a line quote the text, which may be a password that begins with * or {.
-			if fault = strings.TrimPrefix(fault, "yaml: "); !strings.HasPrefix(fault, "line ") && mayHaveSecret(text) {
+			fault = strings.TrimPrefix(fault, "yaml: ")
+			if !strings.HasPrefix(fault, "line ") && mayHaveSecret(text) {
 				fault = "a value is not valid; put it in quotes"
 			}
 			if !yield(document{line: first}, errors.New("yaml: "+shiftLine(fault, before))) {
@@ -193,7 +194,8 @@ func (d document) yieldYAML(toJSON YAMLConverter, yield func(document, error) bo
 
 func mayHaveSecret(text []byte) bool {
 	for rest, found := text, true; found; {
-		if _, rest, found = bytes.Cut(rest, []byte("kind")); bytes.HasPrefix(bytes.TrimLeft(rest, "\"': \t"), []byte("Secret")) {
+		_, rest, found = bytes.Cut(rest, []byte("kind"))
+		if bytes.HasPrefix(bytes.TrimLeft(rest, "\"': \t"), []byte("Secret")) {
 			return true
 		}
 	}

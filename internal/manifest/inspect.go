@@ -87,17 +87,20 @@ func (in *inspector) inspectValue(path string, v any, t reflect.Type) (ok bool) 
 	case reflect.Bool:
 		_, ok = expectType[bool](in, path, v, "true or false")
 	case reflect.Float32, reflect.Float64:
-		if _, ok = v.(int64); !ok {
+		_, ok = v.(int64)
+		if !ok {
 			_, ok = expectType[float64](in, path, v, "a number")
 		}
 	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
 		n, whole := expectType[int64](in, path, v, "a whole number")
-		if ok = whole && !reflect.Zero(t).OverflowInt(n); whole && !ok {
+		ok = whole && !reflect.Zero(t).OverflowInt(n)
+		if whole && !ok {
 			in.faults.Addf(path, "%d is out of range: must fit %d bits", n, t.Bits())
 		}
 	case reflect.Uint, reflect.Uint8, reflect.Uint16, reflect.Uint32, reflect.Uint64:
 		n, whole := expectType[int64](in, path, v, "a whole number")
-		if ok = whole && n >= 0 && !reflect.Zero(t).OverflowUint(uint64(n)); whole && !ok {
+		ok = whole && n >= 0 && !reflect.Zero(t).OverflowUint(uint64(n))
+		if whole && !ok {
 			in.faults.Addf(path, "%d is out of range: must be from 0 and fit %d bits", n, t.Bits())
 		}
 	default:

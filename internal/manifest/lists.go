@@ -38,7 +38,8 @@ func splitJSONList(d document) document {
 		end = int(dec.InputOffset())
 		list.items = append(list.items, d.text[end-len(item):end])
 	}
-	if list.text = slices.Concat(d.text[:start], d.text[end:]); !isList(list.text) {
+	list.text = slices.Concat(d.text[:start], d.text[end:])
+	if !isList(list.text) {
 		return d
 	}
 	return list
@@ -95,7 +96,8 @@ func cutBlockSequence(text []byte) (entries [][]byte, rest []byte) {
 		case depth == 0 || indent < 0:
 			return entries, text[end:]
 		}
-		if end += len(line); indent >= 0 {
+		end += len(line)
+		if indent >= 0 {
 			entries[len(entries)-1] = text[start:end]
 		}
 	}

@@ -170,7 +170,8 @@ func ListItems[Item ~[]byte](t TypeMeta, items []Item) (all []Object, faults []F
 			faults = append(faults, f.Under(at))
 		}
 		for _, o := range objects {
-			if o.Path = at + pathSuffix(o.Path); o.TypeMeta == (TypeMeta{}) && of != "" {
+			o.Path = at + pathSuffix(o.Path)
+			if o.TypeMeta == (TypeMeta{}) && of != "" {
 				o.TypeMeta = TypeMeta{t.APIVersion, of}
 			}
 			all = append(all, o)

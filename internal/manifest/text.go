@@ -13,7 +13,8 @@ import (
 func DecodeText(text []byte) ([]byte, error) {
 	if order := detectUTF16(text); order != nil {
 		var err error
-		if text, err = decodeUTF16(text, order); err != nil {
+		text, err = decodeUTF16(text, order)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -130,7 +130,8 @@ func (h *Host) Listen(ctx context.Context, network, address string) (net.Listene
 	}
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
-	if ap, err = bindAddr(ctx, h, ap, h.listeners); err != nil {
+	ap, err = bindAddr(ctx, h, ap, h.listeners)
+	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
 	return newListener(h, ap), nil
@@ -147,7 +148,8 @@ func (h *Host) ListenPacket(ctx context.Context, network, address string) (net.P
 	}
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
-	if ap, err = bindAddr(ctx, h, ap, h.sockets); err != nil {
+	ap, err = bindAddr(ctx, h, ap, h.sockets)
+	if err != nil {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
 	return newSocket(h, ap, netip.AddrPort{}), nil
@@ -224,7 +226,8 @@ func bindAddr[T any](ctx context.Context, h *Host, ap netip.AddrPort, bound map[
 
 func (h *Host) nextPort() uint16 {
 	p := h.port
-	if h.port++; h.port > lastPort {
+	h.port++
+	if h.port > lastPort {
 		h.port = firstPort
 	}
 	return p
@@ -287,12 +290,14 @@ func (h *Host) resolveAddr(network, address string, dial bool) (netip.AddrPort, 
 		if peer == nil {
 			return netip.AddrPort{}, &net.DNSError{Err: "no such host", Name: name, IsNotFound: true}
 		}
-		if a = peer.addr; six {
+		a = peer.addr
+		if six {
 			a = peer.addr6
 		}
 	}
 	if dial && a.IsUnspecified() {
-		if a = h.addr; six {
+		a = h.addr
+		if six {
 			a = h.addr6
 		}
 	}

@@ -155,7 +155,8 @@ func TestStreamsUnderFaults(t *testing.T) {
 						b := []byte(fmt.Sprintf("%d:%d,", i, j))
 						k, err := ends[0].Write(b)
 						w.sent = append(w.sent, b[:k]...)
-						if w.werr = err; err != nil {
+						w.werr = err
+						if err != nil {
 							return
 						}
 						time.Sleep(10 * time.Millisecond)
@@ -309,7 +310,8 @@ func TestCrash(t *testing.T) {
 			read(t, ca, "last words")
 			_, err = ca.Read(make([]byte, 1))
 			fails(t, "reading from the crashed host", err, syscall.ECONNRESET)
-			if l, err = n.Host("b").Listen(t.Context(), "tcp", ":9"); err != nil {
+			l, err = n.Host("b").Listen(t.Context(), "tcp", ":9")
+			if err != nil {
 				t.Errorf("listening after the crash: %v", err)
 			} else {
 				l.Close()
@@ -436,7 +438,8 @@ func TestDial(t *testing.T) {
 		first.Close()
 
 		// The reply is lost, so b has a connection that a has abandoned.
-		if l, err = b.Listen(t.Context(), "tcp", ":1"); err != nil {
+		l, err = b.Listen(t.Context(), "tcp", ":1")
+		if err != nil {
 			t.Fatal(err)
 		}
 		n.Cut("b", "a")

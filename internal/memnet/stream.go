@@ -66,7 +66,8 @@ func (f *flow) deliverDueSegments() {
 		}
 		s := f.queue[0]
 		f.queue[0] = segment{}
-		if f.queue = f.queue[1:]; len(f.queue) == 0 {
+		f.queue = f.queue[1:]
+		if len(f.queue) == 0 {
 			f.queue = nil
 		}
 		f.to.receiveSegment(s)
@@ -284,13 +285,16 @@ func (c *conn) Read(b []byte) (int, error) {
 // readBuffered copies received data to b, and sends a window update after each quarter of the window.
 func (c *conn) readBuffered(b []byte) int {
 	k := copy(b, c.buf[c.off:])
-	if c.off += k; c.off == len(c.buf) {
+	c.off += k
+	if c.off == len(c.buf) {
 		c.off = 0
-		if c.buf = c.buf[:0]; cap(c.buf) > c.net.cfg.Window {
+		c.buf = c.buf[:0]
+		if cap(c.buf) > c.net.cfg.Window {
 			c.buf = nil
 		}
 	}
-	if c.unacknowledged += k; c.unacknowledged >= (c.net.cfg.Window+3)/4 {
+	c.unacknowledged += k
+	if c.unacknowledged >= (c.net.cfg.Window+3)/4 {
 		c.credits.sendSegment(segment{credit: c.unacknowledged})
 		c.unacknowledged = 0
 	}
@@ -318,7 +322,8 @@ func (c *conn) Write(b []byte) (int, error) {
 			c.inflight += k
 			c.net.stats.StreamBytes += uint64(k)
 			c.data.sendSegment(segment{data: append([]byte(nil), b[sent:sent+k]...)})
-			if sent += k; sent == len(b) {
+			sent += k
+			if sent == len(b) {
 				return sent, nil // even where the peer has already answered with a reset
 			}
 			continue

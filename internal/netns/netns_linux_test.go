@@ -65,7 +65,8 @@ func child() int {
 		return 96
 	}
 	var arg int
-	switch fmt.Sscanf(line, "exit %d", &arg); strings.TrimSpace(line) {
+	fmt.Sscanf(line, "exit %d", &arg)
+	switch strings.TrimSpace(line) {
 	case "signal":
 		c := make(chan os.Signal, 1)
 		signal.Notify(c, syscall.SIGTERM)
@@ -237,7 +238,8 @@ func TestNetwork(t *testing.T) {
 
 		p, err := b.ListenPacket(t.Context(), "udp", address)
 		try(err)
-		if c, err = a.DialContext(t.Context(), "udp", p.LocalAddr().String()); err != nil {
+		c, err = a.DialContext(t.Context(), "udp", p.LocalAddr().String())
+		if err != nil {
 			t.Fatal(err)
 		}
 		io.WriteString(c, "packet")
@@ -383,7 +385,8 @@ func TestReexec(t *testing.T) {
 
 			// Killing the parent also kills the child.
 			cmd = program(t, uid, "wait\n")
-			if stdout, err = cmd.StdoutPipe(); err != nil {
+			stdout, err = cmd.StdoutPipe()
+			if err != nil {
 				t.Fatal(err)
 			}
 			if err := cmd.Start(); err != nil {

@@ -32,7 +32,8 @@ func (c *Conn) Apply(ctx context.Context, d *Delta, fullPlan func() *Plan) error
 func (c *Conn) applyInStages(ctx context.Context, d *Delta, fullPlan func() *Plan) error {
 	if d.Wake {
 		rest := *d
-		if rest.Wake = false; !rest.Empty() {
+		rest.Wake = false
+		if !rest.Empty() {
 			if err := c.applyInStages(ctx, &rest, fullPlan); err != nil {
 				return err
 			}

@@ -367,7 +367,8 @@ func (t *batch) appendVerdict(b []byte, v *Verdict) []byte {
 func successorKey(s string) (string, bool) {
 	b := []byte(s)
 	for i := len(b) - 1; i >= 0; i-- {
-		if b[i]++; b[i] != 0 {
+		b[i]++
+		if b[i] != 0 {
 			return string(b), true
 		}
 	}

@@ -60,7 +60,8 @@ func Open(cfg Config) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if c.reader, err = dialConn(cfg, fd); err == nil && cfg.Exclusive {
+	c.reader, err = dialConn(cfg, fd)
+	if err == nil && cfg.Exclusive {
 		c.lock, err = lockTable(cfg, fd)
 	}
 	if err != nil {

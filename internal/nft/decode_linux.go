@@ -188,7 +188,8 @@ func decodeElements(b []byte, s *Set) (out []kernelElement, err error) {
 			if n := paddedLen(s.Key); e == nil && s.Key != nil && (len(p.Key) != n || p.End != "" && len(p.End) != n) {
 				e = errTruncated
 			}
-			if keepFirstError(&err, e); e == nil {
+			keepFirstError(&err, e)
+			if e == nil {
 				out = append(out, p)
 			}
 		}))
@@ -306,7 +307,8 @@ func mergeIntervalEnds(s *Set, ps []kernelElement) []Element {
 func predecessorKey(s string) (string, bool) {
 	b := []byte(s)
 	for i := len(b) - 1; i >= 0; i-- {
-		if b[i]--; b[i] != 0xff {
+		b[i]--
+		if b[i] != 0xff {
 			return string(b), true
 		}
 	}

@@ -59,7 +59,8 @@ func TestSplitNewChains(t *testing.T) {
 				continue
 			}
 			var err error
-			if got, err = applyToModel(got, d); err != nil {
+			got, err = applyToModel(got, d)
+			if err != nil {
 				t.Fatalf("seed %d: %v\n%v", seed, err, d)
 			}
 		}
@@ -164,7 +165,8 @@ func applyToModel(p *Plan, d *Delta) (*Plan, error) {
 		c := q.Chain(x.Chain)
 		i := len(c.Rules)
 		if x.Before != "" {
-			if i = at(c, x.Before); i < 0 {
+			i = at(c, x.Before)
+			if i < 0 {
 				return nil, fmt.Errorf("no rule %s", x.Before)
 			}
 		}

@@ -84,7 +84,8 @@ func (c *Conn) switchGeneration(ctx context.Context, p *Plan) error {
 		o := old.Set(s.Name)
 		fits = fits && (o == nil || o.sameDefinition(s))
 	}
-	if p, err = c.carryOverCounters(ctx, old, p); err != nil {
+	p, err = c.carryOverCounters(ctx, old, p)
+	if err != nil {
 		return err
 	}
 	if !fits {

@@ -17,7 +17,8 @@ import (
 func (c *Conn) readHostFacts(ctx context.Context, netns *os.File, needs *HostNeeds) *hostFacts {
 	h := &hostFacts{release: kernelRelease()}
 	var err error
-	if h.drops, err = c.findDroppingChains(ctx, Forward, needs.Marks); err == nil && needs.Input != "" {
+	h.drops, err = c.findDroppingChains(ctx, Forward, needs.Marks)
+	if err == nil && needs.Input != "" {
 		h.inputDrops, err = c.findDroppingChains(ctx, Input, needs.Marks)
 	}
 	h.unread = errors.Join(err, runInNetNS(netns, h.readSettings))
@@ -45,7 +46,8 @@ func (h *hostFacts) readSettings() error {
 	}
 	h.conntrackCount, h.conntrackMax = sysctl("net.netfilter.nf_conntrack_count"), sysctl(conntrackMaxSysctl)
 	var err error
-	if h.bridges, err = readBridges(); err != nil {
+	h.bridges, err = readBridges()
+	if err != nil {
 		errs = append(errs, fmt.Errorf("listing bridges: %w", err))
 	}
 	for i := range IPFamilies {

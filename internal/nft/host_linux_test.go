@@ -48,7 +48,8 @@ func TestHostForwardingIsWatchedByFamily(t *testing.T) {
 	expectHostWarnings(t, o)
 	h.SetSysctl(forwardingSysctls[0], "0")
 	for n, end := 0, time.Now().Add(30*time.Second); n == 0; n, _ = o.HostWarnings() {
-		if <-time.After(10 * time.Millisecond); time.Now().After(end) {
+		<-time.After(10 * time.Millisecond)
+		if time.Now().After(end) {
 			t.Fatal("the change was not noticed")
 		}
 	}

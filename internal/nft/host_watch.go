@@ -33,7 +33,8 @@ type hostWatch struct {
 func (o *Owner) WatchHost(needs func() HostNeeds) {
 	w := &o.host
 	w.needs, w.conn = needs, o.Conn.ConcurrentReader()
-	if w.netns, w.openErr = os.Open(cmp.Or(o.cfg.NetNS, threadNetNS)); w.openErr == nil {
+	w.netns, w.openErr = os.Open(cmp.Or(o.cfg.NetNS, threadNetNS))
+	if w.openErr == nil {
 		o.AddCloser(w.netns)
 	}
 	w.mismatchesRanges = needs().Ranges && RunningKernel().OlderThan(rangesFixedIn) && mismatchesRanges(o.cfg.NetNS)
@@ -72,7 +73,8 @@ func (o *Owner) CheckHost() {
 	if w.openErr == nil {
 		facts = w.conn.readHostFacts(ctx, w.netns, &needs)
 	}
-	if facts.mismatchesRanges = w.mismatchesRanges; ctx.Err() == nil {
+	facts.mismatchesRanges = w.mismatchesRanges
+	if ctx.Err() == nil {
 		o.recordHostProblems(needs.findProblems(facts))
 	}
 }

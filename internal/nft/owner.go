@@ -120,7 +120,8 @@ func openWithoutTrial(cfg OwnerConfig) (*Owner, error) {
 	}
 	o.lifetime, o.cancel = context.WithCancelCause(context.Background())
 	if cfg.Conntrack {
-		if o.Conntrack, err = conntrack.Open(conntrack.Config{NetNS: cfg.NetNS}); err != nil {
+		o.Conntrack, err = conntrack.Open(conntrack.Config{NetNS: cfg.NetNS})
+		if err != nil {
 			return nil, o.Abort(err)
 		}
 		o.AddCloser(o.Conntrack)

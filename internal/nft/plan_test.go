@@ -128,7 +128,8 @@ func randomElement(r *rand.Rand, p *Plan, s *Set) Element {
 	}
 	e := Element{Key: field(s.Key)}
 	if s.Interval && r.IntN(2) == 0 {
-		if e.End = field(s.Key); e.End <= e.Key || len(s.Key) > 1 && e.End[4:] < e.Key[4:] {
+		e.End = field(s.Key)
+		if e.End <= e.Key || len(s.Key) > 1 && e.End[4:] < e.Key[4:] {
 			e.End = ""
 		}
 	}

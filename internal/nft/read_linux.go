@@ -80,7 +80,8 @@ func dumpUntilStable[T any](ctx context.Context, twice bool, same func(a, b T) b
 func (c *Conn) readLayout(ctx context.Context) (*Plan, error) {
 	c.gen, c.unversioned, c.leftovers, c.leftoverIsSet = 0, map[string]bool{}, nil, map[string]bool{}
 	exists, dormant, err := c.queryTable()
-	if c.layoutKnown = err == nil; !exists {
+	c.layoutKnown = err == nil
+	if !exists {
 		return nil, err
 	}
 	p, err := c.readObjects(ctx)
@@ -244,7 +245,8 @@ func (c *Conn) readTable(ctx context.Context) (*Plan, error) {
 		if s.Dynamic {
 			continue
 		}
-		if s.Elements, err = c.readElements(ctx, s); err != nil {
+		s.Elements, err = c.readElements(ctx, s)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -336,14 +338,16 @@ func (c *Conn) Drifted(ctx context.Context, want func() (*Plan, error)) (bool, e
 		if d.Empty() {
 			return false, nil
 		}
-		if plan, err = want(); plan == nil {
+		plan, err = want()
+		if plan == nil {
 			break
 		}
 		seen := intersectSorted(d.Lines(), Diff(have, plan).Lines())
 		if i > 0 {
 			seen = intersectSorted(seen, persistent)
 		}
-		if persistent = seen; len(persistent) == 0 {
+		persistent = seen
+		if len(persistent) == 0 {
 			return false, nil
 		}
 	}

@@ -31,7 +31,8 @@ func TestKernelList(t *testing.T) {
 	if len(d.DelRules) != n || len(d.AddRules) != n {
 		t.Errorf("of %d rules that nft has loaded, %d were taken for others' and %d written again:\n%s", n, len(d.DelRules), len(d.AddRules), d)
 	}
-	if d, err = c.Sync(t.Context(), p); err != nil || !d.Empty() {
+	d, err = c.Sync(t.Context(), p)
+	if err != nil || !d.Empty() {
 		t.Errorf("after that:\n%s, %v", d, err)
 	}
 }

@@ -28,7 +28,8 @@ func (o *Owner) NeedsSync() bool { return o.needsSync }
 func (o *Owner) Update(ctx context.Context, d *Delta, want func() *Plan) (Result, error) {
 	var rejected error
 	if d != nil && !o.needsSync {
-		if rejected = o.Conn.Apply(ctx, d, want); rejected == nil {
+		rejected = o.Conn.Apply(ctx, d, want)
+		if rejected == nil {
 			return Result{Delta: d}, nil
 		}
 		o.recordFailure(ctx)

@@ -51,7 +51,8 @@ func anchorsOf(page string) (anchors []string) {
 	for _, m := range heading.FindAllStringSubmatch(fencedCode.ReplaceAllString(page, ""), -1) {
 		title := notInAnchor.ReplaceAllString(linkTarget.ReplaceAllString(m[1], ""), "")
 		anchor := strings.ReplaceAll(strings.ToLower(title), " ", "-")
-		if seen[anchor]++; seen[anchor] > 1 {
+		seen[anchor]++
+		if seen[anchor] > 1 {
 			anchor += "-" + strconv.Itoa(seen[anchor]-1)
 		}
 		anchors = append(anchors, anchor)

@@ -34,7 +34,8 @@ func TestReadmeProgram(t *testing.T) {
 		cmd := exec.CommandContext(t.Context(), "go", args...)
 		cmd.Dir, cmd.Stderr = dir, &stderr
 		cmd.Env = append(cmd.Environ(), "GOWORK=")
-		if out, err = cmd.Output(); err != nil {
+		out, err = cmd.Output()
+		if err != nil {
 			t.Fatalf("go %v: %v\n%s", args, err, &stderr)
 		}
 	}

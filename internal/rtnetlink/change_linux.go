@@ -150,7 +150,8 @@ func appendTunnel(b []byte, t Tunnel) []byte {
 	}
 	const withChecksum = 1 // TUNNEL_CSUM
 	encap := appendAttribute(appendAttribute(nil, tunnelID, binary.BigEndian.AppendUint64(nil, t.ID)), tunnelDst, t.Dst.AsSlice())
-	if encap = appendAttribute(encap, tunnelFlags, []byte{0, withChecksum}); t.Src.IsValid() {
+	encap = appendAttribute(encap, tunnelFlags, []byte{0, withChecksum})
+	if t.Src.IsValid() {
 		encap = appendAttribute(encap, tunnelSrc, t.Src.AsSlice())
 	}
 	kind := uint16(encapIPv6)

@@ -20,7 +20,8 @@ func TestSameOrderAsSlices(t *testing.T) {
 			t.Fatalf("Collect gives %v, want %v", got, want)
 		}
 		want := slices.SortedStableFunc(slices.Values(input), byKey)
-		if Stable(input, byKey); !slices.Equal(input, want) {
+		Stable(input, byKey)
+		if !slices.Equal(input, want) {
 			t.Fatalf("Stable gives %v, want %v", input, want)
 		}
 	}

@@ -78,7 +78,8 @@ func listenMmsg(ctx context.Context, lc net.ListenConfig, address string, socket
 		pc, err := lc.ListenPacket(ctx, "udp", address)
 		if err == nil {
 			var s *mmsgSocket
-			if s, err = newMmsgSocket(pc.(*net.UDPConn), dataLen, room); err == nil {
+			s, err = newMmsgSocket(pc.(*net.UDPConn), dataLen, room)
+			if err == nil {
 				all, address = append(all, s), pc.LocalAddr().String()
 				lc.Control = func(network, address string, c syscall.RawConn) error {
 					if err := setReusePort(c); err != nil || control == nil {

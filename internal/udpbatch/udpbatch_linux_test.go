@@ -150,7 +150,8 @@ func TestBusySocketYields(t *testing.T) {
 		}
 		rounds = append(rounds, read)
 	}
-	if slices.Sort(rounds); rounds[len(rounds)/2] > 10*batchLen {
+	slices.Sort(rounds)
+	if rounds[len(rounds)/2] > 10*batchLen {
 		t.Errorf("nobody else ran for so many datagrams: %v", rounds)
 	}
 }

@@ -74,7 +74,8 @@ func TestListen(t *testing.T) {
 		_, port, _ := net.SplitHostPort(sockets[0].(interface{ LocalAddr() net.Addr }).LocalAddr().String())
 		to := map[string][]string{"127.0.0.1:0": {"127.0.0.1"}, "[::1]:0": {"::1"}}[address]
 		if to == nil {
-			if to = []string{"127.0.0.1", "::1"}; runtime.GOOS == "linux" {
+			to = []string{"127.0.0.1", "::1"}
+			if runtime.GOOS == "linux" {
 				to = append(to, "127.0.0.2", "127.7.7.7")
 			}
 		}

@@ -250,7 +250,8 @@ func (w *watcher[T]) releaseTombstone(n *node[T]) {
 	if !n.deleted || n.seq <= w.startSeq {
 		return
 	}
-	if n.unseen--; n.unseen == 0 {
+	n.unseen--
+	if n.unseen == 0 {
 		n.unlink()
 		delete(w.set.keys, n.key)
 		w.set.tombstones--
@@ -268,7 +269,8 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	clear(w.batch) // releases the delivered values
-	if w.batch = w.batch[:0]; cap(w.batch) > 2*batchSize {
+	w.batch = w.batch[:0]
+	if cap(w.batch) > 2*batchSize {
 		w.batch = nil
 	}
 	if w.caughtUp {
@@ -281,7 +283,8 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 	w.cursor.unlink()
 	full, last := false, w.seen
 	for n != &s.ring {
-		if full = n.seq != 0 && n.seq <= w.goal && len(w.batch) >= batchSize; full {
+		full = n.seq != 0 && n.seq <= w.goal && len(w.batch) >= batchSize
+		if full {
 			break
 		}
 		next := n.next
@@ -291,7 +294,8 @@ func (w *watcher[T]) fillBatch() (wake <-chan struct{}, err error) {
 	}
 	w.seen = last
 	w.cursor.insertBefore(n)
-	if w.caughtUp = !full; full {
+	w.caughtUp = !full
+	if full {
 		return nil, nil
 	}
 	if s.synced && (!w.syncedSent || s.rev > w.rev) {

@@ -163,7 +163,8 @@ func TestSnapshotIsWholeUnderChange(t *testing.T) {
 		}
 		seen[ev.Key] = true
 		s.Put(fmt.Sprint(n-1-i%n), i, 0) // the writer always keeps pace with the reader
-		if i++; i > 10*n {
+		i++
+		if i > 10*n {
 			t.Fatal("no Synced")
 		}
 	}
@@ -210,7 +211,8 @@ func TestCloseInTheMiddle(t *testing.T) {
 	s.Sync(0)
 	events, end := 0, error(nil)
 	for _, err := range s.Watch(t.Context()) {
-		if end = err; err == nil {
+		end = err
+		if err == nil {
 			events++
 			s.Close(nil)
 		}
@@ -263,7 +265,8 @@ func TestAgainstMap(t *testing.T) {
 							return
 						}
 					}
-					if n++; r == 0 && rnd.IntN(500) == 0 {
+					n++
+					if r == 0 && rnd.IntN(500) == 0 {
 						return // stops watching early
 					}
 				}

@@ -362,8 +362,11 @@ func testRandomFaults(t *testing.T, c Consuming) {
 			}
 			if rnd.IntN(2) == 0 {
 				f.cancelAndCheck(t)
-			} else if c.Sources[s].Fail(errors.New("lost")); f.awaitReturn(t) == nil {
-				t.Fatal("Follow returned nil after a fault")
+			} else {
+				c.Sources[s].Fail(errors.New("lost"))
+				if f.awaitReturn(t) == nil {
+					t.Fatal("Follow returned nil after a fault")
+				}
 			}
 			if rnd.IntN(2) == 0 {
 				c.Sources[s].Unsync()

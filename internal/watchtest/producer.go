@@ -159,7 +159,8 @@ func testSnapshot[T any](t *testing.T, m *model[T]) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if v.Take(ev); v.Synced {
+			v.Take(ev)
+			if v.Synced {
 				break
 			}
 		}
@@ -361,7 +362,8 @@ func testBreakFreesWatch[T any](t *testing.T, m *model[T]) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if n++; n >= stop || m.Fixed > 0 && n == m.Fixed+1 { // after that comes no more
+				n++
+				if n >= stop || m.Fixed > 0 && n == m.Fixed+1 { // after that comes no more
 					break
 				}
 				m.setValue(2, 10*stop+n)

@@ -110,7 +110,8 @@ func (s *Source[T]) resetWatches() {
 	for w := range s.watches {
 		w.enqueueEvent(clusterparts.Event[T]{Op: clusterparts.Reset})
 		s.sendSnapshot(w)
-		if w.syncedSent = false; s.synced {
+		w.syncedSent = false
+		if s.synced {
 			s.sendSyncedOrProgress(w)
 		}
 	}

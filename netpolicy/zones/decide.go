@@ -100,7 +100,8 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 			return d
 		}
 		from = fw.zoneOfEnd(p.Src, p.In)
-		if d.From = fw.def.zoneName(from); !fw.def.mayArriveVia(from, via) {
+		d.From = fw.def.zoneName(from)
+		if !fw.def.mayArriveVia(from, via) {
 			d.Why = Spoofed
 			return d
 		}
@@ -109,7 +110,8 @@ func (fw *Firewall) Allowed(p Packet) Decision {
 		to = fw.zoneOfEnd(p.Dst, p.Out)
 	} else if r := fw.matchingForward(d.From, &p); r != nil {
 		d.Target = netip.AddrPortFrom(r.Target.Addr(), r.Target.Port()+p.Port-r.Ports[0].First)
-		if to = fw.def.zoneIndex(r.To); to > 0 && fw.zoneOfAddr(r.Target.Addr()) != none {
+		to = fw.def.zoneIndex(r.To)
+		if to > 0 && fw.zoneOfAddr(r.Target.Addr()) != none {
 			to = fw.zoneOfAddr(r.Target.Addr())
 		}
 	}

@@ -118,7 +118,8 @@ func (t *referenceFirewall) decide(p Packet) string {
 	}
 	if p.In != "" {
 		via := t.behind(p.In)
-		if from = t.zone(p.Src, p.In); via == "" || !t.within(from, via) {
+		from = t.zone(p.Src, p.In)
+		if via == "" || !t.within(from, via) {
 			return "drop"
 		}
 	}
@@ -133,7 +134,8 @@ func (t *referenceFirewall) decide(p Packet) string {
 				asked, _ := strconv.Atoi(first)
 				base, _ := strconv.Atoi(target[strings.LastIndex(target, ":")+1:])
 				sent = fmt.Sprint(" to ", int(p.Port)-asked+base)
-				if to = r[1]; to != "host" {
+				to = r[1]
+				if to != "host" {
 					if by := t.zone(netip.MustParseAddrPort(target).Addr(), "nowhere"); by != "" {
 						to = by
 					}

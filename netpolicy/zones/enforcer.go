@@ -119,7 +119,8 @@ func Open(cfg Config) (*Enforcer, error) {
 	}
 	e := &Enforcer{owner: owner, table: c.Table, pods: newPodIndex(), needs: new(new(definition).hostNeeds())}
 	if cfg.Cut {
-		if e.routes, err = rtnetlink.Dial(cfg.NetNS); err != nil {
+		e.routes, err = rtnetlink.Dial(cfg.NetNS)
+		if err != nil {
 			return nil, fmt.Errorf("netpolicy/zones: opening: %w", owner.Abort(err))
 		}
 		owner.AddCloser(e.routes)

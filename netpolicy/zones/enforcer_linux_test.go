@@ -96,8 +96,11 @@ func TestKernelRepairs(t *testing.T) {
 	var ports *nft.Set
 	if have, err := other.Read(t.Context()); err != nil {
 		t.Fatal(err)
-	} else if ports = have.Set(setPorts); len(ports.Elements) == 0 {
-		t.Fatal("no ports")
+	} else {
+		ports = have.Set(setPorts)
+		if len(ports.Elements) == 0 {
+			t.Fatal("no ports")
+		}
 	}
 	if err := other.Apply(t.Context(), &nft.Delta{Table: nft.ZonesTable, Elements: []nft.ElementDelta{{Set: ports, Del: ports.Elements}}}, nil); err != nil {
 		t.Fatal(err)
@@ -111,7 +114,8 @@ func TestKernelRepairs(t *testing.T) {
 		t.Errorf("after the repair: %v, %v", d, err)
 	}
 	e.Close()
-	if <-e.Done(); !errors.Is(e.Err(), clusterparts.ErrClosed) {
+	<-e.Done()
+	if !errors.Is(e.Err(), clusterparts.ErrClosed) {
 		t.Errorf("after Close: %v", e.Err())
 	}
 }

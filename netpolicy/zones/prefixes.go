@@ -38,7 +38,8 @@ func segmentPrefixes(claims []zonePrefix) []addrSegment {
 	leave := func(until netip.Addr) { // the zero address closes all
 		for len(open) > 0 && !open[len(open)-1].prefix.Contains(until) {
 			after := lastAddrInPrefix(open[len(open)-1].prefix).Next()
-			if open = open[:len(open)-1]; after.IsValid() {
+			open = open[:len(open)-1]
+			if after.IsValid() {
 				put(after)
 			}
 		}

@@ -152,7 +152,8 @@ func TestKernelRandom(t *testing.T) {
 		for _, name := range []string{"web", "inside", "world"} {
 			addrs := s.addrs[name]
 			pod := clusterparts.Pod{Namespace: "n", Name: name, Addrs: addrs[:], Labels: clusterparts.Labels{"app": fmt.Sprint(r.IntN(4))}}
-			if pods = append(pods, pod); r.IntN(2) == 0 { // before or after the zones
+			pods = append(pods, pod)
+			if r.IntN(2) == 0 { // before or after the zones
 				s.must(e.SetPod(pod))
 			}
 		}

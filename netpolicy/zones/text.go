@@ -108,7 +108,8 @@ func Parse(text string) (*Firewall, error) {
 	for line := range strings.Lines(text) {
 		n++
 		line, _, _ = strings.Cut(line, "#")
-		if line = strings.TrimSpace(line); line != "" {
+		line = strings.TrimSpace(line)
+		if line != "" {
 			p.parseLine(n, line)
 		}
 	}
@@ -194,7 +195,8 @@ func (p *parser) parseZoneRow(n int, words []string, line string) {
 		return
 	}
 	var err error
-	if z.Trust, err = strconv.Atoi(words[1]); err != nil {
+	z.Trust, err = strconv.Atoi(words[1])
+	if err != nil {
 		p.addSyntaxFault(n, "trust", fmt.Sprintf("%q is not an integer", words[1]))
 	}
 	for _, w := range words[2:] {
@@ -202,7 +204,8 @@ func (p *parser) parseZoneRow(n int, words []string, line string) {
 			z.Within = append(z.Within, within)
 		} else if strings.HasPrefix(w, "pods:") {
 			_, selector, _ := strings.Cut(line, "pods:")
-			if z.Pods, err = clusterparts.ParseSelector(selector); err != nil {
+			z.Pods, err = clusterparts.ParseSelector(selector)
+			if err != nil {
 				p.addSyntaxFault(n, "members", err.Error())
 			}
 			return
@@ -248,12 +251,14 @@ func (r *Rule) parseOption(i int, w string) string {
 		r.Log = true
 	case key == "limit" && r.Limit == 0:
 		n, err := strconv.ParseUint(strings.TrimSuffix(value, "/s"), 10, 32)
-		if r.Limit = uint32(n); err != nil || n == 0 || !strings.HasSuffix(value, "/s") {
+		r.Limit = uint32(n)
+		if err != nil || n == 0 || !strings.HasSuffix(value, "/s") {
 			return fmt.Sprintf("%q must be written as in limit:100/s", w)
 		}
 	case key == "to" && !r.Target.IsValid():
 		var err error
-		if r.Target, err = netip.ParseAddrPort(value); err != nil {
+		r.Target, err = netip.ParseAddrPort(value)
+		if err != nil {
 			return fmt.Sprintf("%q must be written as in to:10.0.0.1:80 or to:[2001:db8::1]:80", w)
 		}
 	default:

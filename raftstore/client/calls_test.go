@@ -72,7 +72,8 @@ func (r randomCalls) query() raftstore.Query {
 
 func (r randomCalls) condition() raftstore.Cond {
 	c := oneOf(r, raftstore.Cond{Key: r.key()}, raftstore.Cond{Range: new(r.keys())})
-	if c.Field, c.Is = raftstore.Field(r.IntN(5)), raftstore.Compare(r.IntN(4)); c.Field == raftstore.Value {
+	c.Field, c.Is = raftstore.Field(r.IntN(5)), raftstore.Compare(r.IntN(4))
+	if c.Field == raftstore.Value {
 		c.Bytes = r.value()
 	} else {
 		c.Number = oneOf(r, 0, 1, r.revision())
@@ -220,7 +221,8 @@ func TestReplyThatIsNotReadIsNotBuilt(t *testing.T) {
 		var before, after runtime.MemStats
 		runtime.ReadMemStats(&before)
 		c.Txn(l.within(time.Second), raftstore.Txn{Then: slices.Repeat([]raftstore.Op{{Kind: raftstore.GetKey, Key: "k"}}, 1000)})
-		if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > 20<<20 {
+		runtime.ReadMemStats(&after)
+		if after.TotalAlloc-before.TotalAlloc > 20<<20 {
 			l.Errorf("%d MiB were allocated", (after.TotalAlloc-before.TotalAlloc)>>20)
 		}
 	})
@@ -231,7 +233,8 @@ func TestUpdateTriesAgainAfterAConflictOrCompaction(t *testing.T) {
 		c, tries := l.connectTo("n0"), 0
 		must(c.Update(l.ctx, func(tx *raftstore.Tx) error {
 			first, _ := tx.Get("k")
-			if tries++; tries < 3 {
+			tries++
+			if tries < 3 {
 				if rev := must(l.Any().Put(l.ctx, "k", []byte("theirs"))); tries == 2 {
 					l.check(l.Any().Compact(l.ctx, rev))
 				}
@@ -337,7 +340,8 @@ func TestWaiterThatGivesUpAndClosesLeavesTheQueue(t *testing.T) {
 		c := l.connectTo("n0")
 		must(l.Any().Lock(l.ctx, "l"))
 		l.expectError("Lock", errorOf(c.Lock(l.within(time.Second), "l")), context.DeadlineExceeded)
-		if c.Close(); must(l.Any().Count(l.ctx, raftstore.Range{Prefix: "l/"})) != 1 {
+		c.Close()
+		if must(l.Any().Count(l.ctx, raftstore.Range{Prefix: "l/"})) != 1 {
 			l.Error("its key is still there")
 		}
 	})

@@ -75,7 +75,8 @@ func (c *Config) setDefaults() error {
 			faults.Add("TLS", "has no certificate")
 		}
 	}
-	if c.Timeout = cmp.Or(c.Timeout, 2*time.Second); c.Timeout < 50*time.Millisecond || c.Timeout > time.Minute {
+	c.Timeout = cmp.Or(c.Timeout, 2*time.Second)
+	if c.Timeout < 50*time.Millisecond || c.Timeout > time.Minute {
 		faults.Addf("Timeout", "is %v; must be 50ms to 1m", c.Timeout)
 	}
 	if c.Network == nil {

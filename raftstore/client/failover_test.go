@@ -49,7 +49,8 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 				const writes = 100
 				go func() {
 					for i := range writes {
-						if time.Sleep(100 * time.Millisecond); i == 10 {
+						time.Sleep(100 * time.Millisecond)
+						if i == 10 {
 							fail(l, server)
 						}
 						must(writer.Put(l.ctx, "k", nil))
@@ -57,10 +58,12 @@ func TestWatchLockAndLeaseOutlastTheirServer(t *testing.T) {
 				}()
 				version := uint64(0)
 				for event, err := range c.Watch(l.ctx, raftstore.Range{Prefix: "k"}) {
-					if l.check(err); event.Op == clusterparts.Reset || event.Op == clusterparts.Put && event.Value.Version != version+1 {
+					l.check(err)
+					if event.Op == clusterparts.Reset || event.Op == clusterparts.Put && event.Value.Version != version+1 {
 						l.Fatalf("after version %d came %+v", version, event)
 					}
-					if version = max(version, event.Value.Version); version == writes {
+					version = max(version, event.Value.Version)
+					if version == writes {
 						break
 					}
 				}
@@ -109,7 +112,8 @@ func TestWriteThatWasNotProposedGoesElsewhere(t *testing.T) {
 		serverFaults["cut off from the others"](l, server)
 		l.Until("it has no leader", func() bool { return l.Node(server).Stats().Leader == "" })
 		_, err := c.Put(l.within(100*time.Millisecond), "never", nil)
-		if l.expectError("a put that gives up", err, raftstore.ErrNoLeader, context.DeadlineExceeded); errors.Is(err, raftstore.ErrUnknownOutcome) {
+		l.expectError("a put that gives up", err, raftstore.ErrNoLeader, context.DeadlineExceeded)
+		if errors.Is(err, raftstore.ErrUnknownOutcome) {
 			l.Error(err)
 		}
 		must(c.Put(l.ctx, "k", nil))
@@ -168,7 +172,8 @@ func TestRangeGoesOnAtItsRevision(t *testing.T) {
 				want = append(want, kv.Key)
 			}
 			for kv, err := range c.Range(l.ctx, keys) {
-				if l.check(err); len(got) == 0 {
+				l.check(err)
+				if len(got) == 0 {
 					l.Leader().DeleteRange(l.ctx, raftstore.Range{})
 					l.Kill(server)
 				}
@@ -230,7 +235,8 @@ func TestErrorSaysWhyServersFail(t *testing.T) {
 		c := l.connectTo("n0")
 		l.Kill("n0")
 		err := c.WaitReady(l.within(time.Second))
-		if l.expectError("none is up", err, raftstore.ErrNoLeader, context.DeadlineExceeded); !strings.Contains(err.Error(), l.Addr("n0")+": ") {
+		l.expectError("none is up", err, raftstore.ErrNoLeader, context.DeadlineExceeded)
+		if !strings.Contains(err.Error(), l.Addr("n0")+": ") {
 			l.Error(err)
 		}
 	})
@@ -273,7 +279,8 @@ func TestClientKeepsToItsCluster(t *testing.T) {
 		defer successor.Close()
 		l.expectError("a new cluster at the same address", errorOf(c.Put(l.within(3*time.Second), "k", nil)), raftstore.ErrCluster)
 		began := time.Now()
-		if watchers.Wait(); time.Since(began) > 5*time.Second {
+		watchers.Wait()
+		if time.Since(began) > 5*time.Second {
 			l.Errorf("the watches have ended after %v", time.Since(began))
 		}
 	})
@@ -349,7 +356,8 @@ func TestHistoryNeverGoesBack(t *testing.T) {
 		l.Partition(append(ahead, "app"), []string{behind})
 		written := must(c.Put(l.ctx, "k", nil))
 		for batch, err := range c.History(l.ctx, raftstore.Range{}, 1, raftstore.ProgressOn(ask)) {
-			if l.check(err); batch.Revision != written {
+			l.check(err)
+			if batch.Revision != written {
 				l.Errorf("revision %d follows %d", batch.Revision, written)
 			}
 			if c.Stats().Server == behind {

@@ -121,7 +121,8 @@ func TestGuestHasOnlyKeysAndItsOwnLeases(t *testing.T) {
 				}
 			})
 		}
-		if asking.Wait(); granted.Load() != 1 {
+		asking.Wait()
+		if granted.Load() != 1 {
 			l.Errorf("%d leases besides the lock's", granted.Load())
 		}
 		time.Sleep(time.Minute)
@@ -142,7 +143,8 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			for i := range 2 * want {
 				writers.Go(func() { must(g.Put(l.ctx, fmt.Sprint(size, i), make([]byte, size))) })
 			}
-			if time.Sleep(110 * time.Millisecond); begun.Load() != want {
+			time.Sleep(110 * time.Millisecond)
+			if begun.Load() != want {
 				l.Errorf("%d calls of %d bytes run", begun.Load(), size)
 			}
 			close(proceed)
@@ -153,7 +155,8 @@ func TestGuestLoadIsBounded(t *testing.T) {
 			l.expectError("Txn", errorOf(g.Txn(l.ctx, raftstore.Txn{If: conds})), raftstore.ErrTooLarge)
 		}
 		for _, err := range g.Range(l.ctx, raftstore.Range{}) {
-			if l.check(err); n == 0 {
+			l.check(err)
+			if n == 0 {
 				time.Sleep(61 * time.Second)
 			}
 			n++
@@ -214,7 +217,8 @@ func FuzzGuest(f *testing.F) {
 			sent = slices.Concat(sent, []byte{1, 1, 0, 0, 0, 0, 0, 0, 0}, request, frames)
 			go func() { _, _ = c.Write(sent) }()
 			got, _ := io.ReadAll(c)
-			if <-ended; strings.Contains(string(got), secret) && !strings.Contains(string(sent), secret) {
+			<-ended
+			if strings.Contains(string(got), secret) && !strings.Contains(string(sent), secret) {
 				l.Errorf("it has read %q", got)
 			}
 			foreign := must(l.Any().Count(l.ctx, raftstore.Range{})) - must(l.Any().Count(l.ctx, raftstore.Range{Prefix: "own/"}))

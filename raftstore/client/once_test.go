@@ -85,7 +85,8 @@ func TestWriteThatCannotBeSettledHasAnUnknownOutcome(t *testing.T) {
 		l.Cut("n0", "app")
 		time.AfterFunc(time.Second, func() { l.Kill("n0") })
 		_, err := c.Put(l.within(10*time.Second), "k", nil)
-		if l.expectError("the put", err, raftstore.ErrUnknownOutcome, context.DeadlineExceeded); errors.Is(err, raftstore.ErrNoLeader) {
+		l.expectError("the put", err, raftstore.ErrUnknownOutcome, context.DeadlineExceeded)
+		if errors.Is(err, raftstore.ErrNoLeader) {
 			l.Error(err)
 		}
 	})
@@ -144,7 +145,8 @@ func TestWritesAreAppliedExactlyOnceUnderRandomFaults(t *testing.T) {
 			}
 			all := slices.Concat(told[:]...)
 			slices.Sort(all)
-			if slices.Sort(stored); !slices.Equal(all, stored) || clients[0].Stats().Moves < 3 {
+			slices.Sort(stored)
+			if !slices.Equal(all, stored) || clients[0].Stats().Moves < 3 {
 				l.Errorf("seed %d: %d writes were acknowledged and %d stored, or others; %+v", seed, len(all), len(stored), clients[0].Stats())
 			}
 		}, frequentSnapshots, raftstoretest.Seed(int64(seed)))

@@ -95,7 +95,8 @@ func (p *serverPicker) currentStats() Stats {
 	if s := p.choice.Load().session; s == nil || isRetired(s) {
 		stats = Stats{Moves: stats.Moves}
 	}
-	if stats.Known = known; !p.cluster.IsZero() {
+	stats.Known = known
+	if !p.cluster.IsZero() {
 		stats.Cluster = p.cluster.String()
 	}
 	return stats

@@ -93,7 +93,8 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 				best, got.server = got.server, best
 			}
 			got.server.close()
-			if isOver = isEnough; isOver {
+			isOver = isEnough
+			if isOver {
 				cancel()
 			}
 		}
@@ -109,7 +110,8 @@ func (p *serverPicker) findServer(ctx context.Context, prefer preference) (best 
 
 func (p *serverPicker) probeServer(ctx context.Context, addr string) (_ *server, err error) {
 	s := &server{roundTrip: p.cfg.Timeout}
-	if s.Session, err = p.dialer.Dial(ctx, addr); err != nil {
+	s.Session, err = p.dialer.Dial(ctx, addr)
+	if err != nil {
 		return nil, err
 	}
 	for i := 0; i < 2 && err == nil; i++ {
@@ -214,7 +216,8 @@ func (p *serverPicker) replacedCluster() error {
 	asked, foreign := 0, 0
 	for _, addr := range p.cfg.Servers {
 		if failure := p.failures[addr]; failure != nil {
-			if asked++; errors.Is(failure, raftstore.ErrCluster) {
+			asked++
+			if errors.Is(failure, raftstore.ErrCluster) {
 				foreign++
 			}
 		}

@@ -93,7 +93,8 @@ func TestWhoIsRefused(t *testing.T) {
 			"an unknown name":     {issueTLS(ca, "nobody"), raftstore.ErrDenied},
 		} {
 			began := time.Now()
-			if l.expectError(what, l.openClient(client.Config{TLS: c.tls}, "n0").WaitReady(l.ctx), c.want); time.Since(began) > time.Second {
+			l.expectError(what, l.openClient(client.Config{TLS: c.tls}, "n0").WaitReady(l.ctx), c.want)
+			if time.Since(began) > time.Second {
 				l.Errorf("%s: refused only after %v", what, time.Since(began))
 			}
 		}
@@ -134,7 +135,8 @@ func FuzzRequest(f *testing.F) {
 		defer time.AfterFunc(5*time.Millisecond, call.Cancel).Stop() // some calls wait
 		for isLast := false; !isLast; {
 			var err error
-			if _, isLast, err = call.Receive(t.Context()); err != nil {
+			_, isLast, err = call.Receive(t.Context())
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -49,10 +49,12 @@ func TestWatchersShareAStreamUntilOneFallsBehind(t *testing.T) {
 			version := uint64(0)
 			for batch, err := range c.History(l.ctx, raftstore.Range{}, 2) {
 				for _, change := range batch.Changes {
-					if version++; change.KV.Version != version || change.KV.Value[0] != 0 {
+					version++
+					if change.KV.Version != version || change.KV.Value[0] != 0 {
 						l.Errorf("got version %d, want %d, or another watcher's value", change.KV.Version, version)
 					}
-					if change.KV.Value[0]++; stalls {
+					change.KV.Value[0]++
+					if stalls {
 						<-resume
 					}
 				}
@@ -96,7 +98,8 @@ func TestStalledWatchHoldsUpNoCallAndIsResetAfterCompaction(t *testing.T) {
 		l.check(c.Compact(l.ctx, last))
 		var events []string
 		for event, err, _ := next(); event.Op != clusterparts.Synced; event, err, _ = next() {
-			if l.check(err); len(events) > 0 || event.Op == clusterparts.Reset {
+			l.check(err)
+			if len(events) > 0 || event.Op == clusterparts.Reset {
 				events = append(events, fmt.Sprint(event.Op, event.Value.Version))
 			}
 		}
@@ -149,7 +152,8 @@ func TestManyWatchersAreWokenOnceForSeveralWrites(t *testing.T) {
 			must(l.Any().Put(l.ctx, "k", nil))
 			time.Sleep(time.Millisecond)
 		}
-		if running.Wait(); wakeUps.Load() > watchers*puts/2 {
+		running.Wait()
+		if wakeUps.Load() > watchers*puts/2 {
 			l.Errorf("%d wake-ups for %d events", wakeUps.Load(), watchers*puts)
 		}
 		l.Log(wakeUps.Load(), "wake-ups")

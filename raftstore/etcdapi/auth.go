@@ -88,7 +88,8 @@ func (s *Server) checkRights(ctx context.Context, suffice func(*rights) bool) (*
 	}
 	call := admissionOf(ctx)
 	r, err := s.identify(ctx, p, call.hasPassed())
-	if call.record(p, r); err == nil && !suffice(r) {
+	call.record(p, r)
+	if err == nil && !suffice(r) {
 		err = rpctypes.ErrGRPCPermissionDenied
 	}
 	return p, r, err

@@ -118,23 +118,29 @@ func (c *Config) setDefaults() error {
 	if c.Permissions != nil && !isChosenLater && (c.TLS == nil || c.TLS.ClientCAs == nil || c.TLS.ClientAuth < tls.VerifyClientCertIfGiven) {
 		refuse("Permissions", "need TLS with ClientCAs, and a ClientAuth that verifies certificates")
 	}
-	if c.PasswordCost = cmp.Or(c.PasswordCost, bcrypt.DefaultCost); c.PasswordCost < bcrypt.MinCost || c.PasswordCost > bcrypt.MaxCost {
+	c.PasswordCost = cmp.Or(c.PasswordCost, bcrypt.DefaultCost)
+	if c.PasswordCost < bcrypt.MinCost || c.PasswordCost > bcrypt.MaxCost {
 		refuse("PasswordCost", "is %d; must be %d to %d", c.PasswordCost, bcrypt.MinCost, bcrypt.MaxCost)
 	}
-	if c.TokenTTL = cmp.Or(c.TokenTTL, 5*time.Minute); c.TokenTTL < time.Second {
+	c.TokenTTL = cmp.Or(c.TokenTTL, 5*time.Minute)
+	if c.TokenTTL < time.Second {
 		refuse("TokenTTL", "is %v; must be at least 1s", c.TokenTTL)
 	}
 	const most = raftstore.MaxTxnLimit - encodingSlack
-	if c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 1536<<10); c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > most {
+	c.MaxRequestBytes = cmp.Or(c.MaxRequestBytes, 1536<<10)
+	if c.MaxRequestBytes < 1<<10 || c.MaxRequestBytes > most {
 		refuse("MaxRequestBytes", "is %d; must be 1024 to %d", c.MaxRequestBytes, most)
 	}
-	if c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128); c.MaxTxnOps < 1 || c.MaxTxnOps > maxTxnParts {
+	c.MaxTxnOps = cmp.Or(c.MaxTxnOps, 128)
+	if c.MaxTxnOps < 1 || c.MaxTxnOps > maxTxnParts {
 		refuse("MaxTxnOps", "is %d; must be 1 to %d", c.MaxTxnOps, maxTxnParts)
 	}
-	if c.RequestTimeout = cmp.Or(c.RequestTimeout, 7*time.Second); c.RequestTimeout < 10*time.Millisecond {
+	c.RequestTimeout = cmp.Or(c.RequestTimeout, 7*time.Second)
+	if c.RequestTimeout < 10*time.Millisecond {
 		refuse("RequestTimeout", "is %v; must be at least 10ms", c.RequestTimeout)
 	}
-	if c.ProgressInterval = cmp.Or(c.ProgressInterval, 10*time.Minute); c.ProgressInterval < 100*time.Millisecond {
+	c.ProgressInterval = cmp.Or(c.ProgressInterval, 10*time.Minute)
+	if c.ProgressInterval < 100*time.Millisecond {
 		refuse("ProgressInterval", "is %v; must be at least 100ms", c.ProgressInterval)
 	}
 	if c.Network == nil {

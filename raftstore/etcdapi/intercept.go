@@ -109,7 +109,8 @@ type received[T any] struct {
 
 // finishRequest counts a request, and turns its error into etcd's. ctx is the client's.
 func (s *Server) finishRequest(ctx context.Context, err error) error {
-	if s.requests.Add(1); err == nil {
+	s.requests.Add(1)
+	if err == nil {
 		return nil
 	}
 	s.failures.Add(1)

@@ -163,7 +163,8 @@ func (s *jsonStream) SendMsg(message any) error {
 // writeMessage writes a message alone, or as a line with an object that has it in field.
 func (s *jsonStream) writeMessage(field string, message proto.Message) error {
 	text, err := s.encode(field, message)
-	if s.hasBegun = true; err == nil {
+	s.hasBegun = true
+	if err == nil {
 		_, err = s.w.Write(text)
 	}
 	return err

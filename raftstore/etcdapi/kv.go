@@ -104,7 +104,8 @@ func (s kvService) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	}
 	var opts []raftstore.ReadOption
 	if r.Serializable || r.Revision > 0 {
-		if opts, _, err = s.chooseRevision(ctx, r); err != nil {
+		opts, _, err = s.chooseRevision(ctx, r)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -184,7 +185,8 @@ func (s kvService) RangeStream(r *pb.RangeRequest, stream grpc.ServerStreamingSe
 			return err
 		}
 		if q.CountOnly || count == limit && limit > 0 {
-			if count, err = s.store.Count(ctx, q.Range, opts...); err != nil {
+			count, err = s.store.Count(ctx, q.Range, opts...)
+			if err != nil {
 				return err
 			}
 			chunk.More = !q.CountOnly

@@ -93,7 +93,8 @@ func (s leaseService) LeaseKeepAlive(stream grpc.BidiStreamingServer[pb.LeaseKee
 				renewed <- renewal{response, err}
 			})
 		case done := <-oldest:
-			if pending = pending[1:]; done.err != nil {
+			pending = pending[1:]
+			if done.err != nil {
 				return done.err
 			}
 			if err := stream.Send(done.response); err != nil {

@@ -33,7 +33,8 @@ type boundListener struct {
 func bindListeners(cfg *Config) (bound []boundListener, err error) {
 	for _, wanted := range append([]Listener{{Addr: cfg.Listen, TLS: cfg.TLS}}, cfg.Listeners...) {
 		l := boundListener{cfg: wanted}
-		if l.Listener, err = cfg.Network.Listen(context.Background(), "tcp", wanted.Addr); err != nil {
+		l.Listener, err = cfg.Network.Listen(context.Background(), "tcp", wanted.Addr)
+		if err != nil {
 			closeListeners(bound)
 			return nil, fmt.Errorf("etcdapi: %w: %w", raftstore.ErrListen, err)
 		}

@@ -169,7 +169,8 @@ func (s lockService) acquire(ctx context.Context, name []byte, lease int64, valu
 	}
 	joining, cancel := detach()
 	own, isWaiting, err := s.joinQueue(joining, name, lease, value, setsValue)
-	if cancel(); err != nil {
+	cancel()
+	if err != nil {
 		return nil, nil, err
 	}
 	header, err := s.awaitTurn(ctx, name, own, &isWaiting) // a holder that asks again does not lose the lock by giving up
@@ -192,7 +193,8 @@ func (s lockService) joinQueue(ctx context.Context, name []byte, lease int64, va
 	key := fmt.Appendf(nil, "%s/%x", name, lease)
 	put, get := putRequestOp(&pb.PutRequest{Key: key, Value: value, Lease: lease}), rangeRequestOp(&pb.RangeRequest{Key: key})
 	join := ifCreatedAt(key, 0, put, get)
-	if join.Failure = []*pb.RequestOp{get}; setsValue {
+	join.Failure = []*pb.RequestOp{get}
+	if setsValue {
 		differs := &pb.Compare{Key: key, Target: pb.Compare_VALUE, Result: pb.Compare_NOT_EQUAL, TargetUnion: &pb.Compare_Value{Value: value}}
 		update := &pb.TxnRequest{Compare: []*pb.Compare{differs}, Success: []*pb.RequestOp{put}}
 		join.Failure = []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: update}}, get}
@@ -251,8 +253,10 @@ func (s lockService) observe(ctx context.Context, name []byte, send func(*pb.Res
 			queue.Header.Revision = int64(at)
 		}
 		previous := leader
-		if leader = nil; len(queue.Kvs) > 0 {
-			if leader = queue.Kvs[0]; leader.ModRevision != previous.GetModRevision() || string(leader.Key) != string(previous.Key) {
+		leader = nil
+		if len(queue.Kvs) > 0 {
+			leader = queue.Kvs[0]
+			if leader.ModRevision != previous.GetModRevision() || string(leader.Key) != string(previous.Key) {
 				err = send(queue.Header, leader)
 			}
 		}

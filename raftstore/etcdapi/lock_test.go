@@ -47,7 +47,8 @@ func TestLockIsHeldInTurn(t *testing.T) {
 		expectQueue("a/a a/b a/c a/d ")
 		giveUp()
 		must(c.LeaseRevoke(l.ctx, &pb.LeaseRevokeRequest{ID: 12}))
-		if expectQueue("a/a a/d "); !strings.Contains(<-first, `"key":"YS9h"`) || len(last) > 0 {
+		expectQueue("a/a a/d ")
+		if !strings.Contains(<-first, `"key":"YS9h"`) || len(last) > 0 {
 			l.Error("the first does not hold the lock alone")
 		}
 		l.expectAnswer(s.Addr(), "/v3/lock/unlock", "", `{"key":"YS9h"}`, `^200 `)
@@ -56,7 +57,8 @@ func TestLockIsHeldInTurn(t *testing.T) {
 		}
 
 		waiting, began := lock(l.ctx, 14), time.Now()
-		if s.Shutdown(l.ctx); time.Since(began) > time.Second {
+		s.Shutdown(l.ctx)
+		if time.Since(began) > time.Second {
 			l.Error("Shutdown has waited for the lock")
 		}
 		<-waiting
@@ -85,7 +87,8 @@ func TestElectionIsObserved(t *testing.T) {
 		l.expectAnswer(s.Addr(), "/v3/election/proclaim", "", `{`+leader+`}`, `election: not leader`)
 		lines := bufio.NewScanner(observed.Body)
 		for _, value := range []string{"MQ==", "Mg==", "Mw=="} {
-			if lines.Scan(); !strings.Contains(lines.Text(), `"value":"`+value) {
+			lines.Scan()
+			if !strings.Contains(lines.Text(), `"value":"`+value) {
 				l.Errorf("got %s, want %s", lines.Text(), value)
 			}
 		}

@@ -166,7 +166,8 @@ func (e *exposition) addHistogram(name, labels string, l raftstore.Latencies) {
 	var count uint64
 	for i, n := range l.Counts {
 		bound := "+Inf"
-		if count += n; i < len(l.Bounds) {
+		count += n
+		if i < len(l.Bounds) {
 			bound = fmt.Sprint(float64(l.Bounds[i]) / float64(time.Second))
 		}
 		fmt.Fprintf(e, "%s_bucket{%s} %d\n", name, strings.TrimPrefix(labels+`,le="`+bound+`"`, ","), count)

@@ -40,7 +40,8 @@ func TestFullStoreIsNotHealthy(t *testing.T) {
 		l.expectAnswer(s.Addr(), "/health", "", "", `^200 `)
 		must(c.LeaseGrant(l.ctx, &pb.LeaseGrantRequest{TTL: 60}))
 		time.Sleep(time.Second)
-		if s.Close(); strings.Count(log.String(), `level=WARN msg="alarm NOSPACE`) != 2 {
+		s.Close()
+		if strings.Count(log.String(), `level=WARN msg="alarm NOSPACE`) != 2 {
 			l.Error(&log)
 		}
 	}, raftstoretest.Configure(func(cfg *raftstore.Config) { cfg.Quota = 100_000 }))

@@ -202,7 +202,8 @@ func TestKeepAlivesAreAnsweredInOrderAndSideBySide(t *testing.T) {
 				l.Fatalf("answer %d: %v", id, got)
 			}
 		}
-		if l.expectError("the end", errorOf(stream.Recv()), io.EOF); time.Since(began) > 300*time.Millisecond {
+		l.expectError("the end", errorOf(stream.Recv()), io.EOF)
+		if time.Since(began) > 300*time.Millisecond {
 			l.Errorf("it took %v", time.Since(began))
 		}
 	})
@@ -218,7 +219,8 @@ func TestMembers(t *testing.T) {
 		ids := map[string]uint64{}
 		for _, m := range must(c.MemberList(l.ctx, &pb.MemberListRequest{Linearizable: true})).Members {
 			want := "http://" + strings.Replace(l.Addr(m.Name), ":7000", ":2379", 1)
-			if ids[m.Name] = m.ID; m.Name == "n3" {
+			ids[m.Name] = m.ID
+			if m.Name == "n3" {
 				want = "https://lb:1"
 			}
 			if fmt.Sprint(m.ClientURLs) != "["+want+"]" || m.IsLearner != (m.Name >= "n3") {
@@ -275,7 +277,8 @@ func TestWhatIsNotOfferedSaysWhy(t *testing.T) {
 			}
 		}
 		var header metadata.MD
-		if must(c.Defragment(l.ctx, &pb.DefragmentRequest{}, grpc.Header(&header))); !strings.Contains(fmt.Sprint(header), "nothing was done") {
+		must(c.Defragment(l.ctx, &pb.DefragmentRequest{}, grpc.Header(&header)))
+		if !strings.Contains(fmt.Sprint(header), "nothing was done") {
 			l.Error(header)
 		}
 	})

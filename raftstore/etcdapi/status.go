@@ -88,11 +88,13 @@ func (s *Server) refreshStatus() *nodeStatus {
 // noteChanges counts a new leader, and logs when the alarm begins and ends.
 func (s *Server) noteChanges(next *nodeStatus, stats raftstore.Stats) {
 	old := cmp.Or(s.status.Load(), &nodeStatus{})
-	if next.ledTerm = old.ledTerm; next.hasLeader && next.term != old.ledTerm {
+	next.ledTerm = old.ledTerm
+	if next.hasLeader && next.term != old.ledTerm {
 		next.ledTerm = next.term
 		s.metrics.leaderChanges.Add(1)
 	}
-	if next.isFull = isFull(stats); next.isFull && !old.isFull {
+	next.isFull = isFull(stats)
+	if next.isFull && !old.isFull {
 		s.cfg.Logger.Warn("alarm NOSPACE: puts and new leases are refused until there is space",
 			"size", stats.Size, "quota", stats.Quota, "disk_full", stats.DiskFull)
 	} else if old.isFull && !next.isFull {

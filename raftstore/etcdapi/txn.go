@@ -28,7 +28,8 @@ type txnConverter struct{ parts int }
 // convertTxn leaves to nested transactions what this one does not use of maxOps.
 func (c *txnConverter) convertTxn(r *pb.TxnRequest, maxOps, depth int) (_ *raftstore.Txn, err error) {
 	used := max(len(r.GetCompare()), len(r.GetSuccess()), len(r.GetFailure()))
-	switch c.parts += len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure()); {
+	c.parts += len(r.GetCompare()) + len(r.GetSuccess()) + len(r.GetFailure())
+	switch {
 	case used > maxOps || c.parts > maxTxnParts-guardParts:
 		return nil, rpctypes.ErrGRPCTooManyOps
 	case depth > maxTxnDepth:
@@ -36,11 +37,13 @@ func (c *txnConverter) convertTxn(r *pb.TxnRequest, maxOps, depth int) (_ *rafts
 	}
 	t := &raftstore.Txn{If: make([]raftstore.Cond, len(r.GetCompare()))}
 	for i, compare := range r.GetCompare() {
-		if t.If[i], err = toCondition(compare); err != nil {
+		t.If[i], err = toCondition(compare)
+		if err != nil {
 			return nil, err
 		}
 	}
-	if t.Then, err = c.convertOps(r.GetSuccess(), maxOps-used, depth); err == nil {
+	t.Then, err = c.convertOps(r.GetSuccess(), maxOps-used, depth)
+	if err == nil {
 		t.Else, err = c.convertOps(r.GetFailure(), maxOps-used, depth)
 	}
 	return t, err

@@ -36,7 +36,8 @@ func (s kvService) runLocalTxn(ctx context.Context, t raftstore.Txn) (raftstore.
 
 func (s kvService) readAtRevision(ctx context.Context, t *raftstore.Txn, now raftstore.Revision) (result raftstore.TxnResult, err error) {
 	result.Revision = now
-	if result.Succeeded, err = s.store.Holds(ctx, t.If, raftstore.AtRevision(now)); err != nil {
+	result.Succeeded, err = s.store.Holds(ctx, t.If, raftstore.AtRevision(now))
+	if err != nil {
 		return result, err
 	}
 	ops := t.Then

@@ -91,7 +91,8 @@ func (s authService) hashPassword(ctx context.Context, password, hashed string) 
 		return nil, err
 	}
 	if hashed != "" {
-		if hash, err = base64.StdEncoding.DecodeString(hashed); err == nil {
+		hash, err = base64.StdEncoding.DecodeString(hashed)
+		if err == nil {
 			_, err = bcrypt.Cost(hash)
 		}
 		if err != nil {
@@ -180,7 +181,8 @@ func (s authService) AuthDisable(ctx context.Context, _ *pb.AuthDisableRequest) 
 func (s authService) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (_ *pb.AuthUserAddResponse, err error) {
 	added := &account{NoPassword: r.Options.GetNoPassword()}
 	if !added.NoPassword {
-		if added.Hash, err = s.hashPassword(ctx, r.Password, r.HashedPassword); err != nil {
+		added.Hash, err = s.hashPassword(ctx, r.Password, r.HashedPassword)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -212,7 +214,8 @@ func (s authService) UserDelete(ctx context.Context, r *pb.AuthUserDeleteRequest
 func (s authService) UserChangePassword(ctx context.Context, r *pb.AuthUserChangePasswordRequest) (_ *pb.AuthUserChangePasswordResponse, err error) {
 	var hash []byte
 	if r.Password != "" || r.HashedPassword != "" {
-		if hash, err = s.hashPassword(ctx, r.Password, r.HashedPassword); err != nil {
+		hash, err = s.hashPassword(ctx, r.Password, r.HashedPassword)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -57,14 +57,16 @@ func (w *watchStream) passBarrier(r *reader) {
 	if b == nil {
 		return
 	}
-	if delete(b.behind, r); len(b.behind) > 0 {
+	delete(b.behind, r)
+	if len(b.behind) > 0 {
 		return
 	}
 	for _, own := range w.watches {
 		own.growing = nil // later events must come after the answer
 	}
 	w.queue.addResponse(&pb.WatchResponse{Header: w.server.newHeader(b.revision), WatchId: noWatchID})
-	if w.endBarrier(); b.isAskedAgain {
+	w.endBarrier()
+	if b.isAskedAgain {
 		w.beginBarrier()
 	}
 }

@@ -50,7 +50,8 @@ func newResponseQueue() responseQueue {
 
 func (q *responseQueue) grow(queued *queuedResponse, bytes int) {
 	queued.bytes += bytes
-	if q.bytes += bytes; q.bytes >= maxQueuedBytes {
+	q.bytes += bytes
+	if q.bytes >= maxQueuedBytes {
 		q.isFull = true
 		chans.Signal(q.overflowed)
 	}
@@ -80,7 +81,8 @@ func (w *watchStream) takeResponse(sentBytes int) (response *pb.WatchResponse, b
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	q := &w.queue
-	if q.bytes -= sentBytes; q.isFull && q.bytes <= maxQueuedBytes/2 {
+	q.bytes -= sentBytes
+	if q.isFull && q.bytes <= maxQueuedBytes/2 {
 		q.isFull = false
 		w.changed.Broadcast()
 	}
@@ -98,7 +100,8 @@ func (w *watchStream) sendResponses(send func(*pb.WatchResponse) error) (err err
 	for burst, bytes := 0, 0; err == nil; err = cmp.Or(err, w.ctx.Err()) {
 		var response *pb.WatchResponse
 		var mayBeCut bool
-		switch response, bytes, mayBeCut = w.takeResponse(bytes); {
+		response, bytes, mayBeCut = w.takeResponse(bytes)
+		switch {
 		case response == nil:
 			w.awaitResponses(burst)
 			burst = 0

@@ -58,10 +58,12 @@ func (w *watchStream) attachReader(added *watch, keys raftstore.Range, isFromPas
 // detachReader needs mu.
 func (w *watchStream) detachReader(ended *watch) {
 	r := ended.reader
-	if r.watches = slices.DeleteFunc(r.watches, func(own *watch) bool { return own == ended }); len(r.watches) > 0 {
+	r.watches = slices.DeleteFunc(r.watches, func(own *watch) bool { return own == ended })
+	if len(r.watches) > 0 {
 		return
 	}
-	if r.cancel(); w.newestReaders[r.selection] == r {
+	r.cancel()
+	if w.newestReaders[r.selection] == r {
 		delete(w.newestReaders, r.selection)
 	}
 	w.passBarrier(r)
@@ -82,7 +84,8 @@ func (w *watchStream) followHistory(ctx context.Context, r *reader, from raftsto
 		opts = append(opts, raftstore.NoDeletes())
 	}
 	for hasTurn := false; ; hasTurn = true {
-		if from = w.queueHistory(ctx, r, w.server.store.History(ctx, r.selection.keys, from, opts...), hasTurn); from == 0 {
+		from = w.queueHistory(ctx, r, w.server.store.History(ctx, r.selection.keys, from, opts...), hasTurn)
+		if from == 0 {
 			return
 		}
 		w.awaitBarrier(ctx, r, from)
@@ -119,7 +122,8 @@ func (w *watchStream) queueHistory(ctx context.Context, r *reader, history iter.
 		if hasTurn {
 			<-w.turn
 		}
-		if hasTurn = false; again != 0 {
+		hasTurn = false
+		if again != 0 {
 			break
 		}
 	}
@@ -172,7 +176,8 @@ func (w *watchStream) queueBatch(ctx context.Context, r *reader, batch raftstore
 			w.queue.addResponse(&pb.WatchResponse{Header: header, WatchId: own.id})
 		}
 	}
-	if r.queuedThrough = max(r.queuedThrough, batch.Revision); w.barrier != nil && r.queuedThrough >= w.barrier.revision {
+	r.queuedThrough = max(r.queuedThrough, batch.Revision)
+	if w.barrier != nil && r.queuedThrough >= w.barrier.revision {
 		w.passBarrier(r)
 	}
 	return false

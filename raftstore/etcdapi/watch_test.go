@@ -41,7 +41,8 @@ func TestProgressSpeaksForAllWatchesOfAStream(t *testing.T) {
 		for progress := int64(0); progress < last; {
 			response := must(stream.Recv())
 			for _, event := range response.Events {
-				if through[response.WatchId]++; event.Kv.ModRevision != through[response.WatchId] {
+				through[response.WatchId]++
+				if event.Kv.ModRevision != through[response.WatchId] {
 					l.Fatalf("watch %d got revision %d, want %d", response.WatchId, event.Kv.ModRevision, through[response.WatchId])
 				}
 			}
@@ -144,7 +145,8 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 			}
 			// This includes what the client has buffered, and each watch's own state.
 			grown := (liveHeap() - before) / c.streams
-			if l.Logf("%s: %d KiB for each stream", name, grown>>10); grown > 2<<20 {
+			l.Logf("%s: %d KiB for each stream", name, grown>>10)
+			if grown > 2<<20 {
 				l.Error("that is too much")
 			}
 			for _, stream := range streams {
@@ -153,7 +155,8 @@ func TestClientThatDoesNotReadCostsBoundedMemoryAndMissesNothing(t *testing.T) {
 					response := must(stream.Recv())
 					for _, event := range response.Events {
 						events++
-						if versions[response.WatchId]++; event.Kv.Version != versions[response.WatchId] {
+						versions[response.WatchId]++
+						if event.Kv.Version != versions[response.WatchId] {
 							l.Fatalf("%s: watch %d got version %d", name, response.WatchId, event.Kv.Version)
 						}
 					}

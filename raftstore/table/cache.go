@@ -42,7 +42,8 @@ func GetPacked[T any](c *Cache[T], key string) (row Row[func() T], ok bool) {
 	if e == nil {
 		return row, false
 	}
-	if row.Value, ok = e.Value.(func() T); !ok {
+	row.Value, ok = e.Value.(func() T)
+	if !ok {
 		row.Value = func() (v T) {
 			unpackValue(e.Value, &v, nil)
 			return v

@@ -217,7 +217,8 @@ func (c *cacheCore) removeFromIndexes(e *entry) {
 		if last := b.entries[end]; last != e {
 			b.entries[l.at], last.listings[slices.Index(last.listings, listing{b, end})] = last, l
 		}
-		if b.entries = slices.Delete(b.entries, end, end+1); end == 0 {
+		b.entries = slices.Delete(b.entries, end, end+1)
+		if end == 0 {
 			delete(c.indexes[b.index], b.value)
 		}
 	}

@@ -272,7 +272,8 @@ func TestMapped(t *testing.T) {
 			synctest.Wait()
 			mu.Lock()
 			defer mu.Unlock()
-			if slices.Sort(due); !slices.Equal(due, want) {
+			slices.Sort(due)
+			if !slices.Equal(due, want) {
 				t.Errorf("due %q, want %q", due, want)
 			}
 			due = nil
@@ -386,7 +387,8 @@ func TestReconcileHeld(t *testing.T) {
 				return true
 			}
 			for range 24 { // two minutes; an idle cluster is not free, so below scale 1 only as long as there is work
-				if time.Sleep(5 * time.Second); scale.Factor() < 1 && isReconciled() {
+				time.Sleep(5 * time.Second)
+				if scale.Factor() < 1 && isReconciled() {
 					break
 				}
 			}

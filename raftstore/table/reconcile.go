@@ -248,7 +248,8 @@ func (m *keyMapping) change(key string, now []string) {
 	for _, k := range now {
 		m.due(k)
 	}
-	if delete(m.had, key); len(now) > 0 {
+	delete(m.had, key)
+	if len(now) > 0 {
 		m.had[key] = slices.Clone(now)
 	}
 }

@@ -86,16 +86,19 @@ func TestReconcileBackoff(t *testing.T) {
 		mu.Unlock()
 		r.table.Put(t.Context(), "a", pod{Image: "2"})
 		time.Sleep(time.Second)
-		if got = called(); len(got) != n+1 || got[n]-changed > time.Second {
+		got = called()
+		if len(got) != n+1 || got[n]-changed > time.Second {
 			t.Fatalf("changed at %v, called at %v", changed, got[n:])
 		}
 		// After a success that requests a requeue, the next call comes a minute later, unless the row changes.
 		time.Sleep(61 * time.Second)
-		if got = called(); len(got) != n+2 || got[n+1]-got[n] != time.Minute {
+		got = called()
+		if len(got) != n+2 || got[n+1]-got[n] != time.Minute {
 			t.Fatalf("called at %v", got[n:])
 		}
 		r.table.Put(t.Context(), "a", pod{Image: "3"})
-		if got = called(); len(got) != n+3 || got[n+2] != time.Since(start) {
+		got = called()
+		if len(got) != n+3 || got[n+2] != time.Since(start) {
 			t.Errorf("called at %v, now %v", got[n:], time.Since(start))
 		}
 		r.end(t)

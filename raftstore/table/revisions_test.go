@@ -146,7 +146,8 @@ func TestCodecPanics(t *testing.T) {
 	}
 	n := 0
 	for row, err := range tab.All(t.Context()) {
-		if n++; err != nil || row.Key != "b" {
+		n++
+		if err != nil || row.Key != "b" {
 			t.Error(row, err)
 		}
 	}

@@ -226,7 +226,8 @@ func (t *tableCore) modifyValue(kv raftstore.KV, f func(any) error) ([]byte, err
 	}
 	var known []byte
 	if !t.values.settings().encodes {
-		if known, err = t.values.encode(row.Value); err != nil {
+		known, err = t.values.encode(row.Value)
+		if err != nil {
 			return nil, fmt.Errorf("table: encoding %q: %w", kv.Key, err)
 		}
 	}

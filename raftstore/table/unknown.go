@@ -64,7 +64,8 @@ func (t *tableCore) knownPartOf(tree any) any {
 	if err != nil {
 		return nil
 	}
-	if b, err = t.values.encode(v); err != nil {
+	b, err = t.values.encode(v)
+	if err != nil {
 		return nil
 	}
 	return parseJSONTree(b)

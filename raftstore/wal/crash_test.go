@@ -46,7 +46,8 @@ func runSteps(d *disk.Disk, steps []step) (before, after *model, failed string, 
 			if err := l.Close(); err != nil {
 				return before, before, "close", nil
 			}
-			if l, err = wal.Open(config(d)); err != nil {
+			l, err = wal.Open(config(d))
+			if err != nil {
 				return before, before, "reopen", nil
 			}
 		}
@@ -275,7 +276,8 @@ func TestTornAtEveryByte(t *testing.T) {
 							}
 							return
 						}
-						if writes = nth; cut >= size {
+						writes = nth
+						if cut >= size {
 							break
 						}
 						if size > 4096 && cut == 200 { // skip the middle of the record's body
@@ -321,7 +323,8 @@ func tearWrite(t *testing.T, last func(next uint64) step, recycled bool, nth int
 	name := ""
 	d.Intercept(func(op disk.Op) disk.Fault {
 		if op.Kind == disk.WriteSync {
-			if writes++; writes == nth {
+			writes++
+			if writes == nth {
 				size, off, name = op.Len, op.Off, op.Name
 				return disk.Fault{Err: syscall.EIO, Bytes: cut}
 			}

@@ -45,7 +45,8 @@ func replay(t *testing.T, b []byte) {
 		return
 	}
 	m := newModel()
-	if m.first = l.First(); m.first > 0 {
+	m.first = l.First()
+	if m.first > 0 {
 		for i := m.first; i <= l.Last(); i++ {
 			r, err := l.Get(i)
 			if err != nil {

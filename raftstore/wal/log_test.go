@@ -272,7 +272,8 @@ func TestModel(t *testing.T) {
 		start := func() {
 			cfg.FS = d
 			var err error
-			if l, err = wal.Open(cfg); err != nil {
+			l, err = wal.Open(cfg)
+			if err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -296,7 +297,8 @@ func TestModel(t *testing.T) {
 			"append": func(t *rapid.T) {
 				next := m.last() + 1
 				if m.last() == 0 {
-					if next = m.next; next == 0 {
+					next = m.next
+					if next == 0 {
 						next = rapid.Uint64Range(1, 1000).Draw(t, "first")
 					}
 				}

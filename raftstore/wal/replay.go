@@ -67,7 +67,8 @@ func (l *Log) openDirectory() (err error) {
 	if err := l.fs.MkdirAll(dir); err != nil {
 		return err
 	}
-	if l.lock, err = l.fs.Lock(filepath.Join(dir, lockName)); err != nil {
+	l.lock, err = l.fs.Lock(filepath.Join(dir, lockName))
+	if err != nil {
 		return err
 	}
 	names, err := l.fs.List(dir)
@@ -125,11 +126,13 @@ func (l *Log) replaySegments(seqs []uint64) (last *segment, err error) {
 	var sum uint32
 	for i, seq := range seqs {
 		g := &segment{seq: seq, name: filepath.Join(l.cfg.Dir, segmentName(seq))}
-		if g.file, err = l.fs.Open(g.name); err != nil {
+		g.file, err = l.fs.Open(g.name)
+		if err != nil {
 			return nil, err
 		}
 		l.segs = append(l.segs, g)
-		if buf, err = readSegmentFile(g.file, buf); err != nil {
+		buf, err = readSegmentFile(g.file, buf)
+		if err != nil {
 			return nil, fmt.Errorf("reading %s: %w", g.name, err)
 		}
 		g.size = int64(len(buf))

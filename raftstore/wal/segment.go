@@ -129,7 +129,8 @@ func (l *Log) rotateSegment(size int64) error {
 	if err := l.fs.SyncDir(l.cfg.Dir); err != nil {
 		return err
 	}
-	if g.file, err = l.fs.Open(g.name); err != nil {
+	g.file, err = l.fs.Open(g.name)
+	if err != nil {
 		return err
 	}
 	if len(l.segs) > 0 {

@@ -48,7 +48,8 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 		l.unprovided[c.Claim] = c
 	}
 	for _, e := range plan.Evict {
-		if l.victims[e.Pod] = fmt.Sprintf("%s needs its place", e.For); e.For == (scheduler.PodRef{}) {
+		l.victims[e.Pod] = fmt.Sprintf("%s needs its place", e.For)
+		if e.For == (scheduler.PodRef{}) {
 			l.victims[e.Pod] = "its gang has become too small"
 		}
 		l.wakeScheduler()
@@ -59,7 +60,8 @@ func (l *loop) planBatch(now time.Time) (binds []binding, more bool, err error) 
 	}
 	handled := map[scheduler.PodRef]bool{}
 	for _, b := range plan.Bind {
-		if handled[b.Pod] = true; out[b.Pod] {
+		handled[b.Pod] = true
+		if out[b.Pod] {
 			l.queue.Retry(b.Pod, now)
 			continue
 		}

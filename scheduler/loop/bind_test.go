@@ -175,7 +175,8 @@ func TestGangWithFailedBind(t *testing.T) {
 		cfg := c.config()
 		cfg.Gangs, cfg.Preempt = gangs.Watch, scheduler.PreemptLower
 		runLoop(t, cfg, func() {
-			if advanceTime(time.Hour); c.nodeOf("a0")+c.nodeOf("a1") != "" {
+			advanceTime(time.Hour)
+			if c.nodeOf("a0")+c.nodeOf("a1") != "" {
 				t.Errorf("a0 on %q, a1 on %q: half a gang holds a node", c.nodeOf("a0"), c.nodeOf("a1"))
 			}
 		})
@@ -206,7 +207,8 @@ func TestProvide(t *testing.T) {
 		cfg.Provide = func(_ context.Context, chosen []scheduler.VolumeChoice) error {
 			mu.Lock()
 			defer mu.Unlock()
-			if told = append(told, chosen...); len(told) < 3 {
+			told = append(told, chosen...)
+			if len(told) < 3 {
 				return errors.New("no luck")
 			}
 			return nil

@@ -49,7 +49,8 @@ func (l *loop) collectEvictions(now time.Time) (out []eviction) {
 		if !known {
 			since = now
 		}
-		if gone[p.Node] = since; !later(since.Add(l.cfg.LostAfter)) {
+		gone[p.Node] = since
+		if !later(since.Add(l.cfg.LostAfter)) {
 			add(ref, func(node string) string { return "node " + node + " is gone" })
 		}
 	}

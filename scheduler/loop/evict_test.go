@@ -153,7 +153,8 @@ func TestTaintWithoutTime(t *testing.T) {
 					t.Fatalf("evicted %q too early", got)
 				}
 			}
-			if advanceTime(3 * time.Second); len(c.evicted()) != 1 {
+			advanceTime(3 * time.Second)
+			if len(c.evicted()) != 1 {
 				t.Errorf("evicted %q after a minute", c.evicted())
 			}
 		})
@@ -181,7 +182,8 @@ func TestVictimsThatStay(t *testing.T) {
 		cfg.Preempt = scheduler.PreemptLower
 		cfg.Evict = func(_ context.Context, ref scheduler.PodRef, _ string) error {
 			p, _ := c.pods.Get(ref.String())
-			if p.Terminating = true; p.Name == "old1" {
+			p.Terminating = true
+			if p.Name == "old1" {
 				c.pods.Put(p.Key(), p, 0) // hangs
 			} else {
 				c.pods.Delete(p.Key(), 0)
@@ -194,11 +196,13 @@ func TestVictimsThatStay(t *testing.T) {
 				p := scheduler.Pod{Namespace: "d", Name: name, Priority: 5, Requests: scheduler.Resources{"cpu": cpu}}
 				c.pods.Put(p.Key(), p, 0)
 			}
-			if advanceTime(time.Hour); c.nodeOf("vip") != "n2" {
+			advanceTime(time.Hour)
+			if c.nodeOf("vip") != "n2" {
 				t.Errorf("vip is on %q", c.nodeOf("vip"))
 			}
 			c.pods.Delete("d/top", 0)
-			if advanceTime(time.Minute); c.nodeOf("big") != "n3" {
+			advanceTime(time.Minute)
+			if c.nodeOf("big") != "n3" {
 				t.Errorf("big is on %q, though it could have had low evicted", c.nodeOf("big"))
 			}
 		})

@@ -62,7 +62,8 @@ func (l *loop) onNodeSet(n scheduler.Node) error {
 			}
 		}
 	}
-	if l.taints[n.Name] = n.Taints; len(n.Taints) == 0 {
+	l.taints[n.Name] = n.Taints
+	if len(n.Taints) == 0 {
 		delete(l.taints, n.Name)
 	}
 	err := l.state.SetNode(n)
@@ -134,7 +135,8 @@ func (l *loop) setPodLocked(p scheduler.Pod) error {
 	if err := l.storeObservedPod(p, retry, p.Node == a.node); err != nil {
 		return err
 	}
-	if delete(l.seen, ref); p.Node == "" {
+	delete(l.seen, ref)
+	if p.Node == "" {
 		l.seen[ref] = p
 	}
 	delete(l.assumed, ref)

@@ -80,11 +80,13 @@ func TestRejectedNodeKeepsItsPods(t *testing.T) {
 		c.pods.Put("d/p", scheduler.Pod{Namespace: "d", Name: "p", Node: "n"}, 0)
 		c.markSynced()
 		runLoop(t, c.config(), func() {
-			if advanceTime(time.Hour); len(c.evicted()) > 0 {
+			advanceTime(time.Hour)
+			if len(c.evicted()) > 0 {
 				t.Errorf("evicted from a node that exists: %v", c.evicted())
 			}
 			c.nodes.Delete("n", 0)
-			if advanceTime(time.Minute); len(c.evicted()) != 1 {
+			advanceTime(time.Minute)
+			if len(c.evicted()) != 1 {
 				t.Errorf("evicted from a deleted node: %v", c.evicted())
 			}
 		})

@@ -82,7 +82,8 @@ func TestInvalidValueIsLoggedAndCounted(t *testing.T) {
 		cfg := c.config()
 		cfg.Logger = slog.New(slog.NewTextHandler(&out, nil))
 		var err error
-		if cfg.State, err = scheduler.New(scheduler.Config{}); err != nil {
+		cfg.State, err = scheduler.New(scheduler.Config{})
+		if err != nil {
 			t.Fatal(err)
 		}
 		runLoop(t, cfg, func() {

@@ -189,7 +189,8 @@ func (s *speaker) reconcileBindings(now time.Time) {
 		}
 		s.groups[g] = true
 	}
-	if s.stats.Unjoined = missing; why != nil {
+	s.stats.Unjoined = missing
+	if why != nil {
 		s.log.Warn("announce: neighbours may not find some IPv6 addresses: their groups cannot be joined", "groups", missing, "error", why)
 	}
 
@@ -240,7 +241,8 @@ func (s *speaker) sendAnnouncement(a announcement) {
 		s.sendPacket(packet{a.link, broadcastMAC, false, encodeARP(arpReply, from, a.addr, from, a.addr)})
 	}
 	s.stats.Announced++
-	if a.left--; a.left > 0 {
+	a.left--
+	if a.left > 0 {
 		a.at = a.at.Add(announceInterval)
 		s.repeats = append(s.repeats, a)
 	}

@@ -47,10 +47,12 @@ func (s *socketTransport) openSockets(netns string) (err error) {
 		defer f.Close()
 		fd = int(f.Fd())
 	}
-	if s.arp, err = s.openPacketSocket(fd, unix.ETH_P_ARP, nil); err != nil {
+	s.arp, err = s.openPacketSocket(fd, unix.ETH_P_ARP, nil)
+	if err != nil {
 		return err
 	}
-	if s.nd, err = s.openPacketSocket(fd, unix.ETH_P_IPV6, neighbourDiscoveryFilter()); err != nil {
+	s.nd, err = s.openPacketSocket(fd, unix.ETH_P_IPV6, neighbourDiscoveryFilter())
+	if err != nil {
 		return err
 	}
 	s.groups, err = socket.Socket(unix.AF_INET6, unix.SOCK_DGRAM, 0, "announce", &socket.Config{NetNS: fd})
@@ -59,11 +61,13 @@ func (s *socketTransport) openSockets(netns string) (err error) {
 	} else if !errors.Is(err, unix.EAFNOSUPPORT) {
 		return err
 	}
-	if s.rtnl, err = rtnetlink.Dial(netns); err != nil {
+	s.rtnl, err = rtnetlink.Dial(netns)
+	if err != nil {
 		return err
 	}
 	s.files = append(s.files, s.rtnl)
-	if s.events, err = rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR); err != nil {
+	s.events, err = rtnetlink.Dial(netns, unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR)
+	if err != nil {
 		return err
 	}
 	s.files = append(s.files, s.events)

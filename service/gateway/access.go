@@ -89,7 +89,8 @@ func (c *compiler) compileAccess(spec *Access) *access {
 	a.Passwords, a.External = maps.Clone(a.Passwords), nil
 	checkQuantity(c, "InFlight", a.InFlight)
 	for _, user := range slices.Sorted(maps.Keys(a.Passwords)) {
-		if a.decoyHash = a.Passwords[user]; strings.Contains(user, ":") || !isPasswordHash(a.decoyHash) {
+		a.decoyHash = a.Passwords[user]
+		if strings.Contains(user, ":") || !isPasswordHash(a.decoyHash) {
 			c.Add("Passwords["+user+"]", "must be "+hashFormats+`, of a user without ":" in the name`)
 		}
 	}
@@ -272,7 +273,8 @@ func (t *inFlightTable) tryAdd(key inFlightKey, limit int) bool {
 func (t *inFlightTable) release(key inFlightKey) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.counts[key]--; t.counts[key] == 0 {
+	t.counts[key]--
+	if t.counts[key] == 0 {
 		delete(t.counts, key)
 	}
 }

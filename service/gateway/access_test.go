@@ -269,7 +269,8 @@ func FuzzTemplate(f *testing.F) {
 		g := must(gateway.Open(gateway.Config{Routes: routes}))
 		defer g.Close()
 		w := httptest.NewRecorder()
-		if g.ServeHTTP(w, request); w.Code == http.StatusInternalServerError {
+		g.ServeHTTP(w, request)
+		if w.Code == http.StatusInternalServerError {
 			t.Error("a panic")
 		}
 	})

@@ -105,12 +105,14 @@ func (a *aggregate) serve(x *exchange) *refusal {
 			if failure == nil {
 				return
 			}
-			if failures[i] = (&refusal{failure.status, "part " + p.label}).withCause(failure); !p.optional {
+			failures[i] = (&refusal{failure.status, "part " + p.label}).withCause(failure)
+			if !p.optional {
 				cancel(&refusal{statusCancelled, failures[i].reason})
 			}
 		})
 	}
-	if running.Wait(); x.ctx.Err() != nil && refusalOfContext(x.ctx) == errClientGone {
+	running.Wait()
+	if x.ctx.Err() != nil && refusalOfContext(x.ctx) == errClientGone {
 		return errClientGone
 	}
 	return a.sendMerged(x, results, failures)
@@ -130,7 +132,8 @@ func (x *exchange) newPartCall(p *part) (*call, *refusal) {
 	if refused != nil {
 		return nil, refused
 	}
-	if c.upgrade = ""; c.method == http.MethodHead {
+	c.upgrade = ""
+	if c.method == http.MethodHead {
 		c.method = http.MethodGet
 	}
 	return c, nil
@@ -165,8 +168,11 @@ func (p *part) fetch(ctx context.Context, c *call, maxBytes int64) (jsonObject, 
 	members := jsonObject{}
 	if p.key == "" {
 		err = json.Unmarshal(text, &members)
-	} else if members[p.key] = text; !json.Valid(text) {
-		err = errors.New("it is not JSON")
+	} else {
+		members[p.key] = text
+		if !json.Valid(text) {
+			err = errors.New("it is not JSON")
+		}
 	}
 	if err != nil {
 		return nil, errBadResponse.withCause(err)
@@ -184,7 +190,8 @@ func (a *aggregate) sendMerged(x *exchange, results []jsonObject, failures []*re
 		case !p.optional && failure.status != statusCancelled:
 			return failure
 		default:
-			if missing, x.reason = append(missing, p.label), failure.reason; p.key != "" {
+			missing, x.reason = append(missing, p.label), failure.reason
+			if p.key != "" {
 				merged[p.key] = nil
 			}
 		}
@@ -203,7 +210,8 @@ func (a *aggregate) sendMerged(x *exchange, results []jsonObject, failures []*re
 	}
 	h := x.out.Header()
 	h["Content-Type"], h["Content-Length"] = []string{"application/json"}, []string{strconv.Itoa(text.Len())}
-	if h["Cache-Control"] = []string{"no-store"}; len(missing) > 0 {
+	h["Cache-Control"] = []string{"no-store"}
+	if len(missing) > 0 {
 		h[HeaderFailedParts] = missing
 	}
 	if _, err := x.out.Write(text.Bytes()); err != nil {

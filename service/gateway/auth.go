@@ -93,7 +93,8 @@ func (c *compiler) compileAuth(spec *Auth) *auth {
 	a := &auth{Auth: *spec, jwt: c.compileJWT(spec.JWT)}
 	a.JWT, a.Consumers, a.Scopes, a.Claims = nil, slices.Clone(a.Consumers), slices.Clone(a.Scopes), map[string][]string{}
 	for _, name := range slices.Sorted(maps.Keys(spec.Claims)) {
-		if a.Claims[name] = slices.Clone(spec.Claims[name]); len(a.Claims[name]) == 0 || a.jwt == nil {
+		a.Claims[name] = slices.Clone(spec.Claims[name])
+		if len(a.Claims[name]) == 0 || a.jwt == nil {
 			c.Add("Claims["+name+"]", "needs JWT, and at least one value")
 		}
 	}
@@ -273,7 +274,8 @@ func (a *auth) askAuthorizer(x *exchange, who *Identity) *refusal {
 	x.addDecidedHeaders(decision.ResponseHeader)
 	if decision.Allow {
 		for name, values := range decision.Header {
-			if name = http.CanonicalHeaderKey(name); isDecidableHeader(name) {
+			name = http.CanonicalHeaderKey(name)
+			if isDecidableHeader(name) {
 				dropHeaders(r.Header, func(other string) bool { return isDisguised(other, func(s string) bool { return s == name }) })
 				r.Header[name] = slices.Clone(values)
 			}
@@ -294,7 +296,8 @@ func isDecidableHeader(name string) bool {
 
 func (x *exchange) addDecidedHeaders(h http.Header) {
 	for name, values := range h {
-		if name = http.CanonicalHeaderKey(name); isDecidableHeader(name) {
+		name = http.CanonicalHeaderKey(name)
+		if isDecidableHeader(name) {
 			for _, value := range values {
 				x.response.addHeader(name, value)
 			}

@@ -263,7 +263,8 @@ func (c *compiler) numberUpstream(target servicePort, settings *upstreamSettings
 	index, known := c.upstreamIndex[key]
 	if !known {
 		u := &c.upstreamSlab.allocate(1)[0]
-		if *u = (upstreamSpec{key, settings}); c.placeUpstream != nil {
+		*u = (upstreamSpec{key, settings})
+		if c.placeUpstream != nil {
 			index = c.placeUpstream(u)
 		} else {
 			index, c.routes.upstreams = int32(len(all)), append(all, u)

@@ -55,7 +55,8 @@ func (c *compiler) compileBalance(spec *Balance) Balance {
 	if hasKey {
 		b.Algorithm = cmp.Or(b.Algorithm, ConsistentHash)
 	}
-	switch b.Algorithm = cmp.Or(b.Algorithm, LeastRequests); {
+	b.Algorithm = cmp.Or(b.Algorithm, LeastRequests)
+	switch {
 	case b.Algorithm != LeastRequests && b.Algorithm != RoundRobin && b.Algorithm != ConsistentHash:
 		c.Add("Algorithm", "must be LeastRequests, RoundRobin or ConsistentHash")
 	case hasKey != (b.Algorithm == ConsistentHash):
@@ -106,7 +107,8 @@ func (u *upstream) publishUsable() {
 		case e.weight == 0 || e.isUnhealthy:
 			continue
 		case e.isEjected:
-			if group = ejected; e.keepsSessions() {
+			group = ejected
+			if e.keepsSessions() {
 				forSessions = append(forSessions, member{endpoint: e})
 			}
 		case u.balance.ZoneFirst && e.isSameZone:

@@ -180,12 +180,14 @@ func (r *bodyReader) keepBytes(p []byte, err error) (int, error) {
 		b.watchdog.abortRequest(refused)
 		return 0, refused
 	}
-	if b.read += int64(len(p)); b.read <= int64(b.capacity) {
+	b.read += int64(len(p))
+	if b.read <= int64(b.capacity) {
 		b.kept = append(b.kept, p...)
 	} else {
 		b.kept = nil
 	}
-	if r.offset = b.read; err == nil && b.read == b.length {
+	r.offset = b.read
+	if err == nil && b.read == b.length {
 		err = io.EOF // HTTP/2 tells it only with the next read
 	}
 	b.err = err

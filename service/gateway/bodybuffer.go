@@ -44,7 +44,8 @@ func (f *bodyFile) discard() {
 	if f == nil {
 		return
 	}
-	if f.file.Close(); f.hasName {
+	f.file.Close()
+	if f.hasName {
 		os.Remove(f.file.Name()) //nolint:errcheck // the request has ended, so there is nobody to tell
 	}
 	f.gateway.bufferedBytes.Add(-f.size)
@@ -66,24 +67,28 @@ func (x *exchange) maybeBufferBody() (refused *refusal) {
 		if err != nil && err != io.EOF { //nolint:errorlint // io.Reader returns it as it is
 			return refusalOfContext(x.ctx)
 		}
-		if length += int64(n); length > min(x.route.bufferRequestBody, g.limits.BufferedBytes) {
+		length += int64(n)
+		if length > min(x.route.bufferRequestBody, g.limits.BufferedBytes) {
 			return errLengthRequired
 		}
 		if body.canReplay() {
 			continue
 		}
 		if x.bodyFile == nil {
-			if x.bodyFile, refused = g.newBodyFile(); refused != nil {
+			x.bodyFile, refused = g.newBodyFile()
+			if refused != nil {
 				return refused
 			}
 		}
 		for _, piece := range [...][]byte{earlier, buffer[:n]} {
-			if refused = x.bodyFile.appendBytes(piece); refused != nil {
+			refused = x.bodyFile.appendBytes(piece)
+			if refused != nil {
 				return refused
 			}
 		}
 	}
-	if body.length, body.trailerNames = length, nil; x.bodyFile != nil {
+	body.length, body.trailerNames = length, nil
+	if x.bodyFile != nil {
 		x.body = &requestBody{source: io.NewSectionReader(x.bodyFile.file, 0, length), length: length, watchdog: &x.watchdog}
 	}
 	return nil

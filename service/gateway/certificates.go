@@ -75,7 +75,8 @@ func (s *certificateSet) chooseFor(hello *tls.ClientHelloInfo, ask func(*tls.Cli
 	err := errNoCertificate
 	if ask != nil {
 		var cert *tls.Certificate
-		if cert, err = ask(hello); cert != nil && err == nil {
+		cert, err = ask(hello)
+		if cert != nil && err == nil {
 			return cert, nil
 		}
 	}

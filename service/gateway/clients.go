@@ -51,7 +51,8 @@ func (c *clientConn) Read(p []byte) (int, error) {
 		return c.Conn.Read(p)
 	}
 	n := copy(p, c.unread)
-	if c.unread = c.unread[n:]; len(c.unread) == 0 {
+	c.unread = c.unread[n:]
+	if len(c.unread) == 0 {
 		c.unread = nil
 	}
 	return n, nil
@@ -138,13 +139,15 @@ func (s *clientSet) findLongIdle(tunnelSilence time.Duration) *clientConn {
 	oldestSince, idle, seen := int64(0), 0, 0
 	for c := range s.open {
 		if since := c.idleSince.Load(); since != 0 {
-			if idle++; oldest == nil || since < oldestSince {
+			idle++
+			if oldest == nil || since < oldestSince {
 				oldest, oldestSince = c, since
 			}
 		} else if t := c.tunnel.Load(); t != nil && t.silentFor() >= tunnelSilence {
 			silentTunnel, tunnelSilence = c, t.silentFor()
 		}
-		if seen++; idle == evictionSample || seen == evictionSample*evictionSample {
+		seen++
+		if idle == evictionSample || seen == evictionSample*evictionSample {
 			break
 		}
 	}
@@ -154,7 +157,8 @@ func (s *clientSet) findLongIdle(tunnelSilence time.Duration) *clientConn {
 func (s *clientSet) forgetClient(c *clientConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if delete(s.open, c); len(s.open) == 0 && s.emptied != nil {
+	delete(s.open, c)
+	if len(s.open) == 0 && s.emptied != nil {
 		close(s.emptied)
 		s.emptied = nil
 	}

@@ -118,7 +118,8 @@ func (w *compressWriter) startCompression(status int) {
 		x.gateway.compressors.Add(-1)
 		return
 	}
-	if w.gzip, _ = gzipWriters[w.compression.Level].Get().(*gzip.Writer); w.gzip == nil {
+	w.gzip, _ = gzipWriters[w.compression.Level].Get().(*gzip.Writer)
+	if w.gzip == nil {
 		w.gzip, _ = gzip.NewWriterLevel(nil, w.compression.Level) // the level is checked
 	}
 	w.gzip.Reset(w.ResponseWriter)
@@ -136,14 +137,16 @@ func weakenETag(h http.Header) {
 }
 
 func (w *compressWriter) Write(p []byte) (int, error) {
-	if w.WriteHeader(http.StatusOK); w.gzip == nil {
+	w.WriteHeader(http.StatusOK)
+	if w.gzip == nil {
 		return w.ResponseWriter.Write(p)
 	}
 	return w.gzip.Write(p)
 }
 
 func (w *compressWriter) Flush() {
-	if w.WriteHeader(http.StatusOK); w.gzip != nil {
+	w.WriteHeader(http.StatusOK)
+	if w.gzip != nil {
 		w.gzip.Flush() //nolint:errcheck // the next write fails too
 	}
 	flushResponse(w.ResponseWriter)

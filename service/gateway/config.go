@@ -163,7 +163,8 @@ func checkConfig(cfg *Config) (Limits, error) {
 	defaultLimit(faults, "Handshake", &l.Handshake, 10*time.Second)
 	defaultLimit(faults, "HeaderBytes", &l.HeaderBytes, 64<<10)
 	defaultLimit(faults, "Streams", &l.Streams, 100)
-	if defaultLimit(faults, "StreamWindow", &l.StreamWindow, 256<<10); l.StreamWindow > 0 && l.StreamWindow < 64<<10 || l.StreamWindow > 2<<20 {
+	defaultLimit(faults, "StreamWindow", &l.StreamWindow, 256<<10)
+	if l.StreamWindow > 0 && l.StreamWindow < 64<<10 || l.StreamWindow > 2<<20 {
 		faults.Add("Limits.StreamWindow", "must be 64 KiB to 2 MiB")
 	}
 	defaultLimit(faults, "KeepAlive", &l.KeepAlive, 75*time.Second)

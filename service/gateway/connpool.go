@@ -70,7 +70,8 @@ func (e *endpoint) dial(ctx context.Context, greeting []byte, protocols ...strin
 	if u.isUDP {
 		network = "udp"
 	}
-	if socket, err = u.gateway.network.DialContext(ctx, network, e.addr); err != nil {
+	socket, err = u.gateway.network.DialContext(ctx, network, e.addr)
+	if err != nil {
 		return nil, nil, err
 	}
 	if greeting != nil {
@@ -118,7 +119,8 @@ func (p *connPool) putIdleConn(conn *http1Conn) {
 		conn.closeSocket()
 		return
 	}
-	if p.idle = append(p.idle, conn); p.reaper == nil {
+	p.idle = append(p.idle, conn)
+	if p.reaper == nil {
 		p.reaper = time.AfterFunc(p.keepAlive(), func() { p.closeIdleConns(time.Now().Add(-p.keepAlive())) })
 	}
 }
@@ -135,7 +137,8 @@ func (p *connPool) closeIdleConns(since time.Time) {
 	for ; old < len(p.idle) && !p.idle[old].idleSince.After(since); old++ {
 		p.idle[old].closeSocket()
 	}
-	if p.idle = slices.Delete(p.idle, 0, old); len(p.idle) > 0 {
+	p.idle = slices.Delete(p.idle, 0, old)
+	if len(p.idle) > 0 {
 		p.reaper.Reset(time.Until(p.idle[0].idleSince.Add(p.keepAlive())))
 	} else if p.reaper != nil {
 		p.reaper.Stop()

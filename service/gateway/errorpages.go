@@ -50,7 +50,8 @@ func (c *compiler) compileErrorPages(spec *ErrorPages) *errorPages {
 		if rewrite.Prefix != "" || service.FastCGI != nil {
 			c.Add("", "Rewrite.Prefix and FastCGI are not for ErrorPages")
 		}
-		if service.Rewrite = &rewrite; rewrite.Prefix == "" && rewrite.Target == "" {
+		service.Rewrite = &rewrite
+		if rewrite.Prefix == "" && rewrite.Target == "" {
 			rewrite.Path = cmp.Or(rewrite.Path, "/")
 		}
 		pages.backend = new(c.compileBackend(&service, nil, false))

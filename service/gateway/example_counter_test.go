@@ -69,7 +69,8 @@ func ExampleCounter() {
 	}
 	var gateways [2]*gateway.Gateway
 	for i := range gateways {
-		if gateways[i], err = gateway.Open(gateway.Config{Routes: routes, Counter: storeCounter{store}}); err != nil {
+		gateways[i], err = gateway.Open(gateway.Config{Routes: routes, Counter: storeCounter{store}})
+		if err != nil {
 			log.Fatal(err)
 		}
 		defer gateways[i].Close()

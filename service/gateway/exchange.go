@@ -144,13 +144,16 @@ func (x *exchange) matchRoute() (refused *refusal) {
 	x.host = normalizeHost(r.Host)
 	x.isGRPC = r.ProtoMajor == 2 && r.Method == http.MethodPost && isGRPCType(firstValue(r.Header, "Content-Type"))
 	x.cleanHeaders()
-	if refused = checkRequestLine(r, x.path); refused != nil {
+	refused = checkRequestLine(r, x.path)
+	if refused != nil {
 		return refused
 	}
-	if x.listener, refused = x.findListener(); refused != nil {
+	x.listener, refused = x.findListener()
+	if refused != nil {
 		return refused
 	}
-	if x.matcher, refused = x.findMatcher(); refused != nil {
+	x.matcher, refused = x.findMatcher()
+	if refused != nil {
 		return refused
 	}
 	x.route = &x.matcher.route
@@ -264,7 +267,8 @@ func (x *exchange) admitRequest() *refusal {
 	var plan []limit
 	if x.route.auth != nil {
 		var refused *refusal
-		if plan, refused = x.route.auth.checkAccess(x); refused != nil {
+		plan, refused = x.route.auth.checkAccess(x)
+		if refused != nil {
 			return refused
 		}
 	}
@@ -287,7 +291,8 @@ func (x *exchange) serveHandler() *refusal {
 		r.Header["Connection"], r.Header["Upgrade"] = []string{"Upgrade"}, []string{x.upgrade}
 	}
 	if x.body != nil {
-		if r.Body = x.body.newReader(); x.body.length >= 0 {
+		r.Body = x.body.newReader()
+		if x.body.length >= 0 {
 			r.ContentLength, r.TransferEncoding = x.body.length, nil
 		}
 	}

@@ -70,7 +70,8 @@ func (tap *tappedBackend) readStrictly(l *lab) (requests []string) {
 func cutStrictRequest(rest *string) (request string, err error) {
 	nextLine := func() (line string) {
 		var ok bool
-		if line, *rest, ok = strings.Cut(*rest, "\r\n"); !ok {
+		line, *rest, ok = strings.Cut(*rest, "\r\n")
+		if !ok {
 			line, err = "", io.ErrUnexpectedEOF
 		}
 		return line
@@ -114,7 +115,8 @@ func cutStrictRequest(rest *string) (request string, err error) {
 	}
 	body, size := "", 0
 	if lengths != nil {
-		if fmt.Sscan(lengths[0], &size); fmt.Sprint(size) != lengths[0] {
+		fmt.Sscan(lengths[0], &size)
+		if fmt.Sprint(size) != lengths[0] {
 			return "", fmt.Errorf("bad length")
 		}
 		body = nextBytes(size)
@@ -124,7 +126,8 @@ func cutStrictRequest(rest *string) (request string, err error) {
 		if err == nil && (encodings[0] != "chunked" || !strictChunkSize.MatchString(line)) {
 			return "", fmt.Errorf("bad chunk")
 		}
-		if fmt.Sscanf(line, "%x", &size); size == 0 {
+		fmt.Sscanf(line, "%x", &size)
+		if size == 0 {
 			if trailer, fault := nextFields(); fault != nil {
 				return "", fault
 			} else if trailer["content-length"] != nil || trailer["transfer-encoding"] != nil || trailer["host"] != nil {
@@ -132,7 +135,8 @@ func cutStrictRequest(rest *string) (request string, err error) {
 			}
 			break
 		}
-		if body += nextBytes(size); nextLine() != "" {
+		body += nextBytes(size)
+		if nextLine() != "" {
 			return "", fmt.Errorf("bad end of a chunk")
 		}
 	}
@@ -252,7 +256,8 @@ func (l *lab) sendDowngraded(method, authority, path, name, value, body string) 
 	if body == "" {
 		flags = flagEndStream
 	}
-	if f.sendHeaders(1, flags, ":method", method, ":scheme", "http", ":authority", authority, ":path", path, name, value); body != "" {
+	f.sendHeaders(1, flags, ":method", method, ":scheme", "http", ":authority", authority, ":path", path, name, value)
+	if body != "" {
 		f.sendFrame(frameData, flagEndStream, 1, []byte(body))
 	}
 	return f.hearOutcome()

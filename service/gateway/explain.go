@@ -35,8 +35,11 @@ func (e Explanation) String() string {
 	var text strings.Builder
 	if e.Route == "" {
 		fmt.Fprintf(&text, "%d %s: %s", e.Status, http.StatusText(e.Status), e.Reason)
-	} else if fmt.Fprintf(&text, "route %s takes it", e.Route); len(e.Backends) > 0 {
-		fmt.Fprintf(&text, " to %s", strings.Join(e.Backends, ", "))
+	} else {
+		fmt.Fprintf(&text, "route %s takes it", e.Route)
+		if len(e.Backends) > 0 {
+			fmt.Fprintf(&text, " to %s", strings.Join(e.Backends, ", "))
+		}
 	}
 	if e.Target != "" {
 		fmt.Fprintf(&text, " as %s", e.Target)
@@ -83,7 +86,8 @@ func (rs *Routes) Match(listener string, r *http.Request) (route string, ok bool
 
 // explainRequest takes the steps of a request that is served. It needs only what g knows of proxies.
 func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r *http.Request) Explanation {
-	if r = r.Clone(r.Context()); r.Header == nil {
+	r = r.Clone(r.Context())
+	if r.Header == nil {
 		r.Header = http.Header{}
 	}
 	r.Method, r.Host = cmp.Or(r.Method, http.MethodGet), cmp.Or(r.Host, r.URL.Host)
@@ -107,15 +111,19 @@ func (rs *Routes) explainRequest(g *Gateway, bound map[string]netip.AddrPort, r 
 				e.Backends[len(e.Backends)-1] += " by unverified TLS"
 			}
 		}
-		if x.matcher = winner; l.protocol == HTTPS {
+		x.matcher = winner
+		if l.protocol == HTTPS {
 			x.scheme = "https"
 		}
 		e.Checks = rs.describeAccess(winner.access, x.scheme)
 		if rewrite := winner.changes.rewrite; rewrite != nil && rewrite.target != "" {
 			e.Target = rewrite.target.expandURL(x)
 		}
-	} else if e.Status, e.Reason = refused.status, refused.reason; refused != errNoRoute {
-		return e
+	} else {
+		e.Status, e.Reason = refused.status, refused.reason
+		if refused != errNoRoute {
+			return e
+		}
 	}
 	if x.upgrade != "" {
 		r.Header["Upgrade"] = []string{x.upgrade}
@@ -188,7 +196,8 @@ func (rs *Routes) findListenerOfURL(r *http.Request, bound map[string]netip.Addr
 func (p *port) scoreSocket(bound uint16, local netip.AddrPort, named uint16) int {
 	host, portText, _ := net.SplitHostPort(p.key.addr)
 	configured, _ := strconv.ParseUint(portText, 10, 16)
-	switch bound = cmp.Or(bound, uint16(configured)); {
+	bound = cmp.Or(bound, uint16(configured))
+	switch {
 	case local.IsValid() && local.Port() == bound && local.Addr().Unmap().String() == host:
 		return 3
 	case local.IsValid() && local.Port() == bound && host == "":

@@ -43,7 +43,8 @@ func (c *compiler) compileExternalAuth(spec *ExternalAuth) *externalAuth {
 	}
 	defer c.prefixFaults(len(c.Faults), "External", noIndex)
 	faults, service := len(c.Faults), spec.Backend // it gets a Rewrite, so that the route's does not apply
-	if service.Rewrite = cmp.Or(service.Rewrite, &Rewrite{}); service.Rewrite.Prefix != "" || service.FastCGI != nil {
+	service.Rewrite = cmp.Or(service.Rewrite, &Rewrite{})
+	if service.Rewrite.Prefix != "" || service.FastCGI != nil {
 		c.Add("", "Rewrite.Prefix and FastCGI are not for ExternalAuth")
 	}
 	e := &externalAuth{backend: c.compileBackend(&service, nil, false), method: cmp.Or(spec.Method, http.MethodGet), signIn: spec.SignIn}

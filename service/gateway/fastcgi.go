@@ -191,7 +191,8 @@ func (r *recordReader) beginRecord() error {
 		_, err = io.ReadFull(r.source, header[:])
 	}
 	length := int(binary.BigEndian.Uint16(header[4:]))
-	switch r.skip = int(header[6]); {
+	r.skip = int(header[6])
+	switch {
 	case err != nil:
 		return markEOFUnexpected(err)
 	case header[0] != 1:
@@ -232,7 +233,8 @@ func readCGIResponse(stdout io.ReadCloser, method string, maxHeader int) (*http.
 	response := &http.Response{StatusCode: http.StatusOK, Header: http.Header(fields), ContentLength: -1}
 	if status := fields.Get("Status"); status != "" {
 		code, _, _ := strings.Cut(status, " ")
-		if response.StatusCode, _ = strconv.Atoi(code); response.StatusCode < 200 || response.StatusCode > 599 {
+		response.StatusCode, _ = strconv.Atoi(code)
+		if response.StatusCode < 200 || response.StatusCode > 599 {
 			return nil, errBadResponse.withCause(fmt.Errorf("status %q", status))
 		}
 	} else if fields.Get("Location") != "" {

@@ -15,14 +15,16 @@ func (x *exchange) forwardRequest() *refusal {
 	if x.route.sticky != nil {
 		b, session = x.route.sticky.findSession(x)
 	}
-	if b = cmp.Or(b, x.backendOfLogin(), x.route.backends.pickByWeight()); b == nil {
+	b = cmp.Or(b, x.backendOfLogin(), x.route.backends.pickByWeight())
+	if b == nil {
 		return errNoBackend
 	}
 	a, mayRepeat, refused := x.callBackend(b, session)
 	for others := x.route.backends; x.route.failover && mayRepeat && refused.status == http.StatusServiceUnavailable; {
 		failed := b.upstream
 		others = slices.DeleteFunc(slices.Clone(others), func(other backend) bool { return other.upstream == failed })
-		if b = others.pickByWeight(); b == nil {
+		b = others.pickByWeight()
+		if b == nil {
 			break
 		}
 		a, mayRepeat, refused = x.callBackend(b, nil)
@@ -74,7 +76,8 @@ func (x *exchange) callBackend(b *backend, session *endpoint) (a *answer, mayRep
 		c.interim = x.sendInterimResponse
 	}
 	a, refused = c.sendWithRetries(x.ctx)
-	if x.tries += c.tries; c.last != nil {
+	x.tries += c.tries
+	if c.last != nil {
 		x.endpoint = c.last.addr
 	}
 	return a, refused != nil && x.ctx.Err() == nil && c.body.canReplay() && (c.isIdempotent() || !c.mayBeApplied), refused
@@ -141,7 +144,8 @@ func (x *exchange) relayAnswer(a *answer) *refusal {
 			flushResponse(x.out)
 		}
 		piece, err := a.nextPiece()
-		if passed += int64(len(piece)); len(piece) > 0 {
+		passed += int64(len(piece))
+		if len(piece) > 0 {
 			if _, err := x.out.Write(piece); err != nil {
 				return cmp.Or(x.response.refused, refusalOfContext(x.ctx))
 			}

@@ -146,7 +146,8 @@ func TestBackendDecidesOn100Continue(t *testing.T) {
 	for _, protocol := range []gateway.BackendProtocol{gateway.HTTP1, gateway.HTTP2} {
 		inLab(t, func(l *lab) {
 			l.serve(routeMakerFor(protocol)(gateway.Route{}, l.startBackend("files", func(w http.ResponseWriter, r *http.Request) {
-				if time.Sleep(100 * time.Millisecond); r.URL.Path == "/full" {
+				time.Sleep(100 * time.Millisecond)
+				if r.URL.Path == "/full" {
 					w.WriteHeader(http.StatusInsufficientStorage)
 				} else {
 					echoRequestBody(w, r)

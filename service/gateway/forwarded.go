@@ -78,7 +78,8 @@ func (x *exchange) findPeer() (peer *peerAddr) {
 	}
 	if peer == nil {
 		addr := parseAddr(x.request.RemoteAddr)
-		if peer = (&peerAddr{addr, addr.String()}); x.conn != nil {
+		peer = (&peerAddr{addr, addr.String()})
+		if x.conn != nil {
 			x.conn.peer.Store(peer)
 		}
 	}
@@ -148,7 +149,8 @@ func (x *exchange) addForwardedHeaders() {
 	if peer.IsValid() {
 		hops = x.peer.text
 	}
-	if client = hops; x.client != peer {
+	client = hops
+	if x.client != peer {
 		client = x.client.String()
 	}
 	if earlier := r.Header["X-Forwarded-For"]; len(earlier) > 0 {

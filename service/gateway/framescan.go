@@ -11,9 +11,11 @@ type frameScanner struct {
 func (s *frameScanner) scanFrames(p []byte, headerSize int, payloadSize func(header []byte) int64, ended func(last byte)) {
 	for len(p) > 0 {
 		n := int(min(s.left, int64(len(p))))
-		if s.left -= int64(n); n == 0 {
+		s.left -= int64(n)
+		if n == 0 {
 			n = copy(s.header[s.filled:headerSize], p)
-			if s.filled += n; s.filled == headerSize {
+			s.filled += n
+			if s.filled == headerSize {
 				s.filled, s.left = 0, payloadSize(s.header[:headerSize])
 			}
 		}

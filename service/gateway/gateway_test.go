@@ -205,10 +205,13 @@ func (l *lab) openBusyGateway() *busyGateway {
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Path == "/ws" {
 				echoWebSocket.ServeHTTP(w, r)
-			} else if io.Copy(io.Discard, r.Body); r.URL.Path == "/slow" {
-				select {
-				case <-time.After(30 * time.Second):
-				case <-r.Context().Done():
+			} else {
+				io.Copy(io.Discard, r.Body)
+				if r.URL.Path == "/slow" {
+					select {
+					case <-time.After(30 * time.Second):
+					case <-r.Context().Done():
+					}
 				}
 			}
 		}),

@@ -78,7 +78,8 @@ func maybeTranslateGRPCWeb(x *exchange) {
 	suffix, ok := cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType)
 	if !ok {
 		w.mediaType += "-text"
-		if suffix, w.isText = cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType); !w.isText {
+		suffix, w.isText = cutMediaType(firstValue(r.Header, "Content-Type"), w.mediaType)
+		if !w.isText {
 			return
 		}
 		if r.ContentLength != 0 {
@@ -115,7 +116,8 @@ func (r *base64Reader) Read(p []byte) (n int, err error) {
 			if _, err := io.ReadFull(r.text, letters[:]); err != nil {
 				return n, err
 			}
-			if r.decoded, err = base64.StdEncoding.AppendDecode(r.group[:0], letters[:]); err != nil {
+			r.decoded, err = base64.StdEncoding.AppendDecode(r.group[:0], letters[:])
+			if err != nil {
 				return n, err
 			}
 		}
@@ -144,7 +146,8 @@ func (w *grpcWebWriter) WriteHeader(status int) {
 	if h := w.Header(); !w.hasHeader && status >= 200 {
 		var suffix string
 		w.hasHeader = true
-		if suffix, w.isGRPC = cutMediaType(firstValue(h, "Content-Type"), grpcType); w.isGRPC {
+		suffix, w.isGRPC = cutMediaType(firstValue(h, "Content-Type"), grpcType)
+		if w.isGRPC {
 			h["Content-Type"], w.announced = []string{w.mediaType + suffix}, slices.Collect(headerElements(h["Trailer"]))
 			delete(h, "Trailer")
 			delete(h, "Content-Length")
@@ -154,7 +157,8 @@ func (w *grpcWebWriter) WriteHeader(status int) {
 }
 
 func (w *grpcWebWriter) Write(p []byte) (int, error) {
-	if w.WriteHeader(http.StatusOK); w.isGRPC {
+	w.WriteHeader(http.StatusOK)
+	if w.isGRPC {
 		w.messages.scanFrames(p, grpcPrefixSize, grpcMessageSize, nil)
 	}
 	if !w.isText || !w.isGRPC {

@@ -25,7 +25,8 @@ func (l *lab) startGRPCEcho() string {
 			return
 		}
 		expect(l, "request", fmt.Sprint(r.Proto, r.Header["Content-Type"], r.Header["Te"]), "HTTP/2.0[application/grpc+proto] [trailers]")
-		if w.Header().Set("Content-Type", "application/grpc+proto"); r.URL.Path == "/missing" {
+		w.Header().Set("Content-Type", "application/grpc+proto")
+		if r.URL.Path == "/missing" {
 			w.Header().Set("Grpc-Status", "5")
 			return
 		}

@@ -49,7 +49,8 @@ func (c *compiler) compileHealthCheck(spec *HealthCheck) HealthCheck {
 	defer c.prefixFaults(len(c.Faults), "Check", noIndex)
 	h := *spec
 	if path, query, _ := strings.Cut(h.Path, "?"); h.Path != "" {
-		if h.Path = c.checkPath("Path", path); query != "" {
+		h.Path = c.checkPath("Path", path)
+		if query != "" {
 			h.Path += "?" + c.checkQuery("Path", query)
 		}
 	}
@@ -123,7 +124,8 @@ func (e *endpoint) countFailure(reason string, isOutage bool) {
 	u.mu.Lock()
 	e.lastError = reason
 	if isOutage {
-		if e.outages++; e.isEjected && e.outages == u.ejection.Failures {
+		e.outages++
+		if e.isEjected && e.outages == u.ejection.Failures {
 			u.publishUsable()
 		}
 	}
@@ -146,7 +148,8 @@ func (u *upstream) mayEjectAnother() bool {
 	all, ejected := 0, 0
 	for _, e := range u.endpoints {
 		if e.weight > 0 && !e.isUnhealthy {
-			if all++; e.isEjected {
+			all++
+			if e.isEjected {
 				ejected++
 			}
 		}
@@ -172,7 +175,8 @@ func (e *endpoint) runHealthChecks() {
 		if e.gone.Err() != nil {
 			return
 		}
-		if against++; (err != nil) == isUnhealthy {
+		against++
+		if (err != nil) == isUnhealthy {
 			against = 0
 		}
 		switch {

@@ -23,7 +23,8 @@ func (l *lab) startPatient(host string, status int64) *patient {
 	p := &patient{}
 	p.status.Store(status)
 	p.addr = l.startBackend(host, func(w http.ResponseWriter, r *http.Request) {
-		if p.requests.Add(1); p.status.Load() < 0 {
+		p.requests.Add(1)
+		if p.status.Load() < 0 {
 			<-r.Context().Done()
 			return
 		}
@@ -175,7 +176,8 @@ func TestStatusesEndNoSessionsByDefault(t *testing.T) {
 					})
 				}
 				route := gateway.Route{Name: "r", Backends: to(pod("a"), pod("b")), Sticky: &gateway.StickyCookie{}}
-				if route.Backends[0].Ejection = (&gateway.Ejection{EndSessions: endSessions}); byHash {
+				route.Backends[0].Ejection = (&gateway.Ejection{EndSessions: endSessions})
+				if byHash {
 					route.Sticky, route.Backends[0].Balance = nil, &gateway.Balance{HashBy: gateway.RequestKey{Address: true}}
 				}
 				l.serve(route)

@@ -127,7 +127,8 @@ func (c *compiler) numberHost(index int, pattern string) int32 {
 		if len(c.Faults) > faults {
 			return 0
 		}
-		if number, known = all.numbers.get(normal); !known {
+		number, known = all.numbers.get(normal)
+		if !known {
 			number, rs.hostPatterns = int32(len(rs.hostPatterns)), append(rs.hostPatterns, normal)
 			all.numbers.put(normal, number)
 		}

@@ -91,7 +91,8 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	}
 	response, delivered, err := c.readResponse(req, mayContinue)
 	isSwitched := err == nil && response.StatusCode == http.StatusSwitchingProtocols
-	if signalContinue(mayContinue, isSwitched); isSwitched {
+	signalContinue(mayContinue, isSwitched)
+	if isSwitched {
 		err = body.awaitRequestWritten(ctx) // the new protocol begins after the body
 	}
 	if err != nil {
@@ -101,7 +102,8 @@ func (c *http1Conn) roundTrip(ctx context.Context, req *outbound) (*http.Respons
 	if c.hasLogin {
 		body.login = req.slotAfter(response)
 	}
-	switch body.source, body.isBroken = response.Body, body.isBroken || response.Close; {
+	body.source, body.isBroken = response.Body, body.isBroken || response.Close
+	switch {
 	case isSwitched:
 		body.stopAbort(c)
 		response.Body = &upgradedConn{c.conn, c.socket, bufferedBytes(c.reader)}
@@ -124,7 +126,8 @@ func (c *http1Conn) beginRequest(req *outbound, response *http1Body, mayContinue
 	response.written = written
 	c.pool.endpoint.upstream.gateway.work.Go(func() {
 		err := c.writeRequest(req, mayContinue)
-		if written <- err; errors.Is(err, errBodyNotKept) {
+		written <- err
+		if errors.Is(err, errBodyNotKept) {
 			c.closeSocket()
 		}
 	})
@@ -172,7 +175,8 @@ func (c *http1Conn) readResponse(req *outbound, mayContinue chan bool) (*http.Re
 		case response.StatusCode == http.StatusContinue:
 			signalContinue(mayContinue, true)
 		default:
-			if req.watchdog.noteProgress(); req.interim != nil {
+			req.watchdog.noteProgress()
+			if req.interim != nil {
 				req.interim(response)
 			}
 		}
@@ -223,7 +227,8 @@ func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
 			w.WriteString(part)
 		}
 	}
-	if write(req.method, " ", req.path); req.hasQuery {
+	write(req.method, " ", req.path)
+	if req.hasQuery {
 		write("?", escapeSpaces(req.query))
 	}
 	write(" HTTP/1.1\r\nHost: ", cmp.Or(req.host, c.pool.endpoint.addr), "\r\n")
@@ -242,7 +247,8 @@ func (c *http1Conn) writeRequest(req *outbound, mayContinue chan bool) error {
 	case req.method == http.MethodPost || req.method == http.MethodPut || req.method == http.MethodPatch:
 		write("Content-Length: 0\r\n")
 	}
-	if write("\r\n"); req.body == nil {
+	write("\r\n")
+	if req.body == nil {
 		return w.Flush()
 	}
 	if !req.body.isBuffered() {
@@ -308,7 +314,8 @@ type http1Body struct {
 
 // abortWith closes the connection when ctx ends.
 func (b *http1Body) abortWith(ctx context.Context, w *watchdog) {
-	if b.stop = w.adoptConn(ctx, b.conn); b.stop != nil {
+	b.stop = w.adoptConn(ctx, b.conn)
+	if b.stop != nil {
 		b.watchdog = w
 	} else {
 		b.stop = context.AfterFunc(ctx, b.conn.closeSocket)

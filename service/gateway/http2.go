@@ -153,7 +153,8 @@ var errNotRepeated = errors.New("the endpoint has refused or reset the stream")
 func (p *http2Pool) roundTrip(ctx context.Context, req *outbound) (*http.Response, delivery, error) {
 	t := &http2Try{pool: p, protocolErrors: p.protocolErrors.Load(), interim: req.interim, watchdog: req.watchdog}
 	response, err := p.transport.RoundTrip(p.newRequest(t.traceRequest(ctx), req))
-	if t.interims.closeAndWait(); err != nil {
+	t.interims.closeAndWait()
+	if err != nil {
 		if t.isStopped {
 			err = errNotRepeated
 		}
@@ -213,7 +214,8 @@ type http2Try struct {
 func (t *http2Try) traceRequest(ctx context.Context) context.Context {
 	ctx, cancel := context.WithCancelCause(ctx)
 	stopRepeat := func(string) {
-		if t.isStopped = t.hasConn; t.isStopped {
+		t.isStopped = t.hasConn
+		if t.isStopped {
 			cancel(errNotRepeated)
 		}
 	}
@@ -239,7 +241,8 @@ func (t *http2Try) queueInterim(status int, header textproto.MIMEHeader) error {
 	if status <= http.StatusSwitchingProtocols {
 		return nil
 	}
-	if t.watchdog.noteProgress(); t.interim == nil {
+	t.watchdog.noteProgress()
+	if t.interim == nil {
 		return nil
 	}
 	t.waiting.Add(1)

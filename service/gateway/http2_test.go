@@ -89,7 +89,8 @@ func TestInvalidHTTP2ResponsesAreNotPassedOn(t *testing.T) {
 		inLab(t, func(l *lab) {
 			l.serveFrameBackend(func(f *frameWire, stream uint32, _ int64) {
 				for range 100 {
-					if f.sendHeaders(stream, 0, ":status", status); status[0] != '1' {
+					f.sendHeaders(stream, 0, ":status", status)
+					if status[0] != '1' {
 						return
 					}
 				}

@@ -67,7 +67,8 @@ func (b *http2ResponseBody) Close() error {
 		return nil
 	}
 	err := b.source.Close() // it ends a read
-	if b.awaitRead(); b.buffer != nil {
+	b.awaitRead()
+	if b.buffer != nil {
 		copyBuffers.Put(b.buffer)
 	}
 	b.pool.release()

@@ -55,7 +55,8 @@ func (g *Gateway) fetchedKeys(ctx context.Context, v *jwtVerifier, keyID string)
 	defer all.mu.Unlock()
 	set := all.bySource[v.source]
 	if set == nil {
-		if set = new(keySet); all.bySource == nil {
+		set = new(keySet)
+		if all.bySource == nil {
 			all.bySource = map[keySetSource]*keySet{}
 		}
 		all.bySource[v.source] = set
@@ -90,7 +91,8 @@ func (g *Gateway) renewKeySet(set *keySet, v *jwtVerifier) {
 	}
 	g.keySets.mu.Lock()
 	defer g.keySets.mu.Unlock()
-	if set.triedAt, set.err = time.Now(), err; err == nil {
+	set.triedAt, set.err = time.Now(), err
+	if err == nil {
 		set.keys, set.fetchedAt, set.remarks = keys, set.triedAt, remarks
 	}
 	close(set.fetching)

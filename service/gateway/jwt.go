@@ -92,7 +92,8 @@ func (c *compiler) compileJWT(spec *JWT) *jwtVerifier {
 	case (spec.KeysURL == "") == (len(spec.Keys) == 0):
 		c.Add("", "must have either KeysURL or Keys")
 	case spec.KeysURL == "":
-		if v.keys, _, err = parseKeySet(spec.Keys, true); err != nil {
+		v.keys, _, err = parseKeySet(spec.Keys, true)
+		if err != nil {
 			c.Add("Keys", err.Error())
 		}
 	case err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Host == "":
@@ -111,7 +112,8 @@ func (v *jwtVerifier) verifyToken(x *exchange, token string, who *Identity) *ref
 	}
 	keys := v.keys
 	if keys == nil {
-		if keys, err = x.gateway.fetchedKeys(x.ctx, v, signed.Signatures[0].Header.KeyID); err != nil {
+		keys, err = x.gateway.fetchedKeys(x.ctx, v, signed.Signatures[0].Header.KeyID)
+		if err != nil {
 			return errNoKeys.withCause(err)
 		}
 	}

@@ -95,7 +95,8 @@ func (t *limitTable) storeEntry(hash uint64, entry limitEntry, now time.Duration
 			} else if least.until == 0 || e.count < least.count || e.count == least.count && e.until < least.until {
 				victim, least = other, e
 			}
-			if seen++; seen == evictionSample {
+			seen++
+			if seen == evictionSample {
 				break
 			}
 		}
@@ -103,7 +104,8 @@ func (t *limitTable) storeEntry(hash uint64, entry limitEntry, now time.Duration
 			delete(t.entries, victim)
 		}
 		// A map never shrinks, and a sample of one that is nearly empty walks through all of its room.
-		if t.peak = max(t.peak, len(t.entries)); t.peak > 8*max(evictionSample, len(t.entries)) {
+		t.peak = max(t.peak, len(t.entries))
+		if t.peak > 8*max(evictionSample, len(t.entries)) {
 			t.entries, t.peak = maps.Collect(maps.All(t.entries)), len(t.entries)
 		}
 	}

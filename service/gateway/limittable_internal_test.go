@@ -22,11 +22,13 @@ func TestLimitTablesForgetWhatHasExpired(t *testing.T) {
 		if len(table.entries) > evictionSample || table.peak > 8*evictionSample {
 			t.Errorf("long after a flood there are %d entries, in a map for %d", len(table.entries), table.peak)
 		}
-		if tables.dropUnused(&pacer{}); tables.tableOf(l) != table {
+		tables.dropUnused(&pacer{})
+		if tables.tableOf(l) != table {
 			t.Error("a table was dropped while a bucket was not full")
 		}
 		time.Sleep(time.Minute)
-		if tables.dropUnused(&pacer{}); tables.tableOf(l) == table {
+		tables.dropUnused(&pacer{})
+		if tables.tableOf(l) == table {
 			t.Error("a table was kept although all its buckets were full")
 		}
 	})

@@ -115,7 +115,8 @@ func (c *compiler) joinPort(l *listener, spec *Listener) {
 		}
 		key.addr, l.publicPort = addr, cmp.Or(l.publicPort, number)
 		if number == 0 {
-			if key.owner = string(protocol); protocol == TCP || protocol == UDP {
+			key.owner = string(protocol)
+			if protocol == TCP || protocol == UDP {
 				key.owner += " " + l.name
 			}
 		}
@@ -156,7 +157,8 @@ func parseListenAddr(addr string) (canonical string, port uint16, ok bool) {
 		if err != nil {
 			return "", 0, false
 		}
-		if host = ip.Unmap().String(); ip.IsUnspecified() {
+		host = ip.Unmap().String()
+		if ip.IsUnspecified() {
 			host = "" // Go listens on both families for each way to write it
 		}
 	}

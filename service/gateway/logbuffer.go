@@ -28,7 +28,8 @@ func NewLogBuffer(w io.Writer) *LogBuffer { return &LogBuffer{w: w} }
 func (b *LogBuffer) Write(p []byte) (int, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.lines = append(b.lines, p...); len(b.lines) >= logBufferSize {
+	b.lines = append(b.lines, p...)
+	if len(b.lines) >= logBufferSize {
 		b.writeLines()
 	} else if b.timer == nil {
 		b.timer = time.AfterFunc(logBufferDelay, func() {

@@ -15,7 +15,8 @@ import (
 type sizeRecorder chan int
 
 func (r sizeRecorder) Write(p []byte) (int, error) {
-	if r <- len(p); len(p) == 1 {
+	r <- len(p)
+	if len(p) == 1 {
 		return 0, io.ErrShortWrite
 	}
 	return len(p), nil

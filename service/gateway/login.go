@@ -69,7 +69,8 @@ func (s *loginSlot) keepConn(conn *http1Conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.dropConn()
-	if s.conn, s.stopClose = conn, context.AfterFunc(conn.pool.endpoint.gone, conn.closeSocket); s.isClosed {
+	s.conn, s.stopClose = conn, context.AfterFunc(conn.pool.endpoint.gone, conn.closeSocket)
+	if s.isClosed {
 		s.dropConn()
 	}
 }

@@ -21,7 +21,8 @@ func (l *lab) startNTLMBackend(host string, open *atomic.Int64) string {
 			if isChallenged && token != "hello" {
 				user = token
 			}
-			if isChallenged = token == "hello"; isChallenged {
+			isChallenged = token == "hello"
+			if isChallenged {
 				w.say("HTTP/1.1 401 \r\nWww-Authenticate: NTLM challenge\r\nContent-Length: 0\r\n\r\n")
 			} else if user == "" {
 				w.say("HTTP/1.1 401 \r\nWww-Authenticate: NTLM\r\nContent-Length: 0\r\n\r\n")
@@ -58,7 +59,8 @@ func TestLoginOfAConnectionBelongsToItsClient(t *testing.T) {
 			l.settledStats()
 			before := open.Load()
 			l.client.CloseIdleConnections()
-			if l.settledStats(); client == "direct" {
+			l.settledStats()
+			if client == "direct" {
 				expect(l, "connections that end with the client's", before-open.Load(), 1)
 			}
 		})

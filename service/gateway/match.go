@@ -174,7 +174,8 @@ func (c *compiler) compileMatch(i int, spec *Match, m *selector) {
 	case spec.Regexp != "" || spec.Pattern != "":
 		m.kind = regexpPath
 	case spec.Prefix != "":
-		if m.path = strings.TrimRight(c.checkPath("Prefix", spec.Prefix), "/"); m.path != "" {
+		m.path = strings.TrimRight(c.checkPath("Prefix", spec.Prefix), "/")
+		if m.path != "" {
 			m.kind, m.finalSlash = prefixPath, strings.HasSuffix(spec.Prefix, "/")
 		}
 	}
@@ -216,7 +217,8 @@ func (c *compiler) compileValueMatches(into *conditions, field string, source va
 			c.Add("Regexp", "cannot be combined with Value")
 		}
 		if source == inHeader {
-			if v.name = http.CanonicalHeaderKey(v.name); isIdentityHeader(v.name) || isFramingHeader(v.name) && v.name != "Upgrade" {
+			v.name = http.CanonicalHeaderKey(v.name)
+			if isIdentityHeader(v.name) || isFramingHeader(v.name) && v.name != "Upgrade" {
 				c.Addf("Name", "the header %s is removed before routes are matched", v.name)
 			}
 		}

@@ -20,7 +20,8 @@ const shortestSlice, longestSlice = 100 * time.Microsecond, 500 * time.Microseco
 
 // stepAndMaybePause is called once for each unit of work of up to a few microseconds.
 func (p *pacer) stepAndMaybePause() {
-	if p.steps++; p.steps%32 != 0 || time.Since(p.resumed) < max(p.slice, shortestSlice) {
+	p.steps++
+	if p.steps%32 != 0 || time.Since(p.resumed) < max(p.slice, shortestSlice) {
 		return
 	}
 	if p.yielder == nil {

@@ -40,7 +40,8 @@ func isPlainPath(path string) bool {
 	isOdd, lastTwo := byte(0), uint16(0)
 	for i := range len(path) {
 		isOdd |= oddInPath[path[i]]
-		if lastTwo = lastTwo<<8 | uint16(path[i]); lastTwo|1 == '/'<<8|'/' { // "//" or "/."
+		lastTwo = lastTwo<<8 | uint16(path[i])
+		if lastTwo|1 == '/'<<8|'/' { // "//" or "/."
 			return false
 		}
 	}

@@ -66,7 +66,8 @@ func (x *exchange) translateForwarded() {
 		var addr netip.Addr
 		for pair := range splitBackward(element, ';') {
 			name, value, _ := strings.Cut(pair, "=")
-			switch value = strings.Trim(value, `"`); strings.ToLower(name) {
+			value = strings.Trim(value, `"`)
+			switch strings.ToLower(name) {
 			case "for":
 				addr = parseNodeAddr(value)
 			case "proto":
@@ -82,7 +83,8 @@ func (x *exchange) translateForwarded() {
 			break
 		}
 	}
-	if slices.Reverse(hops); len(hops) > 0 {
+	slices.Reverse(hops)
+	if len(hops) > 0 {
 		h["X-Forwarded-For"] = []string{strings.Join(hops, ", ")}
 	}
 	if scheme != "" {

@@ -109,7 +109,8 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 	if l.requests < 1 {
 		c.Add("Requests", "must be at least 1")
 	}
-	switch l.by = c.compileRequestKey("By", l.by); {
+	l.by = c.compileRequestKey("By", l.by)
+	switch {
 	case owner.isConsumer && l.by != RequestKey{} && l.by != RequestKey{Consumer: true}:
 		c.Add("By", "must be empty: a consumer's limit counts all its requests")
 	case owner.isConsumer:
@@ -118,7 +119,8 @@ func (c *compiler) appendLimit(all []limit, l limit, name string, owner limitOwn
 		c.Add("By.Consumer", "needs a route with Auth")
 	}
 	kind, period := l.kind(), l.per.String()
-	if l.name = name; l.isMonthly {
+	l.name = name
+	if l.isMonthly {
 		period = "month"
 	}
 	if name == "" {
@@ -181,10 +183,12 @@ func (x *exchange) applyLimit(l *limit) *refusal {
 	refused := errRateLimited
 	if l.isQuota {
 		var err error
-		if left, err = x.countForQuota(l, key); x.ctx.Err() != nil {
+		left, err = x.countForQuota(l, key)
+		if x.ctx.Err() != nil {
 			return refusalOfContext(x.ctx)
 		} else if err != nil {
-			if g.counters.counterErrors.Add(1); l.failOpen {
+			g.counters.counterErrors.Add(1)
+			if l.failOpen {
 				return nil
 			}
 			return errCounter.withCause(err)
@@ -248,7 +252,8 @@ func (x *exchange) countForQuota(l *limit, key string) (left allowance, err erro
 	if err == nil {
 		x.charges = append(x.charges, quotaCharge{l, key, end})
 	}
-	if left = (allowance{limit: l.requests, remaining: max(0, l.requests-count), reset: end.Sub(now)}); count > l.requests {
+	left = (allowance{limit: l.requests, remaining: max(0, l.requests-count), reset: end.Sub(now)})
+	if count > l.requests {
 		left.retryAfter = left.reset
 	}
 	return left, err

@@ -200,7 +200,8 @@ func countPassed(n int, header string, gateways ...*gateway.Gateway) int64 {
 	for i := range n {
 		clients.Go(func() {
 			w := httptest.NewRecorder()
-			if gateways[i%len(gateways)].ServeHTTP(w, newIncoming("GET", "/", header)); w.Code == http.StatusOK {
+			gateways[i%len(gateways)].ServeHTTP(w, newIncoming("GET", "/", header))
+			if w.Code == http.StatusOK {
 				passed.Add(1)
 			}
 		})

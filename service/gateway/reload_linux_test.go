@@ -59,7 +59,8 @@ func BenchmarkWaitDuringReload(b *testing.B) {
 				r, w := httptest.NewRequest("GET", "/", nil), httptest.NewRecorder()
 				for i := range spec.Routes {
 					r.Host, r.URL.Path = spec.Routes[i].Hosts[0], spec.Routes[i].Matches[0].Prefix
-					if g.ServeHTTP(w, r); i < c.renamed {
+					g.ServeHTTP(w, r)
+					if i < c.renamed {
 						spec.Routes[i].Name += "+"
 					}
 				}

@@ -38,7 +38,8 @@ func (rs *Routes) Replace(removed []string, added []Route) (*Routes, error) {
 	if err := c.Err(); err != nil {
 		return nil, err
 	}
-	if r.rebuildHosts(); c.Err() != nil {
+	r.rebuildHosts()
+	if c.Err() != nil {
 		return nil, c.Err()
 	}
 	r.dropUnusedUpstreams()
@@ -99,7 +100,8 @@ type replacement struct {
 }
 
 func (r *replacement) removeRoute(index int32) {
-	if r.stepAndMaybePause(); r.isGone[index] {
+	r.stepAndMaybePause()
+	if r.isGone[index] {
 		return
 	}
 	e := r.next.edits
@@ -173,7 +175,8 @@ func (r *replacement) recallNamedLimits(added []Route) {
 			isWanted[q.Name] = true
 		}
 	}
-	if delete(isWanted, ""); len(isWanted) == 0 {
+	delete(isWanted, "")
+	if len(isWanted) == 0 {
 		return
 	}
 	recall := func(limits []limit) {
@@ -249,19 +252,22 @@ func (r *replacement) rebuildHosts() {
 			r.stepAndMaybePause()
 			all := old.matchersOfHost(host)
 			had := len(all)
-			if all = slices.DeleteFunc(all, func(m matcher) bool { return r.isGone[m.index] }); had+len(added[l]) == 0 {
+			all = slices.DeleteFunc(all, func(m matcher) bool { return r.isGone[m.index] })
+			if had+len(added[l]) == 0 {
 				continue
 			}
 			isSame := len(all) == had && len(added[l]) == 0
 			all = append(all, added[l]...)
 			table := r.buildHostTable(host, all) // also for its warnings
-			if r.refuseLostPlaces(all); isSame {
+			r.refuseLostPlaces(all)
+			if isSame {
 				continue
 			}
 			t := r.next.tableOf(l)
 			if t == old {
 				t = new(*old)
-				if t.replaced = maps.Clone(old.replaced); t.replaced == nil {
+				t.replaced = maps.Clone(old.replaced)
+				if t.replaced == nil {
 					t.replaced = map[hostKey]*routeTable{}
 				}
 				r.next.edits.tables[l] = t
@@ -380,7 +386,8 @@ func (t *routeTable) matchersOfHost(pattern string) (all []matcher) {
 
 func (t *routeTable) replaceHost(pattern string, own *routeTable) {
 	key := keyOfPattern(pattern)
-	if t.replaced[key] = own; own.matchers.length == 1 && t.firstPathsOf(key).to == 0 {
+	t.replaced[key] = own
+	if own.matchers.length == 1 && t.firstPathsOf(key).to == 0 {
 		delete(t.replaced, key) // it has no routes, and hides none
 	} else if key.isWildcard {
 		t.byHost.longestSuffix = max(t.byHost.longestSuffix, len(key.name))

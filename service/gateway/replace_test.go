@@ -94,7 +94,8 @@ func TestReplaceEqualsNewRoutes(t *testing.T) {
 				Consumers: withKeys("ann", "bob"),
 			}
 			for range random.IntN(20) {
-				if spec.Routes = append(spec.Routes, randomRoute(random)); !isValid(spec) {
+				spec.Routes = append(spec.Routes, randomRoute(random))
+				if !isValid(spec) {
 					spec.Routes = spec.Routes[:len(spec.Routes)-1]
 				}
 			}

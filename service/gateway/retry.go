@@ -127,7 +127,8 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 	}
 	for {
 		var result tryResult
-		if c.countTry(e); c.isHedged() {
+		c.countTry(e)
+		if c.isHedged() {
 			result = c.raceTries(ctx, e)
 		} else {
 			result = c.tryEndpoint(ctx, e)
@@ -136,7 +137,8 @@ func (c *call) sendWithRetries(ctx context.Context) (*answer, *refusal) {
 		if !c.isFailure(result) || ctx.Err() != nil {
 			return result.answer, result.refused
 		}
-		if e = c.acquireRetryEndpoint(result); e == nil {
+		e = c.acquireRetryEndpoint(result)
+		if e == nil {
 			return result.answer, result.refused
 		}
 		if result.answer != nil {
@@ -157,7 +159,8 @@ func (c *call) acquireUntriedEndpoint() (*endpoint, *refusal) {
 }
 
 func (c *call) countTry(e *endpoint) {
-	if c.tries++; c.tries > 1 {
+	c.tries++
+	if c.tries > 1 {
 		c.upstream.gateway.counters.retries.Add(1)
 	}
 	c.last = e
@@ -244,7 +247,8 @@ func (c *call) raceTries(ctx context.Context, first *endpoint) (result tryResult
 				startTry(e)
 			}
 		case r := <-results:
-			if running--; won.Err() == nil {
+			running--
+			if won.Err() == nil {
 				result, r = r, result
 			}
 			if r.answer != nil {

@@ -57,14 +57,16 @@ func TestRequestThatMayHaveBeenAppliedIsRepeatedOnlyIfAllowed(t *testing.T) {
 		} {
 			l.setSpec(gateway.Spec{Routes: []gateway.Route{route(gateway.Route{Retry: c.retry}, a, b)}})
 			for _, isReused := range []bool{false, true} {
-				if time.Sleep(2 * time.Minute); isReused {
+				time.Sleep(2 * time.Minute)
+				if isReused {
 					l.get("/warm")
 					l.get("/warm")
 				}
 				tries.Store(0)
 				what, body := fmt.Sprint(c, isReused), strings.Repeat("x", c.size)
 				got := l.send(c.method, "/", body, "Idempotency-Key: 1")
-				if expect(l, "tries of "+what, tries.Load(), c.tries); c.tries == 1 {
+				expect(l, "tries of "+what, tries.Load(), c.tries)
+				if c.tries == 1 {
 					expect(l, what, got.StatusCode, http.StatusServiceUnavailable)
 				} else {
 					expect(l, what, got.StatusCode == http.StatusOK && got.text == body, true)

@@ -66,7 +66,8 @@ func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrit
 			c.Add("Host", `must be "host" or "host:port"`)
 		}
 		all.rewrite = &rewrite{host: spec.Host, pathChange: c.compilePathChange(spec.Path, spec.Prefix, matches), target: spec.Target}
-		if c.checkURLTemplate("Target", spec.Target); spec.Target != "" && spec.Path+spec.Prefix != "" {
+		c.checkURLTemplate("Target", spec.Target)
+		if spec.Target != "" && spec.Path+spec.Prefix != "" {
 			c.Add("Target", "cannot be combined with Path or Prefix")
 		}
 		if spec.Headers != nil {
@@ -80,7 +81,8 @@ func (c *compiler) compileChanges(request, response *HeaderChanges, spec *Rewrit
 func (r *rewrite) applyTo(out *outbound, x *exchange) *refusal {
 	out.host, out.path = cmp.Or(r.host, out.host), r.changePath(x.path, x.matcher)
 	if r.target != "" {
-		if out.path, out.query, out.hasQuery = strings.Cut(r.target.expandURL(x), "?"); !strings.HasPrefix(out.path, "/") {
+		out.path, out.query, out.hasQuery = strings.Cut(r.target.expandURL(x), "?")
+		if !strings.HasPrefix(out.path, "/") {
 			out.path = "/" + out.path
 		}
 		if isUnsafePath(normalizePath(out.path)) { // "/static(.*)" to "/files/$1", asked for "/static../key"
@@ -132,7 +134,8 @@ func (c *compiler) compileRedirect(spec *Redirect, matches []Match) *redirect {
 	}
 	defer c.prefixFaults(len(c.Faults), "Redirect", noIndex)
 	r := &redirect{*spec, c.compilePathChange(spec.Path, spec.Prefix, matches)}
-	if r.Status = cmp.Or(r.Status, http.StatusFound); !slices.Contains([]int{301, 302, 303, 307, 308}, r.Status) {
+	r.Status = cmp.Or(r.Status, http.StatusFound)
+	if !slices.Contains([]int{301, 302, 303, 307, 308}, r.Status) {
 		c.Add("Status", "must be 301, 302, 303, 307 or 308")
 	}
 	if r.Scheme != "" && r.Scheme != "http" && r.Scheme != "https" {
@@ -141,7 +144,8 @@ func (c *compiler) compileRedirect(spec *Redirect, matches []Match) *redirect {
 	if r.Host != "" && !isHostName(strings.ToLower(r.Host)) {
 		c.Add("Host", "must be a host name without a port")
 	}
-	if c.checkURLTemplate("URL", r.URL); r.URL != "" && *spec != (Redirect{Status: spec.Status, URL: spec.URL}) {
+	c.checkURLTemplate("URL", r.URL)
+	if r.URL != "" && *spec != (Redirect{Status: spec.Status, URL: spec.URL}) {
 		c.Add("URL", "cannot be combined with other fields than Status")
 	}
 	return r
@@ -168,7 +172,8 @@ func (r *redirect) send(x *exchange) {
 	if port == 0 && r.Scheme == "" {
 		port = x.publicPort()
 	}
-	if host = bracketIPv6(host); port != 0 && port != defaultPort(scheme) {
+	host = bracketIPv6(host)
+	if port != 0 && port != defaultPort(scheme) {
 		host += ":" + strconv.Itoa(int(port))
 	}
 	location := scheme + "://" + host + r.change.changePath(x.path, x.matcher)

@@ -46,7 +46,8 @@ func (g *Gateway) stateOfRoute(routes *snapshot, r *route) *routeState {
 	}
 	if state == nil {
 		state = &routeState{name: r.name}
-		if state.gone, state.remove = context.WithCancel(context.Background()); !exists {
+		state.gone, state.remove = context.WithCancel(context.Background())
+		if !exists {
 			state.remove()
 		}
 	}

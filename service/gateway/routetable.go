@@ -109,7 +109,8 @@ func (t *routeTable) routeRequest(r *http.Request, host string) (*matcher, *refu
 	path := r.URL.Path
 	isPlain := r.URL.RawPath == "" && path != "" && isPlainPath(path)
 	if !isPlain {
-		if path = normalizePath(rawPath(r.URL)); isUnsafePath(path) {
+		path = normalizePath(rawPath(r.URL))
+		if isUnsafePath(path) {
 			return nil, errDotSegment
 		}
 	}
@@ -160,7 +161,8 @@ func (c *compiler) buildRouteTables() {
 			for _, index := range c.attached[l] {
 				key = binary.LittleEndian.AppendUint32(key, uint32(index))
 			}
-			if l.table = tables[string(key)]; l.table == nil {
+			l.table = tables[string(key)]
+			if l.table == nil {
 				l.table = c.buildRouteTable(append(slices.Clip(c.unattached[kind]), c.attached[l]...))
 				tables[string(key)] = l.table
 			}

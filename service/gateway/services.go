@@ -73,7 +73,8 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 		if isSame(i) {
 			continue
 		}
-		if next.upstreams[i] = nil; spec != nil {
+		next.upstreams[i] = nil
+		if spec != nil {
 			pace.stepAndMaybePause()
 			next.upstreams[i] = g.findOrAddUpstream(spec, previous.upstreams, i)
 			next.upstreams[i].isAdopted = true
@@ -83,7 +84,8 @@ func (g *Gateway) adoptUpstreams(next *snapshot, pace *pacer) (unused []*upstrea
 		if u == nil || isSame(i) {
 			continue
 		}
-		if pace.stepAndMaybePause(); !u.isAdopted {
+		pace.stepAndMaybePause()
+		if !u.isAdopted {
 			unused = append(unused, u)
 			g.forgetUpstream(u)
 		}
@@ -103,7 +105,8 @@ func (g *Gateway) findOrAddUpstream(spec *upstreamSpec, previous []*upstream, pl
 	u := g.upstreams[spec.upstreamKey]
 	if u == nil {
 		u = g.newUpstream(spec)
-		if g.upstreams[spec.upstreamKey] = u; spec.service != "" && spec.invalid == "" {
+		g.upstreams[spec.upstreamKey] = u
+		if spec.service != "" && spec.invalid == "" {
 			g.byService[spec.service] = append(g.byService[spec.service], u)
 		}
 	}

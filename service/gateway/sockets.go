@@ -131,12 +131,14 @@ func (g *Gateway) bindSocket(key portKey) (s *socket, err error) {
 	s = &socket{gateway: g, key: key}
 	var local net.Addr
 	if key.isUDP {
-		if s.packets, err = listenUDP(g.ctx, g.network, key.addr); err != nil {
+		s.packets, err = listenUDP(g.ctx, g.network, key.addr)
+		if err != nil {
 			return nil, err
 		}
 		local = s.packets.LocalAddr()
 	} else {
-		if s.listener, err = g.network.Listen(g.ctx, "tcp", key.addr); err != nil {
+		s.listener, err = g.network.Listen(g.ctx, "tcp", key.addr)
+		if err != nil {
 			return nil, err
 		}
 		local = s.listener.Addr()
@@ -186,7 +188,8 @@ func (g *Gateway) closeSockets() { g.switchSockets(&snapshot{Routes: &Routes{}},
 
 // closeSocket frees the address at once. Connections finish what they have.
 func (s *socket) closeSocket() {
-	if s.cancel(); s.key.isUDP {
+	s.cancel()
+	if s.key.isUDP {
 		s.packets.Close()
 	} else {
 		s.listener.Close()

@@ -29,7 +29,8 @@ func (c *compiler) compileSticky(spec *StickyCookie) *StickyCookie {
 	}
 	defer c.prefixFaults(len(c.Faults), "Sticky", noIndex)
 	s := *spec
-	if s.Name = cmp.Or(s.Name, "gateway-session"); !isToken(s.Name) {
+	s.Name = cmp.Or(s.Name, "gateway-session")
+	if !isToken(s.Name) {
 		c.Add("Name", "must be the name of a cookie")
 	}
 	s.Path, s.SameSite = cmp.Or(s.Path, "/"), cmp.Or(s.SameSite, http.SameSiteLaxMode)

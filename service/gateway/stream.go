@@ -95,7 +95,8 @@ func formatProxyHeader(version int, client net.Conn) []byte {
 }
 
 func (s *stream) record(o outcome, reason string) {
-	if o.duration = time.Since(s.start); s.state == nil {
+	o.duration = time.Since(s.start)
+	if s.state == nil {
 		s.gateway.recordUnmatched(s.serverName, s.client, reason)
 	} else {
 		s.state.countOutcome(o)

@@ -119,7 +119,8 @@ func (c *compiler) checkTemplate(field string, t Template) {
 }
 
 func (c *compiler) checkURLTemplate(field string, t Template) {
-	if c.checkTemplate(field, t); strings.ContainsAny(string(t), " \t") {
+	c.checkTemplate(field, t)
+	if strings.ContainsAny(string(t), " \t") {
 		c.Add(field, "must not contain spaces")
 	}
 }
@@ -168,7 +169,8 @@ func (t Template) expand(x *exchange, isURL bool) string {
 	var result strings.Builder
 	for {
 		text, name, rest, found := t.cutVariable()
-		if result.WriteString(text); !found {
+		result.WriteString(text)
+		if !found {
 			return result.String()
 		}
 		v, _ := findVariable(name) // checkTemplate has found it

@@ -58,7 +58,8 @@ func (m *textMap[T]) put(key string, v T) bool {
 	hash := hashForSlot(key)
 	s := m.findSlot(key, hash)
 	isNew := s.hash == 0
-	if *s = (textSlot[T]{key, hash, v}); isNew {
+	*s = (textSlot[T]{key, hash, v})
+	if isNew {
 		m.used++
 	}
 	return isNew

@@ -66,7 +66,8 @@ func (c *compiler) checkCertificate(path string, cert *tls.Certificate) bool {
 	}
 	if cert.Leaf == nil {
 		var err error
-		if cert.Leaf, err = x509.ParseCertificate(cert.Certificate[0]); err != nil {
+		cert.Leaf, err = x509.ParseCertificate(cert.Certificate[0])
+		if err != nil {
 			c.Add(path, err.Error())
 			return false
 		}
@@ -141,7 +142,8 @@ func (c *compiler) compileBackendTLS(spec *BackendTLS) *backendTLS {
 	if spec.ServerName != "" && !isHostName(strings.ToLower(spec.ServerName)) {
 		c.Add("ServerName", "must be a host name")
 	}
-	if config.InsecureSkipVerify = spec.InsecureSkipVerify; spec.InsecureSkipVerify && len(spec.RootCAs)+len(spec.SubjectAltNames) > 0 {
+	config.InsecureSkipVerify = spec.InsecureSkipVerify
+	if spec.InsecureSkipVerify && len(spec.RootCAs)+len(spec.SubjectAltNames) > 0 {
 		c.Add("InsecureSkipVerify", "cannot be combined with RootCAs or SubjectAltNames")
 	}
 	id := sha256.New()
@@ -180,7 +182,8 @@ func verifyAltNames(chain []*x509.Certificate, roots *x509.CertPool, names []str
 // newClient begins TLS on a connection to addr, and offers the protocols by ALPN.
 func (b *backendTLS) newClient(conn net.Conn, addr string, protocols []string) *tls.Conn {
 	config := b.config.Clone()
-	if config.NextProtos = protocols; config.ServerName == "" {
+	config.NextProtos = protocols
+	if config.ServerName == "" {
 		config.ServerName, _, _ = net.SplitHostPort(addr)
 	}
 	return tls.Client(conn, config)

@@ -153,7 +153,8 @@ func TestMutualTLSWithClients(t *testing.T) {
 				{"optional", alice, 200, asAlice}, {"optional", mallory, 200, ""}, {"optional", tls.Certificate{}, 200, ""}, {"open", alice, 200, ""},
 			} {
 				got := dial(c.name, c.cert, nil).askHost(c.name + ".a.test")
-				if expect(l, fmt.Sprint("status ", i), got.StatusCode, c.status); c.status == 200 {
+				expect(l, fmt.Sprint("status ", i), got.StatusCode, c.status)
+				if c.status == 200 {
 					expect(l, fmt.Sprint("header ", i), got.text, c.header)
 				}
 			}

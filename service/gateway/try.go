@@ -76,7 +76,8 @@ func (c *call) tryEndpoint(ctx context.Context, e *endpoint) tryResult {
 	response, delivered, err := e.conns.roundTrip(a.ctx, &c.outbound)
 	// A backend that dies early in a short response can still be replaced. A long or slow one is not held back, and neither is
 	// one that may be waiting for more of the request.
-	if a.Response = response; err == nil && a.ContentLength > 0 && a.Body != http.NoBody && c.body.isComplete() {
+	a.Response = response
+	if err == nil && a.ContentLength > 0 && a.Body != http.NoBody && c.body.isComplete() {
 		err = a.readAheadInBody(c.watchdog, c.readAheadTime())
 	}
 	if err == nil {
@@ -177,7 +178,8 @@ func (a *answer) readAheadInBody(watchdog *watchdog, patience time.Duration) err
 	for len(a.pending) < wanted {
 		watchdog.noteProgress()
 		n, err := body.readBefore(a.buffer[len(a.pending):], deadline)
-		if a.pending = a.buffer[:len(a.pending)+n]; errors.Is(err, os.ErrDeadlineExceeded) {
+		a.pending = a.buffer[:len(a.pending)+n]
+		if errors.Is(err, os.ErrDeadlineExceeded) {
 			return nil
 		} else if err != nil && len(a.pending) < wanted {
 			return err

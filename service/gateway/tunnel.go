@@ -78,7 +78,8 @@ func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) erro
 	for from.unread = nil; ; {
 		if len(piece) > 0 {
 			n, err := to.Write(piece)
-			if count.Add(int64(n)); err != nil {
+			count.Add(int64(n))
+			if err != nil {
 				return err
 			}
 			t.lastActive.Store(int64(time.Since(t.start)))
@@ -94,7 +95,8 @@ func (t *tunnel) copyDirection(to, from *upgradedConn, count *atomic.Int64) erro
 		} else if readErr != nil {
 			return readErr
 		}
-		if piece = small; large != nil {
+		piece = small
+		if large != nil {
 			piece = large[:]
 		}
 		var n int

@@ -92,7 +92,8 @@ func (all *udpSessions) evictLongSilent() {
 		if silence := session.silentFor(); silence > longest {
 			victim, longest = client, silence
 		}
-		if seen++; seen == evictionSample {
+		seen++
+		if seen == evictionSample {
 			break
 		}
 	}

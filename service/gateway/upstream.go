@@ -136,7 +136,8 @@ func (u *upstream) setEndpoints(targets map[string]endpointTarget, listed func()
 		if _, isTarget := targets[addr]; isTarget {
 			continue
 		}
-		if e.weight = 0; listed == nil || !listed()[addr] {
+		e.weight = 0
+		if listed == nil || !listed()[addr] {
 			removed = append(removed, e)
 			delete(u.endpoints, addr)
 		}

@@ -35,7 +35,8 @@ func (t *usageTable) meterRequest(key usageKey, isListed bool, o outcome, isRefu
 	}
 	u := t.entries[key]
 	if u == nil {
-		if u = (&Usage{Consumer: key.consumer, Route: key.route}); t.entries == nil {
+		u = (&Usage{Consumer: key.consumer, Route: key.route})
+		if t.entries == nil {
 			t.entries = map[usageKey]*Usage{}
 		}
 		t.entries[key] = u

@@ -49,7 +49,8 @@ func (w *watchdog) startWatching(parent context.Context, client http.ResponseWri
 
 // cancelLocked ends the request's context, with all that counts as derived from it.
 func (w *watchdog) cancelLocked(cause error) {
-	if w.cancel(cause); w.firstTry != nil {
+	w.cancel(cause)
+	if w.firstTry != nil {
 		w.cancelFirstTry(cause)
 	}
 	w.closeBackendLocked()
@@ -114,7 +115,8 @@ func (w *watchdog) watchAnew(old context.Context) (ctx context.Context, ok bool)
 	if w.client == nil {
 		return nil, false
 	}
-	if ctx = old; old.Err() != nil {
+	ctx = old
+	if old.Err() != nil {
 		if why := refusalOfContext(old); why != errIdle && why != errRequestTimeout {
 			return nil, false
 		}
@@ -140,7 +142,8 @@ func (w *watchdog) checkDeadlines() {
 	case w.isReading:
 		w.abortLocked(errSlowUpload)
 	case w.giveUpTry != nil && !w.hasGivenUp && !w.isWriting:
-		if w.giveUpTry(errIdle); w.backendCtx != nil && w.backendCtx.Err() != nil {
+		w.giveUpTry(errIdle)
+		if w.backendCtx != nil && w.backendCtx.Err() != nil {
 			w.closeBackendLocked()
 		}
 		w.hasGivenUp, w.idleAt = true, now+w.idle

@@ -129,14 +129,16 @@ func TestHTTP2ClientWithoutAWindowIsDropped(t *testing.T) {
 func TestFinishedHTTP2StreamsLeaveNoTimers(t *testing.T) {
 	inLab(t, func(l *lab) {
 		l.serve(gateway.Route{Name: "all", Backends: to(l.startBackend("a", func(w http.ResponseWriter, r *http.Request) {
-			if io.WriteString(w, r.URL.RawQuery); r.URL.Path == "/hang" {
+			io.WriteString(w, r.URL.RawQuery)
+			if r.URL.Path == "/hang" {
 				l.hangUntilEnd(w, r)
 			}
 		}))})
 		f := l.dialFrames()
 		for i := range uint32(90) {
 			f.sendGet(2*i+1, []string{"/", "/?body", "/hang"}[i%3])
-			if time.Sleep(time.Millisecond); i%3 == 2 {
+			time.Sleep(time.Millisecond)
+			if i%3 == 2 {
 				f.sendReset(2*i+1, codeCancel)
 			}
 		}

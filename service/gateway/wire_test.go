@@ -108,7 +108,8 @@ type pacedUpload struct {
 }
 
 func (u *pacedUpload) Read(p []byte) (int, error) {
-	if u.count--; u.count < 0 {
+	u.count--
+	if u.count < 0 {
 		return 0, io.EOF
 	}
 	select {

@@ -38,7 +38,8 @@ func FuzzHeaderIsWrittenAsByNetHTTP(f *testing.F) {
 		var got, want strings.Builder
 		h := http.Header{"Z": {"1", "2"}, "A": nil, name: {value, "3"}}
 		headerSpellings{}.writeHeader(&got, h)
-		if h.Write(&want); got.String() != want.String() {
+		h.Write(&want)
+		if got.String() != want.String() {
 			t.Errorf("got %q, want %q", &got, &want)
 		}
 	})

@@ -47,7 +47,8 @@ func (a *affinityTable) rememberEndpoint(client netip.Addr, to netip.AddrPort, n
 	if _, has := a.entries[client]; !has && len(a.entries) >= maxAffinityClients {
 		looked := 0
 		for k, v := range a.entries { // prefer an expired entry among the first few
-			if looked++; looked == 8 || !now.Before(v.until) {
+			looked++
+			if looked == 8 || !now.Before(v.until) {
 				delete(a.entries, k)
 				break
 			}

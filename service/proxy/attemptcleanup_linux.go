@@ -78,7 +78,8 @@ func (p *nftablesPlane) runAttemptCleanup(ctx context.Context, ct *conntrack.Con
 		var due map[translation]bool
 		due, more = p.attempts.takeDue(began.Add(-attemptGrace))
 		n, err := deleteAttempts(ctx, ct, due)
-		if p.flowsDeleted.Add(n); err != nil && ctx.Err() == nil {
+		p.flowsDeleted.Add(n)
+		if err != nil && ctx.Err() == nil {
 			p.owner.Log.Warn("proxy: cannot delete unanswered flows, which expire in two minutes", "error", err)
 		}
 		wait = max(attemptGrace, 10*time.Since(began))

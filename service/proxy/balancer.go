@@ -89,7 +89,8 @@ func (c *targetSet) pickTarget(client netip.Addr, tried []bool) int {
 		if tried[i] {
 			continue
 		}
-		if n -= targetWeight(&c.targets[i]); n < 0 {
+		n -= targetWeight(&c.targets[i])
+		if n < 0 {
 			return i
 		}
 	}

@@ -92,10 +92,12 @@ func (c *claimSet) electOwner(k frontendKey, owner *serviceEntry, rivals []*serv
 }
 
 func (c *claimSet) storeClaim(k frontendKey, owner *serviceEntry, rivals []*serviceEntry) {
-	if c.owners[k] = owner; owner == nil {
+	c.owners[k] = owner
+	if owner == nil {
 		delete(c.owners, k)
 	}
-	if c.rivals[k] = rivals; len(rivals) == 0 {
+	c.rivals[k] = rivals
+	if len(rivals) == 0 {
 		delete(c.rivals, k)
 	}
 }

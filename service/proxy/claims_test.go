@@ -53,7 +53,8 @@ func TestClaims(t *testing.T) {
 				}
 			}
 			if r.IntN(3) == 0 {
-				if c.rollBackChange(); !maps.Equal(c.owners, owner) || !maps.EqualFunc(c.rivals, rivals, slices.Equal) {
+				c.rollBackChange()
+				if !maps.Equal(c.owners, owner) || !maps.EqualFunc(c.rivals, rivals, slices.Equal) {
 					t.Fatalf("seed %d: after Undo %v and %v, want %v and %v", seed, c.owners, c.rivals, owner, rivals)
 				}
 				wants = before

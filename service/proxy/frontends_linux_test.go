@@ -37,7 +37,8 @@ func TestKernelOtherProxyWithinVIPs(t *testing.T) {
 	}
 	p.Close()
 	p = l.open(cfg)
-	if l.apply(p, theirs); p.Stats().FlowsDeleted > 0 {
+	l.apply(p, theirs)
+	if p.Stats().FlowsDeleted > 0 {
 		t.Error("a restart deleted the other proxy's UDP flow")
 	}
 	l.apply(p)

@@ -60,7 +60,8 @@ func (c *healthCheck) stop() {
 func (c *healthCheck) track(s io.Closer) (release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.sockets[&s] = true; c.ctx.Err() != nil {
+	c.sockets[&s] = true
+	if c.ctx.Err() != nil {
 		s.Close()
 	}
 	return func() {

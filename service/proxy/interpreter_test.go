@@ -225,7 +225,8 @@ func outcomesFrom(src netip.Addr, p *nft.Plan, chain string, proto uint8, dst ne
 	for i, all := uint32(0), uint32(1); i < all; {
 		draws := 0
 		m := &machine{plan: p, v6: dst.Addr().Is6(), src: src, dst: dst, proto: proto, random: func(n uint32) uint32 {
-			if draws++; draws == 1 {
+			draws++
+			if draws == 1 {
 				all = after * n
 				return i / after
 			}

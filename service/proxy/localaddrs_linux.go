@@ -48,13 +48,15 @@ func openLocalAddrs(netns string) (*localAddrs, error) {
 }
 
 func (c *localAddrs) openRouteSockets(netns string) (err error) {
-	if c.nl, err = rtnetlink.Dial(netns); err != nil {
+	c.nl, err = rtnetlink.Dial(netns)
+	if err != nil {
 		return err
 	}
 	if err = c.nl.SetOption(netlink.GetStrictCheck, true); err != nil { // otherwise dumps ignore the route type
 		return err
 	}
-	if c.events, err = rtnetlink.Dial(netns); err != nil {
+	c.events, err = rtnetlink.Dial(netns)
+	if err != nil {
 		return err
 	}
 	// Filter out other routes, which may change many times a second on a router.
@@ -149,7 +151,8 @@ func (c *localAddrs) listCandidates() {
 			}
 		}
 	}
-	if c.listed = len(c.candidates); failed != nil {
+	c.listed = len(c.candidates)
+	if failed != nil {
 		c.candidates = nil
 	}
 }

@@ -43,7 +43,8 @@ func openNFTables(cfg Config, lock lockFunc) (dataPlane, error) {
 		return nil, err
 	}
 	p := &nftablesPlane{owner: owner, rules: newRuleset(cfg.Table, addrRanges{cfg.Inside, cfg.VIPs}), cleanup: udpCleanup{}}
-	if p.local, err = openLocalAddrs(cfg.NetNS); err != nil {
+	p.local, err = openLocalAddrs(cfg.NetNS)
+	if err != nil {
 		return nil, owner.Abort(err)
 	}
 	owner.AddCloser(p.local)
@@ -135,7 +136,8 @@ func (p *nftablesPlane) withoutRemovals(c change) (out change) {
 		}
 		out.set = append(out.set, *f)
 		outside := f.frontendKey
-		if outside.outside = true; !f.outside && isAdopted(outside) && (i+1 == len(c.set) || c.set[i+1].frontendKey != outside) {
+		outside.outside = true
+		if !f.outside && isAdopted(outside) && (i+1 == len(c.set) || c.set[i+1].frontendKey != outside) {
 			out.removed = append(out.removed, outside) // external clients are now served like all others
 		}
 	}
@@ -208,7 +210,8 @@ func (p *nftablesPlane) repairDrift(ctx context.Context, lock lockFunc) error {
 			return nil, err
 		}
 		snapshot, known := p.rules.withUpdate(rulesetUpdate{}), !p.otherLayout
-		if unlock(); known {
+		unlock()
+		if known {
 			return snapshot.buildPlan(), nil
 		}
 		return nil, nil

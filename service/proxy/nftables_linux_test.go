@@ -237,7 +237,8 @@ func TestKernelModuli(t *testing.T) {
 				got = append(got, ch.Name)
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, c.chains) {
+		slices.Sort(got)
+		if !slices.Equal(got, c.chains) {
 			t.Errorf("with %d endpoints there are the chains %v, want %v", len(c.endpoints), got, c.chains)
 		}
 	}

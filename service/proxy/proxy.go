@@ -119,7 +119,8 @@ func openWithPlane(cfg Config, mode Mode, openPlane func(Config, lockFunc) (data
 	p.ctx, p.cancel = context.WithCancelCause(context.Background())
 	p.changeLock <- struct{}{}
 	var err error
-	if p.plane, err = openPlane(cfg, p.lockChanges); err != nil {
+	p.plane, err = openPlane(cfg, p.lockChanges)
+	if err != nil {
 		p.cancel(err)
 		return nil, fmt.Errorf("proxy: opening in %v mode: %w", mode, err)
 	}

@@ -39,7 +39,8 @@ func TestSetSeveral(t *testing.T) {
 		for _, k := range slices.SortedFunc(maps.Keys(f.have), compareFrontendKeys) {
 			got += fmt.Sprint(k.addr.Addr(), f.have[k].service, " ")
 		}
-		if got = strings.ReplaceAll(got, "default/", " "); got != want {
+		got = strings.ReplaceAll(got, "default/", " ")
+		if got != want {
 			t.Errorf("the plane has %q, want %q", got, want)
 		}
 	}

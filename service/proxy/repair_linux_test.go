@@ -148,7 +148,8 @@ func TestKernelCheckWhileChanging(t *testing.T) {
 	check := func() error {
 		takes := 0
 		err := p.plane.(*nftablesPlane).repairDrift(t.Context(), func(ctx context.Context) (context.Context, func(), error) {
-			if takes++; takes > nft.MaxDriftReads+1 {
+			takes++
+			if takes > nft.MaxDriftReads+1 {
 				held++
 			}
 			return p.lockChanges(ctx)
@@ -286,7 +287,8 @@ func TestKernelRepairAppliesNoPartialSnapshot(t *testing.T) {
 	for _, e := range l.table(nft.ProxyTable).Set("vips4").Elements {
 		vips = append(vips, e.Key[3])
 	}
-	if slices.Sort(vips); !slices.Equal(vips, []byte{1, 3}) {
+	slices.Sort(vips)
+	if !slices.Equal(vips, []byte{1, 3}) {
 		t.Errorf("after Synced the VIPs end in %v, want 1 and 3", vips)
 	}
 }

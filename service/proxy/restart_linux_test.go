@@ -88,7 +88,8 @@ func TestKernelSetAfterRestart(t *testing.T) {
 		k := p.plane.(*nftablesPlane)
 		k.owner.Conn.Close()
 		var err error
-		if k.owner.Conn, err = nft.Open(nft.Config{NetNS: l.node.Path(), Table: nft.ProxyTable, Exclusive: true, MaxSend: 200_000}); err != nil {
+		k.owner.Conn, err = nft.Open(nft.Config{NetNS: l.node.Path(), Table: nft.ProxyTable, Exclusive: true, MaxSend: 200_000})
+		if err != nil {
 			t.Fatal(err)
 		}
 		all := []clusterparts.Service{web(l.endpoints[1-i])}

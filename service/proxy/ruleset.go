@@ -89,7 +89,8 @@ func (r *ruleset) addReferences(l *frontendLayout, n int) {
 }
 
 func addRefCount[K comparable](m map[K]int, k K, n int) {
-	if m[k] += n; m[k] == 0 {
+	m[k] += n
+	if m[k] == 0 {
 		delete(m, k)
 	}
 }
@@ -151,7 +152,8 @@ func Rules(cfg Config, services []clusterparts.Service) (string, error) {
 	t, rejections := newServiceTable(), []error(nil)
 	for _, s := range sorting.Collect(slices.Values(services), func(a, b clusterparts.Service) int { return cmp.Compare(a.Key(), b.Key()) }) {
 		fs, faults := buildFrontends(&s, &cfg)
-		if rejections = append(rejections, faults...); len(faults) == 0 {
+		rejections = append(rejections, faults...)
+		if len(faults) == 0 {
 			t.putService(s.Key(), fs, false)
 		}
 	}

@@ -146,7 +146,8 @@ func (t *serviceTable) rankClaim(k frontendKey, e *serviceEntry) int {
 func (t *serviceTable) updateOwnedFrontends(e *serviceEntry) {
 	t.countFrontends(e.owned, -1)
 	lost := func(f frontend) bool { return t.ownedByOther(e, f.frontendKey) }
-	if e.owned = e.wanted; t.claims.hasRivals() && slices.ContainsFunc(e.wanted, lost) {
+	e.owned = e.wanted
+	if t.claims.hasRivals() && slices.ContainsFunc(e.wanted, lost) {
 		e.owned = slices.DeleteFunc(slices.Clone(e.wanted), lost)
 	}
 	t.countFrontends(e.owned, 1)

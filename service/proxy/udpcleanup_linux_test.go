@@ -72,7 +72,8 @@ func TestKernelUDPCleanupRetried(t *testing.T) {
 	l.set(p, web(l.endpoints[1])) // flows cannot be listed now
 	l.set(p, web(l.endpoints[1], l.endpoints[2]))
 	var err error
-	if k.owner.Conntrack, err = conntrack.Open(conntrack.Config{NetNS: l.node.Path()}); err != nil {
+	k.owner.Conntrack, err = conntrack.Open(conntrack.Config{NetNS: l.node.Path()})
+	if err != nil {
 		t.Fatal(err)
 	}
 	k.owner.AddCloser(k.owner.Conntrack)
@@ -81,8 +82,11 @@ func TestKernelUDPCleanupRetried(t *testing.T) {
 		c := dialUDP(t, l.client, "10.96.0.1:53")
 		if server, err := askUDP(t, c); err != nil {
 			t.Fatal(err)
-		} else if flows[server] = c; len(flows) == 2 {
-			break
+		} else {
+			flows[server] = c
+			if len(flows) == 2 {
+				break
+			}
 		}
 	}
 	other := web(l.endpoints[0])

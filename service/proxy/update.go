@@ -107,7 +107,8 @@ func (p *Proxy) deleteService(ctx context.Context, key string, deferred bool) er
 // table back.
 func (p *Proxy) commitPending(ctx context.Context, deferred bool) error {
 	defer p.publishSizes()
-	if p.deferring = deferred; deferred {
+	p.deferring = deferred
+	if deferred {
 		if _, synced := p.reached.Get(); !synced {
 			p.health.failing.Store(true) // load balancers must wait for the rules
 		}

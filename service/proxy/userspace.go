@@ -234,7 +234,8 @@ func (u *userspacePlane) startListening(ctx context.Context, e *listener) error 
 	u.mu.Lock()
 	late := u.closed || u.listeners[e.key] != e || e.sock != nil
 	if !late {
-		if e.listenErr = err; err == nil {
+		e.listenErr = err
+		if err == nil {
 			e.sock, e.udp = sock, udp
 			u.missing--
 			u.conns[sock] = struct{}{}

@@ -127,7 +127,8 @@ func (w *clientWatcher) readAhead() {
 	n := 0
 	for n < len(buf) {
 		k, err := w.client.Read(buf[n:])
-		if n += k; err == nil {
+		n += k
+		if err == nil {
 			continue
 		}
 		w.cancelAdmit(errClientGone)

@@ -60,7 +60,8 @@ func (p *Proxy) setWithheld(key string, withheld []frontend) {
 	}
 	p.mu.Lock() // for Problems, which reads without the change lock
 	defer p.mu.Unlock()
-	if p.withheld[key] = withheld; len(withheld) == 0 {
+	p.withheld[key] = withheld
+	if len(withheld) == 0 {
 		delete(p.withheld, key)
 	}
 	p.stats.Withheld = len(p.withheld)

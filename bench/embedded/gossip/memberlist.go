@@ -150,10 +150,12 @@ func newMemoryTransport(h *host) (*memoryTransport, error) {
 	w := &memoryTransport{host: h, packets: make(chan *memberlist.Packet), streams: make(chan net.Conn), ended: make(chan struct{})}
 	addr := h.Addr().String() + ":7946"
 	var err error
-	if w.tcp, err = h.Listen(context.Background(), "tcp", addr); err != nil {
+	w.tcp, err = h.Listen(context.Background(), "tcp", addr)
+	if err != nil {
 		return nil, err
 	}
-	if w.udp, err = h.ListenPacket(context.Background(), "udp", addr); err != nil {
+	w.udp, err = h.ListenPacket(context.Background(), "udp", addr)
+	if err != nil {
 		return nil, err
 	}
 	w.wg.Go(func() {

@@ -18,7 +18,8 @@ func openSerf(h *host, name string, seeds []string, value string, failed func(st
 	cfg.NodeName, cfg.Tags = name, map[string]string{label: value}
 	cfg.Logger = log.New(io.Discard, "", 0)
 	var err error
-	if cfg.MemberlistConfig, err = memberlistConfig(h, name); err != nil {
+	cfg.MemberlistConfig, err = memberlistConfig(h, name)
+	if err != nil {
 		return nil, err
 	}
 	if failed != nil {

@@ -64,7 +64,8 @@ func runTurns(turn func() (float64, error)) error {
 		if err != nil {
 			return err
 		}
-		if fmt.Println(figure); !lines.Scan() {
+		fmt.Println(figure)
+		if !lines.Scan() {
 			return lines.Err()
 		}
 	}
@@ -151,7 +152,8 @@ func serveByCycles(s settings) error {
 	reload, turn := newReloader(s), -1
 	return withGateway(s, func(g *gateway.Gateway) error {
 		return runTurns(func() (reloads float64, err error) {
-			if turn++; turn == 0 {
+			turn++
+			if turn == 0 {
 				return 0, nil
 			}
 			collected, end := context.WithTimeout(context.Background(), longestCycle)
@@ -162,7 +164,8 @@ func serveByCycles(s settings) error {
 					return 0, err
 				}
 			}
-			if <-collected.Done(); errors.Is(collected.Err(), context.DeadlineExceeded) {
+			<-collected.Done()
+			if errors.Is(collected.Err(), context.DeadlineExceeded) {
 				return 0, fmt.Errorf("no garbage collection within %v", longestCycle)
 			}
 			return reloads, nil

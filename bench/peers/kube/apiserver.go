@@ -123,7 +123,8 @@ func (s *apiServer) Update(r schema.GroupVersionResource, o runtime.Object, ns s
 		structField(o, "Spec").Set(spec)
 	} else if spec.IsValid() {
 		structField(o, "Status").Set(structField(old, "Status"))
-		if s.applyDefaults(o); !equality.Semantic.DeepEqual(spec.Interface(), structField(o, "Spec").Interface()) {
+		s.applyDefaults(o)
+		if !equality.Semantic.DeepEqual(spec.Interface(), structField(o, "Spec").Interface()) {
 			m.SetGeneration(m.GetGeneration() + 1)
 		}
 	}

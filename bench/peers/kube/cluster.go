@@ -196,7 +196,8 @@ func (d *draw) ports(s *v1.PodSpec) {
 		return
 	}
 	port := v1.ContainerPort{ContainerPort: one[int32](d, 80, 81), Protocol: one(d, "", v1.ProtocolTCP, v1.ProtocolUDP)}
-	if s.HostNetwork = d.chance(30); s.HostNetwork && d.chance(50) {
+	s.HostNetwork = d.chance(30)
+	if s.HostNetwork && d.chance(50) {
 		port.HostPort = port.ContainerPort
 	} else if !s.HostNetwork {
 		port.HostPort, port.HostIP = port.ContainerPort, one(d, "", "0.0.0.0", "10.0.0.1", "10.0.0.2")

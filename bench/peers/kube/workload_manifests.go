@@ -30,7 +30,8 @@ func (s *scenario) applyManifest(apiVersion, kind string, metadata, spec object)
 	if apierrors.IsAlreadyExists(err) {
 		stored, err = s.api.client.Invokes(clienttesting.NewUpdateAction(resource, namespace, o), nil)
 	}
-	if must(err); s.exported {
+	must(err)
+	if s.exported {
 		stored.GetObjectKind().SetGroupVersionKind(*gvk)
 		data = mustGet(json.Marshal(stored))
 	}
@@ -125,7 +126,8 @@ func (s *scenario) createJob() {
 		}
 	} else {
 		s.spec["completions"], s.spec["parallelism"] = s.oneOf(nil, nil, 0, 1, 4, 8, 8, 12, 12), s.oneOf(nil, 0, 2, 3, 5)
-		if s.spec["suspend"] = s.oneOf(nil, nil, nil, true); s.spec["completions"] != nil {
+		s.spec["suspend"] = s.oneOf(nil, nil, nil, true)
+		if s.spec["completions"] != nil {
 			s.spec["completionMode"] = s.oneOf(nil, "Indexed")
 		}
 	}
@@ -161,7 +163,8 @@ func (s *scenario) changeWorkload() {
 	case s.kind == "DaemonSet":
 		version := 1 + s.IntN(4)
 		s.setImage(version)
-		if s.podSpec["nodeSelector"] = nil; version == 4 { // the image alone must tell the templates apart
+		s.podSpec["nodeSelector"] = nil
+		if version == 4 { // the image alone must tell the templates apart
 			s.podSpec["nodeSelector"] = object{"disk": "ssd"}
 		}
 	default:

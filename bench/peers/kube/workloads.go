@@ -102,7 +102,8 @@ func playScenario(seed uint64) (steps []*workloadStep) {
 		intended = intended || s.updatesAroundUnwantedNode()
 		s.passTime(settlingTime)
 		s.observeState()
-		if intended = intended || s.updatesAroundUnwantedNode() || s.overlooksRollout() || s.settlesEarly(); !intended {
+		intended = intended || s.updatesAroundUnwantedNode() || s.overlooksRollout() || s.settlesEarly()
+		if !intended {
 			steps = append(steps, s.step)
 		}
 	}
@@ -201,7 +202,8 @@ func (s *scenario) changePods() {
 			now, err := s.api.client.CoreV1().Pods(p.Namespace).Get(s.ctx, p.Name, metav1.GetOptions{})
 			if err == nil && canHappen(s.step.Event, now) && s.chance(max(share, 25)) {
 				s.step.To = append(s.step.To, s.describePod(now))
-				if s.makeHappen(s.step.Event, now); s.kind == "Deployment" || s.kind == "StatefulSet" {
+				s.makeHappen(s.step.Event, now)
+				if s.kind == "Deployment" || s.kind == "StatefulSet" {
 					time.Sleep(time.Millisecond) // otherwise the result depends on which change a controller sees first
 				}
 			}
@@ -245,7 +247,8 @@ func (s *scenario) makeHappen(event string, p *v1.Pod) {
 		container.RestartCount++
 	case "fail", "stop", "succeed":
 		container.State.Terminated = &v1.ContainerStateTerminated{ExitCode: 1, FinishedAt: now}
-		if p.Status.Phase = v1.PodFailed; event == "succeed" {
+		p.Status.Phase = v1.PodFailed
+		if event == "succeed" {
 			p.Status.Phase, container.State.Terminated.ExitCode = v1.PodSucceeded, 0
 		}
 	}

@@ -60,7 +60,8 @@ func worlds(out io.Writer, seed uint64) error {
 					s.Slices[key] = groups
 				}
 			}
-			if before = after; i%4 == 0 {
+			before = after
+			if i%4 == 0 {
 				s.Uses = w.uses()
 			}
 			line.Steps = append(line.Steps, s)
@@ -182,7 +183,8 @@ func (w *world) setService(i int) *v1.Service {
 		s.Annotations = map[string]string{v1.AnnotationTopologyMode: "Auto"} // no node reports its capacity, so no hints are assigned
 	}
 	sp := &s.Spec
-	if sp.Selector = map[string]string{"app": one(w.draw, "a", "b")}; w.chance(20) {
+	sp.Selector = map[string]string{"app": one(w.draw, "a", "b")}
+	if w.chance(20) {
 		sp.Selector["tier"] = "x"
 	}
 	if old != nil && old.Spec.Selector == nil || old == nil && w.chance(7) {
@@ -198,7 +200,8 @@ func (w *world) setService(i int) *v1.Service {
 		{Name: "http", Port: 80, TargetPort: one(w.draw, intstr.IntOrString{}, intstr.FromInt32(8080), intstr.FromString("http"), intstr.FromString("http")), AppProtocol: some(w.draw, 10, "h2c")},
 		{Name: "dns", Port: 53, Protocol: v1.ProtocolUDP, TargetPort: intstr.FromString("dns")},
 	}
-	switch sp.Ports = ports[:1+w.IntN(2)]; {
+	sp.Ports = ports[:1+w.IntN(2)]
+	switch {
 	case w.chance(10):
 		sp.Ports = ports[1:]
 	case w.chance(10):
@@ -296,7 +299,8 @@ func (w *world) status(p *v1.Pod) {
 	if w.primary == v1.IPv6Protocol {
 		slices.Reverse(ips)
 	}
-	if p.Status.PodIP = ips[0].IP; w.chance(50) {
+	p.Status.PodIP = ips[0].IP
+	if w.chance(50) {
 		p.Status.PodIPs = ips
 	}
 }

@@ -104,7 +104,8 @@ func (e *Env) ServeWebhooks(h http.Handler) { e.serveWebhooks(h) }
 const startTimeout = 2 * time.Minute
 
 func openEnv(cfg Config, log *slog.Logger) (*Env, error) {
-	if cfg.Nodes = cmp.Or(cfg.Nodes, 1); cfg.Nodes < 1 || cfg.Nodes > 100 {
+	cfg.Nodes = cmp.Or(cfg.Nodes, 1)
+	if cfg.Nodes < 1 || cfg.Nodes > 100 {
 		return nil, &clusterparts.FieldError{Object: "apitest.Config", Path: "Nodes", Reason: fmt.Sprintf("is %d; must be 1 to 100", cfg.Nodes)}
 	}
 	objects, err := readManifests(cfg.Manifests)
@@ -116,7 +117,8 @@ func openEnv(cfg Config, log *slog.Logger) (*Env, error) {
 	p := &parts{network: &network{memory: memnet.New(memnet.Config{Backlog: 1024}), isReal: cfg.Listen != ""}}
 	p.closers = append(p.closers, p.network.close)
 	env := &Env{serveWebhooks: func(h http.Handler) { p.network.webhooks.Store(&h) }, close: sync.OnceValue(p.close)}
-	if env.Webhooks, err = p.redirectWebhooks(ctx, objects); err == nil {
+	env.Webhooks, err = p.redirectWebhooks(ctx, objects)
+	if err == nil {
 		err = p.openCluster(ctx, cfg, log, env)
 	}
 	if err == nil {
@@ -151,7 +153,8 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 			Tune:      func(p *cluster.Parts) { p.PretendChecks = true },
 		},
 		Configure: func(c *cluster.Config) { // one voter needs no election
-			if c.Learner, c.BootstrapExpect = true, 0; c.Name == "n1" {
+			c.Learner, c.BootstrapExpect = true, 0
+			if c.Name == "n1" {
 				c.Learner, c.BootstrapExpect, c.Join = false, 1, nil
 			}
 		},
@@ -175,7 +178,8 @@ func (p *parts) openCluster(ctx context.Context, cfg Config, log *slog.Logger, e
 	if err != nil {
 		return err
 	}
-	if env.REST.QPS, env.Kubeconfig = -1, kubeconfig; cfg.Listen == "" {
+	env.REST.QPS, env.Kubeconfig = -1, kubeconfig
+	if cfg.Listen == "" {
 		env.REST.Host, env.REST.Dial, env.Kubeconfig = "https://localhost"+apiAddr, p.network.dialAPI, nil
 	}
 	return nil

@@ -98,7 +98,8 @@ func TestContainersAreFunctions(t *testing.T) {
 			l, err := c.Listen("http")
 			for err == nil {
 				var conn net.Conn
-				if conn, err = l.Accept(); err == nil {
+				conn, err = l.Accept()
+				if err == nil {
 					digit, _ := os.ReadFile(c.Mounts["/etc/code"] + "/second")
 					fmt.Fprintln(conn, c.Env["first"]+string(digit))
 					conn.Close()
@@ -177,7 +178,8 @@ func TestRealAddresses(t *testing.T) {
 	server := &http.Server{Handler: http.HandlerFunc(refuseAll)}
 	defer server.Close()
 	go server.ServeTLS(l, env.Webhooks.CertDir+"/tls.crt", env.Webhooks.CertDir+"/tls.key")
-	if env.REST, err = clientcmd.RESTConfigFromKubeConfig(env.Kubeconfig); err != nil {
+	env.REST, err = clientcmd.RESTConfigFromKubeConfig(env.Kubeconfig)
+	if err != nil {
 		t.Fatal(err)
 	}
 	expectWebhook(t, env)

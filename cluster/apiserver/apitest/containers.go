@@ -38,7 +38,8 @@ type Container struct {
 
 // Pretend is a Config.Run. A container that completes succeeds at once, and any other runs until it is stopped.
 func Pretend(ctx context.Context, c Container) error {
-	if fmt.Fprintln(c.Log, "pretending to run", c.Image); !c.Completes {
+	fmt.Fprintln(c.Log, "pretending to run", c.Image)
+	if !c.Completes {
 		<-ctx.Done()
 	}
 	return nil
@@ -68,7 +69,8 @@ func (all *containers) runPod(ctx context.Context, pod runner.Running) error {
 		if i := slices.IndexFunc(pod.Init, func(init workload.Container) bool { return init.Name == c.Name }); i >= 0 {
 			c.Completes = !pod.Init[i].Sidecar
 		}
-		if r.Agent.Started(nil); all.run == nil {
+		r.Agent.Started(nil)
+		if all.run == nil {
 			return Pretend(ctx, c)
 		}
 		return all.run(ctx, c)

@@ -60,7 +60,8 @@ func readManifests(paths []string) (all []manifest, _ error) {
 		}
 		for _, file := range files {
 			found, err := readManifestFile(file)
-			if all = append(all, found...); err != nil {
+			all = append(all, found...)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -135,7 +136,8 @@ func (a applier) applyObject(ctx context.Context, o *kube.Object) error {
 	} else if served.APIResources[i].Namespaced {
 		namespace := cmp.Or(o.GetNamespace(), metav1.NamespaceDefault) // kustomize would replace kubebuilder's "system"
 		err := a.callAPI(ctx, "POST", "/api/v1/namespaces", fmt.Appendf(nil, `{"metadata":{"name":%q}}`, namespace), &struct{}{})
-		if at += "/namespaces/" + namespace; err != nil && !apierrors.IsAlreadyExists(err) {
+		at += "/namespaces/" + namespace
+		if err != nil && !apierrors.IsAlreadyExists(err) {
 			return err
 		}
 	}

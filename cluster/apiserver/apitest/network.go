@@ -73,7 +73,8 @@ func (p *parts) redirectWebhooks(ctx context.Context, objects []manifest) (serve
 	}
 	free.Close()
 	p.network.webhookHost, server.Host, server.Port = free.Addr().String(), "127.0.0.1", free.Addr().(*net.TCPAddr).Port
-	if server.CertDir, err = os.MkdirTemp("", "apitest"); err != nil {
+	server.CertDir, err = os.MkdirTemp("", "apitest")
+	if err != nil {
 		return server, err
 	}
 	p.closers = append(p.closers, func() error { return os.RemoveAll(server.CertDir) })

@@ -32,7 +32,8 @@ func (engine) CompileConditions(expressions ...string) (rules.Conditions, error)
 		} else if !tree.OutputType().IsAssignableType(celgo.BoolType) {
 			return nil, errNoBool
 		}
-		if all[i], err = env.Program(tree, celgo.InterruptCheckFrequency(limits.CheckFrequency)); err != nil {
+		all[i], err = env.Program(tree, celgo.InterruptCheckFrequency(limits.CheckFrequency))
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -47,7 +48,8 @@ func (all conditions) evaluate(ctx context.Context, variables map[string]any) (_
 	var cost uint64
 	for _, program := range all {
 		value, details, err := program.ContextEval(ctx, variables)
-		if cost += *cmp.Or(details.ActualCost(), new(uint64)); cost > limits.RuntimeCELCostBudgetMatchConditions {
+		cost += *cmp.Or(details.ActualCost(), new(uint64))
+		if cost > limits.RuntimeCELCostBudgetMatchConditions {
 			return false, errors.New("together they exceed the limit of cost")
 		}
 		if err != nil {

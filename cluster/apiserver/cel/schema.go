@@ -66,7 +66,8 @@ type place struct {
 }
 
 func (p place) enter(path *field.Path, most *int64) place {
-	if p.path = path; most == nil {
+	p.path = path
+	if most == nil {
 		p.isUnbounded = true
 	} else {
 		p.count *= float64(max(*most, 0))

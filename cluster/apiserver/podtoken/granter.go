@@ -35,7 +35,8 @@ const (
 )
 
 func (s granter) answerNode(ctx context.Context, node string, q request) (g grant, err error) {
-	if g.Epoch, err = s.readEpoch(ctx); err != nil || q.Pod == "" {
+	g.Epoch, err = s.readEpoch(ctx)
+	if err != nil || q.Pod == "" {
 		return g, err
 	}
 	var p workload.Pod
@@ -58,7 +59,8 @@ func (s granter) answerNode(ctx context.Context, node string, q request) (g gran
 	}
 	files := p.API.Files
 	if isMounted {
-		if g.Mount = findMounted(&p); g.Mount == "" {
+		g.Mount = findMounted(&p)
+		if g.Mount == "" {
 			g.Mount, files = Volume, append(files, workload.APIFile{Volume: Volume, Path: "token"})
 			g.Files = []podfiles.Supplied{{Volume: Volume, Path: "ca.crt", Data: a.PEM}, {Volume: Volume, Path: "namespace", Data: []byte(p.Namespace)}}
 		}
@@ -135,7 +137,8 @@ func (s granter) addFiles(ctx context.Context, g *grant, holder authn.Holder, fi
 		} else {
 			text, err = s.joinBundles(ctx, f)
 		}
-		if size += len(text); err != nil || size > maxGrantBytes {
+		size += len(text)
+		if err != nil || size > maxGrantBytes {
 			return cmp.Or(err, errors.New("its tokens and trust bundles have more than 4 MiB"))
 		}
 		*into = append(*into, podfiles.Supplied{Volume: f.Volume, Path: f.Path, Mode: f.Mode, Data: []byte(text)})
@@ -162,7 +165,8 @@ func (s granter) joinBundles(ctx context.Context, f workload.APIFile) (string, e
 			}
 		}
 	}
-	if slices.Sort(blocks); blocks == nil && !f.Optional {
+	slices.Sort(blocks)
+	if blocks == nil && !f.Optional {
 		return "", fmt.Errorf("there is no ClusterTrustBundle for %s", cmp.Or(f.Bundle, f.Signer))
 	}
 	return strings.Join(slices.Compact(blocks), ""), nil

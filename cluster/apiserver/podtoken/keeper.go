@@ -52,7 +52,8 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 	var g grant
 	saved, _ := os.ReadFile(held.file)
 	hasRun := json.Unmarshal(saved, &g) == nil
-	switch g.Epoch = ""; { // the age of its tokens is not known
+	g.Epoch = ""
+	switch { // the age of its tokens is not known
 	case r.Resumed && !hasRun: // it was started without the addon
 		return nil
 	case hasRun:
@@ -62,12 +63,14 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 			g = fresh
 		}
 	default:
-		if g, err = k.askPatiently(ctx, held.request); err != nil {
+		g, err = k.askPatiently(ctx, held.request)
+		if err != nil {
 			return err
 		}
 	}
 	if files := slices.Concat(g.Files, g.Tokens); len(files) > 0 {
-		if held.update, err = podfiles.Supply(ctx, r, files); err != nil {
+		held.update, err = podfiles.Supply(ctx, r, files)
+		if err != nil {
 			return err
 		}
 	}
@@ -77,7 +80,8 @@ func (k *keeper) preparePod(ctx context.Context, r *runner.Running) (err error) 
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.pods[r.Key()] = held; held.update == nil {
+	k.pods[r.Key()] = held
+	if held.update == nil {
 		delete(k.pods, r.Key())
 	}
 	return nil
@@ -94,7 +98,8 @@ func (k *keeper) askPatiently(ctx context.Context, q request) (grant, error) {
 
 // recordGrant keeps the tokens off the disk. It does not sync: without the file, the pod only waits for a server.
 func (h *heldGrant) recordGrant(g grant) error {
-	if h.epoch, h.mount = g.Epoch, g.Mount; g.RenewIn > 0 {
+	h.epoch, h.mount = g.Epoch, g.Mount
+	if g.RenewIn > 0 {
 		h.due = time.Now().Round(0).Add(g.RenewIn) // by the wall clock, which goes on while a machine sleeps
 	}
 	g.Epoch, g.Tokens = "", slices.Clone(g.Tokens)
@@ -116,7 +121,8 @@ func describeAPI(r *runner.Running, g grant) {
 			return r.Sourced[name] != "" && len(sources) > 0 || slices.ContainsFunc(sources, func(s workload.EnvSource) bool { return s.Name == name })
 		})
 		maps.Copy(all, *env)
-		if *env = all; g.Mount != "" && !slices.ContainsFunc(*mounts, func(m workload.Mount) bool { return path.Clean(m.Path) == authn.MountPath }) {
+		*env = all
+		if g.Mount != "" && !slices.ContainsFunc(*mounts, func(m workload.Mount) bool { return path.Clean(m.Path) == authn.MountPath }) {
 			*mounts = append(slices.Clip(*mounts), workload.Mount{Volume: g.Mount, Path: authn.MountPath, ReadOnly: true})
 		}
 	}

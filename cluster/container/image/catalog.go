@@ -74,7 +74,8 @@ func (r *record) inherit(old *record) {
 // count is called with mu held.
 func (c *catalog) count(paths []string, change int) {
 	for _, path := range paths {
-		if c.holds[path] += change; c.holds[path] == 0 {
+		c.holds[path] += change
+		if c.holds[path] == 0 {
 			delete(c.holds, path)
 		}
 	}
@@ -139,7 +140,8 @@ func (c *catalog) setLayer(dir string, state layerState) {
 func (c *catalog) find(name imageName, credentials []Credential) (r *record, release func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if r = c.names[name]; name.digest != "" {
+	r = c.names[name]
+	if name.digest != "" {
 		for n, other := range c.names {
 			isSame := n.registry == name.registry && n.repository == name.repository && (other.Digest == name.digest || other.Manifest == name.digest)
 			if isSame && (r == nil || !r.admits(credentials)) {
@@ -173,7 +175,8 @@ func (c *catalog) setName(r *record) error {
 	}
 	c.mu.Lock()
 	c.names[r.name] = r
-	if c.count(r.contents.paths(), 1); old != nil {
+	c.count(r.contents.paths(), 1)
+	if old != nil {
 		c.count(old.contents.paths(), -1)
 	}
 	c.mu.Unlock()

@@ -62,7 +62,8 @@ func (l *catalogLoader) loadName(path string) error {
 	if err != nil || namePath(r.name) != path {
 		return invalidf("the record cannot be read")
 	}
-	if r.contents, err = l.loadContents(r.Manifest); err != nil {
+	r.contents, err = l.loadContents(r.Manifest)
+	if err != nil {
 		return fmt.Errorf("%s: %w", r.Name, err)
 	}
 	l.names[r.name] = r

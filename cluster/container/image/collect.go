@@ -118,7 +118,8 @@ func (s *Store) deleteLeftovers(ctx context.Context, age time.Duration) error {
 	}
 	unusedSince := map[string]time.Time{}
 	for _, path := range unused {
-		if unusedSince[path] = cmp.Or(s.unusedSince[path], firstSeen); time.Since(unusedSince[path]) >= age {
+		unusedSince[path] = cmp.Or(s.unusedSince[path], firstSeen)
+		if time.Since(unusedSince[path]) >= age {
 			old = append(old, path)
 		}
 	}

@@ -78,7 +78,8 @@ func (c Config) check() (settings, error) {
 	s := settings{Config: c, platform: platforms.DefaultSpec(), mirrors: map[string][]*url.URL{}}
 
 	var err error
-	if s.Dir, err = filepath.Abs(c.Dir); c.Dir == "" || err != nil {
+	s.Dir, err = filepath.Abs(c.Dir)
+	if c.Dir == "" || err != nil {
 		refuse("Dir", "is required")
 	}
 	if c.MaxImageBytes < 0 || c.MaxImageBytes > 1<<50 {
@@ -93,7 +94,8 @@ func (c Config) check() (settings, error) {
 		refuse("CollectTo", "must be 1 to CollectFrom percent")
 	}
 	if c.Platform != "" {
-		if s.platform, err = platforms.Parse(c.Platform); err != nil || s.platform.OS != "linux" {
+		s.platform, err = platforms.Parse(c.Platform)
+		if err != nil || s.platform.OS != "linux" {
 			refuse("Platform", "must be like linux/"+runtime.GOARCH)
 		}
 	}

@@ -63,7 +63,8 @@ func ParsePullSecret(data []byte) ([]Credential, error) {
 		if entry.Auth != "" {
 			pair, err := base64.RawStdEncoding.DecodeString(strings.TrimRight(entry.Auth, "=\r\n "))
 			var isPair bool
-			if entry.Username, entry.Password, isPair = strings.Cut(string(pair), ":"); err != nil || !isPair {
+			entry.Username, entry.Password, isPair = strings.Cut(string(pair), ":")
+			if err != nil || !isPair {
 				return nil, fieldError(object, fmt.Sprintf("auths[%q].auth", printable(registry)), "must be username:password in base64")
 			}
 		}
@@ -82,7 +83,8 @@ func (c Credential) scope() (hostPattern, below string) {
 }
 
 func canonicalHost(host string) string {
-	if host = strings.ToLower(host); host == "index.docker.io" || host == dockerHubHost {
+	host = strings.ToLower(host)
+	if host == "index.docker.io" || host == dockerHubHost {
 		return dockerHub
 	}
 	return host

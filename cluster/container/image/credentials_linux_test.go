@@ -123,7 +123,8 @@ func TestCredentialGoesOnlyWhereItBelongs(t *testing.T) {
 			})
 		}
 		w.origin.setIntercept(func(rw http.ResponseWriter, r *http.Request) http.ResponseWriter {
-			if rw = basicLogin(rw, r); rw != nil && strings.Contains(r.URL.Path, "/blobs/") {
+			rw = basicLogin(rw, r)
+			if rw != nil && strings.Contains(r.URL.Path, "/blobs/") {
 				http.Redirect(rw, r, "https://storage.test"+r.URL.Path+"?signature="+secret, http.StatusTemporaryRedirect)
 				return nil
 			}
@@ -222,7 +223,8 @@ func TestParsePullSecret(t *testing.T) {
 	}
 	var printed strings.Builder
 	fmt.Fprintf(&printed, "%v %#v %+v", want, want, image.PullOptions{Credentials: want})
-	if slog.New(slog.NewJSONHandler(&printed, nil)).Info("pulling", "as", want); strings.Contains(printed.String(), secret) {
+	slog.New(slog.NewJSONHandler(&printed, nil)).Info("pulling", "as", want)
+	if strings.Contains(printed.String(), secret) {
 		t.Error(printed.String())
 	}
 }

@@ -33,7 +33,8 @@ type stallWatch struct {
 }
 
 func (w *stallWatch) Write(p []byte) (int, error) {
-	if w.bytes += len(p); w.bytes >= stallBytes {
+	w.bytes += len(p)
+	if w.bytes >= stallBytes {
 		w.bytes = 0
 		w.timer.Reset(stallTime)
 	}
@@ -46,10 +47,12 @@ func repeat(ctx context.Context, attempts int, attempt func(context.Context, *st
 		watched, cancel := context.WithCancelCause(ctx)
 		watch := &stallWatch{timer: time.AfterFunc(stallTime, func() { cancel(errStalled) })}
 		hasAdvanced, err := attempt(watched, watch)
-		if watch.timer.Stop(); err != nil && watched.Err() != nil {
+		watch.timer.Stop()
+		if err != nil && watched.Err() != nil {
 			err = context.Cause(watched)
 		}
-		if cancel(nil); hasAdvanced {
+		cancel(nil)
+		if hasAdvanced {
 			failed = 0
 		}
 		if err == nil || isFinal(err) || errors.As(err, new(*fs.PathError)) || failed == attempts {
@@ -119,7 +122,8 @@ type download struct {
 }
 
 func (d *download) run(ctx context.Context) (err error) {
-	if d.size, err = io.Copy(d.digester.Hash(), contextReader{ctx, d.file}); err != nil {
+	d.size, err = io.Copy(d.digester.Hash(), contextReader{ctx, d.file})
+	if err != nil {
 		return err
 	}
 	if err := d.askPeers(ctx); err != nil {

@@ -200,7 +200,8 @@ func (r *registry) ServeHTTP(direct http.ResponseWriter, request *http.Request) 
 		return direct.Write(p)
 	}}
 	if intercept != nil {
-		if w = intercept(w, request); w == nil {
+		w = intercept(w, request)
+		if w == nil {
 			return
 		}
 	}
@@ -218,7 +219,8 @@ func afterBytes(limit int, then func(*http.Request)) func(http.ResponseWriter, *
 		left := limit
 		return writerFunc{w, func(p []byte) (int, error) {
 			n, err := w.Write(p[:min(len(p), left)])
-			if left -= n; n < len(p) {
+			left -= n
+			if n < len(p) {
 				http.NewResponseController(w).Flush()
 				then(r)
 				panic(http.ErrAbortHandler)

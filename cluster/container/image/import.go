@@ -80,7 +80,8 @@ type archiveInput struct {
 
 func (in *archiveInput) Read(p []byte) (int, error) {
 	n, err := in.Reader.Read(p)
-	if in.bytes += int64(n); err != nil && err != io.EOF {
+	in.bytes += int64(n)
+	if err != nil && err != io.EOF {
 		in.err = err
 	}
 	return n, err
@@ -109,7 +110,8 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 	copyEntry := func(w io.Writer) error {
 		for {
 			n, err := io.CopyN(w, entries, 4<<20)
-			switch written += n; {
+			written += n
+			switch {
 			case written > cfg.expansionLimit(in.bytes):
 				return tooLargef("%d bytes of the archive unpack to %d; see Config.MaxExpansion", in.bytes, written)
 			case errors.Is(err, io.EOF):
@@ -144,7 +146,8 @@ func (a *spooledArchive) readEntries(ctx context.Context, entries *tar.Reader, i
 			if !algorithm.Available() {
 				algorithm = digest.Canonical
 			}
-			if a.byPath[name], err = a.add(algorithm, copyEntry); err != nil {
+			a.byPath[name], err = a.add(algorithm, copyEntry)
+			if err != nil {
 				return err
 			}
 		}
@@ -240,7 +243,8 @@ func (a *spooledArchive) listDockerArchive(ctx context.Context) (entries []archi
 		}
 		layers := make([]oci.Descriptor, len(image.Layers))
 		for i, name := range image.Layers {
-			if layers[i], err = a.lookUp(name); err != nil {
+			layers[i], err = a.lookUp(name)
+			if err != nil {
 				return nil, err
 			}
 			layers[i].MediaType = oci.MediaTypeImageLayer

@@ -163,7 +163,8 @@ func TestFromBinary(t *testing.T) {
 	var err error
 	withRoot(t, img, func(root string) {
 		run := exec.Command(img.Entrypoint[0], img.Cmd...)
-		if run.SysProcAttr = (&syscall.SysProcAttr{Chroot: root}); !isUserNamespace() {
+		run.SysProcAttr = (&syscall.SysProcAttr{Chroot: root})
+		if !isUserNamespace() {
 			run.SysProcAttr.Credential = &syscall.Credential{Uid: 65532, Gid: 65532}
 		}
 		out, err = run.CombinedOutput()

@@ -194,7 +194,8 @@ func (in *installation) unpackOnce(ctx context.Context, layers []layer, left all
 			size = state.bytes
 			return nil
 		}
-		if size, err = unpackLayer(ctx, in.dir, layers, in.cfg.owners, left); err != nil {
+		size, err = unpackLayer(ctx, in.dir, layers, in.cfg.owners, left)
+		if err != nil {
 			return errors.Join(err, in.dir.removeLayer(l.dir))
 		}
 		in.catalog.setLayer(l.dir, layerState{bytes: size})

@@ -35,7 +35,8 @@ func TestMain(m *testing.M) {
 			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 			cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 		}
-		if isolationError = cmd.Start(); isolationError == nil {
+		isolationError = cmd.Start()
+		if isolationError == nil {
 			cmd.Wait()
 			os.Exit(cmd.ProcessState.ExitCode())
 		}

@@ -125,10 +125,12 @@ func (s *settings) resolve(ctx context.Context, from source, id digest.Digest, m
 			return resolved{}, invalidf("indexes are nested more than %d deep", maxIndexDepth)
 		}
 		var next oci.Descriptor
-		if next, err = s.chooseManifest(doc.Manifests); err != nil {
+		next, err = s.chooseManifest(doc.Manifests)
+		if err != nil {
 			break
 		}
-		if manifest, err = from.readDocument(ctx, next, true); err == nil {
+		manifest, err = from.readDocument(ctx, next, true)
+		if err == nil {
 			id, isChosen = next.Digest, next.Platform != nil
 			doc, err = parseDocument(manifest)
 		}

@@ -125,7 +125,8 @@ func (p *pull) askMirrorsAndRegistry(ctx context.Context) (img Image, err error)
 		endpoints = []endpoint{{host: peers.Registry, repository: p.name.repository, isPlain: true, transport: peers.Transport}}
 	}
 	for _, at := range endpoints {
-		if img, err = p.askWithEachCredential(ctx, at); err == nil || ctx.Err() != nil || storedir.IsDiskFull(err) {
+		img, err = p.askWithEachCredential(ctx, at)
+		if err == nil || ctx.Err() != nil || storedir.IsDiskFull(err) {
 			break
 		}
 		if at.mirrorOf != "" {

@@ -94,7 +94,8 @@ func TestPlatformIsChosen(t *testing.T) {
 			wantSaying(w, w.pull(other, "origin.test/app:1", plainly), "386")
 			other.Close()
 			img := w.pull(w.open(image.Config{Platform: platform}), "origin.test/app:1", plainly)
-			if wantSaying(w, img, want); img.Digest != sha(outer) {
+			wantSaying(w, img, want)
+			if img.Digest != sha(outer) {
 				w.Errorf("the digest is %s, not that of the index", img.Digest)
 			}
 		})
@@ -263,7 +264,8 @@ func TestStalledPullBlocksNoOther(t *testing.T) {
 		start := time.Now()
 		wantSaying(w, w.pull(s, "origin.test/app:1", plainly), text)
 		cancel()
-		if wantError(w, <-failed, context.Canceled); time.Since(start) > 0 {
+		wantError(w, <-failed, context.Canceled)
+		if time.Since(start) > 0 {
 			w.Errorf("it took %v", time.Since(start))
 		}
 	})

@@ -124,7 +124,8 @@ func (sp *spool) importAll(ctx context.Context, list []namedManifest) (images []
 		if err != nil {
 			return nil, err
 		}
-		if found[m.manifest.Digest], err = s.cfg.resolve(ctx, sp, m.manifest.Digest, manifest); err != nil {
+		found[m.manifest.Digest], err = s.cfg.resolve(ctx, sp, m.manifest.Digest, manifest)
+		if err != nil {
 			return nil, err
 		}
 		paths = append(paths, found[m.manifest.Digest].paths()...)

@@ -59,11 +59,13 @@ func Open(config Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{cfg: cfg, dir: directory(cfg.Dir), done: make(chan struct{})}
-	if s.cfg.owners, err = readIDMaps(); err == nil {
+	s.cfg.owners, err = readIDMaps()
+	if err == nil {
 		s.lock, err = s.dir.claim()
 	}
 	if err == nil {
-		if s.catalog, err = loadCatalog(s.dir, &s.cfg); err != nil {
+		s.catalog, err = loadCatalog(s.dir, &s.cfg)
+		if err != nil {
 			storedir.Unlock(s.lock)
 		}
 	}

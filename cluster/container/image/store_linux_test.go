@@ -202,7 +202,8 @@ func TestDiskFillsAtEachStepOfAPull(t *testing.T) {
 			if err == nil && failures > 20 {
 				break
 			}
-			if wantError(w, err, image.ErrDiskFull); !slices.Equal(storedFiles(w.dir), before) {
+			wantError(w, err, image.ErrDiskFull)
+			if !slices.Equal(storedFiles(w.dir), before) {
 				w.Fatalf("with %d free pages, the store has %q", failures, storedFiles(w.dir))
 			}
 			check(os.Truncate(w.disk+"/filler", must(os.Stat(w.disk+"/filler")).Size()-4096))

@@ -42,7 +42,8 @@ func unpackLayer(ctx context.Context, dir directory, layers []layer, owners idMa
 		if err := errors.Join(dir.removeLayer(l.dir), os.MkdirAll(u.root, 0o700), os.Chmod(u.root, 0o755)); err != nil {
 			return 0, err
 		}
-		if bytes, err = unpack(ctx); !errors.Is(err, errNeedsLowerLayers) {
+		bytes, err = unpack(ctx)
+		if !errors.Is(err, errNeedsLowerLayers) {
 			break
 		}
 	}

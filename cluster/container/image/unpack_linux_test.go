@@ -87,7 +87,8 @@ func TestOwnersAndAttributes(t *testing.T) {
 			wantTree(w, img, "home drwx------ 999:998", "home/tool urwxr-xr-x 5:0 x")
 		}
 		names := make([]byte, 1024)
-		if names = names[:must(unix.Llistxattr(img.Layers[1]+"/home/tool", names))]; bytes.Contains(names, []byte("overlay")) {
+		names = names[:must(unix.Llistxattr(img.Layers[1]+"/home/tool", names))]
+		if bytes.Contains(names, []byte("overlay")) {
 			w.Errorf("attributes: %q", names)
 		}
 		if mode := must(os.Stat(w.dir)).Mode(); mode != fs.ModeDir|0o700 {
@@ -139,7 +140,8 @@ func randomLayer(random *rand.Rand, tree map[string]byte) []byte {
 		for above := p; above != "."; above = path.Dir(above) {
 			written[above] = true
 		}
-		if tree[p] = e.Typeflag; e.Typeflag != tar.TypeDir {
+		tree[p] = e.Typeflag
+		if e.Typeflag != tar.TypeDir {
 			empty(p)
 		}
 		entries = append(entries, e)
@@ -269,7 +271,8 @@ func TestOddImagesLeaveNothing(t *testing.T) {
 				c.push(w.origin)
 				s := w.open(image.Config{})
 				err := w.pullError(s, "origin.test/app:1", plainly)
-				if wantError(w, err, c.want, c.says); len(err.Error()) > 600 || strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), w.dir) {
+				wantError(w, err, c.want, c.says)
+				if len(err.Error()) > 600 || strings.Contains(err.Error(), "\n") || strings.Contains(err.Error(), w.dir) {
 					w.Errorf("not fit for a status: %q", err)
 				}
 				wantEmpty(w, w.dir)

@@ -189,7 +189,8 @@ func (b *remoteBlob) Read(p []byte) (n int, err error) {
 			b.body, err = b.open(b.holders[0], b.offset)
 		}
 		if b.body != nil {
-			if n, err = b.body.Read(p); n > 0 || err == nil {
+			n, err = b.body.Read(p)
+			if n > 0 || err == nil {
 				b.offset += int64(n)
 				return n, nil
 			}

@@ -68,7 +68,8 @@ func (d directory) receive(id digest.Digest, body io.Reader, maxBytes int64) (pa
 		return "", 0, err
 	}
 	digester := id.Algorithm().Digester()
-	if size, err = copyAtMost(io.MultiWriter(file, digester.Hash()), body, maxBytes); err == nil {
+	size, err = copyAtMost(io.MultiWriter(file, digester.Hash()), body, maxBytes)
+	if err == nil {
 		err = checkDigest(id, digester.Digest())
 	}
 	if err = errors.Join(err, file.Close()); err != nil {

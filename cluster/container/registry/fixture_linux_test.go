@@ -47,7 +47,8 @@ func TestMain(m *testing.M) {
 			cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 			cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
 		}
-		if isolationError = cmd.Start(); isolationError == nil {
+		isolationError = cmd.Start()
+		if isolationError == nil {
 			cmd.Wait()
 			os.Exit(cmd.ProcessState.ExitCode())
 		}
@@ -123,7 +124,8 @@ func newSiteWithWorkers(t *testing.T, nodes, workers int, outside http.RoundTrip
 		m.Registry = must(registry.Open(registry.Config{Dir: m.dir, Logger: log, Images: m.images, MaxBlobBytes: 32 << 20, CollectAfter: 20 * time.Second, Users: []registry.User{
 			{Name: "ci", Password: "secret"}, {Name: "reader", Password: "other", ReadOnly: true},
 		}}))
-		if c.Addons = []cluster.Addon{m.Addon()}; workers > 0 {
+		c.Addons = []cluster.Addon{m.Addon()}
+		if workers > 0 {
 			c.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 		}
 	}}))
@@ -151,7 +153,8 @@ func (m *member) expect(status int, method, path string, body []byte) *httptest.
 	m.t.Helper()
 	req, w := httptest.NewRequest(method, path, bytes.NewReader(body)), httptest.NewRecorder()
 	req.SetBasicAuth("ci", "secret")
-	if m.ServeHTTP(w, req); w.Code != status {
+	m.ServeHTTP(w, req)
+	if w.Code != status {
 		m.t.Fatalf("%s %.100s: %d %.300s; want %d", method, path, w.Code, w.Body, status)
 	}
 	return w

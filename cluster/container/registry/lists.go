@@ -15,7 +15,8 @@ import (
 func (r *Registry) listTags(w http.ResponseWriter, q request) (err error) {
 	query, limit := q.URL.Query(), math.MaxInt
 	if query.Has("n") {
-		if limit, err = strconv.Atoi(query.Get("n")); err != nil || limit < 0 {
+		limit, err = strconv.Atoi(query.Get("n"))
+		if err != nil || limit < 0 {
 			return refuse(http.StatusBadRequest, "UNSUPPORTED", "n must be a number from 0")
 		}
 	}

@@ -97,8 +97,11 @@ func (r *Registry) putManifest(w http.ResponseWriter, q request) error {
 	tags := slices.Clone(asked)
 	if !strings.Contains(q.reference, ":") {
 		tags = append(tags, q.reference)
-	} else if id, err = parseDigest(q.reference); err != nil {
-		return err
+	} else {
+		id, err = parseDigest(q.reference)
+		if err != nil {
+			return err
+		}
 	}
 	if len(tags) > maxReferences || slices.ContainsFunc(tags, func(tag string) bool { return !tagPattern.MatchString(tag) }) {
 		return invalidManifest("there may be %d tags, each of 1 to 128 letters, digits, dots, dashes and underscores", maxReferences)

@@ -73,7 +73,8 @@ func Open(config Config) (*Registry, error) {
 		return nil, err
 	}
 	r := &Registry{cfg: cfg, dir: directory(cfg.Dir), done: make(chan struct{})}
-	if r.lock, err = r.dir.claim(); err != nil {
+	r.lock, err = r.dir.claim()
+	if err != nil {
 		return nil, fmt.Errorf("registry: opening %s: %w", cfg.Dir, err)
 	}
 	r.life, r.stop = context.WithCancelCause(context.Background())
@@ -96,7 +97,8 @@ func (r *Registry) attach(node *cluster.Node) (cluster.Attachment, error) {
 		return cluster.Attachment{}, cluster.ErrNoStore
 	case node.Store == nil:
 		r.node, r.peers = node, newPeers(node, nil)
-		if r.isAttached.Store(true); r.cfg.Images != nil {
+		r.isAttached.Store(true)
+		if r.cfg.Images != nil {
 			blobshare.Of(r.cfg.Images).SetPeers(&blobshare.Peers{Registry: Host, Transport: serverTransport{r.peers}})
 		}
 		return cluster.Attachment{Stats: func() any { return r.Stats() }, Close: r.Close}, nil

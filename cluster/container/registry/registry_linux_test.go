@@ -110,7 +110,8 @@ func TestCredentials(t *testing.T) {
 			if c.user != "" {
 				req.SetBasicAuth(c.user, c.password)
 			}
-			if m.ServeHTTP(w, req); w.Code != c.want {
+			m.ServeHTTP(w, req)
+			if w.Code != c.want {
 				t.Errorf("%v: %d", c, w.Code)
 			}
 		}
@@ -169,7 +170,8 @@ func TestFullDisk(t *testing.T) {
 		m.pushBlob(201, p.config)
 		m.expect(507, "PUT", "/v2/app/manifests/1", p.manifest)
 		m.expect(404, "GET", "/v2/app/manifests/1", nil)
-		if synctest.Wait(); full.files("uploads") != 0 {
+		synctest.Wait()
+		if full.files("uploads") != 0 {
 			t.Error("uploads are left")
 		}
 		check(os.Remove(ballast))

@@ -68,7 +68,8 @@ func (b slowBody) Read(p []byte) (int, error) {
 func (o *origin) expectSent(t *testing.T, atMost float64) {
 	t.Helper()
 	ratio := float64(o.sent.Load()) / float64(len(o.layer)+len(o.config)+len(o.manifest))
-	if t.Logf("the origin has sent %.4f times the image", ratio); ratio > atMost {
+	t.Logf("the origin has sent %.4f times the image", ratio)
+	if ratio > atMost {
 		t.Error("that is more than", atMost)
 	}
 }
@@ -101,7 +102,8 @@ func TestFirstDownloadGivesUp(t *testing.T) {
 				for _, name := range []string{"n1", "n2", "n3", "n4"} {
 					pulls.Go(func() { s.members[name].expectPull(outsideApp, o.picture) })
 				}
-				if time.Sleep(time.Second); how == "cut off" {
+				time.Sleep(time.Second)
+				if how == "cut off" {
 					s.Partition("n5")
 				}
 				cancel()

@@ -150,7 +150,8 @@ func (s *sweeper) dropCopy(ctx context.Context, nodes nodeSet, id digest.Digest)
 func (s *sweeper) dropLockedCopy(ctx context.Context, nodes nodeSet, id digest.Digest) error {
 	var isNeeded bool
 	_, err := s.blobs.Update(ctx, id.String(), func(b *blobRow) error {
-		if isNeeded = s.needsCopy(nodes, id, *b); !isNeeded {
+		isNeeded = s.needsCopy(nodes, id, *b)
+		if !isNeeded {
 			b.Holders = without(b.Holders, s.node.Name())
 		}
 		return nil

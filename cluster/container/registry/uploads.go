@@ -69,7 +69,8 @@ func (s *uploads) release(u *upload) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if u.isBusy, u.lastUsed = false, time.Now(); u.isOver {
+	u.isBusy, u.lastUsed = false, time.Now()
+	if u.isOver {
 		delete(s.byID, u.id)
 	}
 }
@@ -148,7 +149,8 @@ func (r *Registry) continueUpload(w http.ResponseWriter, q request) error {
 		return r.finishUpload(w, q, u)
 	case http.MethodPatch:
 		err := u.appendChunk(q, r.cfg.MaxBlobBytes)
-		if u.describe(w, q); err == nil {
+		u.describe(w, q)
+		if err == nil {
 			w.WriteHeader(http.StatusAccepted)
 		}
 		return err

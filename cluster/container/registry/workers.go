@@ -80,7 +80,8 @@ func (t serverTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 			return nil, err
 		}
 		if mayPullFor(&row.Value, t.node.Name(), repository) {
-			if req.Header.Set(podHeader, row.Key); row.Value.Status.Stop == "" { // one that stops may be gone on arrival
+			req.Header.Set(podHeader, row.Key)
+			if row.Value.Status.Stop == "" { // one that stops may be gone on arrival
 				break
 			}
 		}

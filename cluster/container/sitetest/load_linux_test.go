@@ -89,7 +89,8 @@ func (s *site) underLoad(name string, placed *orders, addrs []string, do func())
 				} else {
 					_, err = placed.place(ctx, v)
 				}
-				if cancel(); err != nil && failures.Add(1) <= 10 {
+				cancel()
+				if err != nil && failures.Add(1) <= 10 {
 					s.Errorf("%s: at %s, request %d of visitor %d has failed: %v", name, began.Format("15:04:05.000"), turn, i, err)
 				}
 				requests.Add(1)

@@ -177,7 +177,8 @@ func (s *site) eventually(what string, holds func(context.Context) error) {
 	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(s.Context(), 5*time.Second)
 		err := holds(ctx)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			return
 		} else if time.Since(began) > patience {
 			s.Fatalf("waiting until %s: %v", what, err)

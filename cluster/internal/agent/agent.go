@@ -138,7 +138,8 @@ func (a *Agent) Start(prefixes []netip.Prefix) {
 		}
 	}
 	for key, row := range a.pods.All() {
-		if keys = append(keys, key); !row.Value.Finished() {
+		keys = append(keys, key)
+		if !row.Value.Finished() {
 			a.addresses.Reserve(key, row.Value.Status)
 		}
 	}
@@ -211,7 +212,8 @@ func (a *Agent) retireWorker(w *worker) bool {
 	if a.ctx.Err() == nil && w.hasWork() {
 		return false
 	}
-	if delete(a.workers, w.key); w.record != nil && (w.mayRun || w.record.Finished()) {
+	delete(a.workers, w.key)
+	if w.record != nil && (w.mayRun || w.record.Finished()) {
 		a.records[w.key] = w.record
 	}
 	return true

@@ -66,7 +66,8 @@ const imageDelay = time.Second
 
 func (s *runSupervisor) followImages() {
 	row := s.liveRow(s.placed)
-	if s.imagesDue = nil; row == nil || s.stopping {
+	s.imagesDue = nil
+	if row == nil || s.stopping {
 		return
 	}
 	s.mu.Lock()
@@ -118,7 +119,8 @@ func (w *worker) watchDeadline() {
 }
 
 func (w *worker) failOverdue(p *workload.Pod) {
-	if w.stopLeftover(p); !w.mayRun {
+	w.stopLeftover(p)
+	if !w.mayRun {
 		w.record = cmp.Or(w.record, p)
 		w.recordEnd(workload.Failed, &workload.Exit{Code: 137, Reason: "DeadlineExceeded", Message: "it was on its node for longer than its deadline", Time: now()})
 	}

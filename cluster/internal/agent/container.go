@@ -119,7 +119,8 @@ func (c *container) describe() (r runner.Running, err error) {
 	w := c.group.worker
 	r = c.group.r
 	r.Pod, r.Resumed = r.Only(c.Container), c.record.Live
-	if r.Image = c.wantedImage(); r.Resumed {
+	r.Image = c.wantedImage()
+	if r.Resumed {
 		r.Image = cmp.Or(c.record.Image, r.Image)
 	}
 	r.Status.Restarts, r.Status.Ready, r.Status.Exit, r.Status.Containers = c.record.Restarts, c.status.Ready, c.record.Exit, nil
@@ -145,7 +146,8 @@ func (c *container) runOnce() (*workload.Exit, error) {
 	}
 	ctx, stop := context.WithCancelCause(context.Background())
 	killed, kill := context.WithCancel(context.Background())
-	if r.Kill = killed.Done(); c.ctx.Err() != nil { // only a leftover is to be stopped
+	r.Kill = killed.Done()
+	if c.ctx.Err() != nil { // only a leftover is to be stopped
 		stop(context.Cause(c.ctx))
 	}
 	log := a.cfg.Logs.ContainerWriter(&g.r.Pod, c.Name)
@@ -191,7 +193,8 @@ func (c *container) runOnce() (*workload.Exit, error) {
 				beginStop(failure)
 			}
 		case <-stopping:
-			if stopping = nil; grace == nil {
+			stopping = nil
+			if grace == nil {
 				beginStop(context.Cause(c.ctx))
 			}
 		case <-grace:
@@ -260,7 +263,8 @@ func (c *container) watch(ctx context.Context, wg *sync.WaitGroup, r runner.Runn
 	}
 	p := &prober{r: new(r), run: run, changeStatus: c.changeStatus, afterStartup: c.markUp, fallback: g.worker.agent.cfg.Probe}
 	p.pretends = g.worker.agent.cfg.Pretends
-	if p.r.Init, p.r.Containers = g.r.Init, g.r.Containers; c.Name != g.r.MainName() { // the node's probe leaves out their ports
+	p.r.Init, p.r.Containers = g.r.Init, g.r.Containers
+	if c.Name != g.r.MainName() { // the node's probe leaves out their ports
 		p.fallback = func(context.Context, runner.Running) error { return nil }
 	}
 	p.probe(ctx, wg, func(err error) { unhealthy <- err })

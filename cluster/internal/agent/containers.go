@@ -152,7 +152,8 @@ func (g *group) startInOrder(ctx context.Context) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		switch c.begin(); {
+		c.begin()
+		switch {
 		case c.isInit && !c.Sidecar:
 			if !await(ctx, c.ended) || c.record.Exit.Code != 0 {
 				return false
@@ -185,7 +186,8 @@ func (g *group) stopInOrder() {
 // save is update for a change of a record. A record that cannot be written costs a repeated run after a restart of the node.
 func (g *group) save(change func()) {
 	g.update(func() {
-		if change(); g.isDebug {
+		change()
+		if g.isDebug {
 			return
 		}
 		saved := groupRecord{Boot: bootID(), Containers: map[string]containerRecord{}}
@@ -220,7 +222,8 @@ func (g *group) update(change func()) {
 		}
 		s.Phase, s.Ready, s.Restarts, s.Exit = cmp.Or(sum.Phase, s.Phase), sum.Ready, sum.Restarts, sum.Exit
 		s.Started, s.Reason = main.Started, main.Reason
-		if s.Message, s.Unenforced = events.Shorten(sum.Message), slices.Compact(sum.Unenforced); len(sum.Containers) > 1 {
+		s.Message, s.Unenforced = events.Shorten(sum.Message), slices.Compact(sum.Unenforced)
+		if len(sum.Containers) > 1 {
 			s.Containers = sum.Containers
 		}
 	})
@@ -237,7 +240,8 @@ func (c *container) addTo(sum *workload.PodStatus) {
 	if s.Exit != nil && !prepared && (sum.Exit == nil || s.Exit.Time.After(sum.Exit.Time)) {
 		sum.Exit = s.Exit
 	}
-	if sum.Ready = sum.Ready && (s.Ready || prepared); !c.isInit && (s.Running || s.Exit != nil) {
+	sum.Ready = sum.Ready && (s.Ready || prepared)
+	if !c.isInit && (s.Running || s.Exit != nil) {
 		sum.Phase = workload.Running
 	}
 	switch {

@@ -110,11 +110,13 @@ func (w *worker) forgetEviction() {
 // obeyEviction fails a pod that is never to run again, so that a Job counts it. Any other pod moves.
 func (w *worker) obeyEviction(p *workload.Pod) {
 	e := w.eviction.Load()
-	if w.stopLeftover(p); w.mayRun || !w.undo(p, whenStopped) { // first, since the directory may have a mount in it
+	w.stopLeftover(p)
+	if w.mayRun || !w.undo(p, whenStopped) { // first, since the directory may have a mount in it
 		return
 	}
 	w.agent.removeFiles(w.key, w.agent.cfg.Dirs.Work(w.key))
-	if e.markFreed(); p.Restart != workload.Never || w.record == nil {
+	e.markFreed()
+	if p.Restart != workload.Never || w.record == nil {
 		ctx, cancel := w.whileVerdict(p, evicted)
 		defer cancel()
 		w.awaitConditions(ctx)

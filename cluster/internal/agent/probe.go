@@ -96,7 +96,8 @@ func (p *prober) probe(ctx context.Context, wg *sync.WaitGroup, unhealthy func(e
 			return
 		}
 	}
-	if p.afterStartup(); r.Liveness != nil {
+	p.afterStartup()
+	if r.Liveness != nil {
 		wg.Go(func() { p.followLiveness(ctx, wg, unhealthy) })
 	}
 	p.followReadiness(ctx, wg, readiness)
@@ -162,10 +163,13 @@ func (p *prober) followLiveness(ctx context.Context, wg *sync.WaitGroup, unhealt
 	newRepeater(ctx, wg, func(loop *repeater) {
 		if err := p.check(ctx, probe); err == nil {
 			failures = 0
-		} else if failures++; failures >= probeFailures(probe) && ctx.Err() == nil {
-			unhealthy(fmt.Errorf("its liveness probe failed: %w", err))
-			loop.end()
-			return
+		} else {
+			failures++
+			if failures >= probeFailures(probe) && ctx.Err() == nil {
+				unhealthy(fmt.Errorf("its liveness probe failed: %w", err))
+				loop.end()
+				return
+			}
 		}
 		loop.pause(probePeriod(probe), nil)
 	}).pause(first, nil)
@@ -204,7 +208,8 @@ func (p *prober) checkReadiness(ctx context.Context, c *readinessChecks) {
 		c.ready, c.passed, c.streak = false, false, 0
 		p.reportReadiness(false, nil, 0)
 	}
-	if c.lateHold = p.run.Held(); p.serving || chans.IsClosed(c.lateHold) {
+	c.lateHold = p.run.Held()
+	if p.serving || chans.IsClosed(c.lateHold) {
 		c.lateHold = nil
 	}
 	err := p.check(ctx, c.probe)
@@ -215,7 +220,8 @@ func (p *prober) checkReadiness(ctx context.Context, c *readinessChecks) {
 	if c.ready {
 		needed = probeFailures(c.probe)
 	}
-	if c.streak++; c.ready == (err == nil) {
+	c.streak++
+	if c.ready == (err == nil) {
 		c.streak = 0
 	} else if c.streak >= needed {
 		c.ready, c.streak = !c.ready, 0

@@ -119,7 +119,8 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	w, closing := s.worker, errors.Is(context.Cause(s.ctx), runner.ErrNodeClosed)
 	s.stop(nil)
 	s.kill()
-	if s.beside.Wait(); w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
+	s.beside.Wait()
+	if w.group == nil && (!s.stopping || s.failure != nil) { // a group marks the runs of its containers
 		s.output.MarkEndOfRun()
 	}
 	exit = describeExit(err, s.failure)
@@ -133,7 +134,8 @@ func (s *runSupervisor) endRun(err error) (exit *workload.Exit, refusal error) {
 	if s.placed.AtMostOne {
 		w.agent.cfg.Dirs.MarkStopped(w.key, true)
 	}
-	if w.mayRun = closing && errors.Is(err, runner.ErrDetached); s.stopping && s.failure == nil {
+	w.mayRun = closing && errors.Is(err, runner.ErrDetached)
+	if s.stopping && s.failure == nil {
 		if !w.mayRun {
 			w.changeStatus(func(s *workload.PodStatus) { s.Ready, s.Started = false, time.Time{} })
 		}
@@ -179,7 +181,8 @@ func (w *worker) setRun(run *podrun.Run) {
 	w.noteRun(run)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.run, w.group = run, nil; !chans.IsClosed(w.resumed) {
+	w.run, w.group = run, nil
+	if !chans.IsClosed(w.resumed) {
 		close(w.resumed)
 	}
 }

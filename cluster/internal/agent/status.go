@@ -25,7 +25,8 @@ func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.reported = false
-	if change(&w.status); !w.reporting && w.rowLags() {
+	change(&w.status)
+	if !w.reporting && w.rowLags() {
 		w.reporting = true
 		w.agent.wg.Go(w.reportStatus) // the worker has a placement, so the group is not at zero
 	}
@@ -35,7 +36,8 @@ func (w *worker) changeStatus(change func(*workload.PodStatus)) {
 func CopyNodeFields(to *workload.PodStatus, from workload.PodStatus) {
 	to.Phase, to.Addrs, to.Ports, to.Restarts, to.Exit = from.Phase, from.Addrs, from.Ports, from.Restarts, from.Exit
 	to.Unenforced, to.Containers, to.Debug, to.Started, to.Reason = from.Unenforced, from.Containers, from.Debug, from.Started, from.Reason
-	if to.Ready, to.ReadySince = from.Ready, from.ReadySince; to.Stop == "" { // otherwise the message says why it stops
+	to.Ready, to.ReadySince = from.Ready, from.ReadySince
+	if to.Stop == "" { // otherwise the message says why it stops
 		to.Message = from.Message
 	}
 	to.Evictions, to.Unfit = from.Evictions, from.Unfit

@@ -108,7 +108,8 @@ func (w *worker) announceAddresses(ctx context.Context, r *runner.Running) (err 
 	}
 	assigned := r.Status
 	if len(assigned.Addrs) == 0 {
-		if assigned, err = w.agent.addresses.Assign(ctx, &r.Pod); err != nil {
+		assigned, err = w.agent.addresses.Assign(ctx, &r.Pod)
+		if err != nil {
 			return err
 		}
 	}
@@ -196,7 +197,8 @@ func (w *worker) releaseFiles(p *workload.Pod) error {
 func (w *worker) connect(_ context.Context, r *runner.Running) (err error) {
 	network := w.agent.cfg.Network
 	if w.link == nil {
-		if w.link, err = network.Connect(w.record.Status.Addrs, w.mayRun); err != nil {
+		w.link, err = network.Connect(w.record.Status.Addrs, w.mayRun)
+		if err != nil {
 			return fmt.Errorf("connecting its namespace: %w", err)
 		}
 	}

@@ -194,7 +194,8 @@ func (w *worker) beginPlacement(p *workload.Pod) {
 	defer w.mu.Unlock()
 	w.forgetEviction()
 	w.attempts = attempts{}
-	if w.pod, w.leftover, w.interrupt = p, nil, nil; p != nil {
+	w.pod, w.leftover, w.interrupt = p, nil, nil
+	if p != nil {
 		w.status, w.undoneBefore, w.attempts.backoff = p.Status, whenStopped, restartBackoff(p)
 	}
 	w.watchDeadline()
@@ -212,7 +213,8 @@ func (w *worker) followPlacement(p *workload.Pod) (handedOver bool) {
 			w.finishPlacement(p)
 			return false
 		case v == stopInOrder:
-			if w.stopLeftover(p); w.recordFailure() {
+			w.stopLeftover(p)
+			if w.recordFailure() {
 				continue
 			}
 			w.releasePlacement(p)
@@ -269,7 +271,8 @@ func (w *worker) attemptRun(p *workload.Pod) (handedOver bool) {
 		if refusal != nil || exit != nil && w.noteExit(p, exit) {
 			w.backOff(ctx, p, began)
 		}
-		if cancel(); !w.followPlacement(p) {
+		cancel()
+		if !w.followPlacement(p) {
 			w.beginPlacement(nil)
 			w.work()
 		}
@@ -406,7 +409,8 @@ func (w *worker) releasePlacement(p *workload.Pod) {
 
 // clearPlacement removes all that the node has of a placement that is over.
 func (w *worker) clearPlacement(p *workload.Pod) {
-	if w.stopLeftover(p); !w.mayRun {
+	w.stopLeftover(p)
+	if !w.mayRun {
 		w.undo(p, whenGone)
 	}
 }

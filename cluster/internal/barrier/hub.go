@@ -53,7 +53,8 @@ func (h *Hub) SetNodeUp(name string, up bool) {
 		return
 	}
 	if up {
-		if h.up[name] = true; len(h.pending) > 0 && h.reached[name] < h.state.Ask {
+		h.up[name] = true
+		if len(h.pending) > 0 && h.reached[name] < h.state.Ask {
 			h.pending[name] = true
 		}
 		return
@@ -101,13 +102,15 @@ func (h *Hub) replacePeer(name string, ended, fresh *hubPeer) {
 	defer h.mu.Unlock()
 	current := h.peers[name]
 	if fresh != nil {
-		if h.peers[name] = fresh; current != nil {
+		h.peers[name] = fresh
+		if current != nil {
 			_ = current.conn.SetDeadline(time.Unix(1, 0))
 		}
 		delete(h.reached, name) // it may have restarted
 		return
 	}
-	if close(ended.changed); current == ended {
+	close(ended.changed)
+	if current == ended {
 		delete(h.peers, name)
 		delete(h.reached, name)
 	}

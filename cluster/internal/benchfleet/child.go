@@ -99,7 +99,8 @@ func readMetric(name string) float64 {
 
 // BeginProfiles starts the profile path.cpu.
 func (p *Process) BeginProfiles(path string, _ *None) (err error) {
-	if p.profile, err = os.Create(path + ".cpu"); err != nil {
+	p.profile, err = os.Create(path + ".cpu")
+	if err != nil {
 		return err
 	}
 	return pprof.StartCPUProfile(p.profile)

@@ -44,17 +44,20 @@ type host struct {
 }
 
 func (f *fleet) startProcesses(ctx context.Context) (err error) {
-	if f.serverDir, err = os.MkdirTemp("", "benchfleet"); err != nil {
+	f.serverDir, err = os.MkdirTemp("", "benchfleet")
+	if err != nil {
 		return err
 	}
-	if f.workerDir, err = os.MkdirTemp(f.WorkerDir, "benchfleet"); err != nil {
+	f.workerDir, err = os.MkdirTemp(f.WorkerDir, "benchfleet")
+	if err != nil {
 		return err
 	}
 	f.logDir = cmp.Or(f.Profiles, f.serverDir)
 	if err := errors.Join(os.MkdirAll(f.logDir, 0o755), f.startHosts()); err != nil {
 		return err
 	}
-	if f.emptyHost, err = ask[float64](ctx, f.hosts[0].child, "Process.Live", None(false)); err != nil {
+	f.emptyHost, err = ask[float64](ctx, f.hosts[0].child, "Process.Live", None(false))
+	if err != nil {
 		return err
 	}
 	var dirs []string
@@ -72,7 +75,8 @@ func (f *fleet) startProcesses(ctx context.Context) (err error) {
 		f.servers = append(f.servers, c)
 		// Outgoing connections have another address, so none takes the port while the server restarts.
 		addr, err := ask[string](ctx, c, "Server.Open", Opening{Settings: f.Settings, Name: c.name, Dir: f.serverDir, Listen: fmt.Sprintf("127.0.7.%d:0", i+1), Join: f.addrs})
-		if f.addrs = append(f.addrs, addr); err != nil {
+		f.addrs = append(f.addrs, addr)
+		if err != nil {
 			return err
 		}
 	}
@@ -168,7 +172,8 @@ func (f *fleet) read(ctx context.Context, method string, children []*child) []fl
 	all := make([]float64, len(children))
 	for i, c := range children {
 		var err error
-		if all[i], err = ask[float64](ctx, c, method, None(false)); err != nil {
+		all[i], err = ask[float64](ctx, c, method, None(false))
+		if err != nil {
 			f.abort(err)
 		}
 	}
@@ -206,7 +211,8 @@ func (f *fleet) await(ctx context.Context, check func() error) error {
 			return err
 		}
 		pause := min(max(20*time.Millisecond, time.Since(f.stepBegan)/100, 2*time.Since(asked)), 250*time.Millisecond)
-		if f.showProgress(ctx, err.Error()); !retry.Sleep(ctx, pause) {
+		f.showProgress(ctx, err.Error())
+		if !retry.Sleep(ctx, pause) {
 			return fmt.Errorf("%w: %w", err, context.Cause(ctx))
 		}
 	}

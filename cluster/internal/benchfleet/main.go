@@ -118,7 +118,8 @@ func run(s Settings, wanted []string) (err error) {
 		if err := json.NewEncoder(os.Stdout).Encode(result); err != nil {
 			return err
 		}
-		if f.endProfiles(ctx); ctx.Err() != nil || err != nil && i == 0 {
+		f.endProfiles(ctx)
+		if ctx.Err() != nil || err != nil && i == 0 {
 			return cmp.Or(err, context.Cause(ctx))
 		}
 	}

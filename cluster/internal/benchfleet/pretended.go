@@ -93,7 +93,8 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 			holders[i] = ""
 		case ev.Op == clusterparts.Put && (!row.Status.Ready || row.Status.Stop != ""):
 			if i < 0 {
-				if i = slices.Index(holders, ""); i < 0 {
+				i = slices.Index(holders, "")
+				if i < 0 {
 					i, holders = len(holders), append(holders, "")
 				}
 				holders[i] = ev.Key
@@ -109,7 +110,8 @@ func (p *pretendedWorker) followPods(ctx context.Context, prefix netip.Prefix) {
 			}()
 		}
 		before := len(ready)
-		if delete(ready, ev.Key); row.Status.Ready {
+		delete(ready, ev.Key)
+		if row.Status.Ready {
 			ready[ev.Key] = true
 		}
 		p.running.Add(int64(len(ready) - before))

@@ -49,7 +49,8 @@ func (s *Server) Open(o Opening, addr *string) (err error) {
 		return nil
 	})}
 	s.settings, s.isUp, s.lastDown = o.Settings, map[string]bool{}, map[string]raftstore.Revision{}
-	if s.node, err = cluster.Open(cfg); err != nil {
+	s.node, err = cluster.Open(cfg)
+	if err != nil {
 		return err
 	}
 	go s.followWorkers()
@@ -75,7 +76,8 @@ func (s *Server) followWorkers() {
 		}
 		if status := ev.Value.Status; ev.Op == clusterparts.Put && status.Worker {
 			s.mu.Lock()
-			if s.isUp[ev.Key] = status.State == cluster.Up; !status.State.HasLease() {
+			s.isUp[ev.Key] = status.State == cluster.Up
+			if !status.State.HasLease() {
 				s.lastDown[ev.Key] = ev.Revision
 			}
 			s.mu.Unlock()
@@ -141,7 +143,8 @@ func (s *Server) CountPods(after raftstore.Revision, c *Census) error {
 			return err
 		}
 		status := &ev.Value.Status
-		if c.Pods++; status.Ready {
+		c.Pods++
+		if status.Ready {
 			c.Ready++
 		}
 		if status.Node == "" || status.Placement > after {

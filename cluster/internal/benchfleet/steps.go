@@ -40,7 +40,8 @@ func (f *fleet) joinWorkers(ctx context.Context) (figures, error) {
 			f.showProgress(ctx, fmt.Sprintf("%d of %d workers", f.alive, f.Workers))
 		}
 	}
-	if f.alive, err = f.Workers, g.Wait(); err == nil {
+	f.alive, err = f.Workers, g.Wait()
+	if err == nil {
 		err = f.settle(ctx)
 	}
 	got := figures{"seconds": time.Since(began).Seconds(), "serversCPUMillisPerWorker": 1000 * (f.sum(ctx, "Process.CPU", f.servers) - cpu) / float64(f.Workers)}
@@ -105,7 +106,8 @@ func (f *fleet) putSets(ctx context.Context, count int, churn bool) error {
 			recent = append(slices.DeleteFunc(recent, func(s sample) bool { return time.Since(s.at) > 2*time.Second }), sample{time.Now(), running})
 			window := min(max(running-recent[0].running, 500, 2*f.Replicas), f.Ahead)
 			room, progress := window-(f.podsPut-running), fmt.Sprintf("%d of %d pods run", running, f.Pods)
-			if f.showProgress(ctx, progress); room < max(f.Replicas, window/10) {
+			f.showProgress(ctx, progress)
+			if room < max(f.Replicas, window/10) {
 				return errors.New(progress)
 			}
 			sets.To = min(sets.From+room/f.Replicas, count)

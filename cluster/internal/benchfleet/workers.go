@@ -44,7 +44,8 @@ func (w *Workers) Open(o Opening, _ *None) error {
 	}
 	cfg.Probe = func(context.Context, cluster.Running) error { return nil }
 	cfg.Tune = func(p *cluster.Parts) {
-		if p.Pressure = nil; o.Kind == plain || o.Kind == doomed {
+		p.Pressure = nil
+		if o.Kind == plain || o.Kind == doomed {
 			p.Endpoints, p.Policy = nil, nil
 		}
 		p.Proxy.Network = freePortNetwork{}

@@ -25,7 +25,8 @@ import (
 // The caller looks it up in the store. After a restore that may not have its revocation back yet, which is an error here.
 func (r Replica) SecureWorker(raw net.Conn) (_ net.Conn, keyID string, _ error) {
 	c, key, err := r.proveAuthority(raw)
-	if keyID = trust.KeyID(key); err == nil && r.isRevoked(keyID) {
+	keyID = trust.KeyID(key)
+	if err == nil && r.isRevoked(keyID) {
 		_, err = r.Store.Get(context.Background(), schema.Grants+keyID, raftstore.Local())
 	}
 	return c, keyID, err

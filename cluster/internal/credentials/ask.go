@@ -164,7 +164,8 @@ func (a asker) presentToken(ctx context.Context, addrs func(context.Context) []s
 		if err == nil || isFinal(err) || errors.Is(err, trust.ErrOtherCluster) {
 			return err
 		}
-		if failed(err); !retry.Sleep(ctx, pause.Next()) {
+		failed(err)
+		if !retry.Sleep(ctx, pause.Next()) {
 			return fmt.Errorf("%w (%w)", ctx.Err(), err)
 		}
 	}

@@ -84,7 +84,8 @@ func TestAServersCertificateAlwaysHasHalfItsLifeLeft(t *testing.T) {
 		for range 365 {
 			own := must(k.currentCertificate()).Certificate.Certificate[0]
 			leaf := must(x509.ParseCertificate(own))
-			if issued[string(own)] = true; time.Until(leaf.NotAfter) < trust.CertificateLife/2 {
+			issued[string(own)] = true
+			if time.Until(leaf.NotAfter) < trust.CertificateLife/2 {
 				t.Fatalf("on %v it ends on %v", time.Now(), leaf.NotAfter)
 			}
 			time.Sleep(24 * time.Hour)
@@ -102,7 +103,8 @@ func TestAClientsCertificateCountsOnlyWithItsToken(t *testing.T) {
 		leaf := must(x509.ParseCertificate(must(a.Issue(trust.Client, "ops", key, time.Now()))))
 		k.learn(nil, trust.Grants{trust.KeyID(key): {Role: trust.Client, Name: "ops", Token: true, Expires: time.Now().Add(time.Hour)}})
 		for day := range 90 {
-			if k.learn(nil, nil); (k.admitPeer(nil, leaf) == nil) != (day == 0) {
+			k.learn(nil, nil)
+			if (k.admitPeer(nil, leaf) == nil) != (day == 0) {
 				t.Fatalf("on day %d: %v", day, k.admitPeer(nil, leaf))
 			}
 			time.Sleep(24 * time.Hour)

@@ -34,7 +34,8 @@ func (r Replica) AskOthers(ctx context.Context, dial Dialer, servers func(contex
 			_, a.authority, _ = current.Lineage.Current() // it has been read before
 			err = a.askSome(ctx, servers(ctx), r.acceptAnswer)
 		}
-		switch refusedBefore = store.RefusedCertificates; {
+		refusedBefore = store.RefusedCertificates
+		switch {
 		case errors.Is(err, trust.ErrRevoked):
 			r.learn(nil, trust.Grants{r.id: {Role: trust.Server, Name: r.cfg.Node, Revoked: true}})
 		case isFinal(err), errors.Is(err, trust.ErrOtherCluster):

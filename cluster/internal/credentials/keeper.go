@@ -79,8 +79,11 @@ func Open(cfg Config) (*Keeper, error) {
 func (k *Keeper) openKey() (err error) {
 	if k.cfg.OnlyWorkers { // those know a server only by the authority
 		k.key = trust.NewKey()
-	} else if k.key, err = loadKey(k.cfg.Dir); err == nil {
-		k.id = trust.KeyID(trust.PublicKey(k.key))
+	} else {
+		k.key, err = loadKey(k.cfg.Dir)
+		if err == nil {
+			k.id = trust.KeyID(trust.PublicKey(k.key))
+		}
 	}
 	return err
 }
@@ -134,7 +137,8 @@ func (k *Keeper) learn(a *trust.Authority, grants trust.Grants) {
 	k.mu.Lock()
 	changed := false
 	if old := k.authority; a != nil && (old == nil || !old.Lineage.Extends(a.Lineage)) {
-		if k.authority, k.isBehind, changed = a, false, true; old == nil {
+		k.authority, k.isBehind, changed = a, false, true
+		if old == nil {
 			close(k.joined)
 		} else if !a.Lineage.Extends(old.Lineage) { // a backup has brought another one
 			clear(k.grants)

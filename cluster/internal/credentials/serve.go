@@ -153,7 +153,8 @@ func (r Replica) admitNode(ctx context.Context, tokenID string, q request) error
 		if err != nil {
 			return err
 		}
-		if admitted, err = trust.ReadGrantTx(tx, id); errors.Is(err, trust.ErrUnknown) {
+		admitted, err = trust.ReadGrantTx(tx, id)
+		if errors.Is(err, trust.ErrUnknown) {
 			admitted = trust.Grant{Role: trust.Server, Name: q.Name, JoinedWith: tokenID, Created: time.Now().UTC()}
 			trust.PutGrantTx(tx, id, admitted)
 			return nil

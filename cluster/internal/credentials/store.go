@@ -97,7 +97,8 @@ func (r Replica) Publish(ctx context.Context) error {
 				tx.Delete(schema.Grants + id)
 			}
 		}
-		if replaced = r.publishAuthorityTx(tx, a); replaced {
+		replaced = r.publishAuthorityTx(tx, a)
+		if replaced {
 			delete(stored, r.id)
 			trust.RevokeTx(tx, stored)
 		}

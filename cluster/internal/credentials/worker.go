@@ -50,7 +50,8 @@ func IsWorker(dir string) bool {
 // OpenWorker reads the directory, and makes the key if there is none. It does not use Config.Fatal.
 func OpenWorker(cfg Config) (_ *Worker, err error) {
 	w, path := &Worker{cfg: cfg}, filepath.Join(cfg.Dir, workerFile)
-	if w.key, err = loadKey(cfg.Dir); err != nil {
+	w.key, err = loadKey(cfg.Dir)
+	if err != nil {
 		return nil, fmt.Errorf("cluster: reading the worker's key; if it is lost, remove %s and give the node a token for its name: %w", cfg.Dir, err)
 	}
 	data, err := os.ReadFile(path)

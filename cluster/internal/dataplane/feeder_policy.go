@@ -34,8 +34,10 @@ func (f *policyFeeder) tableInputs(ctx context.Context, w Watches) []clusterpart
 
 func (f *policyFeeder) feedPod(key string, p *workload.Pod) (err error) {
 	hadAddrs, had := f.hasAddrs[key]
-	if f.hasAddrs[key] = len(p.Status.Addrs) > 0; !had {
-		if f.podsIn[p.Namespace]++; f.podsIn[p.Namespace] == 1 {
+	f.hasAddrs[key] = len(p.Status.Addrs) > 0
+	if !had {
+		f.podsIn[p.Namespace]++
+		if f.podsIn[p.Namespace] == 1 {
 			err = f.refreshNamespace(p.Namespace)
 		}
 	}
@@ -55,7 +57,8 @@ func (f *policyFeeder) withdrawPod(key string) error {
 	}
 	delete(f.hasAddrs, key)
 	namespace, _, _ := strings.Cut(key, "/")
-	if f.podsIn[namespace]--; f.podsIn[namespace] == 0 {
+	f.podsIn[namespace]--
+	if f.podsIn[namespace] == 0 {
 		delete(f.podsIn, namespace)
 		return errors.Join(err, f.refreshNamespace(namespace))
 	}

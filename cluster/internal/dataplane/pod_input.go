@@ -37,7 +37,8 @@ func yieldPodChanges(events iter.Seq2[clusterparts.Event[*workload.Pod], error],
 		stale[key] = true
 	}
 	send := func(key string, p *workload.Pod) bool {
-		if delete(stale, key); p != nil {
+		delete(stale, key)
+		if p != nil {
 			if namespace, name, _ := strings.Cut(key, "/"); p.Namespace != namespace || p.Name != name {
 				p = nil // written past the table; it must not stand in for the pod that it names
 			}

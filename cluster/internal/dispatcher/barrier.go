@@ -148,7 +148,8 @@ func (s *serverLinks) askServer(ctx context.Context, server string, addr netip.A
 func (s *serverLinks) findLink(ctx context.Context, server string, addr netip.AddrPort) (*link.Link, error) {
 	s.mu.Lock()
 	l := s.links[server]
-	if s.mu.Unlock(); l != nil && !chans.IsClosed(l.Done()) {
+	s.mu.Unlock()
+	if l != nil && !chans.IsClosed(l.Done()) {
 		return l, nil
 	}
 	c, err := s.peers.DialWithin(ctx, s.life, server, addr, BarrierRequest, true)

@@ -138,7 +138,8 @@ func (d *Dispatcher) followKeys(ctx context.Context) error {
 		if ev.Op == clusterparts.Delete {
 			delete(d.accounts, name)
 		}
-		if d.mu.Unlock(); s != nil {
+		d.mu.Unlock()
+		if s != nil {
 			_ = s.checkKey(ctx) // it ends the session
 		}
 	}

@@ -33,7 +33,8 @@ type guestCheck struct {
 
 func (s *session) checkGuestTxn(ctx context.Context, t raftstore.Txn) (err error) {
 	g := guestCheck{session: s, granted: raftstore.Permissions{{Name: s.worker}}}
-	if g.share, err = s.feed.Await(ctx); err != nil {
+	g.share, err = s.feed.Await(ctx)
+	if err != nil {
 		return err
 	}
 	x, err := s.awaitIndex(ctx, s.cfg.Store.Revision())

@@ -31,7 +31,8 @@ func (p *pacer) takeTokens(ctx context.Context, n int) error {
 	if wait <= p.patience {
 		p.paidAt = now.Add(wait + time.Duration(n)*p.interval)
 	}
-	if p.mu.Unlock(); wait > p.patience || wait > 0 && !retry.Sleep(ctx, wait) {
+	p.mu.Unlock()
+	if wait > p.patience || wait > 0 && !retry.Sleep(ctx, wait) {
 		return errTooMany
 	}
 	return nil
@@ -57,7 +58,8 @@ func (t *turnstile) awaitTurn(ctx context.Context) error {
 	case <-time.After(t.patience):
 		return errTooMany
 	}
-	if t.passed++; t.passed%handshakesPerRound == 0 {
+	t.passed++
+	if t.passed%handshakesPerRound == 0 {
 		t.awaitRound(ctx)
 	}
 	return nil

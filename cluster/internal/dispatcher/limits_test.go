@@ -22,7 +22,8 @@ func TestHandshakesKeepPaceWithTheStore(t *testing.T) {
 					}
 				})
 			}
-			if wg.Wait(); passed.Load() != want {
+			wg.Wait()
+			if passed.Load() != want {
 				t.Errorf("with rounds of %v, %d workers got in; want %d", round, passed.Load(), want)
 			}
 		})

@@ -23,7 +23,8 @@ import (
 )
 
 func (s *session) registerNode(ctx context.Context, r heartbeat.Registration) (began heartbeat.Session, err error) {
-	if r.Attributes, err = s.vetAttributes(ctx, r.Attributes); err != nil {
+	r.Attributes, err = s.vetAttributes(ctx, r.Attributes)
+	if err != nil {
 		return began, err
 	}
 	if _, err := (state.PodNetwork{Mode: s.cfg.Network.Mode, VXLAN: r.VXLAN}).Complete(); err != nil {

@@ -167,7 +167,8 @@ func (s *session) checkMetricName(ctx context.Context, p *workload.Pod, metric s
 			}
 			known, _, _ = strings.Cut(kv.Key[len(prefix):], "|")
 		}
-		if next.From = prefix + known + "|\xff"; known == metric {
+		next.From = prefix + known + "|\xff"
+		if known == metric {
 			return nil
 		}
 	}

@@ -150,7 +150,8 @@ func (d *Dispatcher) newSession(c net.Conn, hello workerapi.Hello, keyID string)
 	earlier := d.sessions[s.worker]
 	s.account = cmp.Or(d.accounts[s.worker], newAccount(cfg.Timings))
 	d.sessions[s.worker], d.accounts[s.worker] = s, s.account
-	if d.mu.Unlock(); earlier != nil {
+	d.mu.Unlock()
+	if earlier != nil {
 		earlier.link.End(errors.New("the worker has connected again"))
 	}
 	return s
@@ -240,7 +241,8 @@ func (s *session) receiveProgress(ctx context.Context, c net.Conn, f *feed.Feed)
 		if _, err := io.ReadFull(c, number); err != nil {
 			return err
 		}
-		if f.Confirm(binary.BigEndian.Uint64(number)); !s.hasCaughtUp.Swap(true) {
+		f.Confirm(binary.BigEndian.Uint64(number))
+		if !s.hasCaughtUp.Swap(true) {
 			_, _ = s.signLease(ctx, false) // each renewal tries again
 		}
 		if err := s.upkeep.takeTokens(ctx, 1); err != nil {

@@ -86,7 +86,8 @@ func WithLease(ctx context.Context, store Granter, ttl time.Duration, f func(con
 		}
 	})
 	cancel(retry.CatchPanic(func() error { return f(leased, lease.ID()) }))
-	if wg.Wait(); ctx.Err() != nil && !errors.Is(context.Cause(ctx), errEnded) {
+	wg.Wait()
+	if ctx.Err() != nil && !errors.Is(context.Cause(ctx), errEnded) {
 		return ctx.Err()
 	}
 	revoking, stop := context.WithTimeout(context.WithoutCancel(ctx), ttl)

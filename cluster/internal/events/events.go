@@ -52,7 +52,8 @@ func (l *Log) Record(e state.Event) {
 	} else {
 		l.ring[l.total%maxEvents] = e
 	}
-	if l.total++; e.Warning {
+	l.total++
+	if e.Warning {
 		l.warnings++
 	}
 	if l.changed != nil {
@@ -133,7 +134,8 @@ func (l *Log) RecordPod(key string, before PodState, p *workload.Pod) {
 	case s.Stop != "" && s.Stop != before.Stop:
 		e.Reason = "Stopping"
 	case s.Node == "" && before.Placed:
-		if e.Reason = "Evicted"; before.Stop != "" { // the scheduler may have replaced the message by now
+		e.Reason = "Evicted"
+		if before.Stop != "" { // the scheduler may have replaced the message by now
 			e.Message = before.Message
 		}
 	case s.Restarts > before.Restarts && s.Exit != nil:

@@ -29,7 +29,8 @@ func TestFollowSkipsWhatTheRingHasLost(t *testing.T) {
 	record(0, 1)
 	var got []string
 	err := l.Follow(t.Context(), func(e state.Event) bool {
-		switch got = append(got, e.Message); e.Message {
+		got = append(got, e.Message)
+		switch e.Message {
 		case "0":
 			record(1, 1500)
 		case "1499":

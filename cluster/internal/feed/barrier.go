@@ -27,12 +27,14 @@ func (f *Feed) Confirm(rev uint64) {
 	defer f.index.mu.Unlock()
 	before, _ := f.reached.Get()
 	rev = min(rev, f.sent)
-	if f.reached.Set(rev); rev >= f.touchedAt {
+	f.reached.Set(rev)
+	if rev >= f.touchedAt {
 		f.behindSince = time.Time{}
 	} else if rev > before {
 		f.behindSince = time.Now()
 	}
-	if f.isUnknown = false; rev >= f.policyAt {
+	f.isUnknown = false
+	if rev >= f.policyAt {
 		delete(f.index.behindOnPolicy, f.Subscription)
 	}
 }

@@ -52,7 +52,8 @@ func Follow(ctx context.Context, cfg Config, loaded func(*Index)) error {
 			if err != nil {
 				return err
 			}
-			if x.applyChanges(changes, ev.Revision); ev.Op == clusterparts.Synced {
+			x.applyChanges(changes, ev.Revision)
+			if ev.Op == clusterparts.Synced {
 				loaded(x)
 			}
 			written = map[string]uint64{}

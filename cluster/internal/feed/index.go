@@ -29,7 +29,8 @@ func (all sets[T]) setMember(name string, v T, isMember bool) {
 	case isMember:
 		s[v] = struct{}{}
 	default:
-		if delete(s, v); len(s) == 0 {
+		delete(s, v)
+		if len(s) == 0 {
 			delete(all, name)
 		}
 	}
@@ -138,7 +139,8 @@ func (x *Index) applyChange(c change) {
 		x.markStale(topicID{subjectsOf, c.key}, topicID{kind: allPolicies})
 		x.notePolicyChange(namespace)
 	case schema.Namespaces:
-		if x.replaceRow(c); len(x.policies) > 0 {
+		x.replaceRow(c)
+		if len(x.policies) > 0 {
 			x.markPoliciesStale(func(*policy) bool { return true })
 			x.notePolicyChange(name)
 		}
@@ -167,7 +169,8 @@ func splitKey(key string) (table, name string) {
 }
 
 func (x *Index) replaceRow(c change) {
-	if x.rows[c.key] = c.value; c.value == nil {
+	x.rows[c.key] = c.value
+	if c.value == nil {
 		delete(x.rows, c.key)
 	}
 	x.markStale(topicID{oneRow, c.key})
@@ -204,11 +207,14 @@ func (x *Index) markPoliciesStale(isAffected func(*policy) bool) {
 func (x *Index) setNode(name string, i *state.NodeInfo) {
 	was, now, oldAddr := cmp.Or(x.nodes[name], &node{}), &node{}, x.servers[name]
 	delete(x.nodes, name)
-	if delete(x.servers, name); i != nil {
-		if now = (&node{*i, cutDownNode(i), was.since}); was.Status.State.HasLease() || was.since.IsZero() {
+	delete(x.servers, name)
+	if i != nil {
+		now = (&node{*i, cutDownNode(i), was.since})
+		if was.Status.State.HasLease() || was.since.IsZero() {
 			now.since = time.Now()
 		}
-		if x.nodes[name] = now; !i.Status.Worker && i.Status.Addr.IsValid() {
+		x.nodes[name] = now
+		if !i.Status.Worker && i.Status.Addr.IsValid() {
 			x.servers[name] = i.Status.Addr
 		}
 	}

@@ -64,7 +64,8 @@ func OpenJournal(path string, share *Share, keepSecrets bool) (*Journal, error) 
 			return j, nil
 		}
 		var u Update
-		if u, _, err = ReadUpdate(r); err == nil {
+		u, _, err = ReadUpdate(r)
+		if err == nil {
 			share.Apply(u)
 		}
 	}
@@ -84,7 +85,8 @@ func (j *Journal) ChangeHeader(change func(*JournalHeader)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	change(&j.header)
-	if j.room = 0; j.path != "" && j.share.Revision() > 0 {
+	j.room = 0
+	if j.path != "" && j.share.Revision() > 0 {
 		j.writeUpdate(Update{Revision: j.share.Revision()})
 	}
 }
@@ -112,7 +114,8 @@ func (j *Journal) Repair() error {
 // writeUpdate needs mu.
 func (j *Journal) writeUpdate(u Update) {
 	data := j.encodeForDisk(u)
-	if j.room -= len(data); j.room > 0 && appendToFile(j.path, data) == nil {
+	j.room -= len(data)
+	if j.room > 0 && appendToFile(j.path, data) == nil {
 		return
 	}
 	if j.share.Revision() > 0 {
@@ -121,7 +124,8 @@ func (j *Journal) writeUpdate(u Update) {
 	j.header.Version = journalVersion
 	line, _ := json.Marshal(j.header) // plain fields
 	j.room = max(2*len(data), 1<<20)
-	if j.failure = keyring.WriteSynced(j.path, slices.Concat(line, []byte("\n"), data)); j.failure != nil {
+	j.failure = keyring.WriteSynced(j.path, slices.Concat(line, []byte("\n"), data))
+	if j.failure != nil {
 		j.room = 0
 	}
 }

@@ -52,7 +52,8 @@ func TestAJournalStaysSmallAndRecoversFromItsDisk(t *testing.T) {
 		t.Errorf("it has %d bytes", size)
 	}
 	must(0, os.RemoveAll(dir))
-	if j.Apply(sampleUpdates[0]); j.Repair() == nil || s.Revision() != 5 {
+	j.Apply(sampleUpdates[0])
+	if j.Repair() == nil || s.Revision() != 5 {
 		t.Errorf("without its directory: %v, at revision %d", j.Repair(), s.Revision())
 	}
 	must(0, errors.Join(os.Mkdir(dir, 0o700), j.Repair()))

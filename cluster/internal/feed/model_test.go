@@ -78,7 +78,8 @@ func (w *world) changePod() {
 	key := fmt.Sprintf("%s/p%d", namespaces[i%3], i)
 	row, _ := w.tables.Pods.Get(w.ctx, key)
 	p := row.Value
-	switch p.Namespace, p.Name, _ = strings.Cut(key, "/"); {
+	p.Namespace, p.Name, _ = strings.Cut(key, "/")
+	switch {
 	case p.Labels == nil || w.IntN(5) == 0:
 		p.Labels, p.Status.Node, p.Env = w.randomLabels(), pick(w, append(nodeNames, "")...), map[string]string{"PRIVATE": "yes"}
 		p.Ports = []clusterparts.PodPort{{Name: "http", Port: pick[uint16](w, 80, 81)}}
@@ -89,7 +90,8 @@ func (w *world) changePod() {
 		p.Volumes = []workload.Volume{{Files: []workload.FileSource{{ConfigMap: pick(w, names...)}}}}
 	}
 	p.Status.Addrs, p.Status.Ready, p.Status.Restarts = nil, w.IntN(2) == 0, w.IntN(9)
-	if p.Status.Phase = pick(w, workload.Running, workload.Running, workload.Running, workload.Failed); p.Status.Node != "" && w.IntN(5) > 0 {
+	p.Status.Phase = pick(w, workload.Running, workload.Running, workload.Running, workload.Failed)
+	if p.Status.Node != "" && w.IntN(5) > 0 {
 		p.Status.Addrs = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, byte(i + 1)})}
 	}
 	w.putOrDelete(schema.Pods+key, p)
@@ -216,7 +218,8 @@ func TestAShareEqualsWhatAServerComputes(t *testing.T) {
 func (w *world) expectShare(n *testWorker, fresh *Index) {
 	var want Share
 	u, _ := w.receive(fresh.Subscribe(n.name, n.interest, Digest{}))
-	if want.Apply(u); !reflect.DeepEqual(want.Whole().Rows, n.share.Whole().Rows) {
+	want.Apply(u)
+	if !reflect.DeepEqual(want.Whole().Rows, n.share.Whole().Rows) {
 		w.Fatalf("%s has\n%s\nwant\n%s", n.name, must(json.Marshal(n.share.Whole())), must(json.Marshal(want.Whole())))
 	}
 	own := w.listOwnKeys(n.name)
@@ -228,7 +231,8 @@ func (w *world) expectShare(n *testWorker, fresh *Index) {
 			w.Errorf("%s has %q of %s; it is its own: %v", n.name, has.Value, kv.Key, own[kv.Key])
 		}
 	}
-	if w.expectEndpoints(n); n.interest.Policies {
+	w.expectEndpoints(n)
+	if n.interest.Policies {
 		w.expectVerdicts(n)
 	}
 }
@@ -250,7 +254,8 @@ func readAll[T any](w *world, from rowSource, prefix string) map[string]T {
 func (w *world) listOwnKeys(node string) map[string]bool {
 	own := map[string]bool{schema.Nodes + node: true}
 	for key, p := range readAll[workload.Pod](w, w.store, schema.Pods) {
-		if own[key] = p.Status.Node == node; own[key] && !p.Finished() && p.Init != nil {
+		own[key] = p.Status.Node == node
+		if own[key] && !p.Finished() && p.Init != nil {
 			own[schema.Secrets+p.Namespace+"/"+p.Init[0].EnvFrom[0].Secret] = true
 			own[schema.ConfigMaps+p.Namespace+"/"+p.Volumes[0].Files[0].ConfigMap] = true
 			own[schema.Claims+p.Namespace+"/"+strings.Join(p.Claims, "")] = true

@@ -127,7 +127,8 @@ func (x *Index) setPod(key string, now *pod) {
 		return
 	}
 	if p != nil {
-		if x.placePod(p, false); now != nil && len(x.policies) > 0 && !maps.Equal(p.labels, now.labels) {
+		x.placePod(p, false)
+		if now != nil && len(x.policies) > 0 && !maps.Equal(p.labels, now.labels) {
 			x.policyRev = x.revision
 		}
 	}
@@ -152,7 +153,8 @@ func (x *Index) placePod(p *pod, isThere bool) {
 	members := topicID{membersOf, p.identity.name}
 	x.podsOn.setMember(p.node, p, isThere)
 	x.markStale(topicID{ownRows, p.node}, topicID{ownServices, p.node}, topicID{ownPolicies, p.node}, members)
-	if x.touchHolders(topicID{ownRows, p.node}, p.key); p.isOnNetwork() {
+	x.touchHolders(topicID{ownRows, p.node}, p.key)
+	if p.isOnNetwork() {
 		x.touchHolders(members, p.key)
 	}
 }
@@ -176,7 +178,8 @@ func (x *Index) internSpec(namespace string, spec *podSpec) *podSpec {
 }
 
 func (x *Index) placeIdentity(id *identity, isThere bool) {
-	if x.inhabitant.setMember(id.namespace, id, isThere); len(x.topics) == 0 { // as while the index is loaded
+	x.inhabitant.setMember(id.namespace, id, isThere)
+	if len(x.topics) == 0 { // as while the index is loaded
 		return
 	}
 	if x.topics[topicID{servicesIn, id.namespace}] != nil {

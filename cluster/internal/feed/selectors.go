@@ -28,7 +28,8 @@ func readNetworkPolicy(in *netpolicy.NetworkPolicy) any {
 	for i, rule := range slices.Concat(in.Ingress, in.Egress) {
 		byAddress := len(rule.Peers) == 0
 		for _, peer := range rule.Peers {
-			if byAddress = byAddress || peer.Block != nil; peer.Block == nil {
+			byAddress = byAddress || peer.Block != nil
+			if peer.Block == nil {
 				p.peers = append(p.peers, selector{in.Namespace, peer.Namespaces, peer.Pods})
 			}
 		}
@@ -43,7 +44,8 @@ func readClusterPolicy(in *netpolicy.ClusterPolicy) any {
 	p := &policy{subject: selector{namespaces: in.Subject.Namespaces, pods: in.Subject.Pods}}
 	for _, rule := range slices.Concat(in.Ingress, in.Egress) {
 		for _, peer := range rule.Peers {
-			if p.namesNodes = p.namesNodes || peer.Nodes != nil; peer.Namespaces != nil {
+			p.namesNodes = p.namesNodes || peer.Nodes != nil
+			if peer.Namespaces != nil {
 				p.peers = append(p.peers, selector{namespaces: peer.Namespaces, pods: peer.Pods})
 			} else {
 				p.addOwnersOfPorts(rule.Ports)

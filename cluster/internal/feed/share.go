@@ -134,7 +134,8 @@ func (s *Share) Range(ctx context.Context, r raftstore.Range, _ ...raftstore.Rea
 			}
 			return isInRange(r, key) && (r.Reverse || len(found) != r.Limit)
 		})
-		if s.mu.RUnlock(); r.Reverse {
+		s.mu.RUnlock()
+		if r.Reverse {
 			slices.Reverse(found)
 		}
 		for i, kv := range found {
@@ -171,7 +172,8 @@ func (s *Share) Watch(ctx context.Context, r raftstore.Range, _ ...raftstore.Wat
 			case !isInRange(r, ev.Key):
 				continue
 			}
-			if ev.Value = copyValue(r, ev.Value); !yield(ev, err) {
+			ev.Value = copyValue(r, ev.Value)
+			if !yield(ev, err) {
 				return
 			}
 		}

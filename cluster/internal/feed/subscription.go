@@ -66,7 +66,8 @@ func (x *Index) Subscribe(worker string, interest Interest, known Digest) *Feed 
 	}
 	s.releaseRoots()
 	s.feed = &Feed{Subscription: s, known: &known, news: make(chan struct{}, 1), dirty: set[string]{}}
-	if s.holdRoot(ownRows, worker); x.cfg.Mode == state.Namespaces {
+	s.holdRoot(ownRows, worker)
+	if x.cfg.Mode == state.Namespaces {
 		s.holdRoot(allNodes, "")
 	}
 	if interest.Policies && x.cfg.Mode == state.Loopback {
@@ -109,7 +110,8 @@ func (s *Subscription) releaseRoots() {
 }
 
 func (s *Subscription) touchKey(key string) {
-	if s.index.touched[s] = struct{}{}; s.feed != nil {
+	s.index.touched[s] = struct{}{}
+	if s.feed != nil {
 		s.feed.dirty[key] = struct{}{}
 	}
 }
@@ -117,7 +119,8 @@ func (s *Subscription) touchKey(key string) {
 func (x *Index) wakeTouched(byPolicy bool) {
 	before, _ := x.reached.Get() // the changes may be of any revision since
 	for s := range x.touched {
-		if s.touchedAt = x.revision; s.behindSince.IsZero() {
+		s.touchedAt = x.revision
+		if s.behindSince.IsZero() {
 			s.behindSince, s.behindFrom = time.Now(), before+1
 		}
 		if byPolicy {
@@ -142,7 +145,8 @@ func (x *Index) wakeIfWanted(s *Subscription) {
 // setServerOf notes which server a worker's lease names, or "".
 func (x *Index) setServerOf(worker, server string) {
 	x.workersOf.setMember(x.serverOf[worker], worker, false)
-	if delete(x.serverOf, worker); server != "" {
+	delete(x.serverOf, worker)
+	if server != "" {
 		x.serverOf[worker] = server
 		x.workersOf.setMember(server, worker, true)
 	}
@@ -189,7 +193,8 @@ func (f *Feed) Next(ctx context.Context) (u Update, err error) {
 	}
 	for _, key := range stored {
 		row, err := f.index.readStored(ctx, key, u.Revision)
-		if u.Rows = append(u.Rows, row); err != nil {
+		u.Rows = append(u.Rows, row)
+		if err != nil {
 			return u, err
 		}
 	}
@@ -226,7 +231,8 @@ func (f *Feed) Promise(rev uint64) {
 	x := f.index
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	if f.wanted = max(f.wanted, rev); f.wanted > x.revision {
+	f.wanted = max(f.wanted, rev)
+	if f.wanted > x.revision {
 		x.wanting[f.Subscription] = struct{}{}
 		chans.Signal(x.progress)
 	} else {

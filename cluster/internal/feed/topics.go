@@ -215,7 +215,8 @@ func (x *Index) findNeeds(t *topic) (needs set[*topic]) {
 }
 
 func (x *Index) holdTopic(s *Subscription, t *topic) {
-	if t.holders[s]++; t.holders[s] > 1 {
+	t.holders[s]++
+	if t.holders[s] > 1 {
 		return
 	}
 	x.listKeys(t.topicID, s.touchKey)
@@ -225,14 +226,16 @@ func (x *Index) holdTopic(s *Subscription, t *topic) {
 }
 
 func (x *Index) releaseTopic(s *Subscription, t *topic) {
-	if t.holders[s]--; t.holders[s] > 0 {
+	t.holders[s]--
+	if t.holders[s] > 0 {
 		return
 	}
 	x.listKeys(t.topicID, s.touchKey)
 	for needed := range t.needs {
 		x.releaseTopic(s, needed)
 	}
-	if delete(t.holders, s); len(t.holders) == 0 {
+	delete(t.holders, s)
+	if len(t.holders) == 0 {
 		delete(x.topics, t.topicID)
 		delete(x.stale, t)
 	}

@@ -130,7 +130,8 @@ func (h *Heartbeat) extendLease(until time.Time) {
 	if h.expiry != nil {
 		h.expiry.Stop()
 	}
-	if h.validUntil = until; !until.IsZero() {
+	h.validUntil = until
+	if !until.IsZero() {
 		h.expiry = time.AfterFunc(time.Until(until), h.cfg.LeaseChanged)
 	}
 }
@@ -199,7 +200,8 @@ func (h *Heartbeat) renewLease(ctx context.Context, lease raftstore.LeaseInfo) e
 		if err != nil {
 			return fmt.Errorf("cluster: renewing the node's lease: %w", err)
 		}
-		if h.extendLease(began.Add(left)); !time.Now().Before(deadline) { // it had lived on, which the node could not know
+		h.extendLease(began.Add(left))
+		if !time.Now().Before(deadline) { // it had lived on, which the node could not know
 			h.cfg.LeaseChanged()
 		}
 	}
@@ -211,7 +213,8 @@ func (h *Heartbeat) joinCluster(ctx context.Context, s Session) error {
 	catchUp, cancel := context.WithTimeout(ctx, h.cfg.Timings.Restart)
 	defer cancel()
 	err := h.cfg.WaitLocally(catchUp, s.Revision)
-	if h.behind = err != nil && ctx.Err() == nil; err != nil {
+	h.behind = err != nil && ctx.Err() == nil
+	if err != nil {
 		return fmt.Errorf("cluster: catching up: %w", err)
 	}
 	h.cfg.CaughtUp(s)

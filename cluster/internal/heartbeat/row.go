@@ -86,7 +86,8 @@ func (r *Row) Register(ctx context.Context, node Registration) (s Session, err e
 	if r.Server != "" {
 		ttl = r.Timings.WorkerLease()
 	}
-	if s.Lease, err = r.Store.GrantLease(ctx, 0, ttl); err != nil {
+	s.Lease, err = r.Store.GrantLease(ctx, 0, ttl)
+	if err != nil {
 		return s, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.Lease.TTL)
@@ -129,7 +130,8 @@ func (r *Row) registerTx(tx *raftstore.Tx, node Registration, lease raftstore.Le
 		SecretKey: r.SecretKey, Credential: r.Credential, VXLAN: node.VXLAN, Worker: r.Server != "",
 	}
 	if s.RunsPods || s.VXLAN.Mode != "" || node.Attributes.Tunnel != "" { // the answers of pods come through a tunnel only to an address among theirs
-		if s.Prefixes, err = ipam.AllocatePrefixes(tx, r.Pods, r.Settings.NodeBits, name, old.Prefixes); err != nil {
+		s.Prefixes, err = ipam.AllocatePrefixes(tx, r.Pods, r.Settings.NodeBits, name, old.Prefixes)
+		if err != nil {
 			return s, err
 		}
 	}
@@ -156,10 +158,12 @@ const maxWorkerTaints = 64
 
 // putAttributes makes a worker's taints the operator's, so that it cannot lift them.
 func putAttributes(i *state.NodeInfo, a state.NodeAttributes) error {
-	if i.Status.NodeAttributes = a; !i.Status.Worker || len(a.Taints) == 0 {
+	i.Status.NodeAttributes = a
+	if !i.Status.Worker || len(a.Taints) == 0 {
 		return nil
 	}
-	if i.Taints, i.Status.Taints = schema.AddTaints(i.Taints, a.Taints), nil; len(i.Taints) > maxWorkerTaints {
+	i.Taints, i.Status.Taints = schema.AddTaints(i.Taints, a.Taints), nil
+	if len(i.Taints) > maxWorkerTaints {
 		return &clusterparts.FieldError{Object: "cluster.Config", Path: "Taints", Reason: fmt.Sprintf("would give the worker's row more than %d", maxWorkerTaints)}
 	}
 	return nil
@@ -229,7 +233,8 @@ func (r *Row) SetAway(ctx context.Context, session uint64) (raftstore.LeaseInfo,
 			return errSessionOver
 		}
 		return r.changeRowTx(tx, session, func(i *state.NodeInfo) error {
-			if first = i.Status.State != state.Away; first {
+			first = i.Status.State != state.Away
+			if first {
 				i.Status.State, i.Status.Since = state.Away, time.Now().UTC()
 				tx.Put(schema.Leases+r.Node, nil, raftstore.OnLease(lease.ID))
 			}

@@ -103,7 +103,8 @@ func allocateService(tx *raftstore.Tx, ranges []netip.Prefix, key string, old, s
 			return nil, nil, err
 		}
 		endsBalancing := old != nil && a.Service.EffectiveType() != clusterparts.TypeLoadBalancer && slices.Equal(old.LoadBalancerIPs, wanted.LoadBalancerIPs)
-		if *s = a.Service; len(wanted.LoadBalancerIPs) > 0 && !endsBalancing { // without the addon loadbalancer nobody else would set them
+		*s = a.Service
+		if len(wanted.LoadBalancerIPs) > 0 && !endsBalancing { // without the addon loadbalancer nobody else would set them
 			s.LoadBalancerIPs = wanted.LoadBalancerIPs
 		}
 		return a.Taken, a.Rollback, s.Validate()

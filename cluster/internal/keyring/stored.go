@@ -31,7 +31,8 @@ type nodeRow struct {
 // only the rows, since its permissions may allow no more.
 func (r *Ring) NodesTx(tx *raftstore.Tx, own PrivateKey) (keys []string) {
 	rows := tx.Range(raftstore.Range{Prefix: schema.Nodes})
-	if r.Nodes = nil; own.Public() != "" {
+	r.Nodes = nil
+	if own.Public() != "" {
 		rows = schema.ServerRowsTx(tx)
 	}
 	for kv := range rows {

@@ -91,7 +91,8 @@ func (c *awayController) findDeadPods(ctx context.Context, a *absence, node stat
 			c.probes.start(ctx, &wg, c.cfg.PodNetwork, to, timeout, func(err error) { answers[i] = err == nil })
 		}
 	}
-	if wg.Wait(); ctx.Err() != nil {
+	wg.Wait()
+	if ctx.Err() != nil {
 		return nil
 	}
 	for i, row := range rows {
@@ -101,7 +102,8 @@ func (c *awayController) findDeadPods(ctx context.Context, a *absence, node stat
 		case !row.Value.Status.Ready || machineLives && !a.answered[key]:
 			a.failures[key] = 0
 		default:
-			if a.failures[key]++; a.failures[key] >= awayFailures {
+			a.failures[key]++
+			if a.failures[key] >= awayFailures {
 				dead = append(dead, row.Value)
 			}
 		}

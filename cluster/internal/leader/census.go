@@ -36,7 +36,8 @@ type tally struct{ down, all int }
 
 func (t tally) with(n countedNode, sign int) tally {
 	if n.runsPods && n.state != state.Lost {
-		if t.all += sign; n.state == state.Down {
+		t.all += sign
+		if n.state == state.Down {
 			t.down += sign
 		}
 	}
@@ -69,7 +70,8 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.nodes[name]
-	if c.nodes[name] = n; n.state == "" {
+	c.nodes[name] = n
+	if n.state == "" {
 		delete(c.nodes, name)
 	}
 	c.total = c.total.with(old, -1).with(n, 1)
@@ -84,7 +86,8 @@ func (c *census) countNode(name string, i *state.NodeInfo) {
 }
 
 func (c *census) countInZone(n countedNode, sign int) {
-	if c.zones[n.zone] = c.zones[n.zone].with(n, sign); n.zone == "" || c.zones[n.zone].all == 0 {
+	c.zones[n.zone] = c.zones[n.zone].with(n, sign)
+	if n.zone == "" || c.zones[n.zone].all == 0 {
 		delete(c.zones, n.zone)
 	}
 }

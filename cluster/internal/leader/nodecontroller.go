@@ -96,7 +96,8 @@ func (r *nodeReconciler) noteDowntime(row table.Row[state.NodeInfo], change func
 	if !known || d.session != s.Session {
 		d = downtime{session: s.Session, id: s.ID, cluster: s.Cluster}
 	}
-	if change(&d); !s.State.HasLease() {
+	change(&d)
+	if !s.State.HasLease() {
 		d.lastSeen = row.Revision
 	}
 	r.down[row.Key] = d

@@ -36,7 +36,8 @@ func pretend(t *testing.T, test func(*pretended)) {
 		p := &pretended{T: t, store: raftstoretest.New(t, 1).Leader()}
 		p.Tables = state.NewTables(state.Config{Store: p.store})
 		var err error
-		if p.view, err = view.Open(t.Context(), p.store, &p.Tables); err != nil {
+		p.view, err = view.Open(t.Context(), p.store, &p.Tables)
+		if err != nil {
 			t.Fatal(err)
 		}
 		defer p.view.Close()
@@ -53,7 +54,8 @@ func pretend(t *testing.T, test func(*pretended)) {
 }
 
 func (p *pretended) wrote(_ raftstore.Revision, err error) {
-	if p.Helper(); err != nil {
+	p.Helper()
+	if err != nil {
 		p.Fatal(err)
 	}
 }
@@ -124,7 +126,8 @@ func TestBrakeCountsByZone(t *testing.T) {
 			each(func(name, zone string, _ rune) { p.join(name, "1", zone) })
 			time.Sleep(failover) // the grace after an election
 			each(func(name, _ string, fate rune) {
-				if time.Sleep(100 * time.Millisecond); fate != 'u' {
+				time.Sleep(100 * time.Millisecond)
+				if fate != 'u' {
 					p.endLease(name)
 				}
 			})
@@ -150,10 +153,12 @@ func TestBrakeOfAZoneHoldsOnlyWorkersAndEnds(t *testing.T) {
 			p.endLease(name)
 			time.Sleep(100 * time.Millisecond)
 		}
-		if time.Sleep(9 * failover); !p.status("w0").Braked || p.status("s").State != state.Lost {
+		time.Sleep(9 * failover)
+		if !p.status("w0").Braked || p.status("s").State != state.Lost {
 			p.Errorf("the worker: %+v; the server: %+v", p.status("w0"), p.status("s"))
 		}
-		if time.Sleep(2 * failover); p.status("w0").State != state.Lost {
+		time.Sleep(2 * failover)
+		if p.status("w0").State != state.Lost {
 			p.Errorf("in the end: %+v", p.status("w0"))
 		}
 	})

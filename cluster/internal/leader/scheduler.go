@@ -31,7 +31,8 @@ type schedulerController struct {
 func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err error) {
 	e, v, cfg := c.election, c.view, *c.election.cfg.Scheduler
 	cfg.Scheduler.Filter = refuseClosedNodes(cfg.Scheduler.Filter)
-	if cfg.State, err = scheduler.New(cfg.Scheduler); err != nil { // each term begins with an empty one
+	cfg.State, err = scheduler.New(cfg.Scheduler)
+	if err != nil { // each term begins with an empty one
 		return err
 	}
 	e.setSchedulerState(cfg.State)
@@ -76,7 +77,8 @@ func (c schedulerController) Run(ctx context.Context, env *workload.Env) (err er
 	}
 	pending := cfg.Pending
 	cfg.Pending = func(pod scheduler.PodRef, why scheduler.Diagnosis) {
-		if c.explainPending(ctx, env, pod, c.describeDiagnosis(ctx, env, pod, why)); pending != nil {
+		c.explainPending(ctx, env, pod, c.describeDiagnosis(ctx, env, pod, why))
+		if pending != nil {
 			pending(pod, why)
 		}
 	}
@@ -285,7 +287,8 @@ func convertPods(pods clusterparts.Watch[*workload.Pod]) clusterparts.Watch[sche
 					}
 					sent[ev.Key], out.Value = now, avoidUnfitNodes(ev.Value)
 				case ev.Op == clusterparts.Put || ev.Op == clusterparts.Delete:
-					if delete(sent, ev.Key); !known {
+					delete(sent, ev.Key)
+					if !known {
 						continue
 					}
 					out.Op = clusterparts.Delete

@@ -54,7 +54,8 @@ func rekey(w clusterparts.Watch[scheduler.Volume], name func(key string) string)
 	return func(ctx context.Context) iter.Seq2[clusterparts.Event[scheduler.Volume], error] {
 		return func(yield func(clusterparts.Event[scheduler.Volume], error) bool) {
 			for ev, err := range w(ctx) {
-				if ev.Key = name(ev.Key); !yield(ev, err) {
+				ev.Key = name(ev.Key)
+				if !yield(ev, err) {
 					return
 				}
 			}
@@ -70,7 +71,8 @@ func claimForScheduler(c workload.Claim) (scheduler.Claim, bool) {
 	case c.Shared || s.Node != "" || s.Class+s.Message+c.Volume+c.Selector+c.Other == "":
 		out.Volume = directoryName(c.Key())
 	case s.Message == "" && c.Volume == "":
-		if out.Class, out.Request = s.Class, c.Size; c.Selector != "" {
+		out.Class, out.Request = s.Class, c.Size
+		if c.Selector != "" {
 			out.Selector, _ = clusterparts.ParseSelector(c.Selector) // the claim is valid
 		}
 	}

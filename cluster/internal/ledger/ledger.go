@@ -52,10 +52,12 @@ func (l Ledger) Survey(ctx context.Context) (s volume.Survey, err error) {
 		return s, err
 	}
 	s.Cluster = l.Store.Stats().Cluster
-	if s.Deleted, err = l.listDeleted(ctx, s.Cluster); err != nil {
+	s.Deleted, err = l.listDeleted(ctx, s.Cluster)
+	if err != nil {
 		return s, err
 	}
-	if s.Rivals, err = l.listRivals(ctx); err != nil || !isRestored {
+	s.Rivals, err = l.listRivals(ctx)
+	if err != nil || !isRestored {
 		return s, err
 	}
 	s.Attached, err = findRows(ctx, l.Store, schema.Volumes, `"`+l.Node+`"`, func(v workload.PersistentVolume) bool { return v.Status.Attachment(l.Node) != nil })

@@ -100,7 +100,8 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 			for _, cond := range []raftstore.Cond{
 				{Key: "k", Number: rev}, {Key: c.key}, {Key: c.key, Number: rev + 1}, {Key: c.key, Number: rev - 1, Is: raftstore.Greater}, {Key: c.key, Number: 1, Field: raftstore.Version},
 			} {
-				if w.In.If = []raftstore.Cond{cond}; l.CheckWrite(t.Context(), w) == nil {
+				w.In.If = []raftstore.Cond{cond}
+				if l.CheckWrite(t.Context(), w) == nil {
 					t.Errorf("%s is allowed if %+v", name, cond)
 				}
 			}
@@ -108,7 +109,8 @@ func TestWorkerWritesOnlyItsReports(t *testing.T) {
 				t.Errorf("%s, over a row that has changed, gets no conflict: %v", name, err)
 			}
 			w = writeOver(c.key, c.row, rev-1)
-			if w.In.Else = []raftstore.Op{w.Op}; l.CheckWrite(t.Context(), w) == nil {
+			w.In.Else = []raftstore.Op{w.Op}
+			if l.CheckWrite(t.Context(), w) == nil {
 				t.Errorf("%s is allowed if the row has changed", name)
 			}
 		}

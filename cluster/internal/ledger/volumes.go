@@ -29,7 +29,8 @@ func (l Ledger) restoreVolume(ctx context.Context, r volume.Record, boot string)
 
 func (l Ledger) restoreVolumeTx(tx *raftstore.Tx, r volume.Record, boot string) (warning string, err error) {
 	known := r.Volume
-	if known.DeleteWithClaim = false; !known.IsCSI() { // the policy may have changed since the record was written
+	known.DeleteWithClaim = false
+	if !known.IsCSI() { // the policy may have changed since the record was written
 		known.Node = l.Node
 	}
 	if !l.IsTrusted && (!l.isRowFromBackupTx(tx) || !isPlausible(known)) {
@@ -78,7 +79,8 @@ func mergeRecord(v *workload.PersistentVolume, r volume.Record, node, boot strin
 	if s.Phase == workload.VolumeDeleting {
 		s.Phase, v.DeleteWithClaim = workload.VolumeReleased, false
 	}
-	switch v.DeleteWithClaim = v.DeleteWithClaim && r.Volume.DeleteWithClaim && (s.Claim == "" || !isOfAnother); {
+	v.DeleteWithClaim = v.DeleteWithClaim && r.Volume.DeleteWithClaim && (s.Claim == "" || !isOfAnother)
+	switch {
 	case s.Phase == workload.VolumeBound || !isOfAnother:
 	case known.Phase == workload.VolumeBound:
 		v.Claim, s.Phase, s.Claim, s.Removed = known.Claim, workload.VolumeAvailable, "", false

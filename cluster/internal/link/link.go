@@ -80,7 +80,8 @@ type Link struct {
 // New returns a link that sends and receives nothing until Run is called.
 func New(conn net.Conn, cfg Config) *Link {
 	l := &Link{cfg: cfg, conn: conn, calls: map[uint32]chan []byte{}, streams: map[uint32]*stream{}}
-	if l.ctx, l.cancel = context.WithCancelCause(context.Background()); cfg.Dialer {
+	l.ctx, l.cancel = context.WithCancelCause(context.Background())
+	if cfg.Dialer {
 		l.lastID = 1
 	}
 	return l
@@ -179,12 +180,14 @@ func (l *Link) writeFrames() {
 	for {
 		l.mu.Lock()
 		frames := l.out
-		if l.out, l.isWriting = nil, len(frames) > 0; len(frames) >= streamsYieldAt {
+		l.out, l.isWriting = nil, len(frames) > 0
+		if len(frames) >= streamsYieldAt {
 			for _, s := range l.streams {
 				s.wakeWaiters()
 			}
 		}
-		if l.mu.Unlock(); len(frames) == 0 {
+		l.mu.Unlock()
+		if len(frames) == 0 {
 			return
 		} else if _, err := l.conn.Write(frames); err != nil {
 			l.End(err)

@@ -100,10 +100,12 @@ func (s *stream) Read(b []byte) (int, error) {
 		return 0, io.EOF
 	}
 	n := copy(b, s.in)
-	if s.in = s.in[n:]; len(s.in) == 0 {
+	s.in = s.in[n:]
+	if len(s.in) == 0 {
 		s.in = nil // an idle stream holds no buffer
 	}
-	if s.uncredited += n; s.uncredited >= window/4 {
+	s.uncredited += n
+	if s.uncredited >= window/4 {
 		s.link.queueFrame(frameCredit, s.id, binary.AppendUvarint(nil, uint64(s.uncredited)))
 		s.uncredited = 0
 	}

@@ -74,7 +74,8 @@ func (m *Mirror[T]) Follow(ctx context.Context, changed func(key string)) error 
 func (m *Mirror[T]) apply(ev clusterparts.Event[T]) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.latest = max(m.latest, ev.Revision); ev.Op == clusterparts.Put {
+	m.latest = max(m.latest, ev.Revision)
+	if ev.Op == clusterparts.Put {
 		m.rows[ev.Key] = Row[T]{ev.Value, ev.Revision}
 	} else if ev.Op == clusterparts.Delete {
 		delete(m.rows, ev.Key)

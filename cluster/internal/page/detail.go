@@ -138,7 +138,8 @@ func (p *listedPod) describeWhole(hasLogin bool) *podDetail {
 			item.Exit = &pageExit{Code: exit.Code, Reason: clipText(exit.Reason), Message: clipText(exit.Message), Time: exit.Time}
 		}
 		if hasLogin {
-			if item.Image = clipText(c.Image); exit != nil {
+			item.Image = clipText(c.Image)
+			if exit != nil {
 				item.Exit.Output = clipText(exit.TerminationMessage)
 			}
 		}

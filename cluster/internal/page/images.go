@@ -38,7 +38,8 @@ func countImages(pods []listedPod) map[imageKey]*pageImage {
 				count = &pageImage{}
 				counts[imageKey{p.Namespace, image}] = count
 			}
-			if count.Pods++; p.state == "Ready" {
+			count.Pods++
+			if p.state == "Ready" {
 				count.Ready++
 			}
 		}

@@ -118,7 +118,8 @@ func (s *snapshot) fillNodes(q query, nodes []*pageNode) (items []pageNode) {
 	}
 	for _, node := range nodes {
 		item := *node
-		if item.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(nodes))); !showsPods {
+		item.addPods(podsOn[node.Name], min(maxTilesPerNode, maxShownTiles/len(nodes)))
+		if !showsPods {
 			item.Pods, item.Resources, item.Message = forbiddenList[pageTile](), forbiddenList[pageResource](), "" // that names pods
 		}
 		if !q.mayListAll(anyResource) {
@@ -140,7 +141,8 @@ func (node *pageNode) addRow(i *state.NodeInfo) {
 	node.Cordoned, node.Draining, node.Braked, node.RunsPods = i.Cordoned || s.Cordoned, i.IsDraining(), s.Braked, s.RunsPods
 	node.Taints, node.Conditions = clipDetails(slices.Concat(i.Taints, s.Taints), scheduler.Taint.String), formatConditions(s.Conditions)
 	node.Warnings, node.Worker = formatConditions(s.Warnings), s.Worker
-	if node.offered = s.Resources; s.Addr.IsValid() {
+	node.offered = s.Resources
+	if s.Addr.IsValid() {
 		node.Addr = formatNodeAddr(s.Addr)
 	}
 }
@@ -158,7 +160,8 @@ func formatNodeAddr(addr netip.AddrPort) string {
 
 // addMember takes a node's attributes from gossip only if it has written no row.
 func (node *pageNode) addMember(m *membership.Member) {
-	if node.Gossip = m.State.String(); node.Addr == "" && m.Addr.IsValid() {
+	node.Gossip = m.State.String()
+	if node.Addr == "" && m.Addr.IsValid() {
 		node.Addr = m.Addr.String()
 	}
 	if a := &m.Attributes; node.State == "" {
@@ -178,7 +181,8 @@ func (node *pageNode) addPods(pods []*listedPod, maxTiles int) {
 	requested, states := map[string]float64{}, map[string]int{}
 	var tiles []pageTile
 	for _, p := range pods {
-		if states[p.state]++; len(tiles) < maxTiles {
+		states[p.state]++
+		if len(tiles) < maxTiles {
 			tiles = append(tiles, pageTile{p.key, p.state})
 		}
 		p := p.whole()

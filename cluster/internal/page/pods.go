@@ -109,10 +109,12 @@ func (s *snapshot) describePods(q query) (pageList[pagePod], *pageLoad) {
 			continue
 		}
 		list.Total++
-		if list.States[p.state]++; slices.ContainsFunc(words, func(word string) bool { return !p.matchesWord(word) }) {
+		list.States[p.state]++
+		if slices.ContainsFunc(words, func(word string) bool { return !p.matchesWord(word) }) {
 			continue
 		}
-		if measured.offer(p); len(list.Items) == maxShownPods {
+		measured.offer(p)
+		if len(list.Items) == maxShownPods {
 			list.Omitted++
 		} else {
 			list.Items = append(list.Items, p.describe())

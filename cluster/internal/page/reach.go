@@ -67,7 +67,8 @@ func (c *reachCache) describeReach(n *sources, v *view.View) (r pageReach) {
 		r = c.refreshTable(n, v)
 	}
 	r.Policies = v.Policies.Len() + v.ClusterPolicies.Len()
-	if r.Enforced, r.Enforcement = n.describeEnforcement(); n.Enforcer != nil {
+	r.Enforced, r.Enforcement = n.describeEnforcement()
+	if n.Enforcer != nil {
 		r.Warnings = clipText(n.Enforcer.Stats().HostWarnings)
 	}
 	return r
@@ -192,7 +193,8 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 		pods := 0
 		for _, set := range slices.Sorted(maps.Keys(members[i])) {
 			keys := members[i][set]
-			switch pods += len(keys); len(keys) {
+			pods += len(keys)
+			switch len(keys) {
 			case setSizes[set]:
 				names = append(names, set)
 			case 1:
@@ -201,7 +203,8 @@ func (n *sources) nameGroups(v *view.View, all []netpolicy.Ends) (groups []pageG
 				names = append(names, fmt.Sprintf("%s (%d of %d)", set, len(keys), setSizes[set]))
 			}
 		}
-		if names = append(names, n.nameAddresses(ends.Addresses())...); len(names) == 0 {
+		names = append(names, n.nameAddresses(ends.Addresses())...)
+		if len(names) == 0 {
 			place = append(place, -1)
 			continue
 		}

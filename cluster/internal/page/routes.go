@@ -101,7 +101,8 @@ func (s *snapshot) describeRoutes(q query) (_ pageList[pageRoute], total *Traffi
 	all := keepIf(s.routes.Items, func(r *pageRoute) bool { return q.mayList(routeResources[r.Kind]) && q.covers(r.Key) })
 	for i := range all {
 		r := &all[i]
-		if r.Problems = clipDetails(r.Problems, clipText); !q.hasLogin { // they may quote annotations
+		r.Problems = clipDetails(r.Problems, clipText)
+		if !q.hasLogin { // they may quote annotations
 			r.Problems = nil
 		}
 		if s.traffic != nil {

@@ -32,7 +32,8 @@ func largeCluster(t testing.TB, nodes, pods int) Sources {
 					Origin: workload.Origin{Kind: workload.Deployment, Created: 1, Template: "0123456789", Number: i % 100},
 					Status: workload.PodStatus{Created: time.Now().UTC(), Node: fmt.Sprint("w", i%nodes), Phase: workload.Running, Ready: true},
 				}
-				if put(tables.Pods.Prefix()+p.Key(), p); i%100 == 0 {
+				put(tables.Pods.Prefix()+p.Key(), p)
+				if i%100 == 0 {
 					put(workload.Statuses(store).Prefix()+p.Owner, workload.Status{Kind: workload.Deployment, State: workload.Complete, Replicas: 100})
 				}
 				if i < nodes {

@@ -37,13 +37,15 @@ func (n *sources) takeSnapshot(v *view.View) *snapshot {
 	if n.Store != nil {
 		s.common.Store, peers = describeStore(n.Store)
 	}
-	if s.nodes = n.listNodes(v, peers); v == nil {
+	s.nodes = n.listNodes(v, peers)
+	if v == nil {
 		s.unloaded = n.explainMissingView()
 		s.sets, s.routes = unavailableList[pageSet](s.unloaded), unavailableList[pageRoute](s.unloaded)
 		return s
 	}
 	s.pods, s.sets, s.services, s.routes, s.volumes = listPods(v), n.listSets(), n.listServices(v), n.listRoutes(), listVolumes(v)
-	if s.images = countImages(s.pods); len(s.routes.Items) > 0 {
+	s.images = countImages(s.pods)
+	if len(s.routes.Items) > 0 {
 		s.traffic = n.Traffic()
 	}
 	packPods(s.pods)
@@ -56,13 +58,15 @@ func (s *snapshot) describeState(q query) pageState {
 		p.Store, p.Leader, p.Waiting, p.Restricted = nil, "", "", true
 	}
 	p.Pods, p.Load = s.describePods(q)
-	if p.Events = s.describeEvents(q); q.kind != "" {
+	p.Events = s.describeEvents(q)
+	if q.kind != "" {
 		p.Detail = s.describeDetail(q)
 		return p
 	}
 	p.Nodes, p.Sets, p.Services, p.Volumes, p.Images = s.describeNodes(q), s.describeSets(q), s.describeServices(q), s.describeVolumes(q), s.describeImages(q)
 	p.Routes, p.Traffic = s.describeRoutes(q)
-	if p.Reach = s.reach; slices.ContainsFunc(reachResources, func(resource string) bool { return !q.mayListAll(resource) }) {
+	p.Reach = s.reach
+	if slices.ContainsFunc(reachResources, func(resource string) bool { return !q.mayListAll(resource) }) {
 		p.Reach = pageReach{Unavailable: notPermitted, Forbidden: true}
 	}
 	return p

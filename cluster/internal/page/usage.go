@@ -28,7 +28,8 @@ func (s *sample) offer(p *listedPod) {
 	if !p.isRunning {
 		return
 	}
-	if s.running++; len(s.pods) < maxMeasuredPods && (len(s.nodes) < maxMeasuredNodes || s.nodes[p.node]) {
+	s.running++
+	if len(s.pods) < maxMeasuredPods && (len(s.nodes) < maxMeasuredNodes || s.nodes[p.node]) {
 		s.pods, s.nodes[p.node] = append(s.pods, p.whole()), true
 	}
 }
@@ -41,7 +42,8 @@ func (s *sample) measure(n *sources, items []pagePod) *pageLoad {
 	usage := n.Usage(s.pods)
 	for i := range items {
 		if u, known := usage[items[i].Key]; known {
-			if items[i].Usage = (&pageUsage{Memory: u.Memory}); u.Window > 0 {
+			items[i].Usage = (&pageUsage{Memory: u.Memory})
+			if u.Window > 0 {
 				items[i].Usage.CPU = &u.CPU
 			}
 		}

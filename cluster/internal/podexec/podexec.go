@@ -85,7 +85,8 @@ func Validate(podKey string, o state.ExecOptions) error {
 		errs.Addf("podKey", "is %.80q; must be a pod's namespace/name", podKey)
 	}
 	for i, word := range o.Command {
-		if size += len(word) + 1; strings.Contains(word, "\x00") {
+		size += len(word) + 1
+		if strings.Contains(word, "\x00") {
 			errs.Add(fmt.Sprintf("Command[%d]", i), "must not contain NUL")
 		}
 	}

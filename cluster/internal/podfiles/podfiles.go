@@ -80,7 +80,8 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 		if err != nil {
 			return fmt.Errorf("volume %s: %w", v.Name, err)
 		}
-		if hasFiles = hasFiles || len(v.Files) > 0; dir != "" {
+		hasFiles = hasFiles || len(v.Files) > 0
+		if dir != "" {
 			r.VolumeDirs[v.Name] = dir
 		}
 	}
@@ -98,7 +99,8 @@ func (f *Files) Prepare(ctx context.Context, r *runner.Running) (err error) {
 
 // SetVariables sets r.Sourced for its main container, as Prepare does.
 func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error) {
-	if r.Sourced = nil; len(r.EnvFrom) == 0 {
+	r.Sourced = nil
+	if len(r.EnvFrom) == 0 {
 		return nil
 	}
 	dir, err := f.privateDir(&r.Pod, true)
@@ -106,7 +108,8 @@ func (f *Files) SetVariables(ctx context.Context, r *runner.Running) (err error)
 		return err
 	}
 	last := filepath.Join(dir, r.MainName()+".env")
-	if r.Sourced, err = f.readVariables(ctx, &r.Pod); err == nil {
+	r.Sourced, err = f.readVariables(ctx, &r.Pod)
+	if err == nil {
 		values := map[string][]byte{} // they need not be UTF-8
 		for name, value := range r.Sourced {
 			values[name] = []byte(value)
@@ -134,7 +137,8 @@ func (f *Files) makeVolume(p *workload.Pod, v workload.Volume) (string, error) {
 		return v.HostPath, PrepareHostPath(v)
 	}
 	dir, err := f.privateDir(p, slices.ContainsFunc(v.Files, func(s workload.FileSource) bool { return s.Secret != "" }))
-	if dir = filepath.Join(dir, v.Name); err == nil && len(v.Files) == 0 {
+	dir = filepath.Join(dir, v.Name)
+	if err == nil && len(v.Files) == 0 {
 		err = makeDir(dir, 0o777) // its containers may have different users
 	}
 	return dir, err

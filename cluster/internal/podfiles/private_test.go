@@ -24,12 +24,14 @@ func TestContainersThatStartTogetherShareOneDirectory(t *testing.T) {
 		for i := range dirs {
 			wg.Go(func() {
 				var err error
-				if dirs[i], err = f.privateDir(p, false); err != nil {
+				dirs[i], err = f.privateDir(p, false)
+				if err != nil {
 					t.Error(err)
 				}
 			})
 		}
-		if wg.Wait(); len(slices.Compact(slices.Clone(dirs))) != 1 {
+		wg.Wait()
+		if len(slices.Compact(slices.Clone(dirs))) != 1 {
 			t.Fatalf("a pod has the directories %q", dirs)
 		}
 	}

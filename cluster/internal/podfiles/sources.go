@@ -48,7 +48,8 @@ func (f *Files) readValues(ctx context.Context, ref Ref, key string, optional bo
 	values, err := f.cfg.Read(ctx, ref)
 	what := ref.String()
 	if value, found := values[key]; err == nil && key != "" {
-		if values = (map[string][]byte{key: value}); !found {
+		values = (map[string][]byte{key: value})
+		if !found {
 			what, err = "the key "+key+" of "+what, ErrMissing
 		}
 	}
@@ -179,7 +180,8 @@ func joinAddrs(addrs []netip.Addr, all bool) string {
 
 func divideUp(amount int64, resource string, divisor int64) string {
 	if divisor <= 0 {
-		if divisor = 1; resource == "cpu" {
+		divisor = 1
+		if resource == "cpu" {
 			divisor = 1000
 		}
 	}

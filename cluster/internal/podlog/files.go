@@ -111,12 +111,14 @@ func (r *Logs) openLog(ref logRef, writer bool) *Handle {
 	defer r.mu.Unlock()
 	l := r.open[ref]
 	if l == nil {
-		if l = (&podLog{logs: r, ref: ref, dir: r.Dir(ref.key, ref.container)}); r.open == nil {
+		l = (&podLog{logs: r, ref: ref, dir: r.Dir(ref.key, ref.container)})
+		if r.open == nil {
 			r.open = map[logRef]*podLog{}
 		}
 		r.open[ref] = l
 	}
-	if l.users++; writer {
+	l.users++
+	if writer {
 		l.writers++
 	}
 	return &Handle{podLog: l, writer: writer}
@@ -132,7 +134,8 @@ func (h *Handle) Close() error {
 	h.closed = true
 	r := h.logs
 	r.mu.Lock()
-	if h.users--; h.writer {
+	h.users--
+	if h.writer {
 		h.writers--
 	}
 	last := h.users == 0
@@ -194,7 +197,8 @@ func (l *podLog) loadFiles(flag int) error {
 	}
 	_ = lockFile(file, true) // without locks, no other process rotates
 	l.layout, err = readLayout(l.dir)
-	if unlockFile(file); err != nil {
+	unlockFile(file)
+	if err != nil {
 		return errors.Join(err, file.Close())
 	}
 	l.file = file
@@ -345,7 +349,8 @@ func (l *podLog) moveRestToSegment(s *segment) error {
 	defer f.Close()
 	// The bound is for a process that writes faster than this copies.
 	copied, err := io.Copy(f, io.NewSectionReader(l.file, s.end-l.base, 4*l.logs.FileSize))
-	if s.end += copied; err != nil {
+	s.end += copied
+	if err != nil {
 		return err
 	}
 	if err := os.Truncate(l.file.Name(), 0); err != nil { // by name, since Windows does not truncate through a handle that appends
@@ -386,7 +391,8 @@ func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, e
 	}
 	defer l.lockFiles()()
 	for _, s := range l.segments {
-		if at = max(offset, s.start); at >= s.end {
+		at = max(offset, s.start)
+		if at >= s.end {
 			continue
 		}
 		f, err := os.Open(l.segmentPath(s))
@@ -396,7 +402,8 @@ func (l *podLog) readFrom(offset int64, buffer []byte) (data []byte, at int64, e
 			return nil, at, err
 		}
 		data, err = readSome(f, buffer, at-s.start)
-		if f.Close(); len(data) > 0 || err != nil {
+		f.Close()
+		if len(data) > 0 || err != nil {
 			return data, at, err
 		}
 	}
@@ -427,7 +434,8 @@ func (l *podLog) findTail(lines int, start, end int64, buffer []byte) (int64, er
 			chunk = chunk[:len(chunk)+len(data)]
 		}
 		for i := bytes.LastIndexByte(chunk, '\n'); i >= 0; i = bytes.LastIndexByte(chunk[:i], '\n') {
-			if lines--; lines == 0 {
+			lines--
+			if lines == 0 {
 				return from + int64(i) + 1, nil
 			}
 		}

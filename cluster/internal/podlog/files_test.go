@@ -53,7 +53,8 @@ func checkRotationUnderAWriter(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer out.Close()
-	if out.Write(make([]byte, 8<<10)); collapseHead(out, 4<<10) != nil && punchHead(out, 4<<10) != nil {
+	out.Write(make([]byte, 8<<10))
+	if collapseHead(out, 4<<10) != nil && punchHead(out, 4<<10) != nil {
 		t.Skip("the file system cannot free a range")
 	}
 	out.Truncate(0)
@@ -68,7 +69,8 @@ func checkRotationUnderAWriter(t *testing.T) {
 		}
 	}()
 	for more := true; more; {
-		if more = !chans.IsClosed(done); log.Rotate() != nil {
+		more = !chans.IsClosed(done)
+		if log.Rotate() != nil {
 			t.Error("the rotation failed")
 		}
 	}
@@ -81,12 +83,14 @@ func checkRotationUnderAWriter(t *testing.T) {
 	for range 2 {
 		more := bytes.Repeat([]byte("again\n"), 2000)
 		want.Write(more)
-		if log.Write(more); !bytes.Equal(readWholeLog(t, log), want.Bytes()) {
+		log.Write(more)
+		if !bytes.Equal(readWholeLog(t, log), want.Bytes()) {
 			t.Errorf("opened again, it has %d of %d bytes", len(readWholeLog(t, log)), want.Len())
 		}
 	}
 	out.Truncate(0)
-	if log.Write([]byte("truncated\n")); !bytes.HasSuffix(readWholeLog(t, log), []byte("truncated\n")) {
+	log.Write([]byte("truncated\n"))
+	if !bytes.HasSuffix(readWholeLog(t, log), []byte("truncated\n")) {
 		t.Error("what follows a truncation is not read")
 	}
 }

@@ -31,7 +31,8 @@ func (r Rotation) Try() error {
 	}
 	defer unlockFile(file)
 	l := &podLog{logs: &Logs{FileSize: r.FileSize, Files: r.Files}, dir: r.Dir, file: file}
-	if l.layout, err = readLayout(r.Dir); err != nil {
+	l.layout, err = readLayout(r.Dir)
+	if err != nil {
 		return err
 	}
 	return l.moveSurplus()

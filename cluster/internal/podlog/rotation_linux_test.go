@@ -54,11 +54,13 @@ func TestReaderFollowsTheRotationsOfAWriter(t *testing.T) {
 			if err != nil || at != int64(len(got)) {
 				t.Errorf("reading at %d gives offset %d: %v", len(got), at, err)
 			}
-			if got = append(got, data...); t.Failed() || last && len(data) == 0 {
+			got = append(got, data...)
+			if t.Failed() || last && len(data) == 0 {
 				break
 			}
 		}
-		if <-done; !bytes.Equal(got, want) {
+		<-done
+		if !bytes.Equal(got, want) {
 			t.Errorf("%d of %d bytes were read, or other ones", len(got), len(want))
 		}
 	})

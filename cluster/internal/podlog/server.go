@@ -113,7 +113,8 @@ func (s *sender) sendUpTo(end int64) error {
 			if i < 0 {
 				continue
 			}
-			if data, s.skipping = data[i:], false; !s.unfinished {
+			data, s.skipping = data[i:], false
+			if !s.unfinished {
 				data = data[1:]
 			}
 		}
@@ -129,7 +130,8 @@ func (s *sender) sendUpTo(end int64) error {
 
 func (s *sender) sendFrame(data []byte) error {
 	err := s.conn.SendLine(frame{Bytes: len(data)})
-	if s.lastSent = time.Now(); err == nil && len(data) > 0 {
+	s.lastSent = time.Now()
+	if err == nil && len(data) > 0 {
 		s.unfinished = data[len(data)-1] != '\n'
 		_, err = s.conn.Write(data)
 	}

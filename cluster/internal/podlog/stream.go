@@ -100,7 +100,8 @@ func (s *stream) Read(b []byte) (int, error) {
 	}
 	_ = s.conn.SetReadDeadline(time.Now().Add(s.patience))
 	n, err := s.conn.Read(b[:min(len(b), s.left)])
-	if s.left -= n; err != nil {
+	s.left -= n
+	if err != nil {
 		s.err = s.explainBreak(err.Error())
 	}
 	return n, s.err

@@ -118,7 +118,8 @@ func (a *Addresses) Assign(ctx context.Context, p *workload.Pod) (s workload.Pod
 	for _, port := range p.Ports {
 		number := port.Port
 		if !p.HostNetwork && !slices.ContainsFunc(p.HostPorts, func(h scheduler.HostPort) bool { return h.Port == port.Port }) {
-			if number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol); err != nil {
+			number, err = a.takePort(ctx, p.Key(), s.Addrs[0], port.Protocol)
+			if err != nil {
 				a.Free(p.Key(), s, 0)
 				return s, err
 			}
@@ -136,7 +137,8 @@ func (a *Addresses) takePort(ctx context.Context, key string, addr netip.Addr, p
 		if err != nil {
 			return 0, err
 		}
-		if busy = tryListening(ctx, a.cfg.Network, netip.AddrPortFrom(addr, uint16(slot)), protocol); busy == nil {
+		busy = tryListening(ctx, a.cfg.Network, netip.AddrPortFrom(addr, uint16(slot)), protocol)
+		if busy == nil {
 			return uint16(slot), nil
 		}
 		a.Free(key, workload.PodStatus{Ports: []uint16{uint16(slot)}}, 0)
@@ -180,7 +182,8 @@ func (a *Addresses) takeUsableSlot(key string, known uint64) (slot int, usableAt
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for range a.last - a.first + 1 {
-		if slot, a.next = a.next, a.next+1; a.next > a.last {
+		slot, a.next = a.next, a.next+1
+		if a.next > a.last {
 			a.next = a.first
 		}
 		switch freed := a.freedAt[slot]; {

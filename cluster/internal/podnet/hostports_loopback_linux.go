@@ -19,7 +19,8 @@ func (p *podNamespaces) relayLoopbackPorts(all []hostPort) (err error) {
 		return nil
 	}
 	if p.relay == nil {
-		if p.relay, err = proxy.Open(proxy.Config{Mode: proxy.Userspace, Network: p.network.Network, Logger: p.log}); err != nil {
+		p.relay, err = proxy.Open(proxy.Config{Mode: proxy.Userspace, Network: p.network.Network, Logger: p.log})
+		if err != nil {
 			return err
 		}
 	}

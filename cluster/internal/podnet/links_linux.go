@@ -57,14 +57,16 @@ func (p *podNamespaces) attachPod(addrs []netip.Addr, mayRun bool) (ns *netns.NS
 	}
 	name := podLinkName(addrs)
 	if mayRun {
-		if ns, err = p.adoptNamespace(addrs); ns != nil || err != nil {
+		ns, err = p.adoptNamespace(addrs)
+		if ns != nil || err != nil {
 			return ns, err
 		}
 	}
 	if err := removeLink(p.machine, name); err != nil { // that of a former pod, whose namespace lingers
 		return nil, err
 	}
-	if ns, err = netns.New(); err != nil {
+	ns, err = netns.New()
+	if err != nil {
 		return nil, err
 	}
 	p.kernelMu.Lock()

@@ -76,7 +76,8 @@ func openPodNamespaces(cfg *Config, ownResolver bool) (*podNamespaces, error) {
 		noted: map[string]knownNode{}, pending: map[string]knownNode{}, complaints: map[unroutedNode]bool{},
 	}
 	var err error
-	if p.machine, err = openMachine(network.NetNS); err != nil {
+	p.machine, err = openMachine(network.NetNS)
+	if err != nil {
 		return nil, err
 	}
 	p.rules, err = nft.OpenOwner(nft.OwnerConfig{
@@ -107,7 +108,8 @@ func (p *podNamespaces) prepareMachine(noRules, ownResolver bool) error {
 	var links []rtnetlink.Link
 	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) error {
 		link, created, err := p.ensureNodeLink(c)
-		if p.unused, p.guarded = created && noRules, parseGuardedFamilies(link.Alias); err == nil {
+		p.unused, p.guarded = created && noRules, parseGuardedFamilies(link.Alias)
+		if err == nil {
 			links, err = listCompletely(c.Links)
 		}
 		return err
@@ -161,7 +163,8 @@ func openMachine(path string) (*netns.NS, error) {
 func (p *podNamespaces) closeSockets() (unused bool, err error) {
 	p.kernelMu.Lock()
 	defer p.kernelMu.Unlock()
-	if p.closed = true; p.anchor != nil {
+	p.closed = true
+	if p.anchor != nil {
 		err = errors.Join(removeLink(p.machine, resolverLink), p.anchor.Close())
 	}
 	if p.relay != nil {
@@ -172,7 +175,8 @@ func (p *podNamespaces) closeSockets() (unused bool, err error) {
 
 // ensureNodeLink makes nodeLink if it is missing, and gives it the resolver's addresses unless resolverLink has them.
 func (p *podNamespaces) ensureNodeLink(c *rtnetlink.Conn) (link rtnetlink.Link, created bool, err error) {
-	if link, err = c.Link(nodeLink); isLinkMissing(err) {
+	link, err = c.Link(nodeLink)
+	if isLinkMissing(err) {
 		if err = c.AddVeth(rtnetlink.Veth{Name: nodeLink, PeerName: nodeLink + "-peer"}); err == nil {
 			created = true
 			link, err = c.Link(nodeLink)

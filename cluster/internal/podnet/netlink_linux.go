@@ -69,7 +69,8 @@ var errInterrupted = errors.New("changes keep interrupting a listing of the kern
 func listCompletely[T any](list func() (all []T, complete bool, err error)) (all []T, err error) {
 	for range 20 {
 		var complete bool
-		if all, complete, err = list(); complete || err != nil {
+		all, complete, err = list()
+		if complete || err != nil {
 			return all, err
 		}
 	}
@@ -111,7 +112,8 @@ func replaceRoute(c *rtnetlink.Conn, dst netip.Prefix, to routeTarget) error {
 
 func ownRoute(dst netip.Prefix, to routeTarget) rtnetlink.Route {
 	r := rtnetlink.Route{Type: rtnetlink.Unicast, Dst: dst, Gateway: to.gateway, Link: to.link, Protocol: ownRouteProtocol, Metric: ownRouteMetric}
-	if r.Tunnel, r.OnLink = to.tunnel, to.tunnel.Dst.IsValid() && to.gateway.Is4(); to == (routeTarget{}) {
+	r.Tunnel, r.OnLink = to.tunnel, to.tunnel.Dst.IsValid() && to.gateway.Is4()
+	if to == (routeTarget{}) {
 		r.Type = unix.RTN_UNREACHABLE
 	}
 	return r

@@ -141,7 +141,8 @@ func (s *addrSet) count(addrs []netip.Addr, delta int) {
 		s.counts = map[netip.Addr]int{}
 	}
 	for _, addr := range addrs {
-		if s.counts[addr] += delta; s.counts[addr] == 0 {
+		s.counts[addr] += delta
+		if s.counts[addr] == 0 {
 			delete(s.counts, addr)
 		}
 		i := nft.FamilyOf(addr).Index
@@ -157,7 +158,8 @@ func (s *addrSet) inFamily(name string, f *nft.IPFamily) nft.Set {
 		for _, addr := range slices.Compact(touched) {
 			key := string(nft.Bytes(nil).Addr(addr))
 			i, found := slices.BinarySearchFunc(rest, key, func(e nft.Element, key string) int { return strings.Compare(e.Key, key) })
-			if merged, rest = append(merged, rest[:i]...), rest[i:]; found {
+			merged, rest = append(merged, rest[:i]...), rest[i:]
+			if found {
 				rest = rest[1:]
 			}
 			if s.counts[addr] > 0 {

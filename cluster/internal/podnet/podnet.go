@@ -90,7 +90,8 @@ func Open(cfg Config) (_ *Network, err error) {
 	}
 	n.resolvers = findResolvers(cfg.DNSListen, cfg.Pods)
 	ownResolver := !slices.ContainsFunc(cfg.Pods, func(pods netip.Prefix) bool { return !slices.Contains(n.resolvers, ResolverAddr(pods.Addr())) })
-	if n.namespaces, err = openPodNamespaces(&n.cfg, ownResolver); err == nil {
+	n.namespaces, err = openPodNamespaces(&n.cfg, ownResolver)
+	if err == nil {
 		if err = n.writeResolvConf(); err != nil {
 			err = errors.Join(err, n.Close())
 		}
@@ -162,12 +163,14 @@ func (n *Network) SetNode(name string, s state.NodeStatus) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	old := n.nodes[name]
-	if n.nodes[name] = node; s.State == "" {
+	n.nodes[name] = node
+	if s.State == "" {
 		delete(n.nodes, name)
 	}
 	sameWay, sameState := old.sameWay(node), old.Up == node.Up
 	n.routed = n.routed && sameWay
-	if n.chosen = n.chosen && sameWay && sameState; n.namespaces != nil && (!sameWay || !sameState && !isOtherWorker) {
+	n.chosen = n.chosen && sameWay && sameState
+	if n.namespaces != nil && (!sameWay || !sameState && !isOtherWorker) {
 		node.Up = node.Up && !isOtherWorker
 		n.namespaces.setNodeRoutes(name, node)
 	}

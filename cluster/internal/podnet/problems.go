@@ -55,7 +55,8 @@ func (n *Network) CheckReach(ctx context.Context) error {
 				n.recordReach(prefix, err == nil || errors.Is(err, syscall.ECONNREFUSED))
 			})
 		}
-		if wg.Wait(); !retry.Sleep(ctx, reachInterval) {
+		wg.Wait()
+		if !retry.Sleep(ctx, reachInterval) {
 			break
 		}
 	}
@@ -106,7 +107,8 @@ func (n *Network) chooseProbed() map[netip.Prefix]reach {
 	probed := map[netip.Prefix]reach{}
 	for _, f := range append(nearest[false], nearest[true]...) {
 		for _, prefix := range n.nodes[f.name].Prefixes {
-			if probed[prefix] = n.reached[prefix]; probed[prefix].node != f.name {
+			probed[prefix] = n.reached[prefix]
+			if probed[prefix].node != f.name {
 				probed[prefix] = reach{node: f.name}
 			}
 		}

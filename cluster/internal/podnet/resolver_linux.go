@@ -21,7 +21,8 @@ const resolverLink = nodeLink + "-dns"
 // that for an IPv6 one.
 func resolverAddr(link rtnetlink.Link, pods netip.Prefix) rtnetlink.Addr {
 	addr := hostAddr(link, ResolverAddr(pods.Addr()))
-	if addr.Scope = unix.RT_SCOPE_HOST; pods.Addr().Is6() {
+	addr.Scope = unix.RT_SCOPE_HOST
+	if pods.Addr().Is6() {
 		addr.Flags |= unix.IFA_F_DEPRECATED
 	}
 	return addr
@@ -30,7 +31,8 @@ func resolverAddr(link rtnetlink.Link, pods netip.Prefix) rtnetlink.Addr {
 // openResolverLink makes the link, without addresses. The caller holds kernelMu, or has not shared p.
 func (p *podNamespaces) openResolverLink() (err error) {
 	if p.anchor == nil {
-		if p.anchor, err = netns.New(); err != nil {
+		p.anchor, err = netns.New()
+		if err != nil {
 			return err
 		}
 	}

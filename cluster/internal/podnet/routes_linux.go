@@ -31,7 +31,8 @@ func (p *podNamespaces) setHostPorts(key string, ports []hostPort) {
 	if slices.Equal(p.hostPorts[key], ports) {
 		return
 	}
-	if p.hostPorts[key], p.changed = ports, true; len(ports) == 0 {
+	p.hostPorts[key], p.changed = ports, true
+	if len(ports) == 0 {
 		delete(p.hostPorts, key)
 	}
 }
@@ -133,7 +134,8 @@ func (p *podNamespaces) updateKernel(whole bool) (err error) {
 	for name, node := range pending {
 		old, existed := p.nodes[name]
 		exists := len(node.Prefixes)+len(node.Addrs) > 0
-		if before[name], p.nodes[name] = old, node; !exists {
+		before[name], p.nodes[name] = old, node
+		if !exists {
 			delete(p.nodes, name)
 		}
 		whole = whole || name == p.nodeName || existed && !old.Worker || exists && !node.Worker // servers stand in, and relay
@@ -158,7 +160,8 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 	var links []rtnetlink.Link
 	var addrs []rtnetlink.Addr
 	err := p.machine.WithRouteSocket(func(c *rtnetlink.Conn) (err error) {
-		if links, err = listCompletely(c.Links); err == nil {
+		links, err = listCompletely(c.Links)
+		if err == nil {
 			addrs, err = listAddrs(c)
 		}
 		return err
@@ -182,7 +185,8 @@ func (p *podNamespaces) reconcileKernel(l *layout, ports []hostPort) error {
 		p.countAddrs(l, name, node, +1)
 	}
 	err = p.updatePodRules(&l.rules)
-	if p.hasRules = err == nil; p.hasRules {
+	p.hasRules = err == nil
+	if p.hasRules {
 		err = errors.Join(p.enableForwarding(off), p.deleteStaleHostFlows(ports, addrs), p.relayLoopbackPorts(ports))
 	}
 	errs := []error{offErr, err, p.reconcileResolver()}

@@ -87,7 +87,8 @@ func (p *podNamespaces) updatePodRules(in *podRules) error {
 	return p.rules.Do(context.Background(), func(ctx context.Context) error {
 		var delta *nft.Delta
 		if p.plan != nil {
-			if delta = nft.Diff(p.plan, want); delta.Empty() && !p.rules.NeedsSync() {
+			delta = nft.Diff(p.plan, want)
+			if delta.Empty() && !p.rules.NeedsSync() {
 				return nil
 			}
 		}

@@ -106,11 +106,13 @@ func TestWorkersChangeOnlyTheirOwnWays(t *testing.T) {
 			for range random.IntN(5) {
 				s.Addrs = append(s.Addrs, claims[random.IntN(len(claims))])
 			}
-			if s.VXLAN = []state.VXLAN{{}, crossSubnet, {Mode: state.VXLANAlways, Port: 4789}}[random.IntN(3)]; random.IntN(5) == 0 {
+			s.VXLAN = []state.VXLAN{{}, crossSubnet, {Mode: state.VXLANAlways, Port: 4789}}[random.IntN(3)]
+			if random.IntN(5) == 0 {
 				s = state.NodeStatus{}
 			}
 			n.SetNode(fmt.Sprint("n", i), s)
-			if n.Sync(); p.layout != kept {
+			n.Sync()
+			if p.layout != kept {
 				t.Fatalf("everything is reconciled for %+v: %v", s, p.updateKernel(true))
 			}
 		}
@@ -136,7 +138,8 @@ func TestLostNeighbourIsRepaired(t *testing.T) {
 		return c.DeleteNeighbour(p.layout.vxlan, tunnelGateway("n200", statusOf(200).Prefixes[1]))
 	}))
 	lost := without(want, describeWays(t, p))
-	if check(t, p.updateKernel(true)); len(lost) != 1 || !slices.Equal(describeWays(t, p), want) {
+	check(t, p.updateKernel(true))
+	if len(lost) != 1 || !slices.Equal(describeWays(t, p), want) {
 		t.Errorf("%q stays lost", lost)
 	}
 }
@@ -152,13 +155,15 @@ func TestEachNodeProbesFewAndIsProbed(t *testing.T) {
 		n.cfg.Node, n.reached, n.chosen = name, nil, false
 		for range 5 {
 			for prefix, to := range n.takeDueProbes() {
-				if n.recordReach(prefix, false); to.Port() == 0 {
+				n.recordReach(prefix, false)
+				if to.Port() == 0 {
 					t.Fatalf("%v is probed", to)
 				}
 			}
 		}
 		for i, other := range n.Unreachable() {
-			if probers[other]++; i >= reachFanOut+3 {
+			probers[other]++
+			if i >= reachFanOut+3 {
 				t.Fatalf("%s probes %q", name, n.Unreachable())
 			}
 		}

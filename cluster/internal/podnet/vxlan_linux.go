@@ -42,7 +42,8 @@ func (p *podNamespaces) prepareTunnel(links []rtnetlink.Link) (err error) {
 // ensureTunnelLink leaves a new one down.
 func (p *podNamespaces) ensureTunnelLink(c *rtnetlink.Conn) (link rtnetlink.Link, err error) {
 	port, mac := p.network.VXLAN.Port, tunnelMAC(p.nodeName)
-	if link, err = c.Link(tunnelLink); isLinkMissing(err) {
+	link, err = c.Link(tunnelLink)
+	if isLinkMissing(err) {
 		if err = c.AddVXLAN(tunnelLink, port, mac[:]); err == nil {
 			link, err = c.Link(tunnelLink)
 		}

@@ -44,7 +44,8 @@ func (r *Run) Enforces(guards, limits []string) error {
 			unenforced = append(unenforced, "limits."+name)
 		}
 	}
-	if slices.Sort(unenforced); r.OnEnforces != nil {
+	slices.Sort(unenforced)
+	if r.OnEnforces != nil {
 		r.OnEnforces(unenforced)
 	}
 	return nil

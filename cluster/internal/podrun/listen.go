@@ -21,7 +21,8 @@ func (r *Run) ListenOnPort(network clusterparts.Network, index int, address stri
 	chans.Signal(r.listens)
 	own := &listener{Listener: l, run: r, port: index}
 	context.AfterFunc(r.ctx, func() { own.Close() })
-	if r.listeners = append(r.listeners, own); len(r.listeners) == 1 && !chans.IsClosed(r.closing) {
+	r.listeners = append(r.listeners, own)
+	if len(r.listeners) == 1 && !chans.IsClosed(r.closing) {
 		r.beside.Go(r.cutConnectionsAtKill)
 	}
 	return own, nil

@@ -78,7 +78,8 @@ func (n *Node) Begin(ctx context.Context, r *runner.Running, log *podlog.Handle)
 		listens: make(chan struct{}, 1), held: make(chan struct{}), started: make(chan struct{}), closing: make(chan struct{}),
 	}
 	run.since.Store(time.Now().Unix())
-	if r.Agent, r.Logger, r.Log = run, n.Logger, log; r.Resumed && log.HasFile() {
+	r.Agent, r.Logger, r.Log = run, n.Logger, log
+	if r.Resumed && log.HasFile() {
 		run.startRotating()
 	}
 	return run
@@ -97,7 +98,8 @@ func (r *Run) RunContainers(ctx context.Context, pod runner.Running, run func(co
 	r.mu.Lock()
 	r.runContainer = run
 	r.mu.Unlock()
-	if r.HoldProbes(); r.Containers == nil {
+	r.HoldProbes()
+	if r.Containers == nil {
 		return run(ctx, pod)
 	}
 	return r.Containers(ctx, pod, run)
@@ -159,7 +161,8 @@ func (r *Run) HoldProbes() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !chans.IsClosed(r.held) {
-		if close(r.held); r.onHold != nil {
+		close(r.held)
+		if r.onHold != nil {
 			r.onHold()
 		}
 	}
@@ -182,7 +185,8 @@ func (r *Run) IsStarting() bool { return chans.IsClosed(r.held) && !chans.IsClos
 func (r *Run) Started(exec runner.ExecFunc) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.exec = exec; !chans.IsClosed(r.started) {
+	r.exec = exec
+	if !chans.IsClosed(r.started) {
 		r.since.Store(time.Now().Unix())
 		close(r.started)
 	}

@@ -52,13 +52,15 @@ func (s *shortage) findVictim(pods []Pod, resource string, use func(Pod) int64, 
 	var freeable, freeableBefore int64
 	for _, p := range pods {
 		e := &excess{Pod: p.Pod, used: use(p)}
-		if e.beyond = e.used; !p.Finished() {
+		e.beyond = e.used
+		if !p.Finished() {
 			e.beyond -= p.Requests[resource]
 		}
 		if e.beyond <= s.trifle() {
 			continue
 		}
-		if all, freeable = append(all, e), freeable+e.used; largest == nil || e.beyond > largest.beyond {
+		all, freeable = append(all, e), freeable+e.used
+		if largest == nil || e.beyond > largest.beyond {
 			largest = e
 		}
 	}
@@ -80,7 +82,8 @@ func (s *shortage) findVictim(pods []Pod, resource string, use func(Pod) int64, 
 			spared[placementOf(p.Pod)] = used
 		}
 	}
-	if s.spared = spared; s.free+freeableBefore < s.least || largest.used-spared[placementOf(largest.Pod)] > s.trifle() {
+	s.spared = spared
+	if s.free+freeableBefore < s.least || largest.used-spared[placementOf(largest.Pod)] > s.trifle() {
 		first = largest
 	}
 	return &cause{first.Pod, explain(first.used)}
@@ -114,7 +117,8 @@ func (m *Monitor) findDiskCause(ctx context.Context, pods []Pod) *cause {
 // not count. On a full disk any growth does, since it comes out of the store's reserve.
 func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cause) {
 	before, largest := m.claimsAtFirst, m.disk.trifle()
-	if m.claimsAtFirst = map[string]int64{}; m.disk.free < m.disk.trifle() {
+	m.claimsAtFirst = map[string]int64{}
+	if m.disk.free < m.disk.trifle() {
 		largest = 0
 	}
 	for _, p := range pods {
@@ -129,7 +133,8 @@ func (m *Monitor) findGrowingClaims(ctx context.Context, pods []Pod) (found *cau
 		}
 		// A claim can fill the disk between two measurements. It was no larger before than all that was on the disk.
 		first = min(first, size, m.usedBeforeShortage)
-		if m.claimsAtFirst[p.Key()] = first; size-first > largest && m.disk.free < m.disk.least/2 {
+		m.claimsAtFirst[p.Key()] = first
+		if size-first > largest && m.disk.free < m.disk.least/2 {
 			largest, found = size-first, &cause{p.Pod, "its claims grew by another " + formatBytes(size-first)}
 		}
 	}

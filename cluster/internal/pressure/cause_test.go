@@ -17,12 +17,14 @@ func TestSlowLeakGoesOnceItHasTakenAVictimsRoom(t *testing.T) {
 		var pods []Pod
 		for name, n := range used {
 			p := &workload.Pod{}
-			if p.Namespace, p.Name = "default", name; name == "leak" {
+			p.Namespace, p.Name = "default", name
+			if name == "leak" {
 				p.Priority = 1
 			}
 			free, pods = free-n, append(pods, Pod{Pod: p})
 		}
-		if s.observe(size, free, least, 0, func() string { return "" }); s.isAcute() { // 0: each step is longer than Failover
+		s.observe(size, free, least, 0, func() string { return "" })
+		if s.isAcute() { // 0: each step is longer than Failover
 			name := s.findVictim(pods, "memory", func(p Pod) int64 { return used[p.Name] }, func(int64) string { return "" }).pod.Name
 			evicted = append(evicted, name)
 			delete(used, name)

@@ -79,7 +79,8 @@ const (
 func New(cfg Config) *Monitor {
 	m := &Monitor{cfg: cfg, reserve: reserveIn(cfg.Dir), full: make(chan struct{}, 1), usedBeforeShortage: math.MaxInt64}
 	room := cfg.Measure()
-	if m.room.Store(&room); room.DiskBytes > 0 && room.DiskFreeBytes < releaseStep {
+	m.room.Store(&room)
+	if room.DiskBytes > 0 && room.DiskFreeBytes < releaseStep {
 		m.reserve.release(releaseStep)
 	}
 	return m
@@ -93,7 +94,8 @@ func (m *Monitor) Run(ctx context.Context) error {
 	ticker := time.NewTicker(period)
 	defer ticker.Stop()
 	for ctx.Err() == nil {
-		if m.measure(); m.evictCause(ctx) {
+		m.measure()
+		if m.evictCause(ctx) {
 			continue
 		}
 		select {
@@ -134,9 +136,11 @@ func (s *shortage) observe(size, free, least int64, hold time.Duration, describe
 	if size <= 0 { // it is unknown
 		least = 0
 	}
-	switch s.free, s.least = max(free, 0), least; {
+	s.free, s.least = max(free, 0), least
+	switch {
 	case s.isAcute():
-		if s.seen = time.Now(); s.reason == "" {
+		s.seen = time.Now()
+		if s.reason == "" {
 			s.reason = "it has had less than " + describe()
 		}
 	case s.free-least >= least/4 && time.Since(s.seen) >= hold:
@@ -157,7 +161,8 @@ func (m *Monitor) evictCause(ctx context.Context) bool {
 			continue
 		}
 		found := r.find(ctx, m.cfg.Pods())
-		if r.fruitless = found == nil; r.fruitless || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
+		r.fruitless = found == nil
+		if r.fruitless || ctx.Err() != nil { // the shortage may last for days, and a search reads all directories
 			r.nextSearch = time.Now().Add(10 * time.Since(began))
 			continue
 		}

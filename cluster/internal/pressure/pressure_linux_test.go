@@ -39,17 +39,20 @@ func (f fullFile) WriteAt(p []byte, off int64) (int, error) {
 func TestStoreDrawsOnTheReserve(t *testing.T) {
 	const size = 4 << 20
 	dir, room := t.TempDir(), Room{DiskBytes: 10 * size, DiskFreeBytes: 10 * size}
-	if allocateFile(filepath.Join(dir, "reserve"), 1); reserveIn(dir).size() == 0 {
+	allocateFile(filepath.Join(dir, "reserve"), 1)
+	if reserveIn(dir).size() == 0 {
 		t.Skip("the file system cannot allocate")
 	}
 	cfg := Config{Dir: dir, Measure: func() Room { return room }, ReportDisk: func(string) {}, ReportMemory: func(string) {}, Logger: slog.New(slog.DiscardHandler)}
 	synctest.Test(t, func(t *testing.T) {
 		m := New(cfg)
-		if m.measure(); m.reserve.size() != size {
+		m.measure()
+		if m.reserve.size() != size {
 			t.Fatalf("the reserve has %d bytes", m.reserve.size())
 		}
 		room.DiskFreeBytes = 0
-		if m = New(cfg); m.reserve.size() != size-releaseStep {
+		m = New(cfg)
+		if m.reserve.size() != size-releaseStep {
 			t.Errorf("opened on a full disk, the reserve has %d bytes", m.reserve.size())
 		}
 		f, err := m.Guard(t.Context(), fullDisk{wal.OS(), func() int64 { return size - m.reserve.size() }}).Create(filepath.Join(dir, "log"))
@@ -64,11 +67,13 @@ func TestStoreDrawsOnTheReserve(t *testing.T) {
 		if _, err := f.WriteAt([]byte{1}, size); !errors.Is(err, syscall.ENOSPC) || m.reserve.size() != 0 || time.Since(began) != 2*time.Second {
 			t.Errorf("beyond the reserve: %v after %v", err, time.Since(began))
 		}
-		if m.measure(); m.reserve.size() != 0 {
+		m.measure()
+		if m.reserve.size() != 0 {
 			t.Error("the reserve takes room during a shortage")
 		}
 		room.DiskFreeBytes = room.DiskBytes
-		if m.measure(); m.reserve.size() != size {
+		m.measure()
+		if m.reserve.size() != size {
 			t.Errorf("afterwards the reserve has %d bytes", m.reserve.size())
 		}
 	})
@@ -99,7 +104,8 @@ func TestMeasureFindsTheDiskOfAMissingDirectory(t *testing.T) {
 func TestReserveOutlastsAProgramThatTakesAllThatIsFree(t *testing.T) {
 	const size, writes = 4 << 20, 256
 	dir := t.TempDir()
-	if allocateFile(filepath.Join(dir, "reserve"), size); reserveIn(dir).size() != size {
+	allocateFile(filepath.Join(dir, "reserve"), size)
+	if reserveIn(dir).size() != size {
 		t.Skip("the file system cannot allocate")
 	}
 	synctest.Test(t, func(t *testing.T) {

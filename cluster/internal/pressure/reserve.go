@@ -73,10 +73,12 @@ func (m *Monitor) Guard(ctx context.Context, inner wal.FS) wal.FS {
 			if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 				return err
 			}
-			if m.wake(); m.reserve.release(int64(bytes) + step) {
+			m.wake()
+			if m.reserve.release(int64(bytes) + step) {
 				continue
 			}
-			if pauses++; pauses > patience || !retry.Sleep(ctx, pause) {
+			pauses++
+			if pauses > patience || !retry.Sleep(ctx, pause) {
 				return err
 			}
 		}

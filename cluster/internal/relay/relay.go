@@ -158,7 +158,8 @@ func (s *stream) receiveFrame() {
 		s.err = s.explainBreak(err.Error())
 		return
 	}
-	if s.open, s.left = s.open || f.Open, f.Bytes; f.Error == "" {
+	s.open, s.left = s.open || f.Open, f.Bytes
+	if f.Error == "" {
 		return
 	}
 	switch {
@@ -191,7 +192,8 @@ func (s *stream) Read(b []byte) (int, error) {
 	}
 	_ = s.conn.SetReadDeadline(time.Now().Add(patience))
 	n, err := s.conn.Read(b[:min(len(b), s.left)])
-	if s.left -= n; err != nil {
+	s.left -= n
+	if err != nil {
 		s.err = s.explainBreak(err.Error())
 	}
 	return n, s.err

@@ -31,7 +31,8 @@ var configure func(cfg *cluster.Config, option string)
 // Main is nstest.Main for a test program that also plays the nodes and the pods. change may be nil; it gets each node's
 // configuration, in that node's process, with its Machine's Option.
 func Main(m *testing.M, change func(cfg *cluster.Config, option string)) {
-	if configure = change; len(os.Args) > 2 {
+	configure = change
+	if len(os.Args) > 2 {
 		if child := map[string]func([]string) error{nodeArg: runNode, podArg: runPod}[os.Args[1]]; child != nil {
 			fmt.Fprintln(os.Stderr, "ended:", child(os.Args[2:]))
 			os.Exit(1)
@@ -78,7 +79,8 @@ func runNode(args []string) error {
 	var node *cluster.Node
 	for lines := bufio.NewScanner(os.Stdin); err == nil && lines.Scan(); fmt.Println(err == nil) {
 		var command string
-		switch command, spec.Option, _ = strings.Cut(lines.Text(), " "); Command(command) {
+		command, spec.Option, _ = strings.Cut(lines.Text(), " ")
+		switch Command(command) {
 		case Open:
 			cfg := spec.config(os.Stderr)
 			cfg.Run = cluster.Processes{}.Run

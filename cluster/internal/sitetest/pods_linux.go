@@ -46,7 +46,8 @@ func (m *Machine) StartPod(key string, greeted ...*Pod) *Pod {
 	s.Must(err)
 	s.Eventually(func() error {
 		row, err := s.Server.Pods.Get(s.Ctx, key)
-		if p.Addrs = row.Value.Status.Addrs; err == nil && !row.Value.Status.Ready {
+		p.Addrs = row.Value.Status.Addrs
+		if err == nil && !row.Value.Status.Ready {
 			err = fmt.Errorf("%s is not ready: %+v", key, row.Value.Status)
 		}
 		return err
@@ -174,7 +175,8 @@ func (p *Pod) ExpectLogsAndExec() {
 		s.Must(err)
 		defer logs.Close()
 		text, err := io.ReadAll(logs)
-		if s.Must(err); !strings.Contains(string(text), "this is "+p.Name) {
+		s.Must(err)
+		if !strings.Contains(string(text), "this is "+p.Name) {
 			return fmt.Errorf("%s has logged %q", p.Name, text)
 		}
 		return nil

@@ -88,7 +88,8 @@ func (s *Site) newHost(name string, create func(string) *nstest.Host) *nstest.Ho
 
 // Must ends the test on an error.
 func (s *Site) Must(err error) {
-	if s.Helper(); err != nil {
+	s.Helper()
+	if err != nil {
 		s.Fatal(err)
 	}
 }
@@ -104,7 +105,8 @@ func (s *Site) Stored(rev uint64, err error) {
 func (s *Site) Eventually(holds func() error) {
 	s.Helper()
 	for err := holds(); err != nil; err = holds() {
-		if time.Sleep(20 * time.Millisecond); s.Ctx.Err() != nil {
+		time.Sleep(20 * time.Millisecond)
+		if s.Ctx.Err() != nil {
 			s.Fatal(err)
 		}
 	}

@@ -85,7 +85,8 @@ func NewAuthority(previous *Authority) (*Authority, error) {
 // Issue returns a certificate that is valid from now on. That of a client is not good for accepting connections.
 func (a *Authority) Issue(role Role, name string, key ed25519.PublicKey, now time.Time) ([]byte, error) {
 	template := leafTemplate(name, now)
-	if template.Subject.OrganizationalUnit = []string{role}; role == Server {
+	template.Subject.OrganizationalUnit = []string{role}
+	if role == Server {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
 	return x509.CreateCertificate(rand.Reader, template, a.Certificate, key, a.Key)

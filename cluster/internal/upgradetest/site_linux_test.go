@@ -60,7 +60,8 @@ func newSite(t *testing.T, number int) *site {
 	t.Cleanup(func() {
 		s.stopLoad()
 		for name := range s.nodes {
-			if s.killNodes(name); t.Failed() {
+			s.killNodes(name)
+			if t.Failed() {
 				t.Logf("%s:\n%s", name, s.readFile(name+".log"))
 			}
 		}
@@ -69,7 +70,8 @@ func newSite(t *testing.T, number int) *site {
 }
 
 func (s *site) check(err error) {
-	if s.t.Helper(); err != nil {
+	s.t.Helper()
+	if err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -113,7 +115,8 @@ func (s *site) startNode(name, version string, more config) {
 	n, certDir := s.nodes[name], ""
 	var join []string
 	for _, server := range servers {
-		if join = append(join, s.nodes[server].host+":7000"); server == name {
+		join = append(join, s.nodes[server].host+":7000")
+		if server == name {
 			certDir = s.certs
 		}
 	}
@@ -197,7 +200,8 @@ func (s *site) startLoad() {
 				}
 			}
 		}
-		if wg.Go(func() { repeat(func() error { return s.sendRequest(name) }) }); slices.Contains(servers, name) {
+		wg.Go(func() { repeat(func() error { return s.sendRequest(name) }) })
+		if slices.Contains(servers, name) {
 			wg.Go(func() { repeat(func() error { return s.sendWrite(name) }) })
 		}
 	}
@@ -214,7 +218,8 @@ func (n *node) ifReady(send func() error) error {
 
 func (s *site) sendRequest(name string) error {
 	answer, err := s.call(name, "request")
-	if s.requests.Add(1); err == nil && !strings.Contains(answer, " web-") {
+	s.requests.Add(1)
+	if err == nil && !strings.Contains(answer, " web-") {
 		err = fmt.Errorf("the answer through %s is %q", name, answer)
 	}
 	return err

@@ -59,7 +59,8 @@ func (s *site) upgradeServers(refusal string) {
 	s.mustCall("n1", "scale?6")
 	s.startLoad()
 	for _, name := range servers {
-		if s.expectPods(6, servers); name == "n3" {
+		s.expectPods(6, servers)
+		if name == "n3" {
 			s.mustCall("n3", "touch?n1") // it drops the fields that it does not know
 			if _, err := s.call("n1", "token?worker"); err == nil || !strings.Contains(err.Error(), refusal) {
 				s.t.Errorf("a worker's token before the last upgrade: %v", err)

@@ -115,9 +115,12 @@ func (u *Uplink) dialNearest(ctx context.Context) (dialed, error) {
 	for range chosen {
 		if r := <-results; r.err != nil {
 			failures = append(failures, r.err.Error())
-		} else if near = append(near, r); len(near) == 1 {
-			others := time.AfterFunc(time.Since(began)/2+equallyNear, cancel)
-			defer others.Stop()
+		} else {
+			near = append(near, r)
+			if len(near) == 1 {
+				others := time.AfterFunc(time.Since(began)/2+equallyNear, cancel)
+				defer others.Stop()
+			}
 		}
 	}
 	if len(near) == 0 {

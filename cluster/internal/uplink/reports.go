@@ -20,7 +20,8 @@ func (u *Uplink) Report(ctx context.Context, p *workload.Pod, change func(*workl
 	return u.writing.With(ctx, p.Key(), func() error {
 		q := namePlacement(p, "")
 		q.Status.Restarts = -1
-		if change(&q.Status); q.Status.Restarts < 0 {
+		change(&q.Status)
+		if q.Status.Restarts < 0 {
 			return nil
 		}
 		_, err := u.notePromise(Call(ctx, u, workerapi.Report, q))
@@ -42,7 +43,8 @@ func (u *Uplink) Evict(ctx context.Context, p *workload.Pod, why string) error {
 // ReportMetric stores a number for the autoscaling of a pod's set.
 func (u *Uplink) ReportMetric(ctx context.Context, p workload.Pod, metric string, value float64) error {
 	q := namePlacement(&p, metric)
-	if q.Value = value; math.IsNaN(value) || math.IsInf(value, 0) { // JSON has neither
+	q.Value = value
+	if math.IsNaN(value) || math.IsInf(value, 0) { // JSON has neither
 		return &clusterparts.FieldError{Object: "Reading of " + p.Owner, Path: "value", Reason: "must be finite"}
 	}
 	_, err := Call(ctx, u, workerapi.ReportMetric, q)

@@ -101,7 +101,8 @@ func (u *Uplink) Run(ctx context.Context) (fault error) {
 		} else if u.cfg.CutOff != nil {
 			u.cfg.CutOff()
 		}
-		if fault = u.judgeFailure(ctx, c, err); c.Link != nil && time.Since(began) > u.timings.Lease {
+		fault = u.judgeFailure(ctx, c, err)
+		if c.Link != nil && time.Since(began) > u.timings.Lease {
 			pause.Reset()
 		}
 		if fault == nil && !retry.Sleep(ctx, rand.N(pause.Next())) { // so the workers of a dead server do not come all at once

@@ -42,7 +42,8 @@ func Open(ctx context.Context, store table.Store, t *state.Tables) (v *View, err
 	if isServer { // so that one core decodes the pods while another replays the log, or the store waits for a leader
 		pods = workload.NewTablesOn(localWatches{replica}, pods.Logger).Pods
 	}
-	if v.Pods, err = pods.OpenCache(ctx); err != nil {
+	v.Pods, err = pods.OpenCache(ctx)
+	if err != nil {
 		return nil, err
 	}
 	v.caches = append(v.caches, v.Pods)
@@ -69,7 +70,8 @@ func (s localWatches) Watch(ctx context.Context, r raftstore.Range, opts ...raft
 }
 
 func addCache[T any](ctx context.Context, v *View, into **table.Cache[T], t *table.Table[T]) (err error) {
-	if *into, err = table.OpenCache(ctx, t); err == nil {
+	*into, err = table.OpenCache(ctx, t)
+	if err == nil {
 		v.caches = append(v.caches, *into)
 	}
 	return err

@@ -55,7 +55,8 @@ func fillHoles(image *os.File) error {
 func runTool(ctx context.Context, name string, args ...string) error {
 	path, err := exec.LookPath(name)
 	if err != nil { // a service often has no sbin in its PATH
-		if path, err = exec.LookPath("/sbin/" + name); err != nil {
+		path, err = exec.LookPath("/sbin/" + name)
+		if err != nil {
 			return fmt.Errorf("%s is missing: install e2fsprogs", name)
 		}
 	}
@@ -112,7 +113,8 @@ var errImageInUse = errors.New("it grows when no pod has it mounted")
 
 // growImage asks the kernel if the image is mounted. Otherwise it grows a copy, since resize2fs does not survive a power cut.
 func (l local) growImage(ctx context.Context, size int64) error {
-	if size = imageSize(size); l.isMounted() {
+	size = imageSize(size)
+	if l.isMounted() {
 		return l.growMounted(size)
 	}
 	old, err := l.lockImage()
@@ -156,7 +158,8 @@ func (l local) growMounted(size int64) error {
 	if err != nil {
 		return err
 	}
-	if size = max(size, info.Size()); !mayResize() {
+	size = max(size, info.Size())
+	if !mayResize() {
 		return fmt.Errorf("%w, since the node lacks CAP_SYS_RESOURCE", errImageInUse)
 	}
 	device, err := findLoop(image)
@@ -193,7 +196,8 @@ func (l local) lockImage() (*os.File, error) {
 	if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 		return f, nil
 	}
-	if f.Close(); errors.Is(err, unix.EWOULDBLOCK) {
+	f.Close()
+	if errors.Is(err, unix.EWOULDBLOCK) {
 		return nil, errImageInUse
 	}
 	return nil, os.NewSyscallError("flock", err)
@@ -235,7 +239,8 @@ func (l local) openDevice() (*os.File, error) {
 	if !errors.Is(err, errImageInUse) {
 		return nil, err
 	}
-	if image, err = os.Open(l.image()); err != nil {
+	image, err = os.Open(l.image())
+	if err != nil {
 		return nil, err
 	}
 	defer image.Close()

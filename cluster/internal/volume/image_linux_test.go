@@ -94,7 +94,8 @@ func TestImageHasOneDeviceAndOutlivesItsMount(t *testing.T) {
 		check(t, n.start("c", 32*mib))
 		var image unix.Stat_t
 		text, err := os.ReadFile(rows)
-		if check(t, err, unix.Stat(l.image(), &image)); string(text) != "kept" || image.Blocks*512 < image.Size {
+		check(t, err, unix.Stat(l.image(), &image))
+		if string(text) != "kept" || image.Blocks*512 < image.Size {
 			t.Errorf("it has %q, and %d of %d bytes allocated", text, image.Blocks*512, image.Size)
 		}
 		check(t, n.stop("c"), l.remove(n.driver().Pods))
@@ -135,7 +136,8 @@ func TestImageSurvivesAKillAtAnyStep(t *testing.T) {
 			check(t, err, cmd.Start())
 			lines := bufio.NewScanner(out)
 			for range 1 + round/12 { // the later rounds get further, however slow the machine is
-				if lines.Scan(); lines.Text() != "" {
+				lines.Scan()
+				if lines.Text() != "" {
 					stored = append(stored, lines.Text())
 				}
 			}
@@ -182,7 +184,8 @@ func TestImageGrowsWhileItIsMounted(t *testing.T) {
 		for _, size := range []int64{48*mib + 1, 160 * mib} { // within the first block group, and beyond it
 			check(t, n.driver().grow(t.Context(), l, workload.PersistentVolume{Driver: workload.LoopDriver, Size: size}))
 			_, err := rows.Write(make([]byte, 20*mib))
-			if check(t, err, rows.Sync()); l.capacity(t) < size*3/4 || l.notedSize() != size {
+			check(t, err, rows.Sync())
+			if l.capacity(t) < size*3/4 || l.notedSize() != size {
 				t.Errorf("of %d bytes it has %d", size, l.capacity(t))
 			}
 		}
@@ -226,14 +229,16 @@ func TestImageOnAFullDisk(t *testing.T) {
 		rows, err := os.Create(filepath.Join(l.data(), "rows"))
 		check(t, err)
 		_, err = rows.WriteString(strings.Repeat("row\n", 2*mib))
-		if check(t, err, rows.Sync(), rows.Close(), n.stop("a")); l.notedSize() != 16*mib {
+		check(t, err, rows.Sync(), rows.Close(), n.stop("a"))
+		if l.notedSize() != 16*mib {
 			t.Errorf("it is said to have %d bytes", l.notedSize())
 		}
 		n.awaitNoDevice(t)
 
 		// A copy with holes, as out of an archive, would lose writes.
 		check(t, exec.Command("fallocate", "--dig-holes", l.image()).Run())
-		if fill(); !errors.Is(n.start("a", 16*mib), unix.ENOSPC) {
+		fill()
+		if !errors.Is(n.start("a", 16*mib), unix.ENOSPC) {
 			t.Error("an image without its room is mounted")
 		}
 		check(t, os.Remove(filler), n.start("a", 16*mib))

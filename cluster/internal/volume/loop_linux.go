@@ -31,7 +31,8 @@ func attachLoop(image *os.File) (*os.File, error) {
 		if err = unix.IoctlLoopConfigure(int(device.Fd()), &config); err == nil {
 			return device, nil
 		}
-		if device.Close(); !errors.Is(err, unix.EBUSY) || tries == 0 { // EBUSY: another has been quicker
+		device.Close()
+		if !errors.Is(err, unix.EBUSY) || tries == 0 { // EBUSY: another has been quicker
 			return nil, os.NewSyscallError("LOOP_CONFIGURE", err)
 		}
 	}

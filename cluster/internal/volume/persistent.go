@@ -152,7 +152,8 @@ func (s *persistent) create(ctx context.Context, l local, v workload.PersistentV
 	if err := os.MkdirAll(l.mountPoint(), 0o755); err != nil {
 		return err
 	}
-	if syncParents(string(l)); v.Driver != workload.LoopDriver {
+	syncParents(string(l))
+	if v.Driver != workload.LoopDriver {
 		return makeDurably(content)
 	}
 	if err := l.makeImage(ctx, v.Size); err != nil {
@@ -218,17 +219,20 @@ func (s *persistent) tendWhileDue(ctx context.Context, name string) {
 	for failed := false; ; {
 		s.mu.Lock()
 		due := (s.due[name] || failed) && ctx.Err() == nil
-		if s.due[name] = false; !due {
+		s.due[name] = false
+		if !due {
 			delete(s.due, name)
 		}
-		if s.mu.Unlock(); !due {
+		s.mu.Unlock()
+		if !due {
 			return
 		}
 		row, exists := s.own.Get(name)
 		if !exists {
 			s.forgetStrays()
 		}
-		if failed = isBuiltIn(row.Value) && s.tend(ctx, row.Value) != nil; failed {
+		failed = isBuiltIn(row.Value) && s.tend(ctx, row.Value) != nil
+		if failed {
 			retry.Sleep(ctx, wait.Next())
 		}
 	}
@@ -247,7 +251,8 @@ func (s *persistent) tend(ctx context.Context, v workload.PersistentVolume) erro
 			return err
 		}
 		err := errors.Join(WriteRecord(string(l), Record{Cluster: s.cluster, Volume: v}), s.grow(ctx, l, v))
-		if size = v.Size; v.Driver == workload.LoopDriver {
+		size = v.Size
+		if v.Driver == workload.LoopDriver {
 			size = max(l.notedSize(), v.Status.Size)
 		}
 		return err

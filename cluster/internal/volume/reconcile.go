@@ -108,7 +108,8 @@ func (v *Volumes) enterRecords(ctx context.Context, l Ledger, cluster string, di
 			v.cfg.Logger.Warn("the record of a volume cannot be read", "dir", dir, "error", err)
 		}
 		isCopy := !r.Volume.IsCSI() && r.Volume.Handle != filepath.Base(dir) // that an operator has made
-		if recorded[r.Volume.Name] = true; err != nil || isCopy || r.Cluster == cluster {
+		recorded[r.Volume.Name] = true
+		if err != nil || isCopy || r.Cluster == cluster {
 			continue
 		}
 		if err := v.enterFinding(ctx, l, Finding{Kind: Recorded, Record: r, Boot: bootid.Read()}); err != nil {

@@ -35,7 +35,8 @@ func (s *processRun) createCgroup() (group cgroup, limits []string, err error) {
 	if parent == "" {
 		return s.makePlainCgroup(own), nil, nil
 	}
-	if limits, err = prepareParentCgroup(cgroupfs.Dir(parent), own); err == nil {
+	limits, err = prepareParentCgroup(cgroupfs.Dir(parent), own)
+	if err == nil {
 		group, err = s.makeCgroup(parent, "")
 	}
 	if err != nil && s.Cgroup != "" {

@@ -50,7 +50,8 @@ func TestCgroupCatchesDaemons(t *testing.T) {
 	check(t, h.n.Close())
 	h.restartNode("n1")
 	h.deletePod("adopted")
-	if h.awaitRemoval("adopted"); isProcessAlive(pid) {
+	h.awaitRemoval("adopted")
+	if isProcessAlive(pid) {
 		t.Error("the daemon of an adopted pod lives on")
 	}
 }
@@ -60,7 +61,8 @@ func TestCgroupCatchesDaemonsByDefault(t *testing.T) {
 	makeTestCgroup(t)
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	h.putPod("ends", shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' >/dev/null 2>&1 & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
-	if h.awaitExit("ends"); isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
+	h.awaitExit("ends")
+	if isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
 		t.Error("its daemon lives on")
 	}
 }
@@ -72,7 +74,8 @@ func TestCgroupEnforcesLimits(t *testing.T) {
 	reader := shellJob(`cd /sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup) && cat cpu.max cpu.weight memory.max pids.max`)
 	reader.Requests, reader.Limits = map[string]int64{"cpu": 250}, map[string]int64{"cpu": 500, "memory": 64 << 20, "pids": 20}
 	h.putPod("reader", reader)
-	if h.awaitExit("reader"); h.readLog("reader") != "50000 100000\n25\n67108864\n20\n" {
+	h.awaitExit("reader")
+	if h.readLog("reader") != "50000 100000\n25\n67108864\n20\n" {
 		t.Errorf("its settings are %q", h.readLog("reader"))
 	}
 	hog := shellJob(`head -c 200000000 /dev/zero | tail -n 1 >/dev/null; echo survived`)
@@ -105,7 +108,8 @@ func TestCgroupIsMadeForLimitsByDefault(t *testing.T) {
 		job := shellJob("cat /proc/self/cgroup")
 		job.Limits = limits
 		h.putPod(name, job)
-		if h.awaitExit(name); strings.Contains(h.readLog(name), "/clusterparts/default_") != (limits != nil) {
+		h.awaitExit(name)
+		if strings.Contains(h.readLog(name), "/clusterparts/default_") != (limits != nil) {
 			t.Errorf("%s ran in %q", name, h.readLog(name))
 		}
 	}

@@ -54,7 +54,8 @@ func (p *Runner) buildCommand(r runner.Running, command []string) (*exec.Cmd, er
 	if name != args[0] { // Configure has named another
 		written = name
 	}
-	if cmd.Path, err = findProgram(name, path, cmd.Dir); err != nil {
+	cmd.Path, err = findProgram(name, path, cmd.Dir)
+	if err != nil {
 		return nil, describeMissingProgram(err, written, name, path, cmd.Dir)
 	}
 	return cmd, nil

@@ -98,7 +98,8 @@ func (h *realTime) openRealNodes(program nodeProgram) nodeProgram {
 		program.Name, program.Dir, program.Listen = name, h.t.TempDir(), randomLoopbackAddr()+":0"
 		n := must(cluster.Open(program.config()))(h.t)
 		h.t.Cleanup(func() { check(h.t, n.Close()) })
-		if check(h.t, n.WaitReady(h.limited())); h.n == nil {
+		check(h.t, n.WaitReady(h.limited()))
+		if h.n == nil {
 			h.n, program.Join = n, n.Addr().String()
 		}
 	}
@@ -121,7 +122,8 @@ func (h *realTime) removeAllPods() {
 		gone = true
 		for row, err := range h.n.Pods.All(ctx) {
 			check(h.t, err)
-			if gone = false; row.Value.Status.Stop != workload.Delete {
+			gone = false
+			if row.Value.Status.Stop != workload.Delete {
 				h.n.Pods.Delete(ctx, row.Key)
 			}
 		}
@@ -235,13 +237,15 @@ func TestKillOfTheNodeAtEachStep(t *testing.T) {
 		for _, step := range []string{"prepared", "forked", "identified", "recorded", "armed", "released", "ended", "returned"} {
 			name := fmt.Sprint(step, "-", atMostOne)
 			job := shellJob(`until [ -e $SHARED/go-$POD_NAME ]; do sleep 0.02; done; echo $$ >>$SHARED/$POD_NAME; exit 5`)
-			if job.Image, job.AtMostOne = step, atMostOne; step != "released" { // so that a process which slips the gate is counted
+			job.Image, job.AtMostOne = step, atMostOne
+			if step != "released" { // so that a process which slips the gate is counted
 				h.touchShared("go-" + name)
 			}
 			h.putPod(name, job)
 			h.awaitDeath(h.victim.Process.Pid)
 			h.killVictim()
-			if h.startVictim(); step == "released" {
+			h.startVictim()
+			if step == "released" {
 				h.awaitReady(name)
 				h.touchShared("go-" + name)
 			}
@@ -317,7 +321,8 @@ func TestAtMostOneProcessWhenItsNodeIsKilledOrStopped(t *testing.T) {
 			check(t, h.victim.Process.Signal(signal))
 			check(t, h.n.Uncordon(h.limited(), "n2"))
 			h.awaitHolder(func(node string) bool { return node == "n2" })
-			if check(t, h.n.Cordon(h.limited(), "victim")); signal == syscall.SIGSTOP {
+			check(t, h.n.Cordon(h.limited(), "victim"))
+			if signal == syscall.SIGSTOP {
 				check(t, h.victim.Process.Signal(syscall.SIGCONT))
 				h.awaitNewSession()
 			} else {
@@ -346,7 +351,8 @@ func TestProcessesShareTheirNodesAddress(t *testing.T) {
 		}
 		pages = append(pages, must(fetchPage(dialDirectly, fmt.Sprint(node, ":", p.Status.Ports[0])))(t))
 	}
-	if slices.Sort(pages); len(slices.Compact(pages)) != 4 {
+	slices.Sort(pages)
+	if len(slices.Compact(pages)) != 4 {
 		t.Fatalf("the four pods answer with %q", pages)
 	}
 	service := webService()
@@ -389,7 +395,8 @@ func TestNodeThatAdoptsOrphansLeavesNoZombies(t *testing.T) {
 		h.eventually("an orphan of a running pod is reaped", func() bool { return len(processStat(pid)) == 0 })
 	}
 	h.deletePod("p")
-	if h.awaitRemoval("p"); len(children()) > 0 {
+	h.awaitRemoval("p")
+	if len(children()) > 0 {
 		t.Errorf("the node still has the children %v", children())
 	}
 }

@@ -36,7 +36,8 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 		cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, stdout, stderr
 		err = s.startProbe(p, cmd)
 	}
-	if closeFiles(stdin, stdout, stderr); err != nil {
+	closeFiles(stdin, stdout, stderr)
+	if err != nil {
 		return errors.New(s.hideValues(err.Error(), s.pod))
 	}
 	go func() { // nothing can end its Read
@@ -50,7 +51,8 @@ func (s *processRun) runExec(ctx context.Context, p *process, e runner.Exec) err
 	copiers.Go(func() { copyOutput(e.Stderr, fromStderr) })
 	state, err := p.awaitProbe(ctx, cmd)
 	_, _ = fromStdout.SetReadDeadline(time.Now().Add(lastOutput)), fromStderr.SetReadDeadline(time.Now().Add(lastOutput))
-	if copiers.Wait(); err != nil || state.Success() {
+	copiers.Wait()
+	if err != nil || state.Success() {
 		return err
 	}
 	code := state.ExitCode()

@@ -340,7 +340,8 @@ func expectSequence(t *testing.T, text string) (first, last int) {
 		if err != nil || last != 0 && number != last+1 || !strings.HasSuffix(line, "\n") {
 			t.Fatalf("after %d comes %q", last, line)
 		}
-		if last = number; first == 0 {
+		last = number
+		if first == 0 {
 			first = number
 		}
 	}

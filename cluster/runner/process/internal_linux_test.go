@@ -37,7 +37,8 @@ func TestVariablesDoNotSteerTheShell(t *testing.T) {
 			got := slices.DeleteFunc(strings.Split(string(out), "\n"), func(entry string) bool {
 				return entry == "" || strings.HasPrefix(entry, "PWD=") || strings.HasPrefix(entry, "PATH=") || strings.HasPrefix(entry, "_=")
 			})
-			if slices.Sort(got); !slices.Equal(got, want) {
+			slices.Sort(got)
+			if !slices.Equal(got, want) {
 				t.Errorf("%s, by env %v: %q", shell, byEnv, got)
 			}
 		}

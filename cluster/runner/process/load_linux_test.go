@@ -94,7 +94,8 @@ func TestRollingUpdateOfProcessesLosesNoRequest(t *testing.T) { // not in parall
 
 // When root runs the tests, some of them run again as nobody.
 func TestProcessesAsOrdinaryUser(t *testing.T) {
-	if t.Parallel(); !canChangeUser() {
+	t.Parallel()
+	if !canChangeUser() {
 		t.Skip("the other tests run as an ordinary user already")
 	}
 	dir := must(os.MkdirTemp("", "nobody"))(t) // the parents of the binary and of t.TempDir are closed to others

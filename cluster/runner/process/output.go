@@ -21,7 +21,8 @@ const copierScript = `trap '' HUP INT QUIT TERM; until "$1"; do case $? in 126 |
 
 // openOutput returns a pipe that a user, who may be nil, can open again by its name in /dev.
 func openOutput(user *syscall.Credential) (r, w *os.File, err error) {
-	if r, w, err = os.Pipe(); err == nil && user != nil {
+	r, w, err = os.Pipe()
+	if err == nil && user != nil {
 		_ = w.Chown(int(user.Uid), int(user.Gid)) // where pipes have no owner, they need none
 	}
 	return r, w, err

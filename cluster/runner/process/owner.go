@@ -86,7 +86,8 @@ func (g gift) changeOf(stat *unix.Stat_t) ownership {
 		o.user, o.group = int(g.user.Uid), int(g.user.Gid)
 	}
 	if g.group != nil {
-		if o.group, o.mode = *g.group, o.mode|0o660; stat.Mode&unix.S_IFMT == unix.S_IFDIR {
+		o.group, o.mode = *g.group, o.mode|0o660
+		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 			o.mode |= 0o110 | unix.S_ISGID
 		}
 	}

@@ -28,7 +28,8 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 	defer output.Close()
 	cmd.Stdout, cmd.Stderr = input, input
 	err = s.startProbe(p, cmd)
-	if input.Close(); err != nil {
+	input.Close()
+	if err != nil {
 		return errors.New(s.hideValues(err.Error(), s.pod))
 	}
 	head := make(chan string, 1)
@@ -44,7 +45,8 @@ func (s *processRun) runProbe(ctx context.Context, p *process, command []string)
 	if err == nil {
 		return nil
 	}
-	if text = s.hideValues(text, s.pod); text != "" {
+	text = s.hideValues(text, s.pod)
+	if text != "" {
 		return fmt.Errorf("%s: %w: %s", command[0], cmp.Or(ctx.Err(), err), text[:min(len(text), 512)])
 	}
 	return fmt.Errorf("%s: %w", command[0], cmp.Or(ctx.Err(), err))
@@ -61,7 +63,8 @@ func (s *processRun) startProbe(p *process, cmd *exec.Cmd) error {
 	if p.probes == nil {
 		p.probes = map[int]bool{}
 	}
-	if p.probes[cmd.Process.Pid] = true; !inCgroup {
+	p.probes[cmd.Process.Pid] = true
+	if !inCgroup {
 		_ = p.cgroup.addProcess(cmd.Process.Pid) // it may have ended already
 	}
 	raiseOOMScore(cmd.Process.Pid, s.pod)

@@ -88,7 +88,8 @@ func TestProcessEnvironment(t *testing.T) {
 	fds := shellJob(`for fd in 0 1 2 3 4 5 6 7 8 9; do [ -e /proc/$$/fd/$fd ] && echo $fd; done; pwd`)
 	fds.WorkDir, fds.AtMostOne = h.dir, true
 	h.putPod("fds", fds)
-	if h.awaitExit("fds"); h.readLog("fds") != "0\n1\n2\n"+h.dir+"\n" {
+	h.awaitExit("fds")
+	if h.readLog("fds") != "0\n1\n2\n"+h.dir+"\n" {
 		t.Errorf("its descriptors and directory: %q", h.readLog("fds"))
 	}
 
@@ -122,7 +123,8 @@ func TestProcessLeavesNothingBehind(t *testing.T) {
 	h.awaitPIDs("obeys", 3)
 	h.deletePod("obeys")
 	h.awaitRemoval("obeys")
-	if expectGone("obeys"); !slices.Equal(h.sharedLines("child"), []string{"S"}) {
+	expectGone("obeys")
+	if !slices.Equal(h.sharedLines("child"), []string{"S"}) {
 		t.Errorf("during the grace period its child was %q", h.sharedLines("child"))
 	}
 
@@ -183,7 +185,8 @@ func TestProcessesEndWithNode(t *testing.T) {
 	h := startLocalProcesses(t, cluster.LocalConfig{Node: cluster.Config{Run: cluster.Processes{EndWithNode: true}.Run}})
 	h.putPod("job", shellJob(`echo $$ >>$SHARED/pids; exec sleep 600`))
 	first := h.awaitPIDs("pids", 1)[0]
-	if check(t, h.n.Close()); isProcessAlive(first) {
+	check(t, h.n.Close())
+	if isProcessAlive(first) {
 		t.Error("it outlives Close")
 	}
 	h.restartNode("n1")
@@ -210,13 +213,15 @@ func TestForeignProcessIsNotAdopted(t *testing.T) {
 	defer foreign.Process.Kill()
 	pid := func(pid int) string { return fmt.Sprintf(`"pid":%d,`, pid) }
 	text := strings.NewReplacer(pid(own), pid(foreign.Process.Pid), pid(shim), pid(foreign.Process.Pid)).Replace(string(must(os.ReadFile(record))(t)))
-	if check(t, os.WriteFile(record, []byte(text), 0o600)); strings.Count(text, pid(foreign.Process.Pid)) != 2 {
+	check(t, os.WriteFile(record, []byte(text), 0o600))
+	if strings.Count(text, pid(foreign.Process.Pid)) != 2 {
 		t.Fatalf("the record is %s", text)
 	}
 	h.restartNode("n1")
 	h.awaitPIDs("pids", 2)
 	h.deletePod("web")
-	if h.awaitRemoval("web"); !isProcessAlive(foreign.Process.Pid) {
+	h.awaitRemoval("web")
+	if !isProcessAlive(foreign.Process.Pid) {
 		t.Error("another's process was killed")
 	}
 }
@@ -295,7 +300,8 @@ func TestDaemonThatKeepsItsOutputIsKilled(t *testing.T) {
 	t.Parallel()
 	h := startLocalProcesses(t, cluster.LocalConfig{})
 	h.putPod("p", shellJob(`setsid sh -c 'echo $$ >>$SHARED/pid; exec sleep 600' & until [ -s $SHARED/pid ]; do sleep 0.01; done`))
-	if h.awaitExit("p"); isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
+	h.awaitExit("p")
+	if isProcessAlive(h.awaitPIDs("pid", 1)[0]) {
 		t.Error("it lives on")
 	}
 }
@@ -334,7 +340,8 @@ func TestPodsAreKilledBeforeTheNode(t *testing.T) {
 		p, name := shellJob("cat /proc/self/oom_score_adj"), fmt.Sprint("p", memory)
 		p.Requests = map[string]int64{"memory": memory}
 		h.putPod(name, p)
-		if h.awaitExit(name); h.readLog(name) != fmt.Sprintln(want) {
+		h.awaitExit(name)
+		if h.readLog(name) != fmt.Sprintln(want) {
 			t.Errorf("with a request of %d its score is %q, want %d", memory, h.readLog(name), want)
 		}
 	}

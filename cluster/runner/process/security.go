@@ -59,7 +59,8 @@ func declareGuards(cmd *exec.Cmd, r runner.Running, limits []string) error {
 	}
 	obstacles := map[string]string{} // of the guards that processes can have; "": none
 	judge := func(guard string, holds bool, otherwise string) {
-		if obstacles[guard] = otherwise; holds {
+		obstacles[guard] = otherwise
+		if holds {
 			obstacles[guard] = ""
 		}
 	}

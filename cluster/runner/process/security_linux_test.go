@@ -82,7 +82,8 @@ func TestFSGroupLeavesAPathAlone(t *testing.T) {
 
 func TestGuardsAreEnforced(t *testing.T) {
 	t.Parallel()
-	if needRoot(t); unix.MountSetattr(-1, "", 0, &unix.MountAttr{}) == unix.ENOSYS { //nolint:errorlint // as the call returns it
+	needRoot(t)
+	if unix.MountSetattr(-1, "", 0, &unix.MountAttr{}) == unix.ENOSYS { //nolint:errorlint // as the call returns it
 		t.Skip("it needs Linux 5.12")
 	}
 	h := startLocalProcesses(t, cluster.LocalConfig{})
@@ -135,7 +136,8 @@ func TestGuardsThatAreNotEnforcedRefuse(t *testing.T) {
 
 // TestProcessesAsOrdinaryUser runs this when root runs the tests.
 func TestGuardsOfAnOrdinaryUser(t *testing.T) {
-	if t.Parallel(); os.Geteuid() == 0 {
+	t.Parallel()
+	if os.Geteuid() == 0 {
 		return
 	}
 	h := startLocalProcesses(t, cluster.LocalConfig{})
@@ -154,7 +156,8 @@ func TestHostnameOnRequest(t *testing.T) {
 		p := shellJob(`echo $(uname -n) $HOSTNAME $(getent hosts own | awk '{ print $2 }')`)
 		p.Hostname = name
 		h.putPod("p"+name, p)
-		if h.awaitExit("p" + name); h.readLog("p"+name) != want || must(os.Hostname())(t) != machine {
+		h.awaitExit("p" + name)
+		if h.readLog("p"+name) != want || must(os.Hostname())(t) != machine {
 			t.Errorf("with the name %q: %q", name, h.readLog("p"+name))
 		}
 	}

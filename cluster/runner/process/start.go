@@ -36,7 +36,8 @@ func (s *processRun) startProcess() (_ *process, err error) {
 		return nil, err
 	}
 	var limits []string
-	if p.cgroup, limits, err = s.createCgroup(); err != nil {
+	p.cgroup, limits, err = s.createCgroup()
+	if err != nil {
 		return nil, err
 	}
 	if err = declareGuards(cmd, s.pod, limits); err == nil {
@@ -53,7 +54,8 @@ func (s *processRun) startProcess() (_ *process, err error) {
 	}
 	defer gate.Close()
 	err = s.startCopier(p, output)
-	if output.Close(); err != nil {
+	output.Close()
+	if err != nil {
 		return p, err
 	}
 	s.reachStep("forked")
@@ -118,7 +120,8 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 	}()
 	sleep := ""
 	if s.pod.AtMostOne {
-		if sleep, err = findProgram("sleep", defaultPath, "/"); err != nil {
+		sleep, err = findProgram("sleep", defaultPath, "/")
+		if err != nil {
 			return nil, nil, err
 		}
 	}
@@ -144,7 +147,8 @@ func (s *processRun) startShim(p *process, cmd *exec.Cmd) (gate, output *os.File
 	if p.cgroup.isPlain() {
 		group = p.cgroup
 	}
-	if p.shimInCgroup, err = startInPod(cmd, s.pod, group, processID{}); err != nil {
+	p.shimInCgroup, err = startInPod(cmd, s.pod, group, processID{})
+	if err != nil {
 		return gate, output, err
 	}
 	p.Shim = releaseProcess(cmd)
@@ -161,7 +165,8 @@ func (p *process) learnMainPID() error {
 	if session, _ := unix.Getsid(pid); session != p.Shim.PID {
 		return errors.New("cluster: the process has ended before its start, or is in another PID namespace")
 	}
-	if p.Main = (processID{pid, inspectProcess(pid).start}); p.Main.Start == "" || p.Shim.Start == "" {
+	p.Main = (processID{pid, inspectProcess(pid).start})
+	if p.Main.Start == "" || p.Shim.Start == "" {
 		return errors.New("cluster: the system does not tell when the process started, so it could not be found again")
 	}
 	return nil

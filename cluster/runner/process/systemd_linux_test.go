@@ -33,7 +33,8 @@ func serveAsService(args []string) error {
 	hog, hogKey := shellJob(`exec tail -n 1 /dev/zero`), fmt.Sprint("default/hog-", os.Getpid())
 	err = n.WaitReady(ctx)
 	for key, p := range map[string]workload.Pod{"default/lasting": lasting, hogKey: hog} {
-		if p.Env, p.Limits = map[string]string{"SHARED": args[0]}, map[string]int64{"memory": 16 << 20}; err == nil {
+		p.Env, p.Limits = map[string]string{"SHARED": args[0]}, map[string]int64{"memory": 16 << 20}
+		if err == nil {
 			_, err = n.Pods.Put(ctx, key, p)
 		}
 	}

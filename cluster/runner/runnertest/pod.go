@@ -194,7 +194,8 @@ func (p *pod) startAndDetach() {
 	if !c.agent.MayDetach() {
 		p.Error("Run has said EndsWithNode, and then detaches")
 	}
-	if p.awaitAlive("a detached pod runs on"); p.shared.has(fileStopping) {
+	p.awaitAlive("a detached pod runs on")
+	if p.shared.has(fileStopping) {
 		p.Error("a detached pod has been asked to stop")
 	}
 	p.reopen()
@@ -207,7 +208,8 @@ func (p *pod) reopen() {
 }
 
 func (p *pod) check(err error) {
-	if p.Helper(); err != nil {
+	p.Helper()
+	if err != nil {
 		p.Fatal(err)
 	}
 }
@@ -286,7 +288,8 @@ func (p *pod) expectStarts(want int) {
 }
 
 func (p *pod) expectAttached(err error) {
-	if p.Helper(); errors.Is(err, runner.ErrDetached) {
+	p.Helper()
+	if errors.Is(err, runner.ErrDetached) {
 		p.Error("Run returns ErrDetached for a pod that must end")
 	}
 }

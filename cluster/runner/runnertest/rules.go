@@ -58,7 +58,8 @@ func checkStop(p *pod) {
 	c.stop(context.Canceled)
 	p.awaitFile(fileStopping, "the pod is asked to stop when the context ends")
 	p.awaitAlive("the pod may take its time to stop until Kill is closed")
-	if time.Sleep(quietTime); c.hasReturned() {
+	time.Sleep(quietTime)
+	if c.hasReturned() {
 		p.Fatalf("Run has returned %v, and the pod has not been given the time to stop", c.err)
 	}
 	p.touch(fileSucceed)

@@ -123,7 +123,8 @@ func TestEachRuleFindsItsFault(t *testing.T) {
 			for patience := time.Second; patience < time.Minute; patience *= 2 {
 				cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run", "^"+t.Name()+"$/^"+rule+"$")
 				cmd.Env = append(os.Environ(), "RUNNERTEST_RULE="+rule, "RUNNERTEST_PATIENCE="+patience.String())
-				if out, _ = cmd.CombinedOutput(); !cmd.ProcessState.Success() && bytes.Contains(out, []byte(broken.says)) {
+				out, _ = cmd.CombinedOutput()
+				if !cmd.ProcessState.Success() && bytes.Contains(out, []byte(broken.says)) {
 					return
 				}
 			}

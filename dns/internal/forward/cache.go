@@ -103,7 +103,8 @@ func (c *cache) lookupAnswer(dst, key []byte, now time.Duration) (reply []byte, 
 	} else {
 		s.stale++
 	}
-	if prefetch = c.prefetch > 0 && int(e.hits) >= c.prefetch && now >= e.prefetchAt && left > 0 && !e.prefetched && !e.failure; prefetch {
+	prefetch = c.prefetch > 0 && int(e.hits) >= c.prefetch && now >= e.prefetchAt && left > 0 && !e.prefetched && !e.failure
+	if prefetch {
 		e.prefetched = true
 	}
 	s.mu.Unlock()
@@ -180,7 +181,8 @@ func (c *cache) replaceEntry(key []byte, e *cacheEntry, msg []byte, ttls []uint1
 func (e *cacheEntry) sizeInBytes() int { return entryOverhead + len(e.body) }
 
 func (s *shard) pushNewest(e *cacheEntry) {
-	if e.older = s.newest; e.older == nil {
+	e.older = s.newest
+	if e.older == nil {
 		s.oldest = e
 	} else {
 		e.older.newer = e

@@ -53,7 +53,8 @@ func TestCacheAgainstModel(t *testing.T) {
 				key, msg, ttls := cacheFixture(n, rapid.IntRange(4, 1000).Draw(t, "size"))
 				binary.BigEndian.PutUint32(msg[len(msg)-4:], rapid.Uint32().Draw(t, "content"))
 				c.storeAnswer(key, msg, ttls, ttl, now)
-				if delete(model, n); ttl > 0 {
+				delete(model, n)
+				if ttl > 0 {
 					model[n] = &kept{msg: msg, expires: now + ttl}
 				}
 			},
@@ -171,7 +172,8 @@ func TestEviction(t *testing.T) {
 			fifoHits++
 			continue
 		}
-		if fifo = append(fifo, n); len(fifo) > len(c.shards[0].entries) {
+		fifo = append(fifo, n)
+		if len(fifo) > len(c.shards[0].entries) {
 			delete(in, fifo[0])
 			fifo = fifo[1:]
 		}

@@ -146,7 +146,8 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 		return f.acceptAnswer(fl, r, now)
 	case fl.state == flightFailed:
 	case r.truncated && !x.overTCP:
-		if fl.useTCP = true; r.partial {
+		fl.useTCP = true
+		if r.partial {
 			copy(r.question, fl.key)
 			fl.truncatedReply = slices.Clone(r.msg)
 		}
@@ -155,7 +156,8 @@ func (f *Forwarder) processReply(x *exchange, r *reply, now time.Duration) effec
 		x.avoidEDNS = true
 		return f.startExchange(fl, x.to, now)
 	default:
-		if fl.rcode = rcodeServFail; r.rcode > 0 && r.rcode < 16 {
+		fl.rcode = rcodeServFail
+		if r.rcode > 0 && r.rcode < 16 {
 			fl.rcode = byte(r.rcode)
 		}
 	}
@@ -202,7 +204,8 @@ func (f *Forwarder) finishStaleOrFail(fl *flight, now time.Duration, must bool) 
 		return effects{}
 	}
 	if !ok {
-		if reply = fl.truncatedReply; reply == nil {
+		reply = fl.truncatedReply
+		if reply == nil {
 			reply = buildFailure(fl.key, cmp.Or(fl.rcode, rcodeServFail))
 			f.stats.Failed++
 		}

@@ -36,7 +36,8 @@ func TestResolve(t *testing.T) {
 		}
 		time.Sleep(10 * time.Second)
 		r = w.resolve("www.example.org.", mdns.TypeA)
-		if w.want(r, mdns.RcodeSuccess, addr); r.took != 0 || r.Answer[0].Header().Ttl != 50 {
+		w.want(r, mdns.RcodeSuccess, addr)
+		if r.took != 0 || r.Answer[0].Header().Ttl != 50 {
 			w.Errorf("from the cache after %v: %v", r.took, r.Answer)
 		}
 		time.Sleep(50 * time.Second)
@@ -201,12 +202,14 @@ func TestRetry(t *testing.T) {
 	runTestbed(t, Config{}, []func(query){silent}, func(w *testbed) {
 		n := 0
 		w.ups[0].set(func(q query) {
-			if n++; n == 3 {
+			n++
+			if n == 3 {
 				answerWithAddr(q)
 			}
 		})
 		r := w.resolve("www.example.org.", mdns.TypeA)
-		if w.want(r, mdns.RcodeSuccess, addr); r.took < 3*retryDelay || r.took > 3*retryDelay+10*time.Millisecond {
+		w.want(r, mdns.RcodeSuccess, addr)
+		if r.took < 3*retryDelay || r.took > 3*retryDelay+10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
 	})
@@ -226,7 +229,8 @@ func TestHedge(t *testing.T) {
 		}
 		w.ups[0].set(func(q query) { time.AfterFunc(time.Second, func() { q.fail(mdns.RcodeNameError) }) })
 		r := w.resolve("www.example.org.", mdns.TypeA)
-		if w.want(r, mdns.RcodeSuccess, addr); r.took > minHedgeDelay+10*time.Millisecond {
+		w.want(r, mdns.RcodeSuccess, addr)
+		if r.took > minHedgeDelay+10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
 		time.Sleep(2 * time.Second) // the late answer changes nothing
@@ -289,16 +293,19 @@ func TestTimeout(t *testing.T) {
 			u.set(func(q query) { time.AfterFunc(2*time.Second, func() { answerWithAddr(q) }) })
 		}
 		r := w.resolve("www.example.org.", mdns.TypeA)
-		if w.want(r, mdns.RcodeServerFailure); r.took != 1800*time.Millisecond {
+		w.want(r, mdns.RcodeServerFailure)
+		if r.took != 1800*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
 		r = w.resolve("www.example.org.", mdns.TypeA)
-		if w.want(r, mdns.RcodeServerFailure); r.took != 0 {
+		w.want(r, mdns.RcodeServerFailure)
+		if r.took != 0 {
 			w.Errorf("the failure was forgotten: %v", r.took)
 		}
 		time.Sleep(300 * time.Millisecond) // the late replies have arrived by now
 		r = w.resolve("www.example.org.", mdns.TypeA)
-		if w.want(r, mdns.RcodeSuccess, addr); r.took != 0 {
+		w.want(r, mdns.RcodeSuccess, addr)
+		if r.took != 0 {
 			w.Errorf("took %v", r.took)
 		}
 		time.Sleep(4 * time.Second)
@@ -325,7 +332,8 @@ func TestRefusals(t *testing.T) {
 				want = mdns.RcodeServerFailure
 			}
 			r := w.resolve("none.example.org.", mdns.TypeA)
-			if w.want(r, want); r.took > 50*time.Millisecond {
+			w.want(r, want)
+			if r.took > 50*time.Millisecond {
 				w.Errorf("took %v", r.took)
 			}
 			w.resolve("none.example.org.", mdns.TypeA)
@@ -383,7 +391,8 @@ func TestOptions(t *testing.T) {
 		for name, extra := range map[string]int{"before": 1, "behind": 0, "alone": 0} {
 			for range 2 {
 				r := w.resolve(name+".example.org.", mdns.TypeA)
-				if w.want(r, mdns.RcodeSuccess, addr); len(r.Extra) != extra || bytes.Contains(r.raw, []byte{10, 1, 2}) {
+				w.want(r, mdns.RcodeSuccess, addr)
+				if len(r.Extra) != extra || bytes.Contains(r.raw, []byte{10, 1, 2}) {
 					w.Errorf("%s: additional %v in %x", name, r.Extra, r.raw)
 				}
 			}

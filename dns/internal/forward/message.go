@@ -280,7 +280,8 @@ func skipName(msg []byte, off int) (end int, ok bool) {
 				return 0, false
 			}
 			end = max(end, off+2)
-			if off = c&0x3f<<8 | int(msg[off+1]); off < headerLen || off >= start {
+			off = c&0x3f<<8 | int(msg[off+1])
+			if off < headerLen || off >= start {
 				return 0, false
 			}
 			start, limit = off, start

@@ -109,7 +109,8 @@ func parseNameServer(word string, port uint16) (netip.AddrPort, bool) {
 	if withPort, err := netip.ParseAddrPort(word); err == nil {
 		a, port = withPort.Addr(), withPort.Port()
 	}
-	switch a = a.Unmap(); a {
+	a = a.Unmap()
+	switch a {
 	case netip.IPv4Unspecified():
 		a = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	case netip.IPv6Unspecified():

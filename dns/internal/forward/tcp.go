@@ -41,7 +41,8 @@ func (s *tcpClient) runTCPWriter() {
 			if s.writeQuery(uc, x) {
 				continue
 			}
-			if uc = s.dialUpstream(); !s.writeQuery(uc, x) {
+			uc = s.dialUpstream()
+			if !s.writeQuery(uc, x) {
 				s.f.failExchange(x)
 			}
 		}

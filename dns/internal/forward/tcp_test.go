@@ -71,7 +71,8 @@ func TestSlowByTCP(t *testing.T) {
 		slow := w.ask(question("slow.example.org.", mdns.TypeTXT))
 		time.Sleep(10 * time.Millisecond)
 		r := w.resolve("fast.example.org.", mdns.TypeTXT)
-		if w.wantLong(r); r.took > 10*time.Millisecond {
+		w.wantLong(r)
+		if r.took > 10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
 		w.wantLong(w.wait(slow))
@@ -92,7 +93,8 @@ func TestClosedConnection(t *testing.T) {
 			answerTooLongForUDP(q)
 		})
 		r := w.resolve("b.example.org.", mdns.TypeTXT)
-		if w.wantLong(r); r.took > 10*time.Millisecond {
+		w.wantLong(r)
+		if r.took > 10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
 		if n := connections(w.ups[0].queries()); n != 2 {
@@ -118,13 +120,15 @@ func TestTCPFaults(t *testing.T) {
 			}
 			runTestbed(t, Config{}, []func(query){faulty, faulty}, func(w *testbed) {
 				r := w.resolve("a.example.org.", mdns.TypeTXT)
-				if w.want(r, mdns.RcodeServerFailure); r.took > w.f.cfg.Timeout {
+				w.want(r, mdns.RcodeServerFailure)
+				if r.took > w.f.cfg.Timeout {
 					w.Errorf("took %v", r.took)
 				}
 				w.ups[1].set(answerTooLongForUDP)
 				time.Sleep(2 * tcpIdleTimeout)
 				r = w.resolve("b.example.org.", mdns.TypeTXT)
-				if w.wantLong(r); r.took > time.Second {
+				w.wantLong(r)
+				if r.took > time.Second {
 					w.Errorf("took %v", r.took)
 				}
 			})
@@ -150,7 +154,8 @@ func TestWithoutTCP(t *testing.T) {
 			}}, func(w *testbed) {
 				for i, want := range []time.Duration{c.took, 0} { // the truncated reply is cached briefly, like a failure
 					r := w.resolve("Many.example.org.", mdns.TypeA)
-					if w.want(r, mdns.RcodeSuccess, "192.0.2.1"); !r.Truncated || r.Authoritative || r.took > want {
+					w.want(r, mdns.RcodeSuccess, "192.0.2.1")
+					if !r.Truncated || r.Authoritative || r.took > want {
 						w.Errorf("%d: after %v: %v", i, r.took, r.Msg)
 					}
 				}
@@ -199,7 +204,8 @@ func TestSlowNameDelaysNoLongAnswer(t *testing.T) {
 		slow := w.ask(question("slow.example.org.", mdns.TypeA))
 		time.Sleep(2 * time.Second)
 		r := w.resolve("long.example.org.", mdns.TypeTXT)
-		if w.wantLong(r); r.took > 10*time.Millisecond {
+		w.wantLong(r)
+		if r.took > 10*time.Millisecond {
 			w.Errorf("took %v", r.took)
 		}
 		w.wait(slow)

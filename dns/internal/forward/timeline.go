@@ -72,7 +72,8 @@ func (f *Forwarder) runTimeline() {
 		for more := true; more; {
 			var e effects
 			f.mu.Lock()
-			if e, more = f.advanceNextDue(); !more {
+			e, more = f.advanceNextDue()
+			if !more {
 				f.timeline.armed = 0
 				f.timeline.armTimer()
 			}

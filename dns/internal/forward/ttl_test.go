@@ -73,7 +73,8 @@ func TestStale(t *testing.T) {
 				ask := func(soonest, latest time.Duration, rcode int, rrs ...string) {
 					w.Helper()
 					r := w.resolve("www.example.org.", mdns.TypeA)
-					if w.want(r, rcode, rrs...); r.took < soonest || r.took > latest {
+					w.want(r, rcode, rrs...)
+					if r.took < soonest || r.took > latest {
 						w.Errorf("took %v", r.took)
 					}
 					for _, rr := range r.Answer {
@@ -99,7 +100,8 @@ func TestStale(t *testing.T) {
 				w.ups[0].set(answerWithAddr)
 				w.ups[1].set(answerWithAddr)
 				r := w.resolve("www.example.org.", mdns.TypeA)
-				if w.want(r, 0, addr); r.took == 0 {
+				w.want(r, 0, addr)
+				if r.took == 0 {
 					w.Error("not asked, though there was an upstream again")
 				}
 				for _, u := range w.ups {
@@ -138,7 +140,8 @@ func TestPrefetch(t *testing.T) {
 				w.ups[0].set(func(q query) { q.fail(mdns.RcodeServerFailure) })
 			}
 			r := w.resolve("www.example.org.", mdns.TypeA)
-			if w.want(r, mdns.RcodeSuccess, addr); r.took > 0 && i < 200 || r.took > 5*time.Millisecond {
+			w.want(r, mdns.RcodeSuccess, addr)
+			if r.took > 0 && i < 200 || r.took > 5*time.Millisecond {
 				w.Errorf("second %d: took %v", i, r.took)
 			}
 			if i == 55 {

@@ -49,7 +49,8 @@ type upstream struct {
 func (f *Forwarder) newUpstream(addr netip.AddrPort) *upstream {
 	u := &upstream{addr: addr}
 	u.ctx, u.stop = context.WithCancel(f.ctx)
-	if u.tcp = f.startTCPClient(u); f.cfg.TLS != nil {
+	u.tcp = f.startTCPClient(u)
+	if f.cfg.TLS != nil {
 		return u
 	}
 	u.spareTCP = f.startTCPClient(u)

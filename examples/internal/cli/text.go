@@ -13,7 +13,8 @@ func ReadText(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if text, err = DecodeText(text); err != nil {
+	text, err = DecodeText(text)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return text, nil

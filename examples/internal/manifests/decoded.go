@@ -31,7 +31,8 @@ func (in *Input) decodeFiles() iter.Seq[decoded] {
 			all := []decoded{{err: err, isUnread: true}}
 			if err == nil && in.KeepsFiles {
 				version, isKnown := fileVersion{f.name, sha256.Sum256(f.text)}, false
-				if all, isKnown = in.files[version]; !isKnown {
+				all, isKnown = in.files[version]
+				if !isKnown {
 					all = in.decodeFile(f)
 				}
 				kept[version] = all
@@ -58,7 +59,8 @@ func (in *Input) decodeFile(f file) (all []decoded) {
 			d.kind = obj.Kind
 			d.value, d.err = decode(obj)
 		case in.OtherKinds != nil:
-			if d.value = in.OtherKinds(obj); d.value != nil {
+			d.value = in.OtherKinds(obj)
+			if d.value != nil {
 				group, _, _ := strings.Cut(obj.APIVersion, "/")
 				d.kind = obj.Kind + "." + group
 			}

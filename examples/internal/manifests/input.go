@@ -107,7 +107,8 @@ func (in *Input) Read(ctx context.Context, careful bool) (map[string]clusterpart
 func (in *Input) reloadManifests(careful bool) (map[string]clusterparts.Keyed, error) {
 	r := in.readObjects()
 	first, unread := in.lastValid == nil, r.unread
-	switch in.isPartial = unread; {
+	in.isPartial = unread
+	switch {
 	case first && unread && r.count == 0:
 		return nil, errors.New("the manifests cannot be read")
 	case first && unread && careful:
@@ -147,8 +148,11 @@ func (in *Input) readObjects() *reading {
 		if d.isUnread {
 			r.unread = true
 			in.Fault(d.err)
-		} else if r.count++; d.kind != "" {
-			in.addObject(r, d)
+		} else {
+			r.count++
+			if d.kind != "" {
+				in.addObject(r, d)
+			}
 		}
 	}
 	return r

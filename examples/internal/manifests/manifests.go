@@ -128,7 +128,8 @@ func listManifestFiles(p string) ([]string, error) {
 	if !st.IsDir() {
 		return []string{p}, nil
 	}
-	if p, err = filepath.EvalSymlinks(p); err != nil { // WalkDir does not follow symbolic links
+	p, err = filepath.EvalSymlinks(p)
+	if err != nil { // WalkDir does not follow symbolic links
 		return nil, err
 	}
 	var files []string

@@ -132,7 +132,8 @@ func TestAll(t *testing.T) {
 	}
 	n := 0
 	for range All(strings.NewReader(""), dir, dir) {
-		if n++; n == 2 {
+		n++
+		if n == 2 {
 			break
 		}
 	}

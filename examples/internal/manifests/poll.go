@@ -32,7 +32,8 @@ func (f *Files) shouldReload(now string) bool {
 		f.waits = 0
 		return false
 	}
-	if f.waits++; !written && f.waits < 10 {
+	f.waits++
+	if !written && f.waits < 10 {
 		return false
 	}
 	f.read, f.waits = now, 0

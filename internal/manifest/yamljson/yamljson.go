@@ -28,7 +28,8 @@ func NewConverter() func(document []byte) ([]byte, error) {
 	return func(document []byte) ([]byte, error) {
 		if bytes.IndexByte(document, '&') >= 0 && bytes.IndexByte(document, '*') >= 0 {
 			left, err := measure(document, room+len(document))
-			if room = max(min(room, left), 0); err != nil {
+			room = max(min(room, left), 0)
+			if err != nil {
 				return nil, err
 			}
 		}
@@ -45,7 +46,8 @@ func convert(document []byte) ([]byte, error) {
 		return data, err
 	}
 	twice := map[string]bool{}
-	if findDuplicateKeys(written, twice); len(twice) == 0 {
+	findDuplicateKeys(written, twice)
+	if len(twice) == 0 {
 		return yaml.YAMLToJSON(document)
 	}
 	duplicates.Errors = slices.DeleteFunc(duplicates.Errors, func(line string) bool {
@@ -99,7 +101,8 @@ func (v *lazyValue) UnmarshalYAML(decode func(any) error) error {
 
 // spend takes the length of each scalar from room, and 1 for each value, which is about what they take as text.
 func (v *lazyValue) spend(room *int, depth int) error {
-	if *room--; *room < 0 {
+	*room--
+	if *room < 0 {
 		return errTooLarge
 	}
 	if v.decode == nil {
@@ -109,7 +112,8 @@ func (v *lazyValue) spend(room *int, depth int) error {
 		return fmt.Errorf("values are nested more than %d deep, or an anchor contains itself", maxDepth)
 	}
 	text, children, err := v.open()
-	if *room -= len(text); err != nil {
+	*room -= len(text)
+	if err != nil {
 		return err
 	}
 	for _, child := range children {

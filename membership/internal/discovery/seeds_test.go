@@ -41,7 +41,8 @@ func serve(t *testing.T) {
 			if rr.Header().Name != q.Question[0].Name {
 				continue
 			}
-			if m.Rcode = dns.RcodeSuccess; rr.Header().Rrtype == q.Question[0].Qtype {
+			m.Rcode = dns.RcodeSuccess
+			if rr.Header().Rrtype == q.Question[0].Qtype {
 				m.Answer = append(m.Answer, rr)
 			}
 		}
@@ -78,7 +79,8 @@ func TestResolve(t *testing.T) {
 		for _, a := range addrs {
 			got = append(got, a.String())
 		}
-		if slices.Sort(got); !slices.Equal(got, c.want) || len(errs) != c.faults {
+		slices.Sort(got)
+		if !slices.Equal(got, c.want) || len(errs) != c.faults {
 			t.Errorf("%q: %v, %v; want %v and %d faults", c.seeds, got, errs, c.want, c.faults)
 		}
 	}
@@ -89,7 +91,8 @@ func TestResolve(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		began := time.Now()
 		addrs, errs = ResolveSeeds(ctx, []string{"silent.test:1", "silent.test:2", "up.test:3"})
-		if cancel(); time.Since(began) > limit+3*time.Second {
+		cancel()
+		if time.Since(began) > limit+3*time.Second {
 			t.Errorf("with a limit of %v it took %v", limit, time.Since(began))
 		}
 		if len(addrs) > 0 {

@@ -217,7 +217,8 @@ func (r *Authenticator) acceptProof(wire string, proof []byte) bool {
 		return false
 	}
 	r.mu.Lock()
-	if old = r.known[wire]; old != nil && (!old.key.Equal(key) || nth <= old.proofSeq) {
+	old = r.known[wire]
+	if old != nil && (!old.key.Equal(key) || nth <= old.proofSeq) {
 		r.mu.Unlock()
 		return false // a boot has one key; its certificate may be renewed
 	}

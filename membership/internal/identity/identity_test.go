@@ -119,10 +119,12 @@ func TestProof(t *testing.T) {
 		roots.AddCert(cert)
 		cfg := &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: roots}
 		a, b := open(t, cfg, name+"~1"), open(t, cfg, name+"~2")
-		if a.FilterMessage(b.Proof()); len(a.refused) > 0 || a.known[name+"~2"] == nil {
+		a.FilterMessage(b.Proof())
+		if len(a.refused) > 0 || a.known[name+"~2"] == nil {
 			t.Errorf("%s: %v", name, a.refused)
 		}
-		if judge.FilterMessage(b.Proof()); judge.known[name+"~2"] != nil {
+		judge.FilterMessage(b.Proof())
+		if judge.known[name+"~2"] != nil {
 			t.Errorf("%s: believed without its authority", name)
 		}
 	}
@@ -134,7 +136,8 @@ func TestProof(t *testing.T) {
 		"expired":        open(t, tlsConfigFor(t, ca, ca, "good", -time.Minute), "good~3"),
 	} {
 		before := len(judge.refused)
-		if judge.FilterMessage(x.Proof()); judge.known[x.wire] != nil {
+		judge.FilterMessage(x.Proof())
+		if judge.known[x.wire] != nil {
 			t.Errorf("%s: believed", what)
 		}
 		if counted := len(judge.refused) > before; counted == (what == "expired") {
@@ -155,7 +158,8 @@ func TestProof(t *testing.T) {
 	if len(judge.known) != 1 {
 		t.Errorf("changed proofs were believed: %d", len(judge.known))
 	}
-	if judge.FilterMessage(proof); judge.known["good~1"] == nil {
+	judge.FilterMessage(proof)
+	if judge.known["good~1"] == nil {
 		t.Error("the good one was not")
 	}
 }
@@ -169,7 +173,8 @@ func TestVerifyAnnouncement(t *testing.T) {
 		if a.judge("b~1", at, signedMeta) || len(a.again) > 0 {
 			t.Error("believed before its proof came")
 		}
-		if a.FilterMessage(b.Proof()); len(a.again) != 1 || a.RedeliveriesDone(time.Now()) {
+		a.FilterMessage(b.Proof())
+		if len(a.again) != 1 || a.RedeliveriesDone(time.Now()) {
 			t.Errorf("it is not heard again (%d), or not waited for", len(a.again))
 		}
 		if !a.judge("b~1", at, signedMeta) || !a.RedeliveriesDone(time.Now()) {
@@ -208,7 +213,8 @@ func TestVerifyAnnouncement(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 		}
 		time.Sleep(2 * time.Second)
-		if a.dueProofRequests(time.Now()); asked < 3 || asked > 10 || len(a.pending) > 0 {
+		a.dueProofRequests(time.Now())
+		if asked < 3 || asked > 10 || len(a.pending) > 0 {
 			t.Errorf("asked %d times, %d wait", asked, len(a.pending))
 		}
 	})
@@ -266,12 +272,14 @@ func TestRenewal(t *testing.T) {
 		b.FilterMessage(open(t, tlsConfigFor(t, ca, ca, "gone", time.Hour), "gone~1").Proof())
 		old := a.Proof()
 		time.Sleep(2 * time.Minute)
-		if a.renewAndPrune(time.Now()); len(a.told) > 0 {
+		a.renewAndPrune(time.Now())
+		if len(a.told) > 0 {
 			t.Error("told what all know")
 		}
 		now = tlsConfigFor(t, ca, ca, "a", time.Hour)
 		time.Sleep(2 * time.Minute)
-		if a.renewAndPrune(time.Now()); len(a.told) != 1 || bytes.Equal(a.Proof(), old) {
+		a.renewAndPrune(time.Now())
+		if len(a.told) != 1 || bytes.Equal(a.Proof(), old) {
 			t.Errorf("told %v", a.told)
 		}
 		b.told = nil
@@ -280,7 +288,8 @@ func TestRenewal(t *testing.T) {
 		if !bytes.HasSuffix(a.Proof(), b.known["a~1"].proof) || len(b.told) != 1 {
 			t.Errorf("the old one holds, told %v", b.told)
 		}
-		if b.renewAndPrune(time.Now()); b.known["gone~1"] != nil || b.known["a~1"] == nil {
+		b.renewAndPrune(time.Now())
+		if b.known["gone~1"] != nil || b.known["a~1"] == nil {
 			t.Error("who is gone is kept, or who is there is not")
 		}
 	})

@@ -137,7 +137,8 @@ func (r *Authenticator) FilterPushPull(state []byte) []byte {
 		if isProof(b) {
 			continue
 		}
-		if b = r.filterAndRelay(b, 0); b != nil {
+		b = r.filterAndRelay(b, 0)
+		if b != nil {
 			good = appendFramed(good, b)
 		}
 	}
@@ -158,7 +159,8 @@ func (r *Authenticator) AppendProofs(state []byte, isNew bool) []byte {
 	state = appendFramed(state, encodeProofMessage(r.wire, r.proof))
 	left := maxPushPullProofBytes
 	for w, b := range r.known {
-		if left -= len(b.proof); left > 0 && w != r.wire {
+		left -= len(b.proof)
+		if left > 0 && w != r.wire {
 			state = appendFramed(state, encodeProofMessage(w, b.proof))
 		}
 	}

@@ -155,7 +155,8 @@ func (e *Envelope) OpenPacket(p []byte) ([]byte, DropReason) {
 	b := bytes.Clone(p[n:])
 	if in.Keys != nil {
 		var ok bool
-		if b, ok = in.Keys.Open(p[n:], p[:n]); !ok {
+		b, ok = in.Keys.Open(p[n:], p[:n])
+		if !ok {
 			return nil, BadKey
 		}
 	}

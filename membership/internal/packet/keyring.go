@@ -72,7 +72,8 @@ func NewKeyring(keys [][]byte) (*Keyring, error) {
 	all := make([]cipherKey, len(keys))
 	for i, key := range keys {
 		var err error
-		if all[i], err = newCipherKey(key); err != nil {
+		all[i], err = newCipherKey(key)
+		if err != nil {
 			return nil, err
 		}
 	}

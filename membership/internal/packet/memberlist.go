@@ -79,7 +79,8 @@ func decodeMsgpackFields(b []byte) (m MemberlistMessage, ok bool) {
 			return m, false
 		}
 		text, number, rest, ok := readMsgpackValue(rest)
-		if b = rest; !ok {
+		b = rest
+		if !ok {
 			return m, false
 		}
 		switch string(key) {
@@ -125,7 +126,8 @@ func readMsgpackValue(b []byte) (text []byte, number uint64, rest []byte, ok boo
 	for _, c := range b[:size] {
 		number = number<<8 | uint64(c)
 	}
-	if b = b[size:]; !isText {
+	b = b[size:]
+	if !isText {
 		return nil, number, b, true
 	}
 	if number > uint64(len(b)) {

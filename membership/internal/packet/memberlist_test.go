@@ -38,7 +38,8 @@ func FuzzMsgpackFields(f *testing.F) {
 func TestCompoundMessage(t *testing.T) {
 	seen := 0
 	ForEachMessage(append([]byte{compoundMsg, 1, 0, byte(len(alive(40)))}, alive(40)...), func(kind byte) bool { return kind == AliveMsg }, func(_ byte, m MemberlistMessage) {
-		if seen++; m != (MemberlistMessage{Incarnation: 1, Node: "node-1~0123456789abcdef"}) {
+		seen++
+		if m != (MemberlistMessage{Incarnation: 1, Node: "node-1~0123456789abcdef"}) {
 			t.Errorf("%+v", m)
 		}
 	})

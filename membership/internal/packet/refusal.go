@@ -82,7 +82,8 @@ func (c *refusableConn) Read(b []byte) (int, error) {
 	if n == 0 && (errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET)) { // how older members refuse
 		return 0, fmt.Errorf("the peer hung up without an answer; its cluster name or encryption may differ: %w", err)
 	}
-	if c.answered = n > 0; n == 0 || b[0] != refusalPrefix[0] {
+	c.answered = n > 0
+	if n == 0 || b[0] != refusalPrefix[0] {
 		return n, err
 	}
 	var notice [len(refusalPrefix) + 1]byte

@@ -302,8 +302,11 @@ func (w *world) findDivergence() string {
 			want, is := live[x.Name]
 			if is {
 				seen++
-			} else if want, is = down[x.Name]; !is {
-				down[x.Name], want = x, x
+			} else {
+				want, is = down[x.Name]
+				if !is {
+					down[x.Name], want = x, x
+				}
 			}
 			if _, is := live[x.Name]; is != x.State.Up() || !same(x, want) {
 				return fmt.Sprintf("%s sees %s, which is, or is to others, %s", n.name, brief(x), brief(want))

@@ -95,7 +95,8 @@ func (p *pair) compareCall(c call) {
 		sent.Go(sendToEtcd)
 	}
 	ours, ourErr := sendCall(p.Context(), p.ours, c)
-	if sent.Wait(); isListed && errors.Is(ourErr, rpctypes.ErrGRPCDuplicateKey) {
+	sent.Wait()
+	if isListed && errors.Is(ourErr, rpctypes.ErrGRPCDuplicateKey) {
 		p.outcomes["listed: an overlap that etcd may overlook"]++
 		return
 	} else if isListed {
@@ -103,7 +104,8 @@ func (p *pair) compareCall(c call) {
 	}
 	if ourErr == nil && theirErr == nil {
 		normalizeResponse(theirs)
-		if p.now = normalizeResponse(ours); proto.Equal(ours, theirs) {
+		p.now = normalizeResponse(ours)
+		if proto.Equal(ours, theirs) {
 			p.outcomes[c.method]++
 			return
 		}
@@ -271,7 +273,8 @@ func (s *watchSession) awaitProgress(revision int64) {
 func (s *watchSession) createWatch(request *pb.WatchCreateRequest) {
 	s.stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: request}})
 	for r := range s.responses {
-		if s.handleResponse(r); r.Created {
+		s.handleResponse(r)
+		if r.Created {
 			return
 		}
 	}
@@ -294,7 +297,8 @@ func (p *pair) compareWatches() {
 	created := []*pb.WatchCreateRequest{{Key: []byte{0}, RangeEnd: []byte{0}, PrevKv: true}}
 	for i := range 12 {
 		r := p.watchRequest()
-		if created = append(created, r); r.StartRevision > 0 {
+		created = append(created, r)
+		if r.StartRevision > 0 {
 			r.WatchId = int64(100 + i) // a compacted watch gives its ID back here, and in etcd only when it is canceled
 		}
 	}

@@ -176,7 +176,8 @@ func TestBothWaysInAreLinearizableTogether(t *testing.T) {
 				call := clock.Add(1)
 				out, err := do(limited, op)
 				end := clock.Add(1)
-				if cancel(); out.isUnknown {
+				cancel()
+				if out.isUnknown {
 					end = math.MaxInt64
 				} else if out.read > 0 {
 					lastRead = out.read
@@ -230,7 +231,8 @@ func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if time.Sleep(time.Duration(rng.IntN(50)) * time.Millisecond); turns.Add(1)%5 == 3 && fenced.Load() == 0 {
+			time.Sleep(time.Duration(rng.IntN(50)) * time.Millisecond)
+			if turns.Add(1)%5 == 3 && fenced.Load() == 0 {
 				session.Orphan()
 				time.Sleep(3 * time.Second)
 			}
@@ -242,7 +244,8 @@ func TestFencingKeepsTheMutexOfEtcdsClientExclusive(t *testing.T) {
 			if err != nil {
 				return err
 			}
-			if added.Add(1); !response.Succeeded {
+			added.Add(1)
+			if !response.Succeeded {
 				fenced.Add(1)
 			} else if kv := response.Responses[1].GetResponseRange().Kvs[0]; kv.Version != count+1 {
 				t.Errorf("seed %d: another holder has written between %d and %d", seed, count, kv.Version)

@@ -46,7 +46,8 @@ func startProcess(t *testing.T, program string, args ...string) *process {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if p.kill(); t.Failed() {
+		p.kill()
+		if t.Failed() {
 			text := p.String()
 			t.Logf("%s %s:\n%s", program, args, text[max(len(text)-4000, 0):])
 		}
@@ -121,7 +122,8 @@ func (c *processCluster) findLeader() (leader int, ids [3]uint64) {
 		leader = -1
 		for i, endpoint := range c.endpoints {
 			status := must(c.etcd.Status(c.t.Context(), endpoint))
-			if ids[i] = status.Header.MemberId; status.Leader == ids[i] {
+			ids[i] = status.Header.MemberId
+			if status.Leader == ids[i] {
 				leader = i
 			}
 		}

@@ -97,7 +97,8 @@ func TestUsersAndRolesAreAsEtcds(t *testing.T) {
 			}
 			ours, ourErrors := known.answerAs(t.Context(), p.ours, user, c)
 			theirs, theirErrors := known.answerAs(t.Context(), p.etcd, user, c)
-			if p.outcomes[ourErrors]++; ourErrors != theirErrors || !proto.Equal(ours, theirs) {
+			p.outcomes[ourErrors]++
+			if ourErrors != theirErrors || !proto.Equal(ours, theirs) {
 				t.Fatalf("%s: %s %v\nours: %v, %v\netcd: %v, %v", user, c.method, c.request, ours, ourErrors, theirs, theirErrors)
 			}
 			if slices.Contains([]string{"Auth/AuthEnable", "Auth/AuthDisable", "Auth/UserAdd", "Auth/UserDelete"}, c.method) {

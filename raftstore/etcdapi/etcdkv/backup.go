@@ -24,7 +24,8 @@ func backupCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) 
 		if *path == "" {
 			return badFlag("-file", "is required")
 		}
-		if cfg.TLS, err = files.loadMutual(nil); err != nil {
+		cfg.TLS, err = files.loadMutual(nil)
+		if err != nil {
 			return err
 		}
 		store, err := client.Open(cfg)

@@ -107,7 +107,8 @@ func (c *copier) copyAll(ctx context.Context) error {
 			return errors.Join(c.summarizeCopy(ctx, revision), c.copyUsers(ctx))
 		}
 		next := append(page.Kvs[len(page.Kvs)-1].Key, 0)
-		if page, err = c.source.Range(ctx, &pb.RangeRequest{Key: next, RangeEnd: noEnd, Limit: copyPageKeys, Revision: revision}); err != nil {
+		page, err = c.source.Range(ctx, &pb.RangeRequest{Key: next, RangeEnd: noEnd, Limit: copyPageKeys, Revision: revision})
+		if err != nil {
 			return fmt.Errorf("reading the source after %d keys: %w", c.keys, err)
 		}
 	}
@@ -119,7 +120,8 @@ const revisionGap = 1_000_000_000
 // advanceRevision comes before the keys, so that none gets a revision that a client may remember for an older value.
 func (c *copier) advanceRevision(ctx context.Context, source int64) error {
 	err := c.destination.conn.Invoke(ctx, etcdapi.AdvanceRevisionMethod, &pb.CompactionRequest{Revision: source + revisionGap}, &pb.CompactionResponse{})
-	if c.hasAdvanced = err == nil; err != nil && status.Code(err) != codes.Unimplemented { // that is etcd
+	c.hasAdvanced = err == nil
+	if err != nil && status.Code(err) != codes.Unimplemented { // that is etcd
 		return fmt.Errorf("raising the destination's revision: %w", err)
 	}
 	return nil

@@ -94,7 +94,8 @@ func etcdCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) er
 		if err := errors.Join(err, refusal, s.configureLog(stderr)); err != nil {
 			return err
 		}
-		if ignored = append(ignored, unknown...); len(ignored) > 0 {
+		ignored = append(ignored, unknown...)
+		if len(ignored) > 0 {
 			s.node.Logger.Warn("these settings have no effect here", "settings", strings.Join(ignored, " "))
 		}
 		if err := errors.Join(s.configureStore(), s.configurePeers(), s.configureClients()); err != nil {
@@ -157,7 +158,8 @@ func (s *etcdSettings) configurePeers() (err error) {
 	names := map[string]bool{}
 	for _, entry := range splitList(s.members) {
 		name, url, _ := strings.Cut(strings.TrimSpace(entry), "=")
-		if names[name] = true; name == s.node.Name {
+		names[name] = true
+		if name == s.node.Name {
 			s.node.Advertise = cmp.Or(s.node.Advertise, hostOf("--initial-cluster", url))
 		} else {
 			s.node.Join = append(s.node.Join, hostOf("--initial-cluster", url))

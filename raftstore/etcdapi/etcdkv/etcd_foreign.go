@@ -51,7 +51,8 @@ func (f *foreignFlag) String() string   { return f.value }
 func (f *foreignFlag) IsBoolFlag() bool { return f.isBool }
 
 func (f *foreignFlag) Set(value string) error {
-	if f.value = value; !f.isBool {
+	f.value = value
+	if !f.isBool {
 		return nil
 	}
 	isTrue, err := strconv.ParseBool(value)

@@ -60,11 +60,13 @@ func serveCommand(f *flag.FlagSet) func(context.Context, io.Writer, io.Writer) e
 		}
 		node.Logger = slog.New(slog.NewTextHandler(stderr, &slog.HandlerOptions{Level: level}))
 		if node.BootstrapExpect == -1 {
-			if node.BootstrapExpect = 0; len(node.Join) == 0 && !node.Learner {
+			node.BootstrapExpect = 0
+			if len(node.Join) == 0 && !node.Learner {
 				node.BootstrapExpect = 1
 			}
 		}
-		if node.TLS, err = files.loadMutual(node.Logger); err == nil && *permit != "" {
+		node.TLS, err = files.loadMutual(node.Logger)
+		if err == nil && *permit != "" {
 			node.Permissions, err = loadPermissions(*permit)
 		}
 		if err != nil {
@@ -158,7 +160,8 @@ func serveNode(ctx context.Context, node raftstore.Config, api etcdapi.Config, s
 	if node.Permissions == nil { // or else the operator has said who may do what on that port
 		guard.CheckClients = etcdapi.CheckStoreClients
 	}
-	if api.Store, err = raftstore.OpenWith(node, guard); err != nil {
+	api.Store, err = raftstore.OpenWith(node, guard)
+	if err != nil {
 		return err
 	}
 	server, err := etcdapi.Open(api)
@@ -202,7 +205,8 @@ func awaitReady(ctx context.Context, store *raftstore.Store, log *slog.Logger) b
 	for wait := 5 * time.Second; ; wait = time.Minute {
 		limited, cancel := context.WithTimeout(ctx, wait)
 		err := store.WaitReady(limited)
-		if cancel(); ctx.Err() != nil || !errors.Is(err, raftstore.ErrNoLeader) {
+		cancel()
+		if ctx.Err() != nil || !errors.Is(err, raftstore.ErrNoLeader) {
 			return err == nil
 		}
 		log.Warn("not ready yet", "error", err)

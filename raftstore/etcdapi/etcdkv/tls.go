@@ -96,7 +96,8 @@ func (t *tlsFlags) loadForEtcd() (*tls.Config, error) {
 		if err != nil {
 			return nil, badFlag("-"+t.prefix+"ca", err.Error())
 		}
-		if cfg.RootCAs = x509.NewCertPool(); !cfg.RootCAs.AppendCertsFromPEM(text) {
+		cfg.RootCAs = x509.NewCertPool()
+		if !cfg.RootCAs.AppendCertsFromPEM(text) {
 			return nil, badFlag("-"+t.prefix+"ca", "has no certificate in PEM")
 		}
 	}

@@ -120,7 +120,8 @@ func (t *PeerTable) RecordStatus(c PeerStatus, now time.Time, applied uint64, tt
 		c.NameTaken, c.Learner = true, true
 	}
 	if c.Applied+MaxLag >= applied {
-		if c.CaughtUpSince = old.CaughtUpSince; c.CaughtUpSince.IsZero() || now.Sub(old.ReceivedAt) > ttl {
+		c.CaughtUpSince = old.CaughtUpSince
+		if c.CaughtUpSince.IsZero() || now.Sub(old.ReceivedAt) > ttl {
 			c.CaughtUpSince = now
 		}
 	}
@@ -266,7 +267,8 @@ func (t *PeerTable) DeleteHint(name string) {
 func (t *PeerTable) SetHintRefusal(name, reason string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if delete(t.refusedHints, name); reason != "" && len(t.refusedHints) < maxPeers {
+	delete(t.refusedHints, name)
+	if reason != "" && len(t.refusedHints) < maxPeers {
 		t.refusedHints[name] = reason
 	}
 }

@@ -100,7 +100,8 @@ func (p *Planner) NextStep(v View) (step Step, soon bool) {
 	for _, f := range []func() Step{
 		d.planAddressUpdate, d.planNewLearner, d.planPromotion, d.planLeaderTransfer, d.planDemotion, d.planRemoval,
 	} {
-		if step = f(); step.Kind != None {
+		step = f()
+		if step.Kind != None {
 			return step, true
 		}
 	}

@@ -523,7 +523,8 @@ func TestRules(t *testing.T) {
 		for i, n := range names {
 			k := healthyStatus(testNodeID(n, i))
 			k.CaughtUpSince = start
-			if k.Voters = 5; c.wants > 0 {
+			k.Voters = 5
+			if c.wants > 0 {
 				k.Voters = c.wants
 			}
 			votes := slices.Contains([]byte(c.voters), n[0])

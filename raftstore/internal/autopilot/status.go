@@ -70,7 +70,8 @@ func DecodePeerStatus(d *codec.Decoder) PeerStatus {
 	c.Expect, c.Voters = int(min(expect, datadir.MaxVoters+1)), int(min(voters, datadir.MaxVoters+1))
 	c.Learner, c.Degraded, c.Applied, c.Zone = f.Bool(), f.Bool(), f.Uint64(), f.Text()
 	c.Gone, c.Vouched, c.Forgotten = decodeStringList[string](f), decodeStringList[string](f), decodeStringList[datadir.NodeID](f)
-	if c.MaxEntryVersion = 1; len(f.B) > 0 && f.Err == nil { // a node that omits the field supports version 1
+	c.MaxEntryVersion = 1
+	if len(f.B) > 0 && f.Err == nil { // a node that omits the field supports version 1
 		c.MaxEntryVersion = uint16(min(f.Uint(), 1<<16-1))
 	}
 	c.NameTaken = len(f.B) > 0 && f.Bool()

@@ -93,7 +93,8 @@ func (b *Bootstrapper) handleAnnounceReply(by datadir.NodeID, msg []byte) {
 	if d.End() != nil || c.ID == me.ID || c.ID != by {
 		return
 	}
-	if b.recordPeerStatus(c, me); !b.MayVote(by.Name()) {
+	b.recordPeerStatus(c, me)
+	if !b.MayVote(by.Name()) {
 		return // it has no say in membership
 	}
 	if leader != "" && leader != me.ID {

@@ -34,7 +34,8 @@ func (b *Bootstrapper) TryFormCluster() error {
 	if !existing {
 		stale := false
 		err := b.Identity.Update(func(now *datadir.Identity) {
-			if stale = *now != i; !stale {
+			stale = *now != i
+			if !stale {
 				now.Proposal = p
 			}
 		})
@@ -138,7 +139,8 @@ func (b *Bootstrapper) HandleCommit(body []byte, reply rpc.ReplyFunc) {
 func (b *Bootstrapper) commitProposal(p *datadir.Proposal) error {
 	first := false
 	err := b.Identity.Update(func(i *datadir.Identity) {
-		if first = i.Cluster.IsZero(); first {
+		first = i.Cluster.IsZero()
+		if first {
 			i.Cluster, i.Proposal = p.Cluster, p
 		}
 	})
@@ -166,7 +168,8 @@ func (b *Bootstrapper) joinCluster(id datadir.ClusterID) error {
 	}
 	joined := false
 	err := b.Identity.Update(func(i *datadir.Identity) {
-		if joined = i.Cluster.IsZero() && i.Proposal == nil; joined {
+		joined = i.Cluster.IsZero() && i.Proposal == nil
+		if joined {
 			i.Cluster = id
 		}
 	})

@@ -50,7 +50,8 @@ func (d *Dir) lockAndIdentify(fsys wal.FS, dir, name, cluster string) (err error
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
 	}
-	if d.lock, err = fsys.Lock(filepath.Join(dir, "lock")); err != nil {
+	d.lock, err = fsys.Lock(filepath.Join(dir, "lock"))
+	if err != nil {
 		return err
 	}
 	d.Identity, err = OpenIdentity(fsys, dir, name, cluster)
@@ -61,10 +62,12 @@ func (d *Dir) openFiles(fsys wal.FS, dir, name, cluster string, logger *slog.Log
 	if err := d.lockAndIdentify(fsys, dir, name, cluster); err != nil {
 		return err
 	}
-	if d.Log, err = wal.Open(wal.Config{Dir: filepath.Join(dir, "wal"), FS: fsys, Logger: logger}); err != nil {
+	d.Log, err = wal.Open(wal.Config{Dir: filepath.Join(dir, "wal"), FS: fsys, Logger: logger})
+	if err != nil {
 		return err
 	}
-	if d.Snapshots, err = snapshots.Open(fsys, filepath.Join(dir, "snapshots"), logger); err != nil {
+	d.Snapshots, err = snapshots.Open(fsys, filepath.Join(dir, "snapshots"), logger)
+	if err != nil {
 		return err
 	}
 	return d.checkLogAgainstSnapshot()

@@ -106,7 +106,8 @@ func OpenIdentity(fsys wal.FS, dir, name, cluster string) (*IdentityFile, error)
 	if err != nil {
 		return nil, err
 	}
-	if f.current, err = decodeIdentity(b); err != nil {
+	f.current, err = decodeIdentity(b)
+	if err != nil {
 		return nil, fmt.Errorf("%s: %w", f.identityPath(), err)
 	}
 	if got := f.current.ID.Name(); got != name {

@@ -63,7 +63,8 @@ func TestIdentityCrash(t *testing.T) {
 		}
 		id, n := f.Get().ID, 0
 		d.Intercept(func(disk.Op) disk.Fault {
-			if n++; n > at {
+			n++
+			if n > at {
 				return disk.Fault{Err: disk.ErrPowerLost}
 			}
 			return disk.Fault{}

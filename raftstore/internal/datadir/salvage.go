@@ -77,7 +77,8 @@ func (d *DamagedDir) Recover(addr string) (err error) {
 	if err := d.setSegmentsAside(); err != nil {
 		return err
 	}
-	if d.dir.Log, err = wal.Open(d.log); err != nil {
+	d.dir.Log, err = wal.Open(d.log)
+	if err != nil {
 		return err
 	}
 	return d.dir.finishRecovery(d.Contents)

@@ -169,7 +169,8 @@ func (m *FSM) ApplyBatch(logs []*raft.Log) []any {
 	}
 	m.logBytes.Add(bytes)
 	m.entries.Add(uint64(len(logs)))
-	if m.unpublished++; len(notifications) > 0 || m.unpublished == maxUnpublished || !m.isCatchingUp(logs[len(logs)-1].Index) {
+	m.unpublished++
+	if len(notifications) > 0 || m.unpublished == maxUnpublished || !m.isCatchingUp(logs[len(logs)-1].Index) {
 		m.publishView()
 		if touched := m.st.TakeTouchedLeases(); len(touched) > 0 {
 			m.OnLeases(touched, false)

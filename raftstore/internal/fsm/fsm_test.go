@@ -66,7 +66,8 @@ func TestCatchesUp(t *testing.T) {
 		if v != last {
 			views++
 		}
-		if last = v; i > all-catchUpLag && v.Applied != i || v.Applied+maxUnpublished < i {
+		last = v
+		if i > all-catchUpLag && v.Applied != i || v.Applied+maxUnpublished < i {
 			t.Fatalf("after entry %d the view has %d", i, v.Applied)
 		}
 	}

@@ -26,7 +26,8 @@ type throttledWriter struct {
 
 func (p *throttledWriter) Write(b []byte) (int, error) {
 	n, err := p.to.Write(b)
-	if p.written += n; err != nil || p.written < throttleEvery {
+	p.written += n
+	if err != nil || p.written < throttleEvery {
 		return n, err
 	}
 	rest := time.NewTimer(min(time.Since(p.began), maxThrottlePause))

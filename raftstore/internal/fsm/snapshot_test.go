@@ -23,7 +23,8 @@ func (s *slow) Write(b []byte) (int, error) {
 	timer := time.NewTimer(s.each)
 	defer timer.Stop()
 	<-timer.C
-	if s.left--; s.left < 0 {
+	s.left--
+	if s.left < 0 {
 		return 0, errFull
 	}
 	return len(b), nil

@@ -55,7 +55,8 @@ func (c *callBatcher) Next() (requests []Request, answered func([]Response, erro
 		c.inFlight--
 		c.mu.Unlock()
 		for i, call := range calls {
-			if call.err = err; err == nil {
+			call.err = err
+			if err == nil {
 				call.response = responses[i]
 			}
 			close(call.done)

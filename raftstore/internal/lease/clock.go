@@ -128,7 +128,8 @@ func (c *Clock) DueExpiries(now time.Time, retry time.Duration, n, budget int, w
 		if !ok || !now.After(at) {
 			break
 		}
-		if budget -= weigh(id, budget); budget < 0 && len(expired) > 0 {
+		budget -= weigh(id, budget)
+		if budget < 0 && len(expired) > 0 {
 			break
 		}
 		st := c.leases[id]

@@ -117,7 +117,8 @@ func (l *Leader) Tick(term uint64, now time.Time) (w Work) {
 		clock = NewClock(term, l.margin, now, v.LeaseCount(), v.Leases) // without mu: there may be many leases
 	}
 	l.mu.Lock()
-	if l.clock = clock; clock == nil {
+	l.clock = clock
+	if clock == nil {
 		lost := l.waiting
 		l.waiting = nil
 		l.mu.Unlock()

@@ -366,7 +366,8 @@ func TestRestoredState(t *testing.T) {
 		t.Error("something is to end")
 	}
 	s.at += 11 * time.Second
-	if l.tick(); len(l.proposed) != 1 {
+	l.tick()
+	if len(l.proposed) != 1 {
 		t.Error("nothing is to end")
 	}
 }

@@ -99,7 +99,8 @@ func TestContenders(t *testing.T) {
 				waiting = Predecessors(v, "l", v.Rev+1)
 			}
 			left := slices.DeleteFunc(slices.Clone(waiting), func(p Contender) bool { return !slices.Contains(want, p) })
-			if waiting = TrimDeparted(v, waiting); (len(waiting) == 0) != (len(left) == 0) {
+			waiting = TrimDeparted(v, waiting)
+			if (len(waiting) == 0) != (len(left) == 0) {
 				t.Fatalf("seed %d: %v are left, want %v", seed, waiting, left)
 			}
 		}

@@ -231,7 +231,8 @@ func (l *Store) CurrentWriteDuration(now time.Time) time.Duration {
 
 func (l *Store) writePendingBatch(a *pendingBatch) {
 	defer close(a.done)
-	if a.err = l.appendTimed(a.records); a.err != nil {
+	a.err = l.appendTimed(a.records)
+	if a.err != nil {
 		l.onFault(a.err)
 		return
 	}

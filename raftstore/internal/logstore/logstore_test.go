@@ -133,7 +133,8 @@ func TestAsyncLeaderWrite(t *testing.T) {
 		for range want {
 			all = append(all, <-ended)
 		}
-		if slices.Sort(all); !slices.Equal(all, want) {
+		slices.Sort(all)
+		if !slices.Equal(all, want) {
 			t.Errorf("with %v: %v, want %v", fault, all, want)
 		}
 		l.Wait()

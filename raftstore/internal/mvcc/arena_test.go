@@ -62,7 +62,8 @@ func checkArenaAccounting(t *testing.T, s *State) {
 		if newest, r := s.newestVersion(v.Key()); r != it.ref || newest.Lease() != int64(it.rank) {
 			t.Fatalf("lease %d has %q, whose newest version is on %d", int64(it.rank), v.Key(), newest.Lease())
 		}
-		if n++; n > 1 && (last.rank > it.rank || last.rank == it.rank && s.versionAt(last.ref).compareKey(v) >= 0) {
+		n++
+		if n > 1 && (last.rank > it.rank || last.rank == it.rank && s.versionAt(last.ref).compareKey(v) >= 0) {
 			t.Fatal("keys of leases are out of order")
 		}
 		last = it
@@ -270,7 +271,8 @@ func TestConcurrentReaders(t *testing.T) {
 					}
 					return true
 				}
-				switch v.Walk(PrefixSpan("key"), v.Rev, i%2 == 0, check); {
+				v.Walk(PrefixSpan("key"), v.Rev, i%2 == 0, check)
+				switch {
 				case n != v.Keys:
 					t.Errorf("%d keys of %d", n, v.Keys)
 				case n > 0:

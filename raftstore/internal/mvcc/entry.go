@@ -222,11 +222,13 @@ func decodeOperation(b []byte, version uint16, buf *opBuffer) (operation, error)
 	case Compact:
 		o.rev = d.Uint()
 	case Advance:
-		if o.rev = d.Uint(); o.rev > MaxAdvance {
+		o.rev = d.Uint()
+		if o.rev > MaxAdvance {
 			d.Fail()
 		}
 	case RaiseVersion:
-		if o.version = d.Uint(); o.version > EntryVersion {
+		o.version = d.Uint()
+		if o.version > EntryVersion {
 			return o, fmt.Errorf("%w: the cluster switches to entry version %d", ErrVersion, o.version)
 		}
 	case Configure:

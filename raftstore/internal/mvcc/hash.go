@@ -28,7 +28,8 @@ func (v *View) Hash(rev uint64, stop func() error) (uint64, error) {
 	n := 0
 	var b []byte
 	v.Walk(Span{Inf: true}, rev, false, func(ver Version) bool {
-		if n++; n%1024 == 0 {
+		n++
+		if n%1024 == 0 {
 			err = stop()
 		}
 		b = hashVersion(h, b[:0], ver)

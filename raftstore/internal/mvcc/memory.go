@@ -45,7 +45,8 @@ func (m *memory) allocateAhead() (stop func()) {
 			return get(n)
 		}
 		preparing.Wait()
-		if b, free = next, freeNext; b == nil {
+		b, free = next, freeNext
+		if b == nil {
 			b, free = get(n)
 		}
 		preparing.Go(func() {
@@ -58,7 +59,8 @@ func (m *memory) allocateAhead() (stop func()) {
 	}
 	return func() {
 		preparing.Wait()
-		if m.get = get; freeNext != nil {
+		m.get = get
+		if freeNext != nil {
 			freeNext()
 		}
 	}

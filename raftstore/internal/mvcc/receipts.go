@@ -70,7 +70,8 @@ func (s *State) applyOnce(index, term uint64, o *operation, wantResult bool) Out
 		c.receipts[at].outcome = string(appendOutcome(buf[:0], out))
 	}
 	c.index, c.bytes = index, c.bytes+c.receipts[at].size()
-	if table.bytes += c.bytes - before; !isKnown {
+	table.bytes += c.bytes - before
+	if !isKnown {
 		table.clients[t.Client] = c
 		table.bytes += clientOverhead
 	}
@@ -156,11 +157,13 @@ func (r *Result) readBytes() (n int) {
 	}
 	for i := range r.Ops {
 		for _, v := range r.Ops[i].Read {
-			if n += v.arenaSize(); n > maxKeptReads {
+			n += v.arenaSize()
+			if n > maxKeptReads {
 				return n
 			}
 		}
-		if n += r.Ops[i].Txn.readBytes(); n > maxKeptReads {
+		n += r.Ops[i].Txn.readBytes()
+		if n > maxKeptReads {
 			return n
 		}
 	}
@@ -196,7 +199,8 @@ func decodeOutcome(encoded string, t *Txn) Outcome {
 	d := &codec.Decoder{B: []byte(encoded)}
 	o := Outcome{Status: Status(d.Byte()), Rev: d.Uint(), Key: d.Text()}
 	if t != nil && (o.Status == OK || o.Status == Conflict) {
-		if o.Res = decodeResult(d, t); o.Res.Succeeded != (o.Status == OK) {
+		o.Res = decodeResult(d, t)
+		if o.Res.Succeeded != (o.Status == OK) {
 			d.Fail()
 		}
 	}
@@ -210,7 +214,8 @@ func decodeResult(d *codec.Decoder, t *Txn) *Result {
 	succeeded, failedCond := d.Bool(), d.Uint()
 	r, ops := &Result{Succeeded: succeeded, FailedCond: int(failedCond), Rev: d.Uint()}, t.Then
 	if !succeeded {
-		if ops = t.Else; failedCond >= uint64(len(t.Conds)) {
+		ops = t.Else
+		if failedCond >= uint64(len(t.Conds)) {
 			d.Fail()
 		}
 	}

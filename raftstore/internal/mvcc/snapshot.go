@@ -134,7 +134,8 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 	floor, n := f.head[1], 0
 	var chain []Version
 	f.keys.tree.Scan(func(it item) bool {
-		if n++; n%1024 == 0 {
+		n++
+		if n%1024 == 0 {
 			if err = stop(); err != nil {
 				return false
 			}
@@ -151,7 +152,8 @@ func (f *Frozen) writeRecords(out io.Writer, withRuns bool, stop func() error) e
 		if len(chain) == 0 {
 			return true
 		}
-		if body, err = writeKey(w, body, chain); err != nil {
+		body, err = writeKey(w, body, chain)
+		if err != nil {
 			return false
 		}
 		if !withRuns || !slices.ContainsFunc(chain, func(v Version) bool { return v.Run() != 0 && v.Mod() >= floor }) {
@@ -212,7 +214,8 @@ func writeKey(w io.Writer, buf []byte, chain []Version) ([]byte, error) {
 	for i, v := range slices.Backward(chain) {
 		buf = codec.AppendUint64(codec.AppendUint64(buf, v.Create()), v.Mod())
 		buf = codec.AppendUint(codec.AppendUint(buf, v.Count()), uint64(v.Lease()))
-		if buf = codec.AppendString(buf, v.rawValue()); i == 0 || len(buf) >= recordPiece {
+		buf = codec.AppendString(buf, v.rawValue())
+		if i == 0 || len(buf) >= recordPiece {
 			if _, err := w.Write(buf); err != nil {
 				return buf, err
 			}
@@ -355,7 +358,8 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 		}
 		kind, size, err := in.nextRecord()
 		body := recordBody{in: in, left: size}
-		if body.need(1); kind != recKey {
+		body.need(1)
+		if kind != recKey {
 			body.need(uint64(size))
 		}
 		if err := cmp.Or(err, body.Err); err != nil {
@@ -374,7 +378,8 @@ func readStateInto(s *State, r io.Reader, stop func() error) (*State, error) {
 			if v > EntryVersion {
 				return nil, fmt.Errorf("%w: state of a cluster whose entries are of version %d", ErrVersion, v)
 			}
-			if s.format = uint16(v); c.History < minHistory || c.History > maxSetting || c.Quota > maxSetting {
+			s.format = uint16(v)
+			if c.History < minHistory || c.History > maxSetting || c.Quota > maxSetting {
 				d.Fail()
 			}
 			s.applySettings(c)

@@ -92,7 +92,8 @@ func TestAgainstNaive(t *testing.T) {
 				op = EncodeTxn(tx)
 				tx.Check(1<<20, func(path, reason string) { t.Fatalf("seed %d step %d: %s %s", seed, step, path, reason) })
 				rev := n.rev()
-				if status = n.possible(tx, floor); status == Compacted {
+				status = n.possible(tx, floor)
+				if status == Compacted {
 					rev = floor
 				}
 				if status == OK {

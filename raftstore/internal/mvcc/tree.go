@@ -143,7 +143,8 @@ func (t *tree) Scan(f func(item) bool) { t.root.ascendFrom(nil, f) }
 func (t *tree) unshareNode(link **treeNode) *treeNode {
 	if (*link).generation != t.generation {
 		n := **link
-		if n.generation = t.generation; n.children != nil {
+		n.generation = t.generation
+		if n.children != nil {
 			children := *n.children
 			n.children = &children
 		}
@@ -170,7 +171,8 @@ func (t *tree) setBelow(n *treeNode, k *searchKey, r ref) *treeNode {
 		i = max(i, 0)
 		child := t.unshareNode(&n.children[i])
 		right := t.setBelow(child, k, r)
-		if n.putItem(i, child.itemAt(0)); right != nil {
+		n.putItem(i, child.itemAt(0))
+		if right != nil {
 			return n.insertItem(i+1, right.itemAt(0), right)
 		}
 	case exact:
@@ -197,7 +199,8 @@ func (n *treeNode) insertItem(i int, it item, child *treeNode) (right *treeNode)
 		}
 	}
 	n.replaceTail(i+1, n, i)
-	if n.putItem(i, it); child != nil {
+	n.putItem(i, it)
+	if child != nil {
 		n.children[i] = child
 	}
 	return right
@@ -238,7 +241,8 @@ func (t *tree) deleteBelow(n *treeNode, k *searchKey) {
 		return
 	}
 	child := t.unshareNode(&n.children[i])
-	if t.deleteBelow(child, k); child.len == 0 {
+	t.deleteBelow(child, k)
+	if child.len == 0 {
 		n.replaceTail(i, n, i+1)
 	} else {
 		n.putItem(i, child.itemAt(0))

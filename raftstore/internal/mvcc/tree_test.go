@@ -36,7 +36,8 @@ func TestTreeAgainstModel(t *testing.T) {
 		model, height := make([]ref, keys), 0
 		for _, deletes := range []int{0, 50, 10, 95, 100} { // percent
 			for _, i := range rng.Perm(keys) {
-				if model[i] = 0; rng.Intn(100) < deletes {
+				model[i] = 0
+				if rng.Intn(100) < deletes {
 					live.deleteRef(keyOf(i))
 					continue
 				}
@@ -104,7 +105,8 @@ func TestTreeWritesLeaveClonesAlone(t *testing.T) {
 			if step%40 == 0 {
 				clones, models = append(clones, live.clone()), append(models, slices.Clone(model))
 			}
-			if model[i] = 0; step < puts {
+			model[i] = 0
+			if step < puts {
 				live.setRef(keyOf(i), newRecord(i))
 			} else {
 				live.deleteRef(keyOf(i))

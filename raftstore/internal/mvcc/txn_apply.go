@@ -10,7 +10,8 @@ import (
 func (s *State) applyTxn(t *Txn, wantResult bool) Outcome {
 	s.evaluateConditions(t)
 	if s.overQuota() && t.containsPut() {
-		if s.trimHistory(); s.overQuota() { // earlier operations of this entry may have left history to trim
+		s.trimHistory()
+		if s.overQuota() { // earlier operations of this entry may have left history to trim
 			return Outcome{Status: OverQuota, Rev: s.rev}
 		}
 	}

@@ -118,7 +118,8 @@ func TestEntry(t *testing.T) {
 	for next := <-more; next != nil; {
 		var e []byte
 		e, next = BuildEntry(mvcc.EntryVersion, next, more)
-		if sizes = append(sizes, len(e)-2); len(e) > MaxGroupBytes && len(e) != 2+1<<20 {
+		sizes = append(sizes, len(e)-2)
+		if len(e) > MaxGroupBytes && len(e) != 2+1<<20 {
 			t.Errorf("an entry of %d bytes", len(e))
 		}
 		got = append(got, e[2:]...)

@@ -143,7 +143,8 @@ func (q *Queue) Abandon(c *Call) (inFlight bool) {
 	}
 	// Without a leader nothing drains the queue, so abandoned calls must not accumulate in it.
 	c.op = nil
-	if q.abandoned++; q.abandoned > 64 && q.abandoned > len(q.waiting)/2 {
+	q.abandoned++
+	if q.abandoned > 64 && q.abandoned > len(q.waiting)/2 {
 		q.waiting, q.abandoned = slices.DeleteFunc(q.waiting, func(c *Call) bool { return c.abandoned }), 0
 	}
 	return false
@@ -199,7 +200,8 @@ func (q *Queue) NextGroup(now time.Time, remoteLeader bool) (seq uint64, group [
 	}
 	q.abandoned = max(q.abandoned-(n-len(b.calls)), 0)
 	clear(q.waiting[:n])
-	if q.waiting = q.waiting[n:]; len(q.waiting) == 0 {
+	q.waiting = q.waiting[n:]
+	if len(q.waiting) == 0 {
 		q.waiting = nil
 	}
 	if len(b.calls) == 0 {

@@ -79,7 +79,8 @@ func (e *Endpoint) dialAddress(ctx context.Context, purpose byte, to datadir.Nod
 		e.recordConnOutcome("to "+addr, err)
 		return nil, err
 	}
-	if nc, err = prepareOutbound(nc, e.cfg.TLS, to.Name()); err != nil {
+	nc, err = prepareOutbound(nc, e.cfg.TLS, to.Name())
+	if err != nil {
 		return nil, err
 	}
 	c := e.registerConn(nc)

@@ -23,7 +23,8 @@ type connFailure struct {
 func (e *Endpoint) recordConnOutcome(peer string, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if delete(e.failures, peer); err == nil {
+	delete(e.failures, peer)
+	if err == nil {
 		return
 	}
 	if len(e.failures) >= maxRefusalRecords {

@@ -143,7 +143,8 @@ func exchangeHellos(ctx context.Context, c *conn, purpose byte, me hello, cfg *t
 	if head[0] != helloOK {
 		return peer, &RefusedError{head[0], string(body)}
 	}
-	if peer, err = decodeHello(body, true); err != nil {
+	peer, err = decodeHello(body, true)
+	if err != nil {
 		return peer, err
 	}
 	if me.to != "" && peer.id != me.to {
@@ -197,7 +198,8 @@ func (e *Endpoint) receiveHello(c *conn) (purpose byte, peer hello, err error) {
 	if high < versionMin || low > versionMax {
 		return refuse(helloVersion, "the caller supports versions %d to %d, the receiver %d to %d", low, high, versionMin, versionMax)
 	}
-	if peer, err = decodeHello(body, purpose != purposeClient); err != nil {
+	peer, err = decodeHello(body, purpose != purposeClient)
+	if err != nil {
 		return 0, peer, err
 	}
 	me := e.localHello(peer.id)

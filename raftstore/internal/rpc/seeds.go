@@ -57,7 +57,8 @@ func (e *Endpoint) lookUpSeed(resolver hostResolver, seed string, s *resolvedSee
 	e.recordConnOutcome("to "+seed, err)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if s.expires = time.Now().Add(e.cfg.Timeout); len(hosts) == 0 {
+	s.expires = time.Now().Add(e.cfg.Timeout)
+	if len(hosts) == 0 {
 		return
 	}
 	s.addrs = nil

@@ -175,7 +175,8 @@ func (s *Session) readReplies(c *conn) {
 		if err != nil {
 			break
 		}
-		if s.frames.Add(1); kind == frameLeave || s.deliverFrame(id, fragment{kind, body}) {
+		s.frames.Add(1)
+		if kind == frameLeave || s.deliverFrame(id, fragment{kind, body}) {
 			s.retire()
 		}
 	}
@@ -194,7 +195,8 @@ func (s *Session) deliverFrame(id uint64, f fragment) (isFinished bool) {
 	case f.kind == frameBusy:
 		s.endCall(c, ErrNotBegun)
 	default:
-		if c.fragments = append(c.fragments, f); f.kind == frameLast {
+		c.fragments = append(c.fragments, f)
+		if f.kind == frameLast {
 			s.endCall(c, io.EOF)
 		}
 		chans.Signal(c.arrived)
@@ -258,14 +260,16 @@ func (c *Call) Receive(ctx context.Context) (message []byte, isLast bool, err er
 				return nil, false, ctx.Err()
 			}
 		}
-		if c.received += frameHeader + len(f.body); c.received >= sessionWindow/4 && f.kind != frameLast {
+		c.received += frameHeader + len(f.body)
+		if c.received >= sessionWindow/4 && f.kind != frameLast {
 			c.grantCredit(c.received)
 			c.received = 0
 		}
 		if c.partial != nil {
 			f.body = append(c.partial, f.body...)
 		}
-		if c.partial = nil; f.kind != frameFragment {
+		c.partial = nil
+		if f.kind != frameFragment {
 			return f.body, f.kind == frameLast, nil
 		}
 		c.partial = f.body

@@ -164,7 +164,8 @@ func (s *serverSession) runWorker(call *ServerCall) {
 		s.mu.Lock()
 		delete(s.calls, call.id)
 		s.load.removeCall(1 + len(call.Body))
-		if s.idleWorkers = append(s.idleWorkers, next); s.hasEnded {
+		s.idleWorkers = append(s.idleWorkers, next)
+		if s.hasEnded {
 			s.endIdleWorkers()
 		} else if s.workerTimer == nil {
 			s.workerTimer = time.AfterFunc(workerIdleTime, func() {
@@ -222,7 +223,8 @@ func (c *ServerCall) abandonReply() {
 func (c *ServerCall) Nudges() <-chan struct{} {
 	c.session.mu.Lock()
 	defer c.session.mu.Unlock()
-	if c.nudges = make(chan struct{}, 1); c.wasNudged {
+	c.nudges = make(chan struct{}, 1)
+	if c.wasNudged {
 		chans.Signal(c.nudges)
 	}
 	return c.nudges
@@ -250,7 +252,8 @@ func (c *ServerCall) sendFragments(endKind byte, message []byte) error {
 		if !c.session.writer.queueFrame(kind, c.id, message[:n]) {
 			return ErrConnectionLost
 		}
-		if message = message[n:]; len(message) == 0 {
+		message = message[n:]
+		if len(message) == 0 {
 			return nil
 		}
 	}

@@ -130,7 +130,8 @@ func (w *batchWriter) flushPending() {
 		if _, err := w.conn.Write(*batch); err != nil {
 			w.closeConnection()
 		}
-		if *batch = (*batch)[:0]; cap(*batch) <= 2*sessionWindow {
+		*batch = (*batch)[:0]
+		if cap(*batch) <= 2*sessionWindow {
 			batchBuffers.Put(batch)
 		}
 	}

@@ -20,7 +20,8 @@ func (e *Endpoint) TrafficWith(id datadir.NodeID) *Traffic {
 	defer e.mu.Unlock()
 	t := e.traffic[id.Name()]
 	if t == nil {
-		if t = new(Traffic); len(e.traffic) < maxPeerAddrs {
+		t = new(Traffic)
+		if len(e.traffic) < maxPeerAddrs {
 			e.traffic[id.Name()] = t
 		}
 	}

@@ -39,7 +39,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 					for _, x := range h.Ops {
 						if w.In.Say == "Put" && x.In.Say == "Put" && !w.Out.Unknown && !x.Out.Unknown && w.In.Then[0].Key == o.In.Read[0] &&
 							x.In.Then[0].Key == o.In.Read[0] && w.Return < x.Call && x.Return < o.Call && w.Return > 0 && x.Return > 0 {
-							if n--; n < 0 {
+							n--
+							if n < 0 {
 								h.Ops[i].Out.Seen = []cell{{Val: w.In.Then[0].Val, Mod: w.Out.Rev, Count: 1}}
 								return true
 							}
@@ -55,7 +56,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 				if o.In.Say != "Put" || o.Out.Rev <= oldest+1 {
 					continue
 				}
-				if n--; n < 0 {
+				n--
+				if n < 0 {
 					for _, c := range h.Final {
 						for i := range c.States {
 							if k := o.In.Then[0]; c.States[i][k.Key].Val == k.Val {
@@ -74,7 +76,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 				if o.In.Say != "Put" || o.Out.Rev <= oldest || o.Out.Rev == newest {
 					continue
 				}
-				if n--; n < 0 {
+				n--
+				if n < 0 {
 					for _, c := range h.Final {
 						last := &c.States[len(c.States)-1][o.In.Then[0].Key]
 						*last = cell{Val: o.In.Then[0].Val, Mod: newest, Count: last.Count + 1}
@@ -88,7 +91,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 			oldest, _ := h.revisionRange()
 			for i, o := range h.Ops {
 				if o.In.Say == "Put" && o.Out.Rev > oldest {
-					if n--; n < 0 {
+					n--
+					if n < 0 {
 						h.Never = append(h.Never, o.In.Then[0].Val)
 						h.Ops = slices.Delete(h.Ops, i, i+1)
 						return true
@@ -100,7 +104,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 		"a condition that did not hold let a write through": func(h *history, n int) bool {
 			for i, o := range h.Ops {
 				if len(o.In.If) > 0 && !o.Out.Unknown && !o.Out.No && !o.Out.NoLease {
-					if n--; n < 0 {
+					n--
+					if n < 0 {
 						h.Ops[i].In.If = []cond{{Key: o.In.If[0].Key, Want: 77}}
 						return true
 					}
@@ -115,7 +120,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 				}
 				for _, e := range h.Ops {
 					if e.In.Kind == end && e.In.Lease == o.In.Then[0].Lease && e.Return > 0 && e.Call > o.Return {
-						if n--; n < 0 {
+						n--
+						if n < 0 {
 							w := o.In.Then[0]
 							h.Ops = append(h.Ops, operation{Call: e.Return + 1, Return: e.Return + 1, In: request{Kind: txn, Read: []int{w.Key}},
 								Out: answer{Seen: []cell{{Val: w.Val, Mod: o.Out.Rev, Count: 1, Lease: w.Lease}}}})
@@ -136,7 +142,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 					}
 					later := slices.ContainsFunc(w.Events[j+1:], func(e watchEvent) bool { return e.Op == "Progress" })
 					if at > oldest && later && e.Op == "Put" && e.Rev > at {
-						if n--; n < 0 {
+						n--
+						if n < 0 {
 							h.Watch[i].Events = slices.Delete(w.Events, j, j+1)
 							return true
 						}
@@ -149,7 +156,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 			for i, w := range h.Watch {
 				for j, e := range w.Events {
 					if e.Prev != nil {
-						if n--; n < 0 {
+						n--
+						if n < 0 {
 							h.Watch[i].Events[j].Prev = &cell{Val: 78}
 							return true
 						}
@@ -163,7 +171,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 			for i, w := range h.Watch {
 				for j, e := range w.Events {
 					if j > 0 && e.Op == "Synced" && e.Rev >= oldest && w.Events[j-1].Op == "Put" {
-						if n--; n < 0 {
+						n--
+						if n < 0 {
 							h.Watch[i].Events = slices.Delete(w.Events, j-1, j)
 							return true
 						}
@@ -177,7 +186,8 @@ func TestCheckerFindsViolations(t *testing.T) {
 			for i, l := range h.Local {
 				for j := 1; j < len(l.Reads); j++ {
 					if newestOf(l.Reads[j-1]) > oldest && newestOf(l.Reads[j]) > newestOf(l.Reads[j-1]) {
-						if n--; n < 0 {
+						n--
+						if n < 0 {
 							h.Local[i].Reads[j-1], h.Local[i].Reads[j] = l.Reads[j], l.Reads[j-1]
 							return true
 						}

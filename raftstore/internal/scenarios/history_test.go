@@ -119,7 +119,8 @@ const checkTimeout = 20 * time.Second
 
 // check returns all violations in a history, and porcupine's details if it found one.
 func (h *history) check(timeout time.Duration) (wrong []string, info *porcupine.LinearizationInfo) {
-	if wrong = h.checkInvariants(); len(wrong) > 0 {
+	wrong = h.checkInvariants()
+	if len(wrong) > 0 {
 		timeout /= 10 // the history has failed already
 	}
 	if res, i := linearizable(h.Ops, timeout); res != porcupine.Ok {
@@ -341,7 +342,8 @@ func (h *history) checkLocal() error {
 				if st, ok := h.stateAt(rev); ok && st == r {
 					break
 				}
-				if rev++; rev > newest {
+				rev++
+				if rev > newest {
 					return fmt.Errorf("local read %d on %s, %v, is no state after that of the read before it", i, l.Node, r)
 				}
 			}

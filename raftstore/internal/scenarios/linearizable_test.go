@@ -60,7 +60,8 @@ func runAndCheck(t *testing.T, seed int64, plan []fault) verdict {
 	h := runScenario(t, seed, plan)
 	v := verdict{Seed: seed, Faults: h.Faults, Extra: h.Extra, Counts: h.isConclusive(), Done: h.Done, Lost: h.Lost}
 	wrong, info := h.check(checkTimeout)
-	if v.Wrong = wrong; len(wrong) > 0 {
+	v.Wrong = wrong
+	if len(wrong) > 0 {
 		v.Path = h.saveFailure(info)
 	}
 	t.Log(h)
@@ -119,7 +120,8 @@ func (w work) runInProcess(ctx context.Context, t *testing.T, heard func(verdict
 		if err := json.Unmarshal([]byte(b), &v); err != nil {
 			t.Error(err)
 		}
-		if last, begun = v.Seed, v.Begun; !v.Begun {
+		last, begun = v.Seed, v.Begun
+		if !v.Begun {
 			all = append(all, v)
 			heard(v)
 			rest = nil
@@ -224,7 +226,8 @@ func report(t *testing.T, all []verdict, n int) {
 			continue
 		}
 		t.Errorf("seed %d: %s; saved as %s", v.Seed, strings.Join(v.Wrong, "; "), v.Path)
-		if wrong++; wrong == 1 {
+		wrong++
+		if wrong == 1 {
 			more := work{First: v.Seed, Again: maxReruns}.runInProcess(t.Context(), t, func(verdict) {})
 			if k := len(more); k > 0 && len(more[k-1].Wrong) > 0 {
 				t.Logf("seed %d failed again, when it ran for the %d. time: %s; saved as %s", v.Seed, k, strings.Join(more[k-1].Wrong, "; "), more[k-1].Path)

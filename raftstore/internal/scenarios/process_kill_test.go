@@ -123,7 +123,8 @@ func (c *processCluster) waitForWrite(what string) {
 				return
 			}
 		}
-		if <-tick.C; time.Now().After(end) {
+		<-tick.C
+		if time.Now().After(end) {
 			c.t.Fatalf("no write is acknowledged %s", what)
 		}
 	}

@@ -72,7 +72,8 @@ func TestStoppedHolder(t *testing.T) {
 		t.Helper()
 		for end := time.Now().Add(time.Minute); ; {
 			r := n.send(command{Op: "lock", Key: "lock", For: 30 * time.Second})
-			if token = r.Value; r.Outcome == "" {
+			token = r.Value
+			if r.Outcome == "" {
 				r = n.send(command{Op: "fenced", Key: "guarded", Value: token, For: 30 * time.Second})
 			}
 			if r.Outcome == "" {

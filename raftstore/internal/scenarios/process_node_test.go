@@ -108,7 +108,8 @@ func runCommand(s *raftstore.Store, c command, held *sync.Map) reply {
 		_, err = s.Put(ctx, c.Key, []byte(fmt.Sprint(c.Value)))
 	case "get":
 		var kv raftstore.KV
-		if kv, err = s.Get(ctx, c.Key); errors.Is(err, raftstore.ErrNotFound) {
+		kv, err = s.Get(ctx, c.Key)
+		if errors.Is(err, raftstore.ErrNotFound) {
 			err = nil
 		}
 		_, _ = fmt.Sscan(string(kv.Value), &r.Value)

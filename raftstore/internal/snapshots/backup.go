@@ -247,7 +247,8 @@ func (b *backupReader) readBlock() error {
 	if err != nil {
 		return err
 	}
-	if b.sum = chainChecksum(b.sum, data); b.sum != sum {
+	b.sum = chainChecksum(b.sum, data)
+	if b.sum != sum {
 		return b.corruptError("a block's checksum is wrong")
 	}
 	b.off += int64(8 + n)

@@ -90,7 +90,8 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 	}
 	if len(r.rest) == 0 && r.err == nil {
 		var more bool
-		if r.rest, more = <-r.ahead; !more {
+		r.rest, more = <-r.ahead
+		if !more {
 			r.err = r.aheadErr
 		}
 	}
@@ -111,7 +112,8 @@ func (r *snapshotReader) readAhead() {
 	}
 	for i := 0; ; i = 1 - i {
 		var data []byte
-		if data, r.aheadErr = r.readBlock(bufs[i]); r.aheadErr != nil {
+		data, r.aheadErr = r.readBlock(bufs[i])
+		if r.aheadErr != nil {
 			return
 		}
 		select {
@@ -141,7 +143,8 @@ func (r *snapshotReader) readBlock(buf []byte) ([]byte, error) {
 		return nil, r.s.recordCorruption(r.name, r.off, "a block's length is wrong")
 	}
 	data := b[blockHeaderSize : blockHeaderSize+n]
-	if r.sum = chainChecksum(r.sum, data); r.sum != le.Uint32(b[4:]) {
+	r.sum = chainChecksum(r.sum, data)
+	if r.sum != le.Uint32(b[4:]) {
 		return nil, r.s.recordCorruption(r.name, r.off, "a block's checksum is wrong")
 	}
 	r.off += blockHeaderSize + int64(n)
@@ -154,7 +157,8 @@ func (r *snapshotReader) Close() error {
 		return nil
 	}
 	r.closed = true
-	if r.rest, r.err = nil, fs.ErrClosed; r.ahead != nil {
+	r.rest, r.err = nil, fs.ErrClosed
+	if r.ahead != nil {
 		close(r.stop)
 		for range r.ahead { // wait for readAhead to exit
 		}

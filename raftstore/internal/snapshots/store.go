@@ -170,7 +170,8 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 // releaseReader records that a reader was closed, and removes obsolete snapshots.
 func (s *Store) releaseReader(id string) {
 	s.mu.Lock()
-	if s.readers[id]--; s.readers[id] == 0 {
+	s.readers[id]--
+	if s.readers[id] == 0 {
 		delete(s.readers, id)
 	}
 	s.mu.Unlock()
@@ -211,7 +212,8 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, conf ra
 	if err != nil {
 		return nil, fmt.Errorf("snapshots: creating a snapshot: %w", err)
 	}
-	if k.file, err = s.fs.Create(k.temp); err != nil {
+	k.file, err = s.fs.Create(k.temp)
+	if err != nil {
 		return nil, fmt.Errorf("snapshots: creating a snapshot: %w", err)
 	}
 	k.sum = le.Uint32(head[len(head)-4:])

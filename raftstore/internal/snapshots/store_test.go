@@ -221,7 +221,8 @@ func TestCrash(t *testing.T) {
 			hit = false
 			d.Intercept(func(op disk.Op) disk.Fault {
 				if op.Kind.Changes() {
-					if calls++; calls == n {
+					calls++
+					if calls == n {
 						hit = true
 						return ft
 					}

@@ -27,7 +27,8 @@ func (t *Transport) RunCommitPush() {
 		v := t.cfg.FSM.View()
 		if v.Applied != index {
 			now := time.Now()
-			if idleAfter = 0; now.Sub(since) < soon {
+			idleAfter = 0
+			if now.Sub(since) < soon {
 				idleAfter = t.cfg.HeartbeatTimeout
 			}
 			index, since = v.Applied, now

@@ -110,7 +110,8 @@ func (t *Transport) installUnlessPresent(q *raft.InstallSnapshotRequest, data io
 	probe := &raft.AppendEntriesRequest{
 		RPCHeader: q.RPCHeader, Term: q.Term, PrevLogEntry: q.LastLogIndex, PrevLogTerm: q.LastLogTerm, LeaderCommitIndex: q.LastLogIndex,
 	}
-	if t.skipCompacted(probe); t.appendLocally(probe) {
+	t.skipCompacted(probe)
+	if t.appendLocally(probe) {
 		return raft.RPCResponse{Response: &raft.InstallSnapshotResponse{Term: q.Term, Success: true}}
 	}
 	overlaps := t.raft.Load().LastIndex() >= q.LastLogIndex

@@ -14,7 +14,8 @@ var errRolledBack = errors.New("transport: the follower has lost entries that it
 // acknowledged in this term count, because a leader never takes its own back. Of earlier terms only committed ones count.
 func (a *progressTracker) durableIndex(id datadir.NodeID, term uint64) (index uint64) {
 	a.withPeer(id, func(p *followerProgress) {
-		if index = p.storedCommit; term == a.term {
+		index = p.storedCommit
+		if term == a.term {
 			index = max(index, p.matchIndex)
 		}
 	})

@@ -92,7 +92,8 @@ func (c *Cursor) Poll(now bool, f func(*mvcc.View, mvcc.Version) (enough bool)) 
 		t.More = read(v.Rev)
 	}
 	t.Rev = c.at
-	if t.ProgressDue = now || !n.complete || n.progressRev > c.reported; t.ProgressDue {
+	t.ProgressDue = now || !n.complete || n.progressRev > c.reported
+	if t.ProgressDue {
 		c.reported = c.at
 	}
 	return t

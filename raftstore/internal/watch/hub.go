@@ -99,7 +99,8 @@ func (h *Hub) wakePending() (woken int) {
 	for _, b := range pending {
 		close(b.wake)
 		woken += b.count
-		if n += b.count; n >= wakesPerYield {
+		n += b.count
+		if n >= wakesPerYield {
 			n = 0
 			runtime.Gosched()
 		}
@@ -134,7 +135,8 @@ func (h *Hub) advanceBatch(v *mvcc.View) (more bool) {
 	}
 	for ver := range v.Since(h.seen) {
 		if mod := ver.Mod(); mod > last {
-			if more = n >= advanceBatchSize; more {
+			more = n >= advanceBatchSize
+			if more {
 				break
 			}
 			last = mod
@@ -269,13 +271,15 @@ func (h *Hub) leaveTopic(b *wakeGroup) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	t := b.topic
-	if b.count--; b.count == 0 {
+	b.count--
+	if b.count == 0 {
 		t.groups = slices.DeleteFunc(t.groups, func(o *wakeGroup) bool { return o == b })
 	}
 	if t.idleElem != nil {
 		h.count--
 	}
-	if t.count--; t.count > 0 {
+	t.count--
+	if t.count > 0 {
 		return
 	}
 	switch key, one := t.span.SingleKey(); {

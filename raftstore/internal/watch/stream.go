@@ -142,7 +142,8 @@ func (w *eventStream[T]) fillEvent(ev *clusterparts.Event[T], ver mvcc.Version) 
 
 func (w *eventStream[T]) bufferEvent(_ *mvcc.View, ver mvcc.Version) (enough bool) {
 	if w.events == nil {
-		if w.events, _ = eventBuffers.Get().(*[]clusterparts.Event[T]); w.events == nil {
+		w.events, _ = eventBuffers.Get().(*[]clusterparts.Event[T])
+		if w.events == nil {
 			w.events = new([]clusterparts.Event[T])
 		}
 	}
@@ -218,12 +219,14 @@ func StreamHistory[T any](ctx context.Context, f Subscription, from uint64, filt
 			if err := f.terminalError(ctx); err != nil {
 				return false, err
 			}
-			if reported = h.batches[i].rev; !yield(reported, h.batches[i].inOrder()) {
+			reported = h.batches[i].rev
+			if !yield(reported, h.batches[i].inOrder()) {
 				return false, nil
 			}
 		}
 		clear(h.batches)
-		if h.batches, h.n, h.size = h.batches[:0], 0, 0; cap(h.batches) > 8 {
+		h.batches, h.n, h.size = h.batches[:0], 0, 0
+		if cap(h.batches) > 8 {
 			h.batches = nil // keeps idle watchers small
 		}
 		switch {
@@ -256,7 +259,8 @@ func (b *revisionBatch[T]) inOrder() []T {
 	}
 	places := make([]uint64, len(b.changes))
 	for i := range places {
-		if places[i] = uint64(i); i < len(b.runs) {
+		places[i] = uint64(i)
+		if i < len(b.runs) {
 			places[i] |= uint64(b.runs[i]) << 48
 		}
 	}

@@ -483,7 +483,8 @@ func TestIndexWaiters(t *testing.T) {
 				at := now
 				go func() { ends <- end{n, q.Wait(ctx, done, n, func() uint64 { return at })} }()
 				synctest.Wait()
-				if waiting[n]++; n <= now {
+				waiting[n]++
+				if n <= now {
 					if e := <-ends; e.n != n || e.err != nil {
 						t.Fatalf("at %d: %+v", now, e)
 					}

@@ -41,7 +41,8 @@ func (f *file) runCall(op Op, do func() error, onFault func(Fault)) error {
 
 func (f *file) ReadAt(p []byte, off int64) (n int, err error) {
 	err = f.runCall(Op{Kind: Read, Off: off, Len: len(p)}, func() error {
-		if n = f.n.data.readRange(p, off); n < len(p) {
+		n = f.n.data.readRange(p, off)
+		if n < len(p) {
 			return io.EOF
 		}
 		return nil
@@ -78,7 +79,8 @@ func (f *file) WriteAt(p []byte, off int64) (n int, err error) {
 		}
 		return nil
 	}, func(ft Fault) {
-		if n = min(ft.Bytes, len(p)); n > 0 {
+		n = min(ft.Bytes, len(p))
+		if n > 0 {
 			f.n.pending = append(f.n.pending, f.writeVisible(p[:n], off))
 		}
 	})

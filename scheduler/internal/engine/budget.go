@@ -93,7 +93,8 @@ func (e *Engine) findBudgetViolations(pods []*Pod) []bool {
 	spent := map[*Budget]int32{}
 	for i, p := range pods {
 		for _, b := range e.BudgetsFor(p, true) {
-			if spent[b]++; spent[b] > b.Allowed-b.planned {
+			spent[b]++
+			if spent[b] > b.Allowed-b.planned {
 				protected[i] = true // its remaining budgets are not charged
 				break
 			}

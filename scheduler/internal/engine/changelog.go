@@ -29,7 +29,8 @@ func (e *Engine) markNodeChanged(n *Node, staticChanged bool) {
 // logNodeChange appends a node's slot to the change log, unless no cache reads the log.
 func (e *Engine) logNodeChange(n *Node, staticChanged bool) {
 	counters := n.changedCounters
-	if n.changedCounters = 0; staticChanged {
+	n.changedCounters = 0
+	if staticChanged {
 		counters = allCounters // the node may have become eligible for a spread, or ceased to be
 	}
 	if len(e.classes)+len(e.preemptionCaches)+len(e.index.blocks)+len(e.topologyStates) > 0 {

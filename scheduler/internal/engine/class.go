@@ -190,7 +190,8 @@ func (e *Engine) scoreAllNodes(c *equivalenceClass) {
 		}
 	}
 	for i, n := range e.slots {
-		if c.score[i] = e.filterAndScore(c, i); n == nil || c.score[i] == infeasible {
+		c.score[i] = e.filterAndScore(c, i)
+		if n == nil || c.score[i] == infeasible {
 			continue
 		}
 		if e.packing != nil {
@@ -233,7 +234,8 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 		}
 		v := e.filterAndScore(c, i)
 		if e.packing != nil {
-			if c.score[i] = v; v != infeasible {
+			c.score[i] = v
+			if v != infeasible {
 				c.outcomes[i] = e.packingOutcomeOf(c, i)
 			}
 			continue
@@ -252,7 +254,8 @@ func (e *Engine) updateClass(c *equivalenceClass) {
 			x.tree[j] = e.betterSlot(c, x.tree[2*j], x.tree[2*j+1])
 		}
 	}
-	if c.updateAggregates(); c.needsRescore {
+	c.updateAggregates()
+	if c.needsRescore {
 		e.scoreAllNodes(c)
 	}
 }

@@ -138,7 +138,8 @@ func (n *Node) addPodCount(c, delta int32) {
 	if !ok {
 		n.podCounts = slices.Insert(n.podCounts, i, podCount{c, 0})
 	}
-	if n.podCounts[i].n += delta; n.podCounts[i].n == 0 {
+	n.podCounts[i].n += delta
+	if n.podCounts[i].n == 0 {
 		n.podCounts = slices.Delete(n.podCounts, i, i+1)
 	}
 }

@@ -90,7 +90,8 @@ func (n *Node) accountShare(sh Share, id, delta int32) {
 		n.requested[sh.Resource]++
 	}
 	p.free -= delta * sh.Milli
-	if p.pods += delta; p.pods == 0 {
+	p.pods += delta
+	if p.pods == 0 {
 		*p = n.devices[len(n.devices)-1]
 		n.devices = n.devices[:len(n.devices)-1]
 		n.requested[sh.Resource]--

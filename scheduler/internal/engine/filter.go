@@ -106,7 +106,8 @@ func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 		return old
 	}
 	n := &FilterSummary{Class: c.key, DependsOnPods: len(c.counts) > 0 || len(tmpl.Spec.Volumes) > 0, Refused: map[Refusal]int{}, cursor: now}
-	if c.summary = n; old == nil || n.DependsOnPods || old.cursor < e.logStart || now-old.cursor > len(e.slots) || len(old.slotReason) != len(e.slots) {
+	c.summary = n
+	if old == nil || n.DependsOnPods || old.cursor < e.logStart || now-old.cursor > len(e.slots) || len(old.slotReason) != len(e.slots) {
 		n.reasonIDs, n.reasons, n.nodeCounts, n.slotReason = map[Refusal]int32{{}: 0}, []Refusal{{}}, []int{0}, make([]int32, len(e.slots))
 		for i := range e.slots {
 			n.slotReason[i] = -1
@@ -121,7 +122,8 @@ func (e *Engine) SummarizeFilters(tmpl Template) *FilterSummary {
 		}
 	}
 	for r, nodes := range n.nodeCounts {
-		if n.Nodes += nodes; r > 0 && nodes > 0 {
+		n.Nodes += nodes
+		if r > 0 && nodes > 0 {
 			n.Refused[n.reasons[r]] = nodes
 		}
 	}
@@ -134,7 +136,8 @@ func (e *Engine) updateSummaryForSlot(c *equivalenceClass, n *FilterSummary, i i
 	if old := n.slotReason[i]; old >= 0 {
 		n.nodeCounts[old]--
 	}
-	if n.slotReason[i] = -1; e.slots[i] == nil {
+	n.slotReason[i] = -1
+	if e.slots[i] == nil {
 		return
 	}
 	r := e.runFilters(c.Spec, c, e.slots[i])

@@ -52,7 +52,8 @@ func (e *Engine) CountFeasibleNodes(pods []*Pod) map[*Spec]int {
 	const maxSpecs = 32
 	choices := map[*Spec]int{}
 	for _, p := range pods {
-		if choices[p.Spec] = 0; len(choices) > maxSpecs {
+		choices[p.Spec] = 0
+		if len(choices) > maxSpecs {
 			return nil
 		}
 	}

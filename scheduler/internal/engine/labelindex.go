@@ -66,7 +66,8 @@ func (e *Engine) indexLabelSet(ls *LabelSet) {
 func (e *Engine) unindexLabelSet(ls *LabelSet) {
 	for label := range ls.scopedLabels {
 		u := e.usersOf(label)
-		if u.released++; 2*u.released > len(u.sets) {
+		u.released++
+		if 2*u.released > len(u.sets) {
 			u.sets, u.released = slices.DeleteFunc(u.sets, func(ls *LabelSet) bool { return ls.released }), 0
 		}
 		e.dropUnusedLabel(label, u)

@@ -145,7 +145,8 @@ func (e *Engine) updateDomains(n *Node) {
 func (e *Engine) updateAllocatable(n *Node) {
 	count := func(delta int32) {
 		for d, v := range n.allocatable {
-			if e.sizeHistogram[d][bits.Len64(uint64(v))] += delta; d == 0 {
+			e.sizeHistogram[d][bits.Len64(uint64(v))] += delta
+			if d == 0 {
 				continue
 			}
 			bits := 64

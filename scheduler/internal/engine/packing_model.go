@@ -114,7 +114,8 @@ func (f *nodeRemainder) placeTightest(d *packingRequest) bool {
 		for at < maxSharedDevices && f.Shares[at] >= d.Share {
 			at++
 		}
-		if at--; at < 0 {
+		at--
+		if at < 0 {
 			if f.Devices == d.Devices {
 				return false
 			}

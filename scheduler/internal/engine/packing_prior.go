@@ -37,7 +37,8 @@ func (e *Engine) typicalNodeSize() (typical nodeRemainder) {
 	for _, n := range e.byName {
 		size := e.packing.remainderFromAmounts(n.allocatableOf)
 		size.CPU, size.Memory = roundDownCoarsely(size.CPU), roundDownCoarsely(size.Memory) // machines of one kind differ a little
-		if devices[size] += int(size.Devices); devices[size] > devices[typical] {
+		devices[size] += int(size.Devices)
+		if devices[size] > devices[typical] {
 			typical = size
 		}
 	}

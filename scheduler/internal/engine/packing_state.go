@@ -82,7 +82,8 @@ func (e *Engine) maybeRetrainModel() {
 	if ps.model != nil && ps.arrivalCount < ps.retrainAt {
 		return
 	}
-	if ps.retrainAt = 1; ps.arrivalCount > 0 {
+	ps.retrainAt = 1
+	if ps.arrivalCount > 0 {
 		ps.retrainAt = max(firstTrainingSize, min(4*ps.arrivalCount, ps.arrivalCount+trainingWindow))
 	}
 	type countedArrival struct {
@@ -122,7 +123,8 @@ func (e *Engine) maybeRetrainModel() {
 	if ps.arrivalCount > 2*trainingWindow {
 		ps.arrivalCount = 0
 		for a, n := range ps.arrivals {
-			if ps.arrivals[a] = n / 2; n < 2 {
+			ps.arrivals[a] = n / 2
+			if n < 2 {
 				delete(ps.arrivals, a)
 			}
 			ps.arrivalCount += n / 2
@@ -256,7 +258,8 @@ func (e *Engine) bestPackedNode(c *equivalenceClass) (*Node, int32) {
 		cellPenalty[i] = 0
 		if c.positions != nil {
 			cost, ok := c.checkCell(&c.cells[i])
-			if cellPenalty[i] = cost * penaltyUnit; !ok {
+			cellPenalty[i] = cost * penaltyUnit
+			if !ok {
 				cellPenalty[i] = infeasible
 			}
 		}

@@ -25,7 +25,8 @@ func (l *PodMap) Set(namespace, name string, p *Pod) {
 	case p != nil:
 		in[name] = p
 	default:
-		if delete(in, name); len(in) == 0 {
+		delete(in, name)
+		if len(in) == 0 {
 			delete(l.byNamespace, namespace)
 		}
 	}

@@ -64,7 +64,8 @@ func (e *Engine) FindPreemption(tmpl Template, withinBudget bool, excluded *Node
 			if _, p := e.selectVictims(tmpl, n); p.feasible {
 				_, p = e.selectVictimsByDryRun(tmpl, n)
 				consider(n.slot, p)
-				if found += int(BoolToInt(p.feasible)); found == maxDryRunCandidates {
+				found += int(BoolToInt(p.feasible))
+				if found == maxDryRunCandidates {
 					break
 				}
 			}
@@ -100,7 +101,8 @@ func (e *Engine) needsDryRun(tmpl Template) bool {
 // priority.
 func (e *Engine) CanPreemptOn(tmpl Template, withinBudget bool, n *Node) (ok bool) {
 	e.withoutLowerNominations(&Pod{Template: tmpl}, n, func() {
-		if ok = e.FilterNode(tmpl, n) == (Refusal{}); ok {
+		ok = e.FilterNode(tmpl, n) == (Refusal{})
+		if ok {
 			return
 		}
 		_, p := e.selectVictims(tmpl, n)
@@ -170,7 +172,8 @@ func (cache *preemptionCache) updateLeaf(e *Engine, i int) {
 	if n := e.slots[i]; n != nil {
 		_, cache.costs[i] = e.selectVictims(cache.template, n)
 	}
-	if cache.tree[cache.size+i] = int32(i); !cache.costs[i].feasible {
+	cache.tree[cache.size+i] = int32(i)
+	if !cache.costs[i].feasible {
 		cache.tree[cache.size+i] = -1
 	}
 }

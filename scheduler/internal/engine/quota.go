@@ -25,7 +25,8 @@ func (e *Engine) SetQuota(namespace, name string, hard map[string]int64) (old ma
 		}
 	}
 	old = a.limits[name]
-	if a.limits[name] = hard; hard == nil {
+	a.limits[name] = hard
+	if hard == nil {
 		delete(a.limits, name)
 	}
 	if len(a.limits) == 0 {

@@ -40,10 +40,12 @@ func (e *Engine) SelectNode(tmpl Template) (*Node, int32) {
 	}
 	key, now := e.classKey(tmpl), e.logEnd()
 	a := e.streaks[key]
-	if a.length++; now-a.logPosition > fewChanges {
+	a.length++
+	if now-a.logPosition > fewChanges {
 		a.length = 0
 	}
-	if a.logPosition = now; len(e.streaks) >= maxStreaks {
+	a.logPosition = now
+	if len(e.streaks) >= maxStreaks {
 		clear(e.streaks)
 	}
 	e.streaks[key] = a
@@ -104,7 +106,8 @@ func (e *Engine) NodePenalty(tmpl Template, n *Node) (cost int64, ok bool) {
 		return 0, false
 	}
 	if c.positions != nil {
-		if cost, ok = c.checkCell(&c.cells[c.positions[n.slot].cell]); !ok {
+		cost, ok = c.checkCell(&c.cells[c.positions[n.slot].cell])
+		if !ok {
 			return 0, false
 		}
 	}

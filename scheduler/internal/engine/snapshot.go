@@ -59,7 +59,8 @@ func (n *Node) countFitting(sp *Spec) int64 {
 	}
 	room := int64(math.MaxInt32)
 	for _, d := range sp.Requests {
-		if room = min(room, n.Free(d.Resource)/d.Amount); room <= 0 {
+		room = min(room, n.Free(d.Resource)/d.Amount)
+		if room <= 0 {
 			return 0
 		}
 	}

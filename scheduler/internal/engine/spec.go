@@ -169,11 +169,13 @@ func (k Template) IsReleased() bool { return k.Spec.released || k.Labels.release
 // RetainTemplate records that one more pod uses a template.
 func (e *Engine) RetainTemplate(tmpl Template) {
 	tmpl.Labels.refs++
-	if tmpl.Spec.refs++; tmpl.Spec.refs > 1 {
+	tmpl.Spec.refs++
+	if tmpl.Spec.refs > 1 {
 		return
 	}
 	for _, c := range tmpl.Spec.usedCounters() {
-		if c.refs++; c.refs == 1 {
+		c.refs++
+		if c.refs == 1 {
 			e.unusedCounters--
 			e.trackAntiAffinityTerm(c, 1)
 		}
@@ -182,19 +184,22 @@ func (e *Engine) RetainTemplate(tmpl Template) {
 
 // ReleaseTemplate reverses RetainTemplate, and drops whatever is no longer used.
 func (e *Engine) ReleaseTemplate(tmpl Template) {
-	if tmpl.Labels.refs--; tmpl.Labels.refs == 0 {
+	tmpl.Labels.refs--
+	if tmpl.Labels.refs == 0 {
 		tmpl.Labels.released = true
 		delete(e.labelSets, tmpl.Labels.internKey)
 		e.unindexLabelSet(tmpl.Labels)
 	}
-	if tmpl.Spec.refs--; tmpl.Spec.refs > 0 {
+	tmpl.Spec.refs--
+	if tmpl.Spec.refs > 0 {
 		return
 	}
 	tmpl.Spec.released = true
 	delete(e.specs, tmpl.Spec.Key)
 	e.releaseStaticCache(tmpl.Spec)
 	for _, c := range tmpl.Spec.usedCounters() {
-		if c.refs--; c.refs == 0 {
+		c.refs--
+		if c.refs == 0 {
 			e.unusedCounters++
 			e.trackAntiAffinityTerm(c, -1)
 		}

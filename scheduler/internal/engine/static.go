@@ -68,7 +68,8 @@ func (e *Engine) retainStaticCache(sp *Spec) {
 // releaseStaticCache reverses retainStaticCache.
 func (e *Engine) releaseStaticCache(sp *Spec) {
 	if g := sp.staticCache; g != nil {
-		if g.specs--; g.specs == 0 {
+		g.specs--
+		if g.specs == 0 {
 			delete(e.filledStaticCaches, g)
 			g.results = nil
 			delete(e.staticCaches, sp.StaticKey)

@@ -97,7 +97,8 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int, staticCha
 	switch {
 	case n == nil:
 	case staticChanged:
-		if in = n.domains[r.topology]; in >= 0 && r.isEligibleNode(e, c, n) {
+		in = n.domains[r.topology]
+		if in >= 0 && r.isEligibleNode(e, c, n) {
 			now = 0
 		}
 	case was >= 0:
@@ -109,7 +110,8 @@ func (r *domainCounts) recountNode(e *Engine, c *topologyState, i int, staticCha
 	if was == now && from == in {
 		return
 	}
-	if r.slotPods[i], r.slotDomain[i] = now, in; was >= 0 {
+	r.slotPods[i], r.slotDomain[i] = now, in
+	if was >= 0 {
 		r.addToDomain(from, -was, -1)
 	}
 	if now >= 0 {
@@ -171,7 +173,8 @@ func (c *topologyState) updateAggregates() {
 			near, firstOfGroup = true, firstOfGroup && r.selfMatch && r.totalPods == 0
 		}
 	}
-	if firstOfGroup = near && firstOfGroup; firstOfGroup != c.firstOfGroup {
+	firstOfGroup = near && firstOfGroup
+	if firstOfGroup != c.firstOfGroup {
 		c.firstOfGroup, c.needsRescore = firstOfGroup, true
 	}
 }
@@ -243,7 +246,8 @@ func (r *domainCounts) allowsWithNominated(c *topologyState, n *Node) bool {
 		return true
 	}
 	globalMin := r.globalMin
-	if r.addToDomain(d, delta, 0); r.kind == hardSpread {
+	r.addToDomain(d, delta, 0)
+	if r.kind == hardSpread {
 		r.globalMin = r.computeGlobalMin()
 	}
 	_, ok := r.checkDomain(c, d)

@@ -16,10 +16,12 @@ func (n *Node) accountVolume(a Attachment, delta int32) {
 	}
 	s := n.volumes[a.ID]
 	was := s
-	if s.users += delta; delta > 0 {
+	s.users += delta
+	if delta > 0 {
 		s.limitResource = int32(a.LimitResource)
 	}
-	if n.volumes[a.ID] = s; s.users == 0 {
+	n.volumes[a.ID] = s
+	if s.users == 0 {
 		delete(n.volumes, a.ID)
 	}
 	for _, s := range []struct {

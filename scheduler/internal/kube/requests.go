@@ -146,7 +146,8 @@ func (s *PodSpec) DeviceShare(l *[]manifest.Fault) (resource string, milli int64
 	for i := range s.InitContainers {
 		c := &s.InitContainers[i]
 		n := part("initContainers", i, &c.Resources)
-		if initPeak = max(initPeak, sidecars+n); c.IsSidecar() {
+		initPeak = max(initPeak, sidecars+n)
+		if c.IsSidecar() {
 			sidecars += n
 			milli += n
 		}

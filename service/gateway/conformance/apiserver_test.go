@@ -121,7 +121,8 @@ func mergePatch(old *object, patch []byte) (*object, error) {
 	if err != nil {
 		return nil, err
 	}
-	if text, err = jsonpatch.MergePatch(text, patch); err != nil {
+	text, err = jsonpatch.MergePatch(text, patch)
+	if err != nil {
 		return nil, err
 	}
 	return decodeObject(text, old.GetNamespace())

@@ -112,7 +112,8 @@ func (c *cluster) feedObjects(objects []*object) (errs error) {
 	current := map[string]*object{}
 	for _, o := range objects {
 		key := controllerKey(o)
-		if current[key] = o; c.objects[key] == o {
+		current[key] = o
+		if c.objects[key] == o {
 			continue
 		}
 		decoded, err := convertByJSON[kube.Object](o)

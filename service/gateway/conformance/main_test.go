@@ -19,7 +19,8 @@ var namespaceError error
 func TestMain(m *testing.M) {
 	if os.Getenv(childEnv) == "" {
 		var code int
-		if code, namespaceError = netns.Reexec(childEnv + "=1"); namespaceError == nil {
+		code, namespaceError = netns.Reexec(childEnv + "=1")
+		if namespaceError == nil {
 			os.Exit(code)
 		}
 	} else if err := netns.Loopback(); err != nil {

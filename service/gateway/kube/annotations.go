@@ -40,7 +40,8 @@ func (t *translator) firstStanding(refusals []*refusal, source *object, handled 
 			continue
 		}
 		t.noteShared(r)
-		if first = cmp.Or(first, r); !r.isReported {
+		first = cmp.Or(first, r)
+		if !r.isReported {
 			scope := "its requests are"
 			if r.isHostWide {
 				scope = "all requests for its hosts are"
@@ -127,7 +128,8 @@ func (a *annotationSet) refuseUndecoded() {
 func (a *annotationSet) classify(key, value string) {
 	t, path := a.translator, "metadata.annotations."+key
 	name, isNginx := strings.CutPrefix(key, nginxPrefix)
-	if a.hasNginx = a.hasNginx || isNginx; !isNginx {
+	a.hasNginx = a.hasNginx || isNginx
+	if !isNginx {
 		name, value = nginxTwinOf(key, value)
 		_, short, _ := strings.Cut(key, "/")
 		if twin, has := a.object.annotations[nginxPrefix+short]; has && twin == value && !t.isWaived(nginxPrefix+short, a.object.objectID) {

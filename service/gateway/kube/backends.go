@@ -23,8 +23,11 @@ func (b *ruleBuilder) buildBackend(ref *serviceReference) gateway.Backend {
 	var p *problem
 	if id := ref.targetID(b.route.namespace); !ref.refersTo("", kindService) {
 		p = problemf("InvalidKind", "%s %s is not a Service", ref.qualifiedKind(), ref.Name)
-	} else if p = b.checkGrant(b.route.object, id); p == nil {
-		backend, p = b.resolveService(id, uint16(ref.Port), "")
+	} else {
+		p = b.checkGrant(b.route.object, id)
+		if p == nil {
+			backend, p = b.resolveService(id, uint16(ref.Port), "")
+		}
 	}
 	if p != nil {
 		b.route.unresolved = cmp.Or(b.route.unresolved, p)

@@ -100,7 +100,8 @@ func (c *Controller) serveBindable(snapshot Snapshot, options Options) (*Transla
 			return translation, nil
 		}
 		known := len(snapshot.ListenErrors)
-		if collectListenErrors(snapshot.ListenErrors, err); len(snapshot.ListenErrors) == known {
+		collectListenErrors(snapshot.ListenErrors, err)
+		if len(snapshot.ListenErrors) == known {
 			return nil, fmt.Errorf("kube: setting routes: %w", err)
 		}
 	}
@@ -140,7 +141,8 @@ func compileTranslation(t *Translation) (*gateway.Routes, error) {
 func (c *Controller) publishStatuses(statuses map[string]Status, keys iter.Seq[string], rev uint64) {
 	for key, status := range statuses {
 		before, had := c.published[key]
-		if status.keepTransitionTimes(before); !had || !reflect.DeepEqual(status, before) {
+		status.keepTransitionTimes(before)
+		if !had || !reflect.DeepEqual(status, before) {
 			c.published[key] = status
 			c.statuses.Put(key, status, rev)
 		}

@@ -286,7 +286,8 @@ func (b *testbed) send(line string) (answer string, response *http.Response) {
 	request := must(http.NewRequestWithContext(b.t.Context(), fields[0], fields[1], nil))
 	for _, header := range fields[2:] {
 		name, value, _ := strings.Cut(header, ":")
-		if request.Header.Add(name, strings.ReplaceAll(value, "+", " ")); name == "Host" {
+		request.Header.Add(name, strings.ReplaceAll(value, "+", " "))
+		if name == "Host" {
 			request.Host = value
 		}
 	}

@@ -50,7 +50,8 @@ func decodeForeignPolicy(data []byte, given, typ manifest.TypeMeta) *object {
 		return nil
 	}
 	for i := range targets {
-		if targets[i].Namespace = cmp.Or(targets[i].Namespace, namespace); targets[i].Kind == kindGatewayClass {
+		targets[i].Namespace = cmp.Or(targets[i].Namespace, namespace)
+		if targets[i].Kind == kindGatewayClass {
 			targets[i].Namespace = ""
 		}
 	}

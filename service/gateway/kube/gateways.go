@@ -137,12 +137,14 @@ func (t *translator) assignAddresses(g *gatewayState) {
 			g.addressProblem = problemf("AddressNotAssigned", "%v", err)
 			return
 		}
-		if addresses = append(addresses, assigned...); len(assigned) == 0 {
+		addresses = append(addresses, assigned...)
+		if len(assigned) == 0 {
 			addresses = append(addresses, netip.Addr{})
 		}
 	}
 	for _, address := range addresses {
-		if address = canonicalAddress(address); !address.IsValid() {
+		address = canonicalAddress(address)
+		if !address.IsValid() {
 			g.addresses = []netip.Addr{{}}
 			return
 		} else if !slices.Contains(g.addresses, address) {
@@ -153,7 +155,8 @@ func (t *translator) assignAddresses(g *gatewayState) {
 
 // canonicalAddress returns the zero value for each way to say "all addresses".
 func canonicalAddress(address netip.Addr) netip.Addr {
-	if address = address.Unmap(); address.IsUnspecified() {
+	address = address.Unmap()
+	if address.IsUnspecified() {
 		return netip.Addr{}
 	}
 	return address
@@ -164,7 +167,8 @@ func (t *translator) translateListenerSet(o *object) {
 	id := spec.ParentRef.targetID(o.namespace)
 	owner := t.parents[id]
 	if owner == nil || !spec.ParentRef.refersTo(gatewayGroup, kindGateway) {
-		if t.noteRead(o, id); o.err == nil && t.objects[id] == nil {
+		t.noteRead(o, id)
+		if o.err == nil && t.objects[id] == nil {
 			t.warn(o, "spec.parentRef", "%v does not exist", id)
 		}
 		return
@@ -191,7 +195,8 @@ func (t *translator) reportGateways() {
 		attachedSets := 0
 		for _, set := range g.sets {
 			status, isAccepted := t.reportParent(set, false)
-			if t.setStatus(set.object, status); isAccepted {
+			t.setStatus(set.object, status)
+			if isAccepted {
 				attachedSets++
 			}
 		}

@@ -63,7 +63,8 @@ func (t *translator) serveIngresses(ingresses []*ingress) {
 		if in.err != nil {
 			continue
 		}
-		if t.setStatus(in.object, Status{LoadBalancer: status}); len(listeners) == 0 {
+		t.setStatus(in.object, Status{LoadBalancer: status})
+		if len(listeners) == 0 {
 			t.warn(in.object, "", "is not served: there is no listener for Ingresses")
 		}
 	}
@@ -88,7 +89,8 @@ func (t *translator) selectIngresses() (ours []*ingress) {
 	defaultClass := t.options.ClassName
 	for _, o := range t.byKind[kindIngressClass] {
 		spec := o.body.(*ingressClassSpec)
-		if isOurs[o.name] = o.err == nil && spec.Controller == t.options.ControllerName; isOurs[o.name] && spec.Parameters != nil {
+		isOurs[o.name] = o.err == nil && spec.Controller == t.options.ControllerName
+		if isOurs[o.name] && spec.Parameters != nil {
 			t.warn(o, "spec.parameters", "is not honoured")
 		}
 		if o.err == nil && o.annotations[annotationDefaultClass] == "true" {
@@ -131,7 +133,8 @@ func (t *translator) readIngress(o *object, hasNginxClass bool) *ingress {
 	a.refuseUndecoded()
 	a.refusals = append(a.refusals, t.policiesOn(o.objectID, o.labels, "")...)
 	in := &ingress{object: o, spec: o.body.(*ingressSpec), annotations: a, isNginx: hasNginxClass || a.hasNginx}
-	if in.canary = a.readCanary(); in.canary != nil {
+	in.canary = a.readCanary()
+	if in.canary != nil {
 		t.noteCanaryGuards(in)
 		in.clients = a.readClientAuth()
 		return in
@@ -220,7 +223,8 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 	if s := l.backend.Service; s != nil {
 		var p *problem
 		b := t.newIngressBuilder(l.ingress.object, settings.TLS == nil)
-		if backend, p = b.resolveService(objectID{kindService, l.ingress.namespace, s.Name}, uint16(s.Port.Number), s.Port.Name); p != nil {
+		backend, p = b.resolveService(objectID{kindService, l.ingress.namespace, s.Name}, uint16(s.Port.Number), s.Port.Name)
+		if p != nil {
 			backend = gateway.Backend{Invalid: p.message}
 		}
 	}
@@ -239,7 +243,8 @@ func (t *translator) buildIngressBackend(l *location, settings gateway.Backend) 
 func withSettings(backend, settings gateway.Backend) gateway.Backend {
 	backend.Protocol, backend.Balance, backend.FastCGI = settings.Protocol, settings.Balance, settings.FastCGI
 	if backend.TLS == nil && settings.TLS != nil { // a BackendTLSPolicy goes first
-		if backend.TLS = new(*settings.TLS); backend.TLS.ServerName == "" && !backend.TLS.InsecureSkipVerify && backend.Service != "" {
+		backend.TLS = new(*settings.TLS)
+		if backend.TLS.ServerName == "" && !backend.TLS.InsecureSkipVerify && backend.Service != "" {
 			namespace, name, _ := strings.Cut(backend.Service, "/")
 			backend.TLS.ServerName = name + "." + namespace + ".svc"
 		}

@@ -119,7 +119,8 @@ func (t *translator) groupByHost(ingresses []*ingress, listeners []gateway.Liste
 	}
 	for _, h := range hosts.inOrder {
 		t.settleTies(h, (*location).tieKey)
-		if h.isRegex = slices.ContainsFunc(h.locations, (*location).isExpression); h.isRegex {
+		h.isRegex = slices.ContainsFunc(h.locations, (*location).isExpression)
+		if h.isRegex {
 			t.settleTies(h, func(l *location) string { return l.path }) // an expression has no type
 		}
 		t.mergeClientAuth(h)
@@ -256,7 +257,8 @@ func (t *translator) mergeHostSettings(h *virtualHost, hosts *virtualHosts) {
 			}
 		}
 		for _, alias := range in.annotations.list("server-alias") {
-			if alias = strings.ToLower(alias); h.name == "" || cmp.Or(checkNotIP(alias), checkHostname(alias)) != "" {
+			alias = strings.ToLower(alias)
+			if h.name == "" || cmp.Or(checkNotIP(alias), checkHostname(alias)) != "" {
 				in.annotations.reject("server-alias", "%q must be a host name, for a rule that has a host", alias)
 			} else if hosts.byName[alias] == nil {
 				hosts.byName[alias], h.aliases = h, append(h.aliases, alias)

@@ -68,7 +68,8 @@ func (t *translator) addIngressListeners(ingresses []*ingress) (served []gateway
 				l.TLS.HostCertificates = maps.Clone(byHost)
 				maps.Copy(l.TLS.HostCertificates, own)
 			}
-			if t.httpsListeners = append(t.httpsListeners, l); !t.hasCertificates(l) {
+			t.httpsListeners = append(t.httpsListeners, l)
+			if !t.hasCertificates(l) {
 				continue
 			}
 		}
@@ -102,7 +103,8 @@ func (t *translator) addHostListeners(h *virtualHost) {
 	}
 	refuse := func(reason string) {
 		r := a.refuseKey(a.values[annotation].key, reason)
-		if h.passthrough = nil; r.isHostWide {
+		h.passthrough = nil
+		if r.isHostWide {
 			h.refusals = append(h.refusals, r)
 		}
 	}
@@ -137,10 +139,13 @@ func (t *translator) addHostListeners(h *virtualHost) {
 			}
 			if h.passthrough != nil {
 				l.Protocol, l.TLS = gateway.TLS, nil
-			} else if l.TLS = new(*l.TLS); t.hasCertificates(l) {
-				l.TLS.ClientCAs, l.TLS.ClientOptional = h.clients.authorities, true // the routes refuse, with a status
 			} else {
-				continue
+				l.TLS = new(*l.TLS)
+				if t.hasCertificates(l) {
+					l.TLS.ClientCAs, l.TLS.ClientOptional = h.clients.authorities, true // the routes refuse, with a status
+				} else {
+					continue
+				}
 			}
 			h.ownListeners, t.result.Spec.Listeners = append(h.ownListeners, l.Name), append(t.result.Spec.Listeners, l)
 		}

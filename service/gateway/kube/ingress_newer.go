@@ -10,7 +10,8 @@ import (
 func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxClass bool) *ingress {
 	notes := t.result.Notes
 	newer := t.readIngress(invalid, hasNginxClass)
-	if t.result.Notes = notes; newer.canary != nil || !newer.isGuarded() && newer.clients == nil {
+	t.result.Notes = notes
+	if newer.canary != nil || !newer.isGuarded() && newer.clients == nil {
 		return nil
 	}
 	isChanged := newer.guardsOtherwiseThan(served)
@@ -19,7 +20,8 @@ func (t *translator) closeNewGuards(served *ingress, invalid *object, hasNginxCl
 		served.annotations.refusals = append(served.annotations.refusals, r)
 	}
 	var hasNewPaths bool
-	if newer.spec, hasNewPaths = newer.spec.without(served.spec); !hasNewPaths && !isChanged {
+	newer.spec, hasNewPaths = newer.spec.without(served.spec)
+	if !hasNewPaths && !isChanged {
 		return nil
 	}
 	newer.object = new(*invalid)

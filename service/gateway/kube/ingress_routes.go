@@ -144,12 +144,14 @@ func (b hostBuilder) addPlacement(p placement) {
 	}
 	for _, choice := range rule.choices {
 		match, backend := p.match, main
-		if match.Headers, match.Cookies = choice.match.Headers, choice.match.Cookies; choice.isCanary {
+		match.Headers, match.Cookies = choice.match.Headers, choice.match.Cookies
+		if choice.isCanary {
 			backend = canary
 		}
 		add("/canary-"+choice.name, match, backend)
 	}
-	if main.Weight, canary.Weight = rule.total-rule.weight, rule.weight; canary.Weight == 0 {
+	main.Weight, canary.Weight = rule.total-rule.weight, rule.weight
+	if canary.Weight == 0 {
 		add("", p.match, main)
 	} else {
 		add("", p.match, main, canary)
@@ -178,7 +180,8 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 	route.Name, route.Listeners, route.Hosts, route.OneLabelWildcards = where.Name, where.Listeners, where.Hosts, where.OneLabelWildcards
 	route.Access = b.buildAccess(p.location)
 	route.ErrorPages = p.buildErrorPages()
-	if route.Redirect = p.findRedirect(); route.Redirect != nil {
+	route.Redirect = p.findRedirect()
+	if route.Redirect != nil {
 		route.Sticky, route.Retry, route.Mirrors, route.BufferRequestBody = nil, nil, nil, 0
 		return route
 	}
@@ -194,7 +197,8 @@ func (b hostBuilder) buildRoute(p placement) gateway.Route {
 	}
 	if s := route.Sticky; s != nil && s.Path == "" && p.path != "" { // so that the sessions of two paths do not replace each other
 		route.Sticky = new(*s)
-		if route.Sticky.Path = literalStart(p.path); route.Sticky.Path != p.path {
+		route.Sticky.Path = literalStart(p.path)
+		if route.Sticky.Path != p.path {
 			route.Sticky.Path = route.Sticky.Path[:strings.LastIndexByte(route.Sticky.Path, '/')+1]
 		}
 	}

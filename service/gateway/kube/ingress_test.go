@@ -75,7 +75,8 @@ func TestIngressSpreadsRequests(t *testing.T) {
 	endpoints := map[string]bool{}
 	for i := 0; len(endpoints) < 10; i++ {
 		answer, response := b.send("http://x/")
-		if endpoints[response.Header.Get("Endpoint")] = true; answer != "many" || i > 2000 {
+		endpoints[response.Header.Get("Endpoint")] = true
+		if answer != "many" || i > 2000 {
 			t.Fatalf("request %d got %s, and reached %v", i, answer, endpoints)
 		}
 	}

@@ -127,7 +127,8 @@ func (t *translator) resolveClientValidation(l *listenerState, path string) {
 	}
 	authorities, p := t.resolveAuthorities(g.object, validation.CACertificateRefs, "InvalidCACertificateKind")
 	l.tls.ClientCAs, l.tls.ClientOptional = authorities, validation.Mode == allowInsecureFallback
-	if l.unresolved = cmp.Or(l.unresolved, p); len(authorities) == 0 {
+	l.unresolved = cmp.Or(l.unresolved, p)
+	if len(authorities) == 0 {
 		l.rejection = problemf("NoValidCACertificate", "%s", p.message)
 	}
 }

@@ -268,7 +268,8 @@ func (a *annotationSet) readCanary() *canaryRule {
 		return &canaryRule{total: 1}
 	}
 	c := &canaryRule{weight: a.number("canary-weight", 0), total: max(100, a.number("canary-weight-total", 100))}
-	if c.weight = min(c.weight, c.total); c.total > 1_000_000 {
+	c.weight = min(c.weight, c.total)
+	if c.total > 1_000_000 {
 		c.weight, c.total = int(int64(c.weight)*1_000_000/int64(c.total)), 1_000_000
 	}
 	choose := func(annotation, name string, isCanary bool, match gateway.Match) {

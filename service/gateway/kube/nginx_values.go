@@ -211,7 +211,8 @@ func (a *annotationSet) backendOfURL(url, ruleHost string) (backend gateway.Back
 	if err != nil || port == 0 || host == "" || host[0] == '*' || checkNotIP(host) == "" && checkHostname(host) != "" {
 		return backend, errors.New("must have a host and port that are the same for all requests")
 	}
-	if backend, err = a.translator.backendOfHost(a.object, host, uint16(port)); err != nil {
+	backend, err = a.translator.backendOfHost(a.object, host, uint16(port))
+	if err != nil {
 		return backend, err
 	}
 	if scheme == "https" && backend.TLS == nil { // a Service rarely has a public certificate, and ingress-nginx verifies none

@@ -205,7 +205,8 @@ func DecodeAs(apiVersion, kind string, data []byte) (Object, error) {
 		o.created = *meta.CreationTimestamp
 	}
 	errs.Object = o.String()
-	if o.err = errs.Err(); o.err == nil {
+	o.err = errs.Err()
+	if o.err == nil {
 		o.manifest = compactManifest(data, given, typ)
 	} else {
 		o.remains = readRemains(body, data, errs.Faults)

@@ -113,7 +113,8 @@ func TestObjectsSurviveJSON(t *testing.T) {
 		}
 		kinds = append(kinds, o.Kind())
 	}
-	if slices.Sort(kinds); !slices.Equal(slices.Compact(kinds), Kinds()) {
+	slices.Sort(kinds)
+	if !slices.Equal(slices.Compact(kinds), Kinds()) {
 		t.Errorf("the test covers %v, not all of %v", kinds, Kinds())
 	}
 	invalid, _ := Decode([]byte(`{"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "date": 1}`))

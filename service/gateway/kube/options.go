@@ -82,7 +82,8 @@ func checkOptions(o Options) (Options, error) {
 	if o.ClassName != "" {
 		errs.Check("ClassName", manifest.DNSSubdomain(o.ClassName))
 	}
-	if o.Advertise = slices.Clone(o.Advertise); len(o.Advertise) > maxStatusEntries {
+	o.Advertise = slices.Clone(o.Advertise)
+	if len(o.Advertise) > maxStatusEntries {
 		errs.Addf("Advertise", "must have at most %d elements", maxStatusEntries)
 	}
 	for i, address := range o.Advertise {

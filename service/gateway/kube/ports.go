@@ -65,7 +65,8 @@ func joinAddress(address netip.Addr, port uint16) string {
 func newPortKey(address netip.Addr, number uint16, family, listener string) portKey {
 	key := portKey{address: address, number: number, isUDP: family == protocolUDP}
 	if number == 0 {
-		if key.owner = family; family == protocolTCP || family == protocolUDP {
+		key.owner = family
+		if family == protocolTCP || family == protocolUDP {
 			key.owner = listener
 		}
 	}
@@ -107,7 +108,8 @@ func (t *translator) claimPort(key portKey, family string, host hostname) *share
 	port := t.ports[key]
 	if port == nil {
 		port = &sharedPort{family: family}
-		if t.ports[key] = port; key.address.IsValid() {
+		t.ports[key] = port
+		if key.address.IsValid() {
 			t.ports[portKey{number: key.number, isUDP: key.isUDP, isMark: true}] = port
 		}
 	}

@@ -70,7 +70,8 @@ func (t *translator) hostKeysOf(o *object) (keys []hostKey) {
 			hosts = append(hosts, "")
 		}
 	} else {
-		if hosts = toStrings(newRouteState(o).hostnames); len(hosts) == 0 {
+		hosts = toStrings(newRouteState(o).hostnames)
+		if len(hosts) == 0 {
 			hosts = []string{""}
 		}
 		hosts = append(hosts, toStrings(o.remains.hosts)...)
@@ -117,7 +118,8 @@ func (t *translator) unlinkObject(id objectID) {
 	for _, o := range t.versionsOf(id) {
 		t.countByKind[o.kind]--
 		for _, key := range t.hostKeysOf(o) {
-			if t.byHost[key] = slices.DeleteFunc(t.byHost[key], func(other *object) bool { return other == o }); len(t.byHost[key]) == 0 {
+			t.byHost[key] = slices.DeleteFunc(t.byHost[key], func(other *object) bool { return other == o })
+			if len(t.byHost[key]) == 0 {
 				delete(t.byHost, key)
 			}
 		}
@@ -150,7 +152,8 @@ func (t *translator) retranslate(changes map[objectID]change, now time.Time) *pa
 
 func (t *translator) applyChange(id objectID, c change) {
 	if id.kind == kindService {
-		if t.services[id] = c.service; c.service == nil {
+		t.services[id] = c.service
+		if c.service == nil {
 			delete(t.services, id)
 		}
 		return

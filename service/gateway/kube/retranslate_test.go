@@ -67,7 +67,8 @@ func (e editor) ingress() string {
 		"server-snippet: x", "whitelist-source-range: 10.0.0.0/8", `limit-rps: "`+e.pick("1", "2")+`"`, "default-backend: b",
 		`auth-url: "http://a.default.svc"`, "auth-type: basic, "+nginxPrefix+"auth-secret: users",
 		e.pick(`ssl-passthrough: "true"`, "auth-tls-secret: default/tls"))
-	if annotation = cmp.Or(e.rarely(6, "server-alias: "+e.host()), annotation); annotation == "" {
+	annotation = cmp.Or(e.rarely(6, "server-alias: "+e.host()), annotation)
+	if annotation == "" {
 		return text
 	}
 	return strings.Replace(text, "metadata: {", "metadata: {annotations: {"+nginxPrefix+annotation+"}, ", 1)
@@ -152,7 +153,8 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 				want.SetExtendSpec(nil)
 				got.apply("")
 				want.apply("")
-				if all++; kept != nil && got.translator == kept {
+				all++
+				if kept != nil && got.translator == kept {
 					patched++
 				}
 				if got, want := got.describeServed(), want.describeServed(); !slices.Equal(got, want) {
@@ -164,7 +166,8 @@ func TestChangesAreServedAsByAWholeTranslation(t *testing.T) {
 			}
 		})
 	}
-	if t.Logf("%d of %d changes needed no whole translation", patched, all); patched < all/2 {
+	t.Logf("%d of %d changes needed no whole translation", patched, all)
+	if patched < all/2 {
 		t.Fail()
 	}
 }

@@ -134,7 +134,8 @@ func (t *translator) attachRoute(r *routeState, ref *parentReference, p *parent)
 			r.unserved = append(r.unserved, l)
 			continue
 		}
-		if isAttached = true; !slices.Contains(r.listeners, l) {
+		isAttached = true
+		if !slices.Contains(r.listeners, l) {
 			r.listeners = append(r.listeners, l)
 		}
 	}

@@ -135,7 +135,8 @@ func recoverHostname(text string) hostname {
 	if end := strings.IndexAny(text, ":/"); end >= 0 {
 		text = text[:end]
 	}
-	if text = strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), "."); checkHostname(text) != "" {
+	text = strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), ".")
+	if checkHostname(text) != "" {
 		return ""
 	}
 	return hostname(text)

@@ -184,11 +184,13 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 				match := gateway.Match{
 					Headers: rule.readValues(m.Headers, at.child("headers"), true), Query: rule.readValues(m.QueryParams, at.child("queryParams"), false),
 				}
-				if rule.isWidened = rule.isWidened || at.hasFault(); at.hasFault("headers", "queryParams", "method") ||
+				rule.isWidened = rule.isWidened || at.hasFault()
+				if at.hasFault("headers", "queryParams", "method") ||
 					m.Path.Value == "/" && r.remains.mayHideMatches(i) {
 					m.Path = m.Path.blurred()
 				}
-				if match.Method = strings.ToUpper(string(m.Method)); match.Method != "" && !slices.Contains(httpMethods, match.Method) {
+				match.Method = strings.ToUpper(string(m.Method))
+				if match.Method != "" && !slices.Contains(httpMethods, match.Method) {
 					match.Method, rule.isWidened = "", true
 				}
 				rule.addMatch(match, m.Path)
@@ -201,7 +203,8 @@ func (r *routeState) readUnservedRules() (rules []unservedRule) {
 			rule := unservedRule{ruleActions: written.ruleActions}
 			for j, m := range written.Matches {
 				match, at := m.path, r.remains.matchAt(i, j)
-				if rule.isWidened = rule.isWidened || at.hasFault(); at.hasFault("headers") || m.Method == nil && r.remains.mayHideMatches(i) ||
+				rule.isWidened = rule.isWidened || at.hasFault()
+				if at.hasFault("headers") || m.Method == nil && r.remains.mayHideMatches(i) ||
 					m.Method != nil && (match.Path+match.Prefix+match.Regexp == "" || checkServableMatch(match) != "") {
 					match, rule.isWidened = gateway.Match{Regexp: ".*"}, true
 					if m := m.Method; m != nil && m.Service != "" && m.Type == matchExact && grpcServicePattern.MatchString(m.Service) {

@@ -59,7 +59,8 @@ func (t *translator) translateRules(r *routeState) {
 
 // noteRefusal makes the route's status tell of a rule that fails closed.
 func (r *routeState) noteRefusal(rule int, why *refusal) {
-	if r.markFailing(rule); !slices.Contains(r.unsupported, why.String()) {
+	r.markFailing(rule)
+	if !slices.Contains(r.unsupported, why.String()) {
 		r.unsupported = append(r.unsupported, why.String())
 	}
 }
@@ -83,7 +84,8 @@ func (r *routeState) groupListenersByTLS(sign int) (groups []listenerGroup) {
 		g, isPassthrough := l.owner.gateway, l.spec.Protocol == protocolTLS && l.tls == nil
 		if !isPassthrough {
 			for _, policy := range r.policies {
-				if policy.users[g] += sign; policy.users[g] == 0 {
+				policy.users[g] += sign
+				if policy.users[g] == 0 {
 					delete(policy.users, g)
 				}
 			}
@@ -176,7 +178,8 @@ func (b *ruleBuilder) buildHTTPRule(index int, rule *httpRule) gateway.Route {
 		case matchExact:
 			match.Path = string(m.Path.Value)
 		case matchPrefix:
-			if match.Prefix = string(m.Path.Value); strings.HasSuffix(match.Prefix, "*") {
+			match.Prefix = string(m.Path.Value)
+			if strings.HasSuffix(match.Prefix, "*") {
 				b.warn(b.route.object, indexPath(indexPath("spec.rules", index)+".matches", i)+".path", "is taken as a prefix, not as a pattern")
 			}
 		default:

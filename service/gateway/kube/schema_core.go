@@ -65,7 +65,8 @@ func mergeData(f field, encoded, plain map[string]string) map[string][]byte {
 	data := map[string][]byte{}
 	for _, key := range slices.Sorted(maps.Keys(encoded)) {
 		var err error
-		if data[key], err = base64.StdEncoding.DecodeString(encoded[key]); err != nil {
+		data[key], err = base64.StdEncoding.DecodeString(encoded[key])
+		if err != nil {
 			f.child(key).refuse("must be base64")
 		}
 	}

@@ -139,7 +139,8 @@ type fraction struct {
 func (s *fraction) validate(f field) {
 	defaultPointer(&s.Denominator, 100)
 	f.child("denominator").checkRange(*s.Denominator, 1, math.MaxInt32)
-	if f.require("numerator", s.Numerator != nil); s.Numerator != nil {
+	f.require("numerator", s.Numerator != nil)
+	if s.Numerator != nil {
 		f.child("numerator").checkRange(*s.Numerator, 0, *s.Denominator)
 	}
 }

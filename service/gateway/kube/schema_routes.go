@@ -260,7 +260,8 @@ type grpcMatch struct {
 
 func (m *grpcMatch) validate(f field) {
 	faults := len(*f.faults)
-	if validateOptional(f, "method", m.Method); m.Method != nil && len(*f.faults) == faults {
+	validateOptional(f, "method", m.Method)
+	if m.Method != nil && len(*f.faults) == faults {
 		m.path = m.Method.toPathMatch()
 		f.child("method").check(checkServableMatch(m.path))
 	}

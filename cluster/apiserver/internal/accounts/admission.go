@@ -29,7 +29,8 @@ func (a *Accounts) Admit(ctx context.Context, c *kube.Change) error {
 func (a *Accounts) admitPod(ctx context.Context, c *kube.Change) error {
 	name := cmp.Or(kube.Field[string](c.New, "spec", "serviceAccountName"), kube.Field[string](c.New, "spec", "serviceAccount"), defaultAccount)
 	kube.SetField(c.New, name, "spec", "serviceAccountName")
-	if kube.SetField(c.New, name, "spec", "serviceAccount"); !a.HasTokens {
+	kube.SetField(c.New, name, "spec", "serviceAccount")
+	if !a.HasTokens {
 		return nil
 	} else if err := a.Registry.Sync(ctx); err != nil {
 		return err

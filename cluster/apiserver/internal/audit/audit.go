@@ -97,12 +97,14 @@ func (l *Log) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, by 
 	} else if !reflect.DeepEqual(by, q.User) {
 		e.Impersonated = user(q.User)
 	}
-	if w.Header().Set("Audit-Id", string(e.ID)); q.IsStream() {
+	w.Header().Set("Audit-Id", string(e.ID))
+	if q.IsStream() {
 		l.writeEvent(e, "RequestReceived")
 	}
 	answer := &recorder{ResponseWriter: w}
 	err := retry.CatchPanic(func() error { return next(answer, r.WithContext(context.WithValue(r.Context(), contextKey{}, e)), q) })
-	if e.Status = (&metav1.Status{Code: cmp.Or(answer.code.Load(), http.StatusOK)}); err != nil {
+	e.Status = (&metav1.Status{Code: cmp.Or(answer.code.Load(), http.StatusOK)})
+	if err != nil {
 		status := kube.StatusOf(err)
 		e.Status = &metav1.Status{Status: status.Status, Reason: status.Reason, Code: status.Code}
 	}

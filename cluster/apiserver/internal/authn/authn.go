@@ -86,7 +86,9 @@ func (i *Issuer) verifyOnce(ctx context.Context, id digest, verify func(*pki.Aut
 	a, err := i.Current(ctx)
 	if err != nil {
 		return nil, err
-	} else if c, err = verify(a); err != nil {
+	}
+	c, err = verify(a)
+	if err != nil {
 		return nil, err
 	}
 	c.keyID, c.User = a.TokenKey.KeyID, WithGroup(c.User, Authenticated)

@@ -75,7 +75,8 @@ func Impersonate(h http.Header, by kube.User) (as kube.User, needed []*kube.Requ
 			need("", "groups", "", group)
 		}
 	}
-	if as.UID = h.Get(impersonatePrefix + "Uid"); as.UID != "" {
+	as.UID = h.Get(impersonatePrefix + "Uid")
+	if as.UID != "" {
 		need("authentication.k8s.io", "uids", "", as.UID)
 	}
 	for header, values := range h {

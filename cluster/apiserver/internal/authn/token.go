@@ -78,7 +78,8 @@ func (c claims) toCredential() *Credential {
 	found := &Credential{User: kube.User{Name: c.Subject, UID: c.UID, Groups: c.Groups}, Ends: c.Expiry.Time(), Audiences: c.Audience, revocation: c.Revocation}
 	extra := map[string][]string{}
 	maps.Copy(extra, c.Extra)
-	if extra[ExtraPrefix+"credential-id"] = []string{"JTI=" + c.ID}; c.Holder != nil {
+	extra[ExtraPrefix+"credential-id"] = []string{"JTI=" + c.ID}
+	if c.Holder != nil {
 		found.User, found.bound = AccountUser(c.Holder.Namespace, c.Holder.Account.Name), c.Holder.listBindings()
 		found.User.UID = string(c.Holder.Account.UID)
 		for kind, ref := range map[string]Ref{"pod": c.Holder.Pod, "node": c.Holder.Node} {

@@ -46,7 +46,8 @@ func TestAnyObjectOfAnyKind(t *testing.T) {
 			fillAtRandom(r, reflect.ValueOf(value).Elem())
 			SetDefaults(value)
 			o := kube.From(value)
-			if SetDefaults(value); !reflect.DeepEqual(o, kube.From(value)) {
+			SetDefaults(value)
+			if !reflect.DeepEqual(o, kube.From(value)) {
 				t.Errorf("%s: its defaults change when they are set again", kind.Kind)
 			}
 			if kind.Validate != nil {

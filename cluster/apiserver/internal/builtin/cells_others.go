@@ -91,7 +91,8 @@ func readyEndpoints(o *kube.Object) string {
 	total := 0
 	for _, subset := range itemsAt(o, "subsets.*", "", nil) {
 		addrs, numbers := textsAt(subset, "addresses.*.ip"), textsAt(subset, "ports.*.port")
-		if total += len(addrs) * max(len(numbers), 1); len(numbers) == 0 {
+		total += len(addrs) * max(len(numbers), 1)
+		if len(numbers) == 0 {
 			first = append(first, addrs...)
 		}
 		for i := range min(len(addrs)*len(numbers), maxShown) {

@@ -21,7 +21,8 @@ import (
 var otherDefaults = []defaulter{
 	forEach(defaultSecret),
 	forEach(func(n *corev1.Namespace) {
-		if ifZero(&n.Status.Phase, "Active"); n.Name != "" {
+		ifZero(&n.Status.Phase, "Active")
+		if n.Name != "" {
 			n.Labels = labels.Merge(n.Labels, labels.Set{corev1.LabelMetadataName: n.Name})
 		}
 	}),
@@ -41,7 +42,8 @@ var otherDefaults = []defaulter{
 
 	forEach(defaultService),
 	forEach(func(p *corev1.ServicePort) {
-		if ifZero(&p.Protocol, "TCP"); p.TargetPort.IntVal == 0 && p.TargetPort.StrVal == "" {
+		ifZero(&p.Protocol, "TCP")
+		if p.TargetPort.IntVal == 0 && p.TargetPort.StrVal == "" {
 			p.TargetPort = intstr.FromInt32(p.Port)
 		}
 	}),
@@ -128,7 +130,8 @@ var otherDefaults = []defaulter{
 
 // defaultSecret also moves stringData, which is only written, into data.
 func defaultSecret(s *corev1.Secret) {
-	if ifZero(&s.Type, "Opaque"); s.Data == nil {
+	ifZero(&s.Type, "Opaque")
+	if s.Data == nil {
 		s.Data = map[string][]byte{}
 	}
 	for key, text := range s.StringData {
@@ -139,15 +142,18 @@ func defaultSecret(s *corev1.Secret) {
 
 func defaultService(service *corev1.Service) {
 	s := &service.Spec
-	if ifZero(&s.SessionAffinity, "None"); s.SessionAffinity == "ClientIP" {
+	ifZero(&s.SessionAffinity, "None")
+	if s.SessionAffinity == "ClientIP" {
 		ifNil(&allocate(&allocate(&s.SessionAffinityConfig).ClientIP).TimeoutSeconds, 3*3600)
 	} else {
 		s.SessionAffinityConfig = nil
 	}
-	if ifZero(&s.Type, "ClusterIP"); s.Type == "ExternalName" {
+	ifZero(&s.Type, "ClusterIP")
+	if s.Type == "ExternalName" {
 		return
 	}
-	if ifNil(&s.InternalTrafficPolicy, "Cluster"); s.Type != "ClusterIP" || len(s.ExternalIPs) > 0 { //nolint:staticcheck // manifests have it
+	ifNil(&s.InternalTrafficPolicy, "Cluster")
+	if s.Type != "ClusterIP" || len(s.ExternalIPs) > 0 { //nolint:staticcheck // manifests have it
 		ifZero(&s.ExternalTrafficPolicy, "Cluster")
 	}
 	if s.Type == "LoadBalancer" {
@@ -167,7 +173,8 @@ func defaultMatching(policy **admissionregistrationv1.MatchPolicyType, namespace
 }
 
 func defaultAllocation(mode *resourcev1.DeviceAllocationMode, count *int64) {
-	if ifZero(mode, "ExactCount"); *mode == "ExactCount" {
+	ifZero(mode, "ExactCount")
+	if *mode == "ExactCount" {
 		ifZero(count, 1)
 	}
 }

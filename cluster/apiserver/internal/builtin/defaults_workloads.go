@@ -14,7 +14,8 @@ import (
 
 var workloadDefaults = []defaulter{
 	forEach(func(c *corev1.ReplicationController) {
-		if ifNil(&c.Spec.Replicas, 1); c.Spec.Template != nil {
+		ifNil(&c.Spec.Replicas, 1)
+		if c.Spec.Template != nil {
 			ifEmpty(&c.Labels, c.Spec.Template.Labels)
 			ifEmpty(&c.Spec.Selector, c.Spec.Template.Labels)
 		}
@@ -24,7 +25,8 @@ var workloadDefaults = []defaulter{
 		ifNil(&s.Replicas, 1)
 		ifNil(&s.RevisionHistoryLimit, 10)
 		ifNil(&s.ProgressDeadlineSeconds, 600)
-		if ifZero(&s.Strategy.Type, "RollingUpdate"); s.Strategy.Type == "RollingUpdate" {
+		ifZero(&s.Strategy.Type, "RollingUpdate")
+		if s.Strategy.Type == "RollingUpdate" {
 			update := allocate(&s.Strategy.RollingUpdate)
 			ifNil(&update.MaxSurge, intstr.FromString("25%"))
 			ifNil(&update.MaxUnavailable, intstr.FromString("25%"))
@@ -32,7 +34,8 @@ var workloadDefaults = []defaulter{
 	}),
 	forEach(func(s *appsv1.DaemonSetSpec) {
 		ifNil(&s.RevisionHistoryLimit, 10)
-		if ifZero(&s.UpdateStrategy.Type, "RollingUpdate"); s.UpdateStrategy.Type == "RollingUpdate" {
+		ifZero(&s.UpdateStrategy.Type, "RollingUpdate")
+		if s.UpdateStrategy.Type == "RollingUpdate" {
 			update := allocate(&s.UpdateStrategy.RollingUpdate)
 			ifNil(&update.MaxSurge, intstr.FromInt32(0))
 			ifNil(&update.MaxUnavailable, intstr.FromInt32(1))
@@ -49,7 +52,8 @@ var workloadDefaults = []defaulter{
 	}),
 	forEach(func(s *autoscalingv1.HorizontalPodAutoscalerSpec) { ifNil(&s.MinReplicas, 1) }),
 	forEach(func(s *autoscalingv2.HorizontalPodAutoscalerSpec) {
-		if ifNil(&s.MinReplicas, 1); len(s.Metrics) == 0 {
+		ifNil(&s.MinReplicas, 1)
+		if len(s.Metrics) == 0 {
 			s.Metrics = append(s.Metrics, cpuTarget(80))
 		}
 	}),
@@ -102,7 +106,8 @@ func defaultJob(j *batchv1.Job) {
 }
 
 func defaultScaling(r *autoscalingv2.HPAScalingRules, policies ...autoscalingv2.HPAScalingPolicy) {
-	if ifNil(&r.SelectPolicy, "Max"); r.Policies == nil {
+	ifNil(&r.SelectPolicy, "Max")
+	if r.Policies == nil {
 		r.Policies = policies
 	}
 }

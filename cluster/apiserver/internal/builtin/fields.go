@@ -51,7 +51,8 @@ func fieldsOf(all []selectable) func(*kube.Object) map[string]string {
 	return func(o *kube.Object) map[string]string {
 		values := make(map[string]string, len(all))
 		for _, f := range all {
-			if values[f.name] = f.absent; f.paths == nil {
+			values[f.name] = f.absent
+			if f.paths == nil {
 				f.paths = []string{f.name}
 			}
 			for _, path := range slices.Backward(f.paths) {

@@ -135,7 +135,8 @@ func unique(paths string) rule {
 	return func(old, o *kube.Object) field.ErrorList {
 		seen := map[any]int{}
 		return atEach(paths, func(at *field.Path, value any) (errs field.ErrorList) {
-			if seen[value]++; seen[value] > 1 && !isEmpty(value) {
+			seen[value]++
+			if seen[value] > 1 && !isEmpty(value) {
 				errs = append(errs, field.Duplicate(at, value))
 			}
 			return errs

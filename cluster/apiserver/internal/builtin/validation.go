@@ -160,7 +160,8 @@ func checkData(_, o *kube.Object) (errs field.ErrorList) {
 				errs = append(errs, field.Invalid(field.NewPath(member).Key(key), key, complaint))
 			}
 			text, _ := value.(string)
-			if seen[key] = true; member == "data" && o.GetKind() == "ConfigMap" {
+			seen[key] = true
+			if member == "data" && o.GetKind() == "ConfigMap" {
 				size += len(text)
 			} else {
 				size += base64.RawStdEncoding.DecodedLen(len(strings.TrimRight(text, "=")))

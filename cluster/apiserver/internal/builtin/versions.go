@@ -37,7 +37,8 @@ func convertAll(to *kube.Type, convert converter) func(context.Context, []*kube.
 	return func(_ context.Context, objects []*kube.Object) ([]*kube.Object, error) {
 		for _, o := range objects {
 			err := convert(o)
-			if o.SetGroupVersionKind(to.GroupVersionKind); err == nil {
+			o.SetGroupVersionKind(to.GroupVersionKind)
+			if err == nil {
 				_, err = to.Normalize(o)
 			}
 			if err != nil {

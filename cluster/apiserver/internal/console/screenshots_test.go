@@ -63,7 +63,8 @@ func TestScreenshots(t *testing.T) {
 	}}})
 	n := c.Node("n1")
 	check := func(_ any, err error) {
-		if t.Helper(); err != nil {
+		t.Helper()
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -94,7 +94,8 @@ func takeConverted(o *kube.Object, data []byte, apiVersion string) error {
 	}
 	meta := kube.MetaOf(converted)
 	errs := metavalidation.ValidateLabels(meta.Labels, field.NewPath("metadata", "labels"))
-	if errs = append(errs, apivalidation.ValidateAnnotations(meta.Annotations, field.NewPath("metadata", "annotations"))...); len(errs) > 0 {
+	errs = append(errs, apivalidation.ValidateAnnotations(meta.Annotations, field.NewPath("metadata", "annotations"))...)
+	if len(errs) > 0 {
 		return errs[0]
 	}
 	converted.Object["metadata"] = o.Object["metadata"]

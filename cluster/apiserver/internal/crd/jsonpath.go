@@ -28,7 +28,8 @@ func parseJSONPath(text string) (path jsonPath, _ error) {
 		if m == nil {
 			return jsonPath{func(any) []any { return nil }}, fmt.Errorf("%.80q is not supported", text)
 		}
-		switch text = text[len(m[0]):]; {
+		text = text[len(m[0]):]
+		switch {
 		case m[1] != "":
 			path = append(path, selectAll)
 		case m[2]+m[3] != "":
@@ -80,7 +81,9 @@ func selectItems(index int, withRest bool) func(any) []any {
 		items, _ := value.([]any)
 		if index >= len(items) || index < -len(items) {
 			return nil
-		} else if items = items[(index+len(items))%len(items):]; withRest {
+		}
+		items = items[(index+len(items))%len(items):]
+		if withRest {
 			return items
 		}
 		return items[:1]

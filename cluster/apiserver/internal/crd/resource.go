@@ -152,7 +152,8 @@ func (r *customResource) readObject(from kube.Reader, name kube.Name) (*kube.Ent
 // fitSchema leaves alone an object of a version that is no longer defined.
 func (r *customResource) fitSchema(o *kube.Object) error {
 	compiled := r.schemas[o.GetAPIVersion()]
-	if o.SetKind(r.def.Spec.Names.Kind); compiled == nil {
+	o.SetKind(r.def.Spec.Names.Kind)
+	if compiled == nil {
 		return nil
 	}
 	s, err := compiled()

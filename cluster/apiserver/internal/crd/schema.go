@@ -106,7 +106,8 @@ func fillDefaults(value any, s *structural.Structural, room *int) any {
 		}
 		for name := range v {
 			member := memberSchema(s, name)
-			if v[name] = fillDefaults(v[name], member, room); v[name] == nil && member != nil && !member.Nullable {
+			v[name] = fillDefaults(v[name], member, room)
+			if v[name] == nil && member != nil && !member.Nullable {
 				delete(v, name)
 			}
 		}
@@ -125,7 +126,8 @@ func copyDefault(value any, room *int) any {
 func (s *objectSchema) normalizeObject(o *kube.Object) ([]string, error) {
 	unknown, err := normalizeMetadata(o.Object, nil)
 	pruned, isComplete := s.pruneAndDefault(o)
-	if unknown = append(unknown, pruned...); !isComplete {
+	unknown = append(unknown, pruned...)
+	if !isComplete {
 		return nil, fmt.Errorf("its defaults have more than %d bytes", maxDefaultBytes)
 	}
 	if s.hasEmbedded {

@@ -25,7 +25,8 @@ func FuzzSchema(f *testing.F) {
 			return
 		}
 		check := &definitionCheck{def: &definition{}}
-		if check.checkSchema(&written, nil); len(check.errs) > 0 {
+		check.checkSchema(&written, nil)
+		if len(check.errs) > 0 {
 			return
 		}
 		s, _ := compileSchema(&written, nil)
@@ -36,7 +37,8 @@ func FuzzSchema(f *testing.F) {
 		s.validateChange(t.Context(), &kube.Change{Type: &kube.Type{}, Old: old, New: o})
 		s.validateChange(t.Context(), &kube.Change{Type: &kube.Type{}, New: o})
 		read := o.DeepCopy()
-		if s.pruneAndDefault(read); !s.hasEmbedded && !reflect.DeepEqual(read, o) {
+		s.pruneAndDefault(read)
+		if !s.hasEmbedded && !reflect.DeepEqual(read, o) {
 			t.Errorf("%v is read as %v", o, read)
 		}
 	})

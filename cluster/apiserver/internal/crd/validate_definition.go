@@ -64,7 +64,8 @@ func (d *Definitions) validateDefinition(_ context.Context, c *kube.Change) fiel
 		kind := def.Spec.Names.Kind
 		k.require(kind == kube.Field[string](c.Old, "spec", "names", "kind"), path.Child("names", "kind"), kind, apivalidation.FieldImmutableErrorMsg)
 	}
-	if k.checkNames(path); rival != nil {
+	k.checkNames(path)
+	if rival != nil {
 		isNative := rival.Group == gatewayGroup && rival.Plural == def.Spec.Names.Plural
 		k.require(isNative, path.Child("names"), unshown, fmt.Sprintf("must differ from those of %s", rival.GroupResource()))
 		return k.errs
@@ -116,7 +117,8 @@ func (k *definitionCheck) checkVersions(list *field.Path) {
 		path := list.Index(i)
 		k.require(IsName(v.Name), path.Child("name"), v.Name, NameRule)
 		k.require(!seen[v.Name], path.Child("name"), v.Name, "must be unique")
-		if seen[v.Name] = true; v.Storage {
+		seen[v.Name] = true
+		if v.Storage {
 			stored++
 		}
 		k.require(v.Deprecated || v.DeprecationWarning == nil, path.Child("deprecationWarning"), unshown, "is only for a deprecated version")
@@ -180,7 +182,8 @@ func (k *definitionCheck) checkSchema(written *apiextensionsv1.CustomResourceVal
 	walkSchema(new(s.root.Properties["metadata"]), path.Child("properties").Key("metadata"), func(part *structural.Structural, path *field.Path) {
 		k.require(part.Default.Object == nil, path.Child("default"), unshown, "must not be set in the metadata")
 	})
-	if walkSchema(s.root, path, k.checkPart); s.hasRules && k.engine == nil {
+	walkSchema(s.root, path, k.checkPart)
+	if s.hasRules && k.engine == nil {
 		k.warnings.Addf(rulesUnchecked, k.def.Name)
 	} else if s.hasRules && len(k.errs) == 0 {
 		k.errs = k.engine.CheckSchema(s.root, path)

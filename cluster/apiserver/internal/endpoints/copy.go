@@ -122,7 +122,8 @@ func (c *copier) copyRounds(ctx context.Context) error {
 		for keys := range slices.Chunk(changed, slicesPerWrite) {
 			rows := map[string]*sliceRow{}
 			for _, key := range keys {
-				if rows[key] = c.newRow(ctx, c.copied[serviceOf(key)][key]); rows[key] != nil {
+				rows[key] = c.newRow(ctx, c.copied[serviceOf(key)][key])
+				if rows[key] != nil {
 					rest += time.Duration(len(rows[key].Endpoints)) * restPerEndpoint
 				}
 			}
@@ -155,7 +156,8 @@ func (c *copier) planService(ctx context.Context, key string, s *clusterparts.Se
 			changed = append(changed, at)
 		}
 	}
-	if c.copied[key] = wanted; len(wanted) == 0 {
+	c.copied[key] = wanted
+	if len(wanted) == 0 {
 		delete(c.copied, key)
 	}
 	return changed
@@ -207,7 +209,8 @@ func putSlice(tx *raftstore.Tx, key string, row *sliceRow) (changed bool) {
 	old, _ := tx.Get(key)
 	row.identity = identityOf(old)
 	data := kube.Encode(row)
-	if changed = !bytes.Equal(data, old.Value); changed {
+	changed = !bytes.Equal(data, old.Value)
+	if changed {
 		tx.Put(key, data)
 	}
 	return changed

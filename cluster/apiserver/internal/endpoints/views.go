@@ -172,13 +172,15 @@ func readEndpoints(r kube.Reader, meta *metav1.ObjectMeta, _ sliceRow) map[strin
 		meta.Labels = labels.Merge(row.Labels, labels.Set{"endpoints.kubernetes.io/managed-by": "endpoint-controller"})
 		listed := slices.DeleteFunc(row.Endpoints, func(e endpoint) bool { return e.Terminating && !e.Ready })
 		subsets = addAddresses(subsets, meta.Namespace, row.Ports, listed[:min(len(listed), maxAddresses-count)])
-		if count += len(listed); count > maxAddresses {
+		count += len(listed)
+		if count > maxAddresses {
 			meta.Annotations = map[string]string{corev1.EndpointsOverCapacity: "truncated"}
 			break
 		}
 	}
 	members := map[string]any{"apiVersion": "v1", "kind": "Endpoints"}
-	if meta.Generation = 0; subsets != nil {
+	meta.Generation = 0
+	if subsets != nil {
 		members["subsets"] = subsets
 	}
 	return members

@@ -27,7 +27,8 @@ const (
 func Expire(ctx context.Context, store *raftstore.Store, v *kube.View) error {
 	marks := []raftstore.Revision{store.Revision()}
 	for retry.Sleep(ctx, sweepInterval) {
-		if marks = append(marks, store.Revision()); len(marks) <= int(lifetime/sweepInterval) {
+		marks = append(marks, store.Revision())
+		if len(marks) <= int(lifetime/sweepInterval) {
 			continue
 		}
 		for _, prefix := range v.Prefixes {

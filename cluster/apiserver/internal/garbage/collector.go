@@ -93,7 +93,8 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 		return fate, nil
 	}
 	name := kube.Name{Name: id.name}
-	if p.ownerTypes[kind], p.views[t.View] = t, true; t.Namespaced {
+	p.ownerTypes[kind], p.views[t.View] = t, true
+	if t.Namespaced {
 		name.Namespace = id.namespace
 	}
 	owner, err := p.Registry.Read(ctx, t.View, name)
@@ -101,8 +102,11 @@ func (p *collection) findFate(ctx context.Context, id ownerID) (string, error) {
 		return "", err
 	} else if owner != nil && owner.Meta.UID == id.uid {
 		p.fates[id] = policyOf(owner.Meta)
-	} else if p.fates[id] = ""; !p.mayHaveRow(ctx, t.View, name, id.uid) {
-		p.fates[id] = gone
+	} else {
+		p.fates[id] = ""
+		if !p.mayHaveRow(ctx, t.View, name, id.uid) {
+			p.fates[id] = gone
+		}
 	}
 	return p.fates[id], nil
 }
@@ -164,7 +168,8 @@ func (p *collection) followOwners(ctx context.Context, t *kube.Type, e *kube.Ent
 	has := map[string]bool{}
 	for _, ref := range e.Meta.OwnerReferences {
 		fate := p.fates[idOf(e, ref)]
-		if has[fate] = true; fate == "" {
+		has[fate] = true
+		if fate == "" {
 			staying = append(staying, ref)
 		}
 	}

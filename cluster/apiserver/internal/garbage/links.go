@@ -37,7 +37,8 @@ func KeepLink(tx *raftstore.Tx, c *kube.Change) error {
 		owners = nil
 	}
 	link := &kube.Change{Name: name, New: &kube.Object{}, Remove: c.Remove || len(owners) == 0 && policy == ""}
-	if link.New.SetOwnerReferences(owners); policy != "" {
+	link.New.SetOwnerReferences(owners)
+	if policy != "" {
 		link.New.SetFinalizers([]string{policy})
 	}
 	if stored == nil && link.Remove || stored != nil && !link.Remove &&

@@ -54,7 +54,8 @@ func (g *Guard) Serve(w http.ResponseWriter, r *http.Request, q *kube.Request, n
 	}
 	ratelimit.TrustConnection(r.Context())
 	p := &pass{Guard: g, credential: credential, next: next}
-	if q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user); !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
+	q.User, p.needed, p.malformed = authn.Impersonate(r.Header, user)
+	if !isRead || !strings.HasPrefix(q.Path, "/ui/") { // the page asks for each thing that it shows
 		p.needed = append(p.needed, new(*q))
 	}
 	if q.Verb == "get" && q.Resource == "pods" && slices.Contains([]string{"exec", "attach", "portforward"}, q.Subresource) { // a WebSocket

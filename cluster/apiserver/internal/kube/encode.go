@@ -87,7 +87,8 @@ func writeString(b *bytes.Buffer, text string) {
 
 func writeByReflection(b *bytes.Buffer, value any) {
 	e := json.NewEncoder(b)
-	if e.SetEscapeHTML(false); e.Encode(value) == nil {
+	e.SetEscapeHTML(false)
+	if e.Encode(value) == nil {
 		b.Truncate(b.Len() - len("\n"))
 	}
 }

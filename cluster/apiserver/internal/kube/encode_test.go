@@ -12,7 +12,8 @@ func FuzzEncodeEqualsPackageJSON(f *testing.F) {
 		o, _ := Decode([]byte(text))
 		value := []any{o.Object, text, []any(nil), map[string]any{text: Name{Name: text}}}
 		var want bytes.Buffer
-		if writeByReflection(&want, value); !bytes.Equal(Encode(value), want.Bytes()) {
+		writeByReflection(&want, value)
+		if !bytes.Equal(Encode(value), want.Bytes()) {
 			t.Errorf("got %s, want %s", Encode(value), &want)
 		}
 	})

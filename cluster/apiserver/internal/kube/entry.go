@@ -100,7 +100,8 @@ func EntryOf(o *Object, rev raftstore.Revision) *Entry {
 const metaStart = `{"metadata":`
 
 func (e *Entry) encodeMeta(meta *metav1.ObjectMeta, v Version, room int) {
-	if e.Meta, e.Version, meta.ResourceVersion = meta, v, ""; v.Revision() > 0 {
+	e.Meta, e.Version, meta.ResourceVersion = meta, v, ""
+	if v.Revision() > 0 {
 		meta.ResourceVersion = v.String()
 	}
 	encoded := Encode(meta)

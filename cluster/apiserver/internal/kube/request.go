@@ -54,12 +54,14 @@ func ParseRequest(r *http.Request) (*Request, error) {
 	default:
 		return q, nil
 	}
-	if q.Verb = verbs[r.Method]; q.Verb == "get" && parts[0] == "watch" && len(parts) > 1 {
+	q.Verb = verbs[r.Method]
+	if q.Verb == "get" && parts[0] == "watch" && len(parts) > 1 {
 		q.Verb, parts = "watch", parts[1:]
 	}
 	hasGap := q.Version == "" || slices.Contains(parts[:min(len(parts), 3)], "")
 	if parts[0] == "namespaces" && len(parts) > 1 {
-		if q.Namespace = parts[1]; len(parts) > 2 && parts[2] != "status" && parts[2] != "finalize" {
+		q.Namespace = parts[1]
+		if len(parts) > 2 && parts[2] != "status" && parts[2] != "finalize" {
 			parts = parts[2:]
 		}
 	}
@@ -86,7 +88,8 @@ func (q *Request) parseCollection() {
 	case "delete":
 		q.Verb = "deletecollection"
 	case "get":
-		if q.Verb = "list"; q.Flag("watch") {
+		q.Verb = "list"
+		if q.Flag("watch") {
 			q.Verb = "watch"
 		}
 		if selector, err := fields.ParseSelector(q.Query.Get("fieldSelector")); err == nil {

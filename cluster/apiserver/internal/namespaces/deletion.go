@@ -99,7 +99,8 @@ func (n *Namespaces) emptyNamespace(ctx context.Context, namespace *kube.Entry, 
 
 func (n *Namespaces) deleteAll(ctx context.Context, namespace *kube.Entry, t *kube.Type, left *remains) error {
 	all, err := n.registry.List(ctx, t.View, namespace.Meta.Name)
-	if all = slices.DeleteFunc(all, func(e *kube.Entry) bool { return e.Derived }); err != nil || len(all) == 0 {
+	all = slices.DeleteFunc(all, func(e *kube.Entry) bool { return e.Derived })
+	if err != nil || len(all) == 0 {
 		return err
 	}
 	// A leader that has stalled may have listed what is in a new namespace of that name.

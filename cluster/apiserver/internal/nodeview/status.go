@@ -21,7 +21,8 @@ func (s *stored) describeStatus(n scheduler.Node) corev1.NodeStatus {
 	for _, addr := range own.Addrs {
 		out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeInternalIP, Address: addr.String()})
 	}
-	if out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeHostName, Address: n.Name}); own.State != "" {
+	out.Addresses = append(out.Addresses, corev1.NodeAddress{Type: corev1.NodeHostName, Address: n.Name})
+	if own.State != "" {
 		out.NodeInfo = corev1.NodeSystemInfo{
 			MachineID: own.ID, KubeletVersion: kube.Release, OperatingSystem: own.Labels[corev1.LabelOSStable], Architecture: own.Labels[corev1.LabelArchStable],
 		}

@@ -59,7 +59,8 @@ func (v view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	}
 	meta, spec, n := s.side.Metadata, s.written.Spec, s.info.ForScheduler()
 	meta.Labels, meta.CreationTimestamp.Time = n.Labels, cmp.Or(meta.CreationTimestamp.Time, s.info.Status.Joined, s.info.Status.Since)
-	if spec.Unschedulable, spec.Taints = n.Unschedulable, describeTaints(&s.info); len(s.info.Status.Prefixes) > 0 {
+	spec.Unschedulable, spec.Taints = n.Unschedulable, describeTaints(&s.info)
+	if len(s.info.Status.Prefixes) > 0 {
 		spec.PodCIDR, spec.PodCIDRs = s.info.Status.Prefixes[0].String(), nil
 	}
 	for _, prefix := range s.info.Status.Prefixes {

@@ -24,7 +24,8 @@ func (v view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	case (c.Delete != nil || c.Remove) && now != "" && now != state.Lost:
 		return c.Forbid("it is %s, and may still run pods: stop it and wait until it is Lost, or use Node.Leave or Node.Forget", now)
 	case c.Remove:
-		if tx.Delete(storage.SidePrefix + v.nodes.Prefix() + name); now != "" {
+		tx.Delete(storage.SidePrefix + v.nodes.Prefix() + name)
+		if now != "" {
 			c.Warnings.Addf("node %s keeps its key and, if it is a server, its vote: Node.Forget takes those", name)
 		}
 		return v.nodes.DeleteTx(tx, name)
@@ -109,7 +110,8 @@ func followsFromState(t corev1.Taint) bool {
 
 func (e edit) putCordon(i *state.NodeInfo) {
 	if wanted := e.node.Spec.Unschedulable; wanted != e.old.Spec.Unschedulable {
-		if i.Cordoned, i.Draining = wanted, false; i.ForScheduler().Unschedulable != wanted {
+		i.Cordoned, i.Draining = wanted, false
+		if i.ForScheduler().Unschedulable != wanted {
 			e.warnOfOwn("spec.unschedulable")
 		}
 	}
@@ -121,7 +123,8 @@ func (e edit) putResources(i *state.NodeInfo, member string, before, after corev
 	}
 	for name := range before {
 		if _, stays := after[name]; !stays {
-			if delete(i.Resources, string(name)); i.Status.Resources[string(name)] != 0 {
+			delete(i.Resources, string(name))
+			if i.Status.Resources[string(name)] != 0 {
 				e.warnOfOwn("the resource " + string(name))
 			}
 		}
@@ -131,7 +134,8 @@ func (e edit) putResources(i *state.NodeInfo, member string, before, after corev
 			continue
 		}
 		amount, err := scheduler.ParseQuantity(string(name), quantity.String())
-		if i.Resources[string(name)] = amount; err != nil {
+		i.Resources[string(name)] = amount
+		if err != nil {
 			return &clusterparts.FieldError{Object: "Node " + i.Name, Path: fmt.Sprintf("status.%s[%s]", member, name), Reason: err.Error()}
 		}
 	}

@@ -71,8 +71,11 @@ func kindValue(k schema.GroupVersionKind) map[string]any {
 func (m *models) addKind(t *kube.Type) (name string, err error) {
 	if t.New != nil {
 		name = m.addStruct(reflect.TypeOf(t.New()).Elem())
-	} else if name, err = m.addCustom(t); err != nil {
-		return "", err
+	} else {
+		name, err = m.addCustom(t)
+		if err != nil {
+			return "", err
+		}
 	}
 	m.schemas[name].AddExtension(kindExtension, []any{kindValue(t.GroupVersionKind)})
 	return name, nil

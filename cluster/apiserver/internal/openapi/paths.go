@@ -63,7 +63,8 @@ func (d description) addResource(t *kube.Type) error {
 		case sub.Posted != nil:
 			shown, verbs = sub.Posted, []string{"create"}
 		}
-		if model, err = d.addKind(shown); err != nil {
+		model, err = d.addKind(shown)
+		if err != nil {
 			return err
 		}
 		for _, verb := range verbs {
@@ -119,13 +120,15 @@ func (d description) addOperation(path, verb string, t *kube.Type, model string)
 	operation := object{kindExtension: kindValue(t.GroupVersionKind), "x-kubernetes-action": how.action, "responses": object{strconv.Itoa(how.code): response}}
 	if model, media := d.bodyOf(how.method, t, model); media != nil {
 		body := object{"required": how.method != "delete"}
-		if d.setContent(body, model, media); d.dialect == forV3 {
+		d.setContent(body, model, media)
+		if d.dialect == forV3 {
 			operation["requestBody"] = body
 		} else {
 			body["name"], body["in"], operation["consumes"], parameters = "body", "body", media, append(parameters, body)
 		}
 	}
-	if operation["parameters"] = parameters; d.paths[path] == nil {
+	operation["parameters"] = parameters
+	if d.paths[path] == nil {
 		d.paths[path] = object{}
 	}
 	d.paths[path][how.method] = operation
@@ -138,7 +141,8 @@ func (d description) bodyOf(method string, t *kube.Type, model string) (_ string
 	case "delete":
 		return d.addStruct(reflect.TypeFor[metav1.DeleteOptions]()), objectMedia
 	case "patch":
-		if media = []string{string(types.JSONPatchType), string(types.MergePatchType), string(types.ApplyYAMLPatchType)}; t.New != nil {
+		media = []string{string(types.JSONPatchType), string(types.MergePatchType), string(types.ApplyYAMLPatchType)}
+		if t.New != nil {
 			media = append(media, string(types.StrategicMergePatchType))
 		}
 		return d.addStruct(reflect.TypeFor[metav1.Patch]()), media
@@ -153,7 +157,8 @@ func (d description) parameter(in, nameAndType string) object {
 	if d.dialect == forV3 {
 		p = object{"schema": p}
 	}
-	if p["name"], p["in"] = name, in; in == "path" {
+	p["name"], p["in"] = name, in
+	if in == "path" {
 		p["required"] = true
 	}
 	return p

@@ -94,11 +94,13 @@ func (m *models) addMembers(s *spec.Schema, t reflect.Type) {
 		member, isAlwaysThere := m.schemaOf(f.Type).WithDescription(descriptions[name]), !strings.Contains(options, "omit")
 		addMergeRules(member, f.Tag, prefix+name)
 		if m.dialect != forV2 {
-			if member.Default = keyDefaults[prefix+name]; isAlwaysThere {
+			member.Default = keyDefaults[prefix+name]
+			if isAlwaysThere {
 				member.Default = zeroValues[f.Type.Kind()]
 			}
 		}
-		if s.SetProperty(name, *member); isAlwaysThere && !slices.Contains(optionalMembers, prefix+name) {
+		s.SetProperty(name, *member)
+		if isAlwaysThere && !slices.Contains(optionalMembers, prefix+name) {
 			s.Required = append(s.Required, name)
 		}
 	}
@@ -119,7 +121,8 @@ func addMergeRules(s *spec.Schema, tag reflect.StructTag, marker string) {
 	} else if strings.Contains(strategy, "merge") {
 		merging = cmp.Or(key, "set")
 	}
-	if merging = cmp.Or(listTypes[marker], merging); merging != "atomic" && merging != "set" {
+	merging = cmp.Or(listTypes[marker], merging)
+	if merging != "atomic" && merging != "set" {
 		s.AddExtension(listKeysExtension, strings.Fields(merging))
 		merging = "map"
 	}

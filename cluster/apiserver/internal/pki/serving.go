@@ -52,8 +52,11 @@ func (s *serving) configureHandshake(hello *tls.ClientHelloInfo) (*tls.Config, e
 		return s.ensureCertificate(a, s.hosts(hello.Context()), s.file)
 	} else if pair, err := tls.LoadX509KeyPair(s.file, s.file); err == nil {
 		return newServerConfig(pair, nil), nil
-	} else if a, err = s.standIn(); err != nil {
-		return nil, err
+	} else {
+		a, err = s.standIn()
+		if err != nil {
+			return nil, err
+		}
 	}
 	return s.ensureCertificate(a, s.hosts(hello.Context()), "")
 }

@@ -28,7 +28,8 @@ func newClasses(types kube.Catalog, store *storage.Store) *classes {
 		entries, err := store.List(ctx, view, "")
 		for _, e := range entries {
 			class := kube.Typed[schedulingv1.PriorityClass](e)
-			if all[class.Name] = class; class.GlobalDefault && (!all[""].GlobalDefault || class.Value < all[""].Value) {
+			all[class.Name] = class
+			if class.GlobalDefault && (!all[""].GlobalDefault || class.Value < all[""].Value) {
 				all[""] = class
 			}
 		}
@@ -83,7 +84,8 @@ func (a *classes) admitPriority(ctx context.Context, c *kube.Change) error {
 		return c.Forbid("no PriorityClass with name %.253s was found", name)
 	}
 	asked := maps.Clone(spec)
-	if putPriority(spec, class); class.Name != "" {
+	putPriority(spec, class)
+	if class.Name != "" {
 		spec["priorityClassName"] = class.Name
 	}
 	for _, member := range []string{"priority", "preemptionPolicy"} {

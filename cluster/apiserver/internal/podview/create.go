@@ -59,7 +59,8 @@ func (v *view) convertNew(tx *raftstore.Tx, o *kube.Object) (*converted, error) 
 		return nil, err
 	}
 	// The reader has pinned it to that node. The scheduler is to check only what a kubelet would.
-	if p.DeleteOnEviction = true; pod.Spec.NodeName != "" {
+	p.DeleteOnEviction = true
+	if pod.Spec.NodeName != "" {
 		p.Tolerations = append(p.Tolerations, scheduler.Toleration{Operator: "Exists", Effect: scheduler.NoSchedule})
 		p.Profile, p.PodAffinity, p.PodAntiAffinity, p.Spread = "", nil, nil, nil
 	}

@@ -59,7 +59,8 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 	if err != nil || hashSpec(read) != key.hash {
 		kept.Object = nil
 	}
-	if shown = showSpec(v.completeSpec(kept.Object, s.Pod)); len(s.NodeAffinity) == 0 { // that of another cluster
+	shown = showSpec(v.completeSpec(kept.Object, s.Pod))
+	if len(s.NodeAffinity) == 0 { // that of another cluster
 		shown.Node = ""
 	}
 	v.bareSpecs.put(key, shown, len(shown.JSON))
@@ -70,7 +71,8 @@ func (v *view) findSpec(s *stored, applied raftstore.KV) shownSpec {
 func (v *view) completeSpec(manifest json.RawMessage, p *workload.Pod) (spec corev1.PodSpec) {
 	decode := func(data []byte) bool {
 		o, err := kube.Decode(data)
-		if o.Object = (map[string]any{"spec": o.Object["spec"]}); err == nil {
+		o.Object = (map[string]any{"spec": o.Object["spec"]})
+		if err == nil {
 			_, err = v.kind.Normalize(o)
 		}
 		if err == nil {

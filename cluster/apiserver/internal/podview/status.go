@@ -52,7 +52,8 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 	}
 	if s.Evicted {
 		disrupted := newCondition(corev1.DisruptionTarget, true, s.Stopping)
-		if disrupted.Reason, disrupted.Message = "Evicted", s.Message; s.Message == evictedByClient {
+		disrupted.Reason, disrupted.Message = "Evicted", s.Message
+		if s.Message == evictedByClient {
 			disrupted.Reason = "EvictionByEvictionAPI"
 		}
 		out.Conditions = append(out.Conditions, disrupted)
@@ -62,7 +63,8 @@ func describeStatus(p *workload.Pod) *corev1.PodStatus {
 
 func describeUnplaced(p *workload.Pod, out *corev1.PodStatus) {
 	c := newCondition(corev1.PodScheduled, false, p.Status.Created)
-	if c.Reason, c.Message = corev1.PodReasonUnschedulable, p.Status.Message; len(p.Gates) > 0 {
+	c.Reason, c.Message = corev1.PodReasonUnschedulable, p.Status.Message
+	if len(p.Gates) > 0 {
 		c.Reason, c.Message = corev1.PodReasonSchedulingGated, "it waits for its gates: "+strings.Join(p.Gates, ", ")
 	}
 	if c.Message != "" {

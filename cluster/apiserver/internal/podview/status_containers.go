@@ -29,13 +29,15 @@ func describeContainers(p *workload.Pod, out *corev1.PodStatus) (incomplete, unr
 		} else if !status.Ready {
 			unready = append(unready, c.Name)
 		}
-		if out.InitContainerStatuses = append(out.InitContainerStatuses, status); !isThrough {
+		out.InitContainerStatuses = append(out.InitContainerStatuses, status)
+		if !isThrough {
 			incomplete = append(incomplete, c.Name)
 		}
 	}
 	add := func(name, image string) {
 		status := describeContainer(p, findReport(p, name), image, p.Restart, incomplete != nil)
-		if out.ContainerStatuses = append(out.ContainerStatuses, status); !status.Ready {
+		out.ContainerStatuses = append(out.ContainerStatuses, status)
+		if !status.Ready {
 			unready = append(unready, name)
 		}
 	}
@@ -88,7 +90,8 @@ func describeContainer(p *workload.Pod, c workload.ContainerStatus, image string
 	if c.Running || c.Exit != nil {
 		out.ContainerID = "clusterparts://" + p.Name + "." + c.Name + "." + strconv.FormatUint(p.Status.Serial, 10) + "." + strconv.Itoa(c.Restarts)
 	}
-	switch out.LastTerminationState.Terminated = describeExit(c.Exit); {
+	out.LastTerminationState.Terminated = describeExit(c.Exit)
+	switch {
 	case runs:
 		out.State.Running = &corev1.ContainerStateRunning{StartedAt: metav1.Time{Time: cmp.Or(c.Started, p.Status.Created)}}
 	case c.Exit != nil && (p.Finished() || restart == workload.Never && c.Exit.Reason != "ImageChanged" || restart == workload.OnFailure && c.Exit.Code == 0):

@@ -62,7 +62,8 @@ func (t *template) specOf(p *workload.Pod) shownSpec {
 		return t.shown
 	}
 	spec := t.spec
-	if spec.Hostname = path.Base(p.Owner) + "-" + strconv.Itoa(p.Origin.Index); p.Origin.Kind != workload.StatefulSet {
+	spec.Hostname = path.Base(p.Owner) + "-" + strconv.Itoa(p.Origin.Index)
+	if p.Origin.Kind != workload.StatefulSet {
 		return showSpec(spec)
 	}
 	spec.Subdomain, spec.Volumes = p.Service, slices.Clone(spec.Volumes)
@@ -115,7 +116,8 @@ func (s *stored) metaOfSet() (meta metav1.ObjectMeta) {
 	if s.template == nil {
 		return meta
 	}
-	if meta = s.template.meta; s.Origin.Kind == workload.Job && hasIndex(s.Pod) {
+	meta = s.template.meta
+	if s.Origin.Kind == workload.Job && hasIndex(s.Pod) {
 		meta.Annotations = map[string]string{batchv1.JobCompletionIndexAnnotation: strconv.Itoa(s.Origin.Index)}
 		meta.Labels = union(meta.Labels, meta.Annotations)
 	}

@@ -31,7 +31,8 @@ func validateWith(validateSpec validator) validator {
 		} else if len(kube.Field[[]any](c.New, "spec", "ephemeralContainers")) > 0 {
 			errs = append(errs, field.Forbidden(path.Child("ephemeralContainers"), "are added to a pod that exists, through its subresource"))
 		}
-		if errs = append(errs, validateLenientFields(path, c.New)...); len(errs) == 0 && validateSpec != nil {
+		errs = append(errs, validateLenientFields(path, c.New)...)
+		if len(errs) == 0 && validateSpec != nil {
 			return validateSpec(ctx, c)
 		}
 		return errs

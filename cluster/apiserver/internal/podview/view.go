@@ -104,8 +104,10 @@ func (v *view) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 
 func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftstore.Revision) *kube.Entry {
 	meta, status := s.describeMeta(), describeStatus(s.Pod)
-	if status.QOSClass = spec.QoS; s.Status.Node != "" {
-		if status.ObservedGeneration, status.HostIPs = meta.Generation, v.findHostIPs(r, s.Status.Node); len(status.HostIPs) > 0 {
+	status.QOSClass = spec.QoS
+	if s.Status.Node != "" {
+		status.ObservedGeneration, status.HostIPs = meta.Generation, v.findHostIPs(r, s.Status.Node)
+		if len(status.HostIPs) > 0 {
 			status.HostIP = status.HostIPs[0].IP
 		}
 	}
@@ -113,7 +115,8 @@ func (v *view) encodeEntry(r kube.Reader, s *stored, spec shownSpec, rev raftsto
 
 	node, encoded := cmp.Or(s.Status.Node, s.Origin.Node, spec.Node), kube.Encode(status)
 	body := append(make([]byte, 0, len(spec.JSON)+len(encoded)+len(node)+80), `{"apiVersion":"v1","kind":"Pod","spec":`...)
-	if body = append(body, spec.JSON[:len(spec.JSON)-1]...); node != "" {
+	body = append(body, spec.JSON[:len(spec.JSON)-1]...)
+	if node != "" {
 		body = append(append(body, `,"nodeName":`...), kube.Encode(node)...)
 	}
 	body = append(append(append(body, `},"status":`...), encoded...), '}')

@@ -74,7 +74,8 @@ func putSide(tx *raftstore.Tx, meta metav1.ObjectMeta, w written) {
 		meta.Generation-- // each read adds it
 	}
 	applied, isApplied := meta.Annotations[corev1.LastAppliedConfigAnnotation]
-	if meta.Labels, meta.Annotations, meta.DeletionTimestamp, meta.DeletionGracePeriodSeconds = nil, nil, nil, nil; isApplied {
+	meta.Labels, meta.Annotations, meta.DeletionTimestamp, meta.DeletionGracePeriodSeconds = nil, nil, nil, nil
+	if isApplied {
 		meta.Annotations = map[string]string{corev1.LastAppliedConfigAnnotation: applied}
 	}
 	storage.Side{Metadata: meta, Rest: kube.Encode(w)}.PutTx(tx, keys.Pods+kube.NameOf(&meta).String())
@@ -84,7 +85,8 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 	old, amendSpec := kube.As[corev1.Pod](c.Old), func(*workload.Pod) {}
 	hasNewSpec := !equality.Semantic.DeepEqual(old.Spec, pod.Spec)
 	if hasNewSpec {
-		if amendSpec, err = planAmendment(tx, c, old, pod); err != nil {
+		amendSpec, err = planAmendment(tx, c, old, pod)
+		if err != nil {
 			return err
 		}
 	}
@@ -102,7 +104,8 @@ func (v *view) updatePod(tx *raftstore.Tx, c *kube.Change, s *stored, pod *corev
 		if err != nil {
 			return err
 		}
-		if s.written.Spec, s.written.SpecOf, s.written.StatusOf = showSpec(pod.Spec), hashSpec(row.Value), ""; s.Status.Node != "" {
+		s.written.Spec, s.written.SpecOf, s.written.StatusOf = showSpec(pod.Spec), hashSpec(row.Value), ""
+		if s.Status.Node != "" {
 			s.written.Spec.Node = "" // it may move
 		}
 	}
@@ -152,7 +155,8 @@ func planAmendment(tx *raftstore.Tx, c *kube.Change, old, pod *corev1.Pod) (func
 	after, unread, err := readPod(tx, pod)
 	warnOfUnread(c, slices.DeleteFunc(unread, func(path string) bool { return slices.Contains(knownUnread, path) }))
 	return func(p *workload.Pod) {
-		if p.Image = after.Image; after.Deadline != before.Deadline {
+		p.Image = after.Image
+		if after.Deadline != before.Deadline {
 			p.Deadline = after.Deadline
 		}
 		for _, list := range [][]workload.Container{p.Init, p.Containers} {

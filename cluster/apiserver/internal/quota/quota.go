@@ -107,7 +107,8 @@ func chargeQuota(c *kube.Change, q *corev1.ResourceQuota, before, after usage) (
 			return false, c.Forbid("failed quota: %s: must specify %s for each container", q.Name, name)
 		}
 		more := after.amounts[name].DeepCopy()
-		if more.Sub(before.amounts[name]); more.Sign() <= 0 {
+		more.Sub(before.amounts[name])
+		if more.Sign() <= 0 {
 			continue
 		}
 		used, isCounted := q.Status.Used[name]
@@ -145,7 +146,8 @@ func (c *counter) countOnce(ctx context.Context) ([]*kube.View, error) {
 		quota := kube.Typed[corev1.ResourceQuota](e)
 		used, err := c.countUsage(ctx, quota)
 		status := corev1.ResourceQuotaStatus{Hard: quota.Spec.Hard, Used: used}
-		if failure = cmp.Or(failure, err); err == nil && !equality.Semantic.DeepEqual(status, quota.Status) {
+		failure = cmp.Or(failure, err)
+		if err == nil && !equality.Semantic.DeepEqual(status, quota.Status) {
 			quota.Status, changed[e] = status, quota
 		}
 	}
@@ -169,7 +171,8 @@ func (c *counter) countUsage(ctx context.Context, quota *corev1.ResourceQuota) (
 		plural := schema.ParseGroupResource(resourceOf(limit))
 		t := catalog.Find(plural.Group, "", plural.Resource)
 		if t != nil && t.View != nil && sums[t] == nil {
-			if sums[t], err = c.sumObjects(ctx, t, quota); err != nil {
+			sums[t], err = c.sumObjects(ctx, t, quota)
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -64,7 +64,8 @@ func (u *usage) addService(spec *corev1.ServiceSpec) {
 			ports++
 		}
 	}
-	if u.amounts[corev1.ResourceServicesNodePorts] = count(ports); spec.Type == corev1.ServiceTypeLoadBalancer {
+	u.amounts[corev1.ResourceServicesNodePorts] = count(ports)
+	if spec.Type == corev1.ServiceTypeLoadBalancer {
 		u.amounts[corev1.ResourceServicesLoadBalancers] = count(1)
 	}
 }
@@ -87,7 +88,8 @@ func (u *usage) addPod(p *corev1.Pod) {
 				quality = corev1.ResourceQuotaScopeNotBestEffort
 			}
 		}
-		if addAmounts(own, lasting); i >= len(p.Spec.InitContainers) || c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
+		addAmounts(own, lasting)
+		if i >= len(p.Spec.InitContainers) || c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways {
 			lasting = own
 		}
 		for name, amount := range own {
@@ -99,7 +101,8 @@ func (u *usage) addPod(p *corev1.Pod) {
 	if p.Spec.ActiveDeadlineSeconds != nil {
 		life = corev1.ResourceQuotaScopeTerminating
 	}
-	if u.scopes = map[corev1.ResourceQuotaScope]string{quality: "", life: ""}; p.Spec.PriorityClassName != "" {
+	u.scopes = map[corev1.ResourceQuotaScope]string{quality: "", life: ""}
+	if p.Spec.PriorityClassName != "" {
 		u.scopes[corev1.ResourceQuotaScopePriorityClass] = p.Spec.PriorityClassName
 	}
 	if p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {

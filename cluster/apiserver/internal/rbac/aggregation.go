@@ -19,7 +19,8 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 	from := kube.ListVersion(a.registry.Revision())
 	isStale := !a.hasOnlyDefaults(ctx, store)
 	for batch, err := range a.registry.Watch(ctx, a.clusterRoles.View, from) {
-		if isStale = isStale || len(batch.Events) > 0; err == nil && isStale && !batch.More {
+		isStale = isStale || len(batch.Events) > 0
+		if err == nil && isStale && !batch.More {
 			isStale, err = false, a.writeAggregates(ctx, store)
 		}
 		if err != nil {
@@ -33,7 +34,8 @@ func (a *Authorizer) AggregateRoles(ctx context.Context, store *raftstore.Store)
 func (a *Authorizer) hasOnlyDefaults(ctx context.Context, store *raftstore.Store) bool {
 	revisions, count := map[raftstore.Revision]bool{}, 0
 	for kv, err := range store.Range(ctx, raftstore.Range{Prefix: a.clusterRoles.View.Prefixes[0], KeysOnly: true}, raftstore.Local()) {
-		if revisions[kv.Create], revisions[kv.Mod], count = true, true, count+1; err != nil {
+		revisions[kv.Create], revisions[kv.Mod], count = true, true, count+1
+		if err != nil {
 			return false
 		}
 	}

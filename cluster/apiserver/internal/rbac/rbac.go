@@ -66,7 +66,9 @@ func (a *Authorizer) buildIndex(ctx context.Context) (index, error) {
 		for e, err := range a.registry.Scan(ctx, t.View, rev, "", "") {
 			if err != nil {
 				return x, err
-			} else if decoded[e] = a.decoded[e]; decoded[e] == nil {
+			}
+			decoded[e] = a.decoded[e]
+			if decoded[e] == nil {
 				decoded[e] = kube.Typed[object](e)
 			}
 			if t == a.roles || t == a.clusterRoles {

@@ -21,7 +21,8 @@ func EnsureTx[T any](tx *raftstore.Tx, t *kube.Type, name kube.Name, mend func(*
 		return nil
 	}
 	o := kube.From(typed)
-	if o.SetGroupVersionKind(t.GroupVersionKind); old == nil {
+	o.SetGroupVersionKind(t.GroupVersionKind)
+	if old == nil {
 		o.SetNamespace(name.Namespace)
 		o.SetName(name.Name)
 		o.SetCreationTimestamp(metav1.Now())

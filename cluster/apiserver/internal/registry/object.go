@@ -34,7 +34,8 @@ func keepOwnMetadata(c *kube.Change) {
 	for _, member := range []string{"uid", "resourceVersion", "generation", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"} {
 		kube.SetField(c.New, kube.Field[any](c.Old, "metadata", member), "metadata", member)
 	}
-	if c.New.SetNamespace(c.Name.Namespace); c.Name.Name != "" {
+	c.New.SetNamespace(c.Name.Namespace)
+	if c.Name.Name != "" {
 		c.New.SetName(c.Name.Name)
 	}
 }
@@ -42,7 +43,8 @@ func keepOwnMetadata(c *kube.Change) {
 // prepareObject leaves in New what the write may change, and adds what the server does.
 func prepareObject(c *kube.Change) {
 	t := c.Type
-	switch keepOwnMetadata(c); {
+	keepOwnMetadata(c)
+	switch {
 	case c.Delete != nil:
 		markDeleted(c)
 	case c.Old == nil:
@@ -72,7 +74,8 @@ func prepareCreation(c *kube.Change) {
 	c.Name.Name = c.New.GetName()
 	c.New.SetCreationTimestamp(metav1.Now())
 	if t := c.Type; t.HasStatus() && !t.HasFirstStatus {
-		if delete(c.New.Object, "status"); t.New != nil {
+		delete(c.New.Object, "status")
+		if t.New != nil {
 			kube.SetField(c.New, emptyStatus(t), "status")
 		}
 	}

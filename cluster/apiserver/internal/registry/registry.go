@@ -100,7 +100,8 @@ func (r *Registry) Post(ctx context.Context, t *kube.Type, o *kube.Object, opts 
 func (r *Registry) Put(ctx context.Context, t *kube.Type, name kube.Name, opts kube.Options, next func(old *kube.Object) (*kube.Object, error)) (*kube.Entry, error) {
 	return r.untilCurrent(ctx, t, name, func(current *kube.Entry) (_ *kube.Entry, err error) {
 		c := &kube.Change{Options: opts, Type: t, Name: name, Old: current.Object()}
-		if c.New, err = next(c.Old); err == nil {
+		c.New, err = next(c.Old)
+		if err == nil {
 			err = checkPreconditions(c, c.New.GetUID(), c.New.GetResourceVersion())
 		}
 		if err != nil {
@@ -179,7 +180,8 @@ func (r *Registry) admitChange(ctx context.Context, c *kube.Change) error {
 			return err
 		}
 	}
-	if prepareObject(c); c.Delete == nil {
+	prepareObject(c)
+	if c.Delete == nil {
 		if errs := validateObject(ctx, c); len(errs) > 0 {
 			return apierrors.NewInvalid(c.Type.GroupKind(), c.Name.Name, errs[:min(len(errs), maxCauses)])
 		}

@@ -130,7 +130,8 @@ func (c *call) encodeTable(entries []*kube.Entry, meta metav1.ListMeta, withColu
 	}
 	for i, e := range entries {
 		row := &table.Rows[i]
-		if row.Cells = []any{e.Meta.Name, metatable.ConvertToHumanReadableDateType(e.Meta.CreationTimestamp)}; c.t.Cells != nil {
+		row.Cells = []any{e.Meta.Name, metatable.ConvertToHumanReadableDateType(e.Meta.CreationTimestamp)}
+		if c.t.Cells != nil {
 			row.Cells = c.t.Cells(e.Object())
 		}
 		if include := c.q.Query.Get("includeObject"); include == "Object" {

@@ -78,7 +78,8 @@ func (c *call) fieldManager() (_ *managedfields.FieldManager, err error) {
 	}
 	structure := managedfields.NewDeducedTypeConverter()
 	if t.Structure != nil {
-		if structure, err = t.Structure(); err != nil {
+		structure, err = t.Structure()
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -92,7 +92,8 @@ func decodeYAML(data []byte) (_ *kube.Object, complaints []string, _ error) {
 	}
 	var tree any // in it an alias shares its strings, which JSON would repeat
 	if err := goyaml.UnmarshalStrict(data, &tree); err != nil {
-		if complaints, tree = []string{err.Error()}, nil; goyaml.Unmarshal(data, &tree) != nil {
+		complaints, tree = []string{err.Error()}, nil
+		if goyaml.Unmarshal(data, &tree) != nil {
 			return nil, nil, err
 		}
 	}
@@ -189,7 +190,8 @@ func (c *call) normalizeObject(t *kube.Type, o *kube.Object, duplicates []string
 	for i, path := range complaints {
 		complaints[i] = fmt.Sprintf("unknown field %q", path)
 	}
-	switch complaints = append(complaints, duplicates...); c.q.Query.Get("fieldValidation") {
+	complaints = append(complaints, duplicates...)
+	switch c.q.Query.Get("fieldValidation") {
 	case metav1.FieldValidationStrict:
 		if err == nil && len(complaints) > 0 {
 			err = errors.New("strict decoding error: " + strings.Join(complaints, ", "))

@@ -60,7 +60,8 @@ func findDocument(groups []apidiscoveryv2.APIGroupDiscovery, parts []string, hos
 			}
 			group.Versions = append(group.Versions, metav1.GroupVersionForDiscovery{GroupVersion: gv.String(), Version: v.Version})
 		}
-		if group.PreferredVersion = group.Versions[0]; g.Name == wanted && wanted != "" {
+		group.PreferredVersion = group.Versions[0]
+		if g.Name == wanted && wanted != "" {
 			group.TypeMeta = typeMeta("APIGroup")
 			return group
 		}
@@ -127,7 +128,8 @@ func describeResource(t *kube.Type) apidiscoveryv2.APIResourceDiscovery {
 	for _, name := range slices.Sorted(maps.Keys(t.Subresources)) {
 		sub := t.Subresources[name]
 		kind := cmp.Or(sub.Posted, t).GroupVersionKind
-		if kind.Kind = cmp.Or(sub.Kind, kind.Kind); sub.Scale != nil {
+		kind.Kind = cmp.Or(sub.Kind, kind.Kind)
+		if sub.Scale != nil {
 			kind = scaleType.GroupVersionKind
 		}
 		r.Subresources = append(r.Subresources, apidiscoveryv2.APISubresourceDiscovery{Subresource: name, ResponseKind: new(metav1.GroupVersionKind(kind)), Verbs: verbsOf(sub)})

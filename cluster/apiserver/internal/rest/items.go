@@ -38,7 +38,8 @@ type messageCount int
 
 // add takes the encoding of a struct, or of one entry of a map.
 func (n *messageCount) add(data []byte, t reflect.Type, depth int) error {
-	if *n++; *n > maxItems {
+	*n++
+	if *n > maxItems {
 		return errTooManyItems
 	} else if depth > kube.MaxDepth {
 		return fmt.Errorf("it has more than %d levels", kube.MaxDepth)

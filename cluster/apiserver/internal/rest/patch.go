@@ -60,8 +60,11 @@ func parsePatch(t *kube.Type, media types.PatchType, data []byte) (_ patcher, du
 	return func(o *kube.Object) (_ *kube.Object, err error) {
 		if media == types.MergePatchType {
 			o.Object = mergeMembers(o.Object, patch.DeepCopy().Object)
-		} else if o.Object, err = strategicpatch.StrategicMergeMapPatch(o.Object, patch.DeepCopy().Object, t.New()); o.Object == nil {
-			o.Object = map[string]any{}
+		} else {
+			o.Object, err = strategicpatch.StrategicMergeMapPatch(o.Object, patch.DeepCopy().Object, t.New())
+			if o.Object == nil {
+				o.Object = map[string]any{}
+			}
 		}
 		return o, err
 	}, duplicates, err
@@ -76,8 +79,11 @@ func mergeMembers(target any, patch map[string]any) map[string]any {
 	for key, value := range patch {
 		if inner, isObject := value.(map[string]any); isObject {
 			members[key] = mergeMembers(members[key], inner)
-		} else if members[key] = value; value == nil {
-			delete(members, key)
+		} else {
+			members[key] = value
+			if value == nil {
+				delete(members, key)
+			}
 		}
 	}
 	return members

@@ -97,7 +97,8 @@ func (c *call) findCursor(ctx context.Context) (at cursor, err error) {
 		err = c.awaitReplica(ctx, at.Revision)
 	} else {
 		var version kube.Version
-		if version, err = c.awaitVersion(ctx); match == metav1.ResourceVersionMatchExact {
+		version, err = c.awaitVersion(ctx)
+		if match == metav1.ResourceVersionMatchExact {
 			at.Revision = version.Revision()
 		}
 	}
@@ -153,7 +154,8 @@ func (c *call) readPage(ctx context.Context, selector *selector, at cursor, limi
 			break
 		}
 	}
-	if meta.ResourceVersion = kube.ListVersion(at.Revision).String(); remaining > 0 {
+	meta.ResourceVersion = kube.ListVersion(at.Revision).String()
+	if remaining > 0 {
 		meta.Continue = cursor{at.Revision, kube.NameOf(found[len(found)-1].Meta).String() + "\x00", at.Began}.String()
 		if remaining <= maxRemaining && selector.isEmpty() {
 			meta.RemainingItemCount = &remaining

@@ -93,7 +93,8 @@ func (c *call) dispatchVerb(ctx context.Context) (err error) {
 	if _, err := url.ParseQuery(c.r.URL.RawQuery); err != nil { // without its selector, a DELETE would take all
 		return badRequest("the query cannot be decoded: %v", err)
 	}
-	if c.format, err = negotiateFormat(c.r, q, posted.Answer == nil && c.scale == nil); err != nil {
+	c.format, err = negotiateFormat(c.r, q, posted.Answer == nil && c.scale == nil)
+	if err != nil {
 		return err
 	}
 	if err := c.parseWriteOptions(); err != nil {

@@ -37,7 +37,8 @@ func (c *call) trackCreation(o *kube.Object) (*kube.Object, error) {
 	known := memo.(*knownShapes)
 	known.mu.Lock()
 	entry := maps.Clone(known.fields[shape])
-	if known.mu.Unlock(); entry != nil {
+	known.mu.Unlock()
+	if entry != nil {
 		entry["time"] = metav1.Now().ToUnstructured()
 		kube.Field[map[string]any](o, "metadata")["managedFields"] = []any{entry} // its set of fields is shared, and nobody edits that in place
 		return o, nil

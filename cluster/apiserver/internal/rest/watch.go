@@ -71,7 +71,8 @@ func (c *call) watchObjects(ctx context.Context) error {
 func (c *call) beginWatch(ctx context.Context, selector *selector) (initial []*kube.Entry, after kube.Version, err error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
-	if after, err = c.awaitVersion(ctx); err != nil {
+	after, err = c.awaitVersion(ctx)
+	if err != nil {
 		return nil, 0, err
 	}
 	rev := c.Registry.Revision()
@@ -162,14 +163,16 @@ func (s *eventStream) addEntry(eventType string, e *kube.Entry) {
 }
 
 func (s *eventStream) addBookmark(v kube.Version, annotations map[string]string) {
-	if s.bookmarked = time.Now(); s.q.Flag("allowWatchBookmarks") {
+	s.bookmarked = time.Now()
+	if s.q.Flag("allowWatchBookmarks") {
 		s.addEntry("BOOKMARK", kube.NewEntry(&metav1.ObjectMeta{Annotations: annotations}, 0, kube.Encode(s.t.Empty().Object)).At(v))
 	}
 }
 
 func (s *eventStream) addEvent(eventType string, object []byte) {
 	s.unsent = append(append(append(s.unsent, `{"type":"`...), eventType...), `","object":`...)
-	if s.unsent = append(append(s.unsent, object...), "}\n"...); len(s.unsent) >= flushBytes {
+	s.unsent = append(append(s.unsent, object...), "}\n"...)
+	if len(s.unsent) >= flushBytes {
 		s.flushEvents()
 	}
 }
@@ -178,11 +181,13 @@ func (s *eventStream) flushEvents() {
 	if out := http.NewResponseController(s.w); s.broken == nil {
 		_ = out.SetWriteDeadline(time.Now().Add(stallTimeout)) // an application's own server may have none
 		_, err := s.w.Write(s.unsent)
-		if s.broken = cmp.Or(err, out.Flush()); s.broken == nil {
+		s.broken = cmp.Or(err, out.Flush())
+		if s.broken == nil {
 			_ = out.SetWriteDeadline(time.Time{})
 		}
 	}
-	if s.unsent = s.unsent[:0]; cap(s.unsent) > 2*flushBytes {
+	s.unsent = s.unsent[:0]
+	if cap(s.unsent) > 2*flushBytes {
 		s.unsent = nil
 	}
 }

@@ -19,12 +19,14 @@ func (c *call) postObject(ctx context.Context, t *kube.Type) error {
 		return err
 	}
 	if t.Answer != nil {
-		if o, err = t.Answer(ctx, c.q, o, c.opts); err != nil {
+		o, err = t.Answer(ctx, c.q, o, c.opts)
+		if err != nil {
 			return err
 		}
 		return c.sendJSON(http.StatusCreated, kube.Encode(o.Object))
 	}
-	if o, err = c.trackCreation(o); err != nil {
+	o, err = c.trackCreation(o)
+	if err != nil {
 		return err
 	}
 	e, err := c.Registry.Post(ctx, t, o, c.opts)
@@ -51,9 +53,11 @@ func (c *call) putObject(ctx context.Context) error {
 func (c *call) replaceObject(ctx context.Context, mayCreate bool, next func(old *kube.Object) (*kube.Object, error)) error {
 	var code int
 	e, err := c.Registry.Put(ctx, c.t, c.name, c.opts, func(old *kube.Object) (*kube.Object, error) {
-		if code = http.StatusOK; old == nil {
+		code = http.StatusOK
+		if old == nil {
 			creation := *c.q
-			if code, creation.Verb = http.StatusCreated, "create"; !mayCreate || c.q.Subresource != "" {
+			code, creation.Verb = http.StatusCreated, "create"
+			if !mayCreate || c.q.Subresource != "" {
 				return nil, apierrors.NewNotFound(c.t.GroupResource(), c.name.Name)
 			} else if err := c.Authorize(ctx, &creation); err != nil {
 				return nil, err

@@ -41,7 +41,8 @@ func (r *Reviews) decideAccess(ctx context.Context, spec authorizationv1.Subject
 		q.Namespace, q.Name = asked.Namespace, asked.Name
 	}
 	grant, err := r.Authorizer.FindGrant(ctx, q)
-	if status.Allowed = grant != nil; status.Allowed && grant.Binding.Name != "" {
+	status.Allowed = grant != nil
+	if status.Allowed && grant.Binding.Name != "" {
 		status.Reason = "allowed by the binding " + grant.Binding.String()
 	}
 	return err

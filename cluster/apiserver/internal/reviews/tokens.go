@@ -43,12 +43,14 @@ func (r *Reviews) reviewToken(ctx context.Context, _ *kube.Request, review *auth
 
 func (r *Reviews) issueToken(ctx context.Context, q *kube.Request, request *authenticationv1.TokenRequest) (err error) {
 	spec, holder := &request.Spec, authn.Holder{Namespace: q.Namespace}
-	if spec.ExpirationSeconds = cmp.Or(spec.ExpirationSeconds, new(int64(3600))); *spec.ExpirationSeconds < 600 || *spec.ExpirationSeconds > 1<<32 {
+	spec.ExpirationSeconds = cmp.Or(spec.ExpirationSeconds, new(int64(3600)))
+	if *spec.ExpirationSeconds < 600 || *spec.ExpirationSeconds > 1<<32 {
 		return field.Invalid(field.NewPath("spec", "expirationSeconds"), *spec.ExpirationSeconds, "must be 600 to 2^32")
 	} else if len(spec.Audiences) == 0 {
 		spec.Audiences = []string{r.Issuer.URL}
 	}
-	if holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name}, request.UID); err != nil {
+	holder.Account, _, err = r.findObject(ctx, "ServiceAccount", kube.Name{Namespace: q.Namespace, Name: q.Name}, request.UID)
+	if err != nil {
 		return err
 	}
 	if err := r.bindToken(ctx, &holder, spec.BoundObjectRef); err != nil {
@@ -69,7 +71,8 @@ func (r *Reviews) bindToken(ctx context.Context, h *authn.Holder, to *authentica
 		return field.NotSupported(path.Child("kind"), to.Kind, []string{"Pod", "Secret", "Node"})
 	}
 	ref, e, err := r.findObject(ctx, to.Kind, kube.Name{Namespace: h.Namespace, Name: to.Name}, to.UID)
-	if *into, to.UID = ref, ref.UID; err != nil || to.Kind != "Pod" {
+	*into, to.UID = ref, ref.UID
+	if err != nil || to.Kind != "Pod" {
 		return err
 	}
 	spec := kube.Typed[corev1.Pod](e).Spec

@@ -38,7 +38,8 @@ func configMapFromRow(in *reading) (*kube.Object, error) {
 
 func putConfigMap(v *view, tx *raftstore.Tx, c *kube.Change) error {
 	m := &corev1.ConfigMap{}
-	if m.Data, _, _ = unstructured.NestedStringMap(c.New.Object, "data"); c.New.Object["binaryData"] != nil {
+	m.Data, _, _ = unstructured.NestedStringMap(c.New.Object, "data")
+	if c.New.Object["binaryData"] != nil {
 		m = kube.As[corev1.ConfigMap](c.New)
 	}
 	m.ObjectMeta = *c.NewMeta()
@@ -91,7 +92,8 @@ func sealLastApplied(v *view, tx *raftstore.Tx, c *kube.Change) error {
 
 func completeNamespace(in *reading, o *kube.Object) {
 	kube.SetField(o, in.Name, "metadata", "labels", clusterparts.LabelNamespaceName)
-	if o.Object["spec"] = decodeOrZero[any](in.rest.Spec); in.rest.Spec == nil {
+	o.Object["spec"] = decodeOrZero[any](in.rest.Spec)
+	if in.rest.Spec == nil {
 		o.Object["spec"] = map[string]any{"finalizers": []any{string(corev1.FinalizerKubernetes)}}
 	}
 	phase := corev1.NamespaceActive

@@ -81,10 +81,12 @@ func (in *reading) assembleObject() (o *kube.Object, err error) {
 	if o == nil {
 		return nil, err
 	}
-	if o.SetGroupVersionKind(in.t.GroupVersionKind); in.isExact {
+	o.SetGroupVersionKind(in.t.GroupVersionKind)
+	if in.isExact {
 		return o, nil
 	}
-	if o = manifestOf(o); in.Written == nil && len(in.rowLacks) > 0 {
+	o = manifestOf(o)
+	if in.Written == nil && len(in.rowLacks) > 0 {
 		o.SetLabels(labels.Merge(in.side.Metadata.Labels, o.GetLabels()))
 		o.SetAnnotations(labels.Merge(in.side.Metadata.Annotations, o.GetAnnotations()))
 	}

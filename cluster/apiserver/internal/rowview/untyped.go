@@ -74,7 +74,8 @@ func normalizeUntyped(o *kube.Object) (unknown []string, err error) {
 		Spec            map[string]any    `json:"spec,omitzero"`
 		Status          map[string]any    `json:"status,omitempty"`
 	}
-	if unknown, err = kube.DecodeStrictly(kube.Encode(o.Object), &known); err == nil {
+	unknown, err = kube.DecodeStrictly(kube.Encode(o.Object), &known)
+	if err == nil {
 		o.Object = kube.From(&known).Object
 	}
 	return unknown, err

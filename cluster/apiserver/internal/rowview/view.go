@@ -138,7 +138,8 @@ func (v *view) install() {
 	}
 	if next := v.t.Prepare; v.prepare != nil {
 		v.t.Prepare = func(c *kube.Change) {
-			if v.prepare(c); next != nil {
+			v.prepare(c)
+			if next != nil {
 				next(c)
 			}
 		}

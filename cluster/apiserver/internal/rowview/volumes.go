@@ -48,7 +48,8 @@ func claimFromRow(in *reading) (*kube.Object, error) {
 		return nil, nil
 	}
 	spec := corev1.PersistentVolumeClaimSpec{AccessModes: modesOf(c.Modes), VolumeName: c.Volume}
-	if spec.Resources.Requests = storageOf(max(c.Size, 1)); c.Class != "" { // Kubernetes has no claims without a size
+	spec.Resources.Requests = storageOf(max(c.Size, 1))
+	if c.Class != "" { // Kubernetes has no claims without a size
 		spec.StorageClassName = new(strings.TrimPrefix(c.Class, workload.NoClass))
 	}
 	if selector, err := clusterparts.ParseSelector(c.Selector); err == nil && c.Selector != "" {

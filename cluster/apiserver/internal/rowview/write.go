@@ -40,7 +40,8 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 	}
 	side := storage.Side{Metadata: v.metadataForSide(c.NewMeta()), Puts: before.Version}
 	if isPut := after.Mod == 0; isPut {
-		if side.Puts++; before.Lease != 0 {
+		side.Puts++
+		if before.Lease != 0 {
 			tx.Put(key, after.Value, raftstore.OnLease(before.Lease))
 		}
 	}
@@ -60,10 +61,12 @@ func (v *view) writeChange(tx *raftstore.Tx, c *kube.Change) error {
 		}
 		rest.Status, rest.Replaces = kube.Encode(map[string]any{"status": c.New.Object["status"]}), sumStatus(own)
 	}
-	if rest.Mutable = c.New.Object["immutable"] == false; rest.Mutable || rest.Spec != nil || rest.Status != nil {
+	rest.Mutable = c.New.Object["immutable"] == false
+	if rest.Mutable || rest.Spec != nil || rest.Status != nil {
 		side.Rest = kube.Encode(rest)
 	}
-	if side.PutTx(tx, key); c.Old == nil && v.putSmall != nil { // such a row keeps the object as it is written
+	side.PutTx(tx, key)
+	if c.Old == nil && v.putSmall != nil { // such a row keeps the object as it is written
 		c.Result = func(r kube.Reader) *kube.Entry {
 			meta := c.NewMeta()
 			meta.UID = kube.UID(key, r.Revision(), "")
@@ -124,7 +127,8 @@ func (v *view) encodeManifest(o *kube.Object) []byte {
 	if o == nil {
 		return nil
 	}
-	if o = manifestOf(o); !v.sealsLastApplied && kube.Field[any](o, "metadata", "annotations", lastApplied) != nil {
+	o = manifestOf(o)
+	if !v.sealsLastApplied && kube.Field[any](o, "metadata", "annotations", lastApplied) != nil {
 		others := o.GetAnnotations()
 		delete(others, lastApplied)
 		o.SetAnnotations(others)

@@ -58,7 +58,8 @@ func Run(t *testing.T, cfg Config, test func(*testing.T, *Cluster)) {
 func Start(t testing.TB, cfg Config) *Cluster {
 	t.Helper()
 	local := cfg.Cluster
-	if local.Nodes, local.InMemory = cmp.Or(local.Nodes, 1), true; local.Node.Run == nil {
+	local.Nodes, local.InMemory = cmp.Or(local.Nodes, 1), true
+	if local.Node.Run == nil {
 		local.Node.Run = func(ctx context.Context, _ cluster.Running) error { <-ctx.Done(); return nil }
 		local.Node.Probe = func(context.Context, cluster.Running) error { return nil }
 	}
@@ -139,8 +140,11 @@ func (a Answer) At(path string) string {
 		members, _ := value.(map[string]any)
 		if i, err := strconv.Atoi(member); err == nil && i < len(list) {
 			value = list[i]
-		} else if value = members[member]; member == "#" {
-			value = len(list)
+		} else {
+			value = members[member]
+			if member == "#" {
+				value = len(list)
+			}
 		}
 	}
 	return fmt.Sprint(value)

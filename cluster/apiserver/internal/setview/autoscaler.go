@@ -32,7 +32,8 @@ func describeAutoscaler(s *source, o *kube.Object) any {
 			Type: name, Status: conditionStatus(trouble == ""), Reason: reason, Message: trouble, LastTransitionTime: s.lastTransition(),
 		})
 	}
-	if add(autoscalingv2.AbleToScale, r.Unable, "ReadyForNewScale", "FailedGetScale"); r.Unable != "" {
+	add(autoscalingv2.AbleToScale, r.Unable, "ReadyForNewScale", "FailedGetScale")
+	if r.Unable != "" {
 		return status
 	}
 	if r.Wanted == 0 {
@@ -61,8 +62,11 @@ func describeMetric(spec autoscalingv2.MetricSpec, reading *keys.Metric) (status
 		}
 		if target.Type == autoscalingv2.ValueMetricType {
 			value.Value = quantity(reading.Value)
-		} else if value.AverageValue = quantity(reading.PerPod); target.Type == autoscalingv2.UtilizationMetricType {
-			value.AverageUtilization = new(int32(reading.Utilization))
+		} else {
+			value.AverageValue = quantity(reading.PerPod)
+			if target.Type == autoscalingv2.UtilizationMetricType {
+				value.AverageUtilization = new(int32(reading.Utilization))
+			}
 		}
 		return value
 	}

@@ -56,7 +56,8 @@ func describeJob(s *source, o *kube.Object) any {
 		})
 	}
 	addOutcome := func(decided, ended batchv1.JobConditionType, usualReason, message string) {
-		if add(decided, true, cmp.Or(st.Reason, usualReason), message); !st.Finished.IsZero() {
+		add(decided, true, cmp.Or(st.Reason, usualReason), message)
+		if !st.Finished.IsZero() {
 			add(ended, true, cmp.Or(st.Reason, usualReason), message)
 		}
 	}
@@ -68,8 +69,11 @@ func describeJob(s *source, o *kube.Object) any {
 	}
 	if st.Memory.Failure != "" {
 		addOutcome(batchv1.JobFailureTarget, batchv1.JobFailed, batchv1.JobReasonBackoffLimitExceeded, st.Memory.Failure)
-	} else if status.CompletionTime = optionalTime(st.Finished); status.CompletionTime != nil || st.Reason != "" {
-		addOutcome(batchv1.JobSuccessCriteriaMet, batchv1.JobComplete, batchv1.JobReasonCompletionsReached, "enough pods have succeeded")
+	} else {
+		status.CompletionTime = optionalTime(st.Finished)
+		if status.CompletionTime != nil || st.Reason != "" {
+			addOutcome(batchv1.JobSuccessCriteriaMet, batchv1.JobComplete, batchv1.JobReasonCompletionsReached, "enough pods have succeeded")
+		}
 	}
 	return status
 }

@@ -66,7 +66,8 @@ func (k *kind) findRows(r kube.Reader, name kube.Name) (shown, hidden raftstore.
 
 func (k *kind) readSource(r kube.Reader, name kube.Name) (_ *source, exists bool) {
 	s := &source{kind: k, reader: r, name: name}
-	if s.row, s.hidden = k.findRows(r, name); s.row.Key == "" {
+	s.row, s.hidden = k.findRows(r, name)
+	if s.row.Key == "" {
 		return s, false
 	}
 	s.side = storage.ReadSide(r, s.row, name)
@@ -102,7 +103,8 @@ func (k *kind) readEntry(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	}
 	status := s.describeStatus(o)
 	if written, invalid := kube.Decode(s.notes.Status); invalid == nil {
-		if status = k.withClientsPart(status, written); s.notes.StatusAt == s.statusAt {
+		status = k.withClientsPart(status, written)
+		if s.notes.StatusAt == s.statusAt {
 			status = written
 		}
 	}
@@ -149,7 +151,8 @@ func (s *source) trimToRow(o *kube.Object) *kube.Object {
 	row.SetName(s.name.Name)
 	kube.SetField(row, o.Object["spec"], "spec")
 	annotations := o.GetAnnotations()
-	if delete(annotations, corev1.LastAppliedConfigAnnotation); s.Kind == "Deployment" {
+	delete(annotations, corev1.LastAppliedConfigAnnotation)
+	if s.Kind == "Deployment" {
 		delete(annotations, annotationRevision)
 	}
 	if len(annotations) > 0 {
@@ -183,7 +186,8 @@ func (s *source) describeMeta(o *kube.Object) *metav1.ObjectMeta {
 		}
 	}
 	if meta.CreationTimestamp.IsZero() {
-		if meta.CreationTimestamp.Time = cmp.Or(s.status.Started, s.report.Started); s.Kind == "Job" { // which starts again after a pause
+		meta.CreationTimestamp.Time = cmp.Or(s.status.Started, s.report.Started)
+		if s.Kind == "Job" { // which starts again after a pause
 			meta.CreationTimestamp.Time = cmp.Or(s.newestTemplate().Created, s.status.Started)
 		}
 	}

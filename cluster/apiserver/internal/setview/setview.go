@@ -50,7 +50,8 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 		{Type: autoscalers, statusPrefix: keys.Reports, describe: describeAutoscaler, conditions: []string{"AbleToScale", "ScalingActive"}},
 		{Type: catalog.Kind("policy", "PodDisruptionBudget"), statusPrefix: keys.Reports, describe: describeBudget, conditions: []string{"DisruptionAllowed"}},
 	}, v.shared...) {
-		if k.table, err = tables.Kind(k.Kind); err != nil {
+		k.table, err = tables.Kind(k.Kind)
+		if err != nil {
 			return nil, err
 		}
 		k.statusPrefix = cmp.Or(k.statusPrefix, keys.Statuses)
@@ -66,7 +67,8 @@ func New(catalog kube.Catalog, tables *state.Tables) (_ *Views, err error) {
 // prefixesBelow returns those of the kind's rows, within each of some others that are keyed by the store keys of rows.
 func (k *kind) prefixesBelow(outer ...string) (all []string) {
 	for _, prefix := range outer {
-		if all = append(all, prefix+k.table.Prefix); k.sets != nil {
+		all = append(all, prefix+k.table.Prefix)
+		if k.sets != nil {
 			all = append(all, prefix+k.sets.Prefix())
 		}
 	}

@@ -103,7 +103,8 @@ func (s *source) putManifest(tx *raftstore.Tx, c *kube.Change, row *kube.Object)
 		kube.SetField(row, s.templateOf(known), s.templatePath()...)
 	}
 	data := kube.Encode(row.Object)
-	if unread, err = s.table.PutTx(tx, data); err != nil || s.row.Lease == 0 {
+	unread, err = s.table.PutTx(tx, data)
+	if err != nil || s.row.Lease == 0 {
 		return unread, err
 	}
 	put, err := tx.Get(s.row.Key)

@@ -147,7 +147,8 @@ func (s *Signer) authorizeSigner(ctx context.Context, c *kube.Change) error {
 		}
 		err := s.Authorize(ctx, q)
 		domain, _, _ := strings.Cut(q.Name, "/")
-		if q.Name = domain + "/*"; err != nil && s.Authorize(ctx, q) != nil {
+		q.Name = domain + "/*"
+		if err != nil && s.Authorize(ctx, q) != nil {
 			return err
 		}
 	}

@@ -177,7 +177,8 @@ func (s *Store) replaySteps(ctx context.Context, f *feed, after, until raftstore
 		if next := newStep(f.view, after, batch); next != nil {
 			found.steps, after = append(found.steps, next), next.rev
 		}
-		if found.through = batch.Revision; found.through >= until || len(found.steps) == maxSteps {
+		found.through = batch.Revision
+		if found.through >= until || len(found.steps) == maxSteps {
 			break
 		}
 	}

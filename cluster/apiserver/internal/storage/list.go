@@ -81,7 +81,8 @@ func (s *Store) slotsAt(ctx context.Context, v *kube.View, rev raftstore.Revisio
 	}
 	x.mu.Unlock()
 	if all == nil || s.renewSlots(ctx, v, all, min(base, rev), max(base, rev)) != nil {
-		if all, err = s.findSlots(ctx, v, rev); err != nil {
+		all, err = s.findSlots(ctx, v, rev)
+		if err != nil {
 			return nil, err
 		}
 		maxSlots = 2*all.Len() + 20_000

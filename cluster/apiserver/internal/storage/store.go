@@ -59,7 +59,8 @@ func (s *Store) Commit(ctx context.Context, c *kube.Change, check func(*raftstor
 	var before, after *kube.Entry
 	v := c.Type.View
 	rev, err := s.kv.Update(ctx, func(tx *raftstore.Tx) (err error) {
-		if before, err = v.Read(kube.TxReader{Tx: tx}, c.Name); err != nil {
+		before, err = v.Read(kube.TxReader{Tx: tx}, c.Name)
+		if err != nil {
 			return err
 		} else if (before == nil) != (c.Old == nil) || before != nil && before.Meta.ResourceVersion != c.Old.GetResourceVersion() {
 			return ErrStale
@@ -131,7 +132,8 @@ func (r *reader) Range(keys raftstore.Range) iter.Seq[raftstore.KV] {
 			return
 		}
 		for kv, err := range r.kv.Range(r.ctx, keys, raftstore.AtRevision(r.rev)) {
-			if r.err = cmp.Or(r.err, err); err != nil || !yield(kv) {
+			r.err = cmp.Or(r.err, err)
+			if err != nil || !yield(kv) {
 				return
 			}
 		}

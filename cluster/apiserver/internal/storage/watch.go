@@ -38,7 +38,8 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 		rev, err := max((after+1).Revision(), 1)-1, s.followed.Wait(ctx, 0)
 		for ; err == nil; err = cmp.Or(err, ctx.Err()) {
 			var next stretch
-			if next, err = s.stepsAfter(ctx, v, rev); err != nil {
+			next, err = s.stepsAfter(ctx, v, rev)
+			if err != nil {
 				break
 			}
 			for i, step := range next.steps {
@@ -48,7 +49,8 @@ func (s *Store) Watch(ctx context.Context, v *kube.View, after kube.Version) ite
 					return
 				}
 			}
-			if rev = next.through; next.changed == nil {
+			rev = next.through
+			if next.changed == nil {
 				continue
 			} else if !yield(Batch{Through: max(after, kube.ListVersion(rev))}, nil) {
 				return
@@ -89,10 +91,12 @@ func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, err
 		if err != nil {
 			return nil, err
 		}
-		if events = appendEvents(events, kube.VersionOf(step.rev, name), old, now); cmp.Or(now, old) != nil {
+		events = appendEvents(events, kube.VersionOf(step.rev, name), old, now)
+		if cmp.Or(now, old) != nil {
 			bytes += 2 * len(cmp.Or(now, old).JSON)
 		}
-		if known[name] = now; now == nil || len(now.JSON) > maxRecentBytes {
+		known[name] = now
+		if now == nil || len(now.JSON) > maxRecentBytes {
 			delete(known, name)
 		}
 	}
@@ -103,7 +107,8 @@ func (s *Store) eventsOf(ctx context.Context, f *feed, step *step) ([]Event, err
 	slices.SortFunc(events, func(a, b Event) int { return cmp.Compare(a.Version, b.Version) })
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if step.events = events; step.bytes > 0 { // the feed has it
+	step.events = events
+	if step.bytes > 0 { // the feed has it
 		f.countBytes(step, bytes)
 	}
 	return events, nil

@@ -44,7 +44,8 @@ func parseLogQuery(q *kube.Request) (l logQuery, err error) {
 	case seconds > 0:
 		l.since = time.Now().Add(-time.Duration(min(seconds, math.MaxUint32)) * time.Second)
 	case q.Query.Has("sinceTime"):
-		if l.since, err = time.Parse(time.RFC3339, q.Query.Get("sinceTime")); err != nil {
+		l.since, err = time.Parse(time.RFC3339, q.Query.Get("sinceTime"))
+		if err != nil {
 			return l, badRequest("sinceTime is %.40q; must be as in RFC 3339", q.Query.Get("sinceTime"))
 		}
 	}
@@ -87,7 +88,8 @@ func (l *logQuery) serveSocket(w http.ResponseWriter, r *http.Request, log io.Re
 	}
 	defer s.close()
 	defer context.AfterFunc(ctx, func() { log.Close() })()
-	if s.inputs(ctx); l.copyLines(s, log) == nil {
+	s.inputs(ctx)
+	if l.copyLines(s, log) == nil {
 		s.finish(ctx)
 	}
 	return nil
@@ -111,7 +113,8 @@ func (s *Server) openLog(ctx context.Context, q *kube.Request, l *logQuery) (log
 		l.Follow = false
 	}
 	if l.onlyNew { // to a node, a tail of 0 is all
-		if l.Tail, l.skipsLine = 1, true; l.Follow {
+		l.Tail, l.skipsLine = 1, true
+		if l.Follow {
 			l.skipsLine, err = s.hasLog(ctx, pod.Key(), l.Container)
 		}
 	}
@@ -152,11 +155,13 @@ func (l *logQuery) copyLines(to io.Writer, log io.Reader) error {
 		n, err := log.Read(buffer)
 		for part := range bytes.Lines(buffer[:n]) {
 			if missing := min(stampBytes-len(stamp), len(part)); l.Timestamps && missing > 0 {
-				if stamp, part = append(stamp, part[:missing]...), part[missing:]; len(stamp) < stampBytes {
+				stamp, part = append(stamp, part[:missing]...), part[missing:]
+				if len(stamp) < stampBytes {
 					continue
 				}
 				written, _ := time.Parse(time.RFC3339, string(stamp[:stampBytes-1])) // the node has formatted it
-				if skips = skips || written.Before(l.since); l.showsTimes && !skips {
+				skips = skips || written.Before(l.since)
+				if l.showsTimes && !skips {
 					out = append(out, stamp...)
 				}
 			}

@@ -87,7 +87,8 @@ func (f forwarder) serveSession(ctx context.Context, s *session) {
 			unpaired[id] = data
 			continue
 		}
-		if delete(unpaired, id); data.Headers().Get(corev1.StreamType) == corev1.StreamTypeError {
+		delete(unpaired, id)
+		if data.Headers().Get(corev1.StreamType) == corev1.StreamTypeError {
 			data, failure = failure, data
 		}
 		port, err := parsePort(data.Headers().Get(corev1.PortHeader))

@@ -110,7 +110,8 @@ func (m mount) rewriteRequest(r *httputil.ProxyRequest) {
 	h := r.Out.Header
 	protocols := slices.DeleteFunc(splitList(h.Values(protocolHeader)), func(p string) bool { return strings.Contains(p, "authorization.k8s.io") })
 	maps.DeleteFunc(h, func(name string, _ []string) bool { return !hasAnyPrefix(name, passedHeaders) })
-	if h.Del(protocolHeader); len(protocols) > 0 {
+	h.Del(protocolHeader)
+	if len(protocols) > 0 {
 		h.Set(protocolHeader, strings.Join(protocols, ", "))
 	}
 	h.Del("Accept-Encoding") // links are rewritten in plain text

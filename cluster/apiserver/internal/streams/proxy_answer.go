@@ -73,7 +73,8 @@ func (m mount) moveLink(link string) (_ string, isOwn bool) {
 func (m mount) moveLinks(document []byte) (out []byte) {
 	for tokens := html.NewTokenizer(bytes.NewReader(document)); ; {
 		kind, start := tokens.Next(), len(out)
-		if out = append(out, tokens.Raw()...); kind == html.ErrorToken {
+		out = append(out, tokens.Raw()...)
+		if kind == html.ErrorToken {
 			return out
 		} else if kind != html.StartTagToken && kind != html.SelfClosingTagToken {
 			continue

@@ -23,7 +23,8 @@ type target struct {
 
 // findPodPort takes a port's name or number. The default is the pod's first, or else 80.
 func (s *Server) findPodPort(ctx context.Context, q *kube.Request, name, port string) (t target, err error) {
-	if t.pod, err = s.findPod(ctx, q.Namespace, name); err != nil {
+	t.pod, err = s.findPod(ctx, q.Namespace, name)
+	if err != nil {
 		return t, err
 	}
 	for _, p := range t.pod.Ports {
@@ -64,7 +65,8 @@ func (s *Server) findEndpoint(ctx context.Context, q *kube.Request, name, port s
 			if k < 0 || !e.Ready || e.Pod == "" {
 				continue
 			}
-			if ready++; rand.N(ready) == 0 {
+			ready++
+			if rand.N(ready) == 0 {
 				pod, t.port = e.Pod, slice.Ports[k].Port
 			}
 		}

@@ -105,7 +105,8 @@ func startSession(ctx context.Context, below carrier, protocol string) (_ contex
 func (s *session) acceptStream(ctx context.Context) httpstream.Stream {
 	select {
 	case stream := <-s.opened:
-		if <-stream.replied; !s.hasEnded(ctx) { // otherwise the reply may have failed, and a write would wait for it for ever
+		<-stream.replied
+		if !s.hasEnded(ctx) { // otherwise the reply may have failed, and a write would wait for it for ever
 			return stream.Stream
 		}
 		_ = stream.Reset()

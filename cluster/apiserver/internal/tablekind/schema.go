@@ -39,7 +39,8 @@ func schemaOf(t reflect.Type, outer []reflect.Type) props {
 	case zero.CanFloat(), t == reflect.TypeFor[json.Number]():
 		return props{Type: "number"}
 	}
-	switch outer = append(outer, t); t.Kind() {
+	outer = append(outer, t)
+	switch t.Kind() {
 	case reflect.Bool:
 		return props{Type: "boolean"}
 	case reflect.String:

@@ -141,7 +141,8 @@ func (v *view) readObject(r kube.Reader, name kube.Name) (*kube.Entry, error) {
 	side, members := storage.ReadSide(r, row, name), v.t.Empty().Object
 	side.Metadata.Generation = cmp.Or(int64(row.Version), side.Metadata.Generation) // in a dry run the row has no version
 	var statusRevision raftstore.Revision
-	if members["spec"] = spec; v.StatusPrefix != "" {
+	members["spec"] = spec
+	if v.StatusPrefix != "" {
 		members["status"], statusRevision = v.readStatus(r, row)
 	}
 	return kube.NewEntry(&side.Metadata, max(row.Mod, side.Revision, statusRevision), kube.Encode(members)), nil

@@ -26,7 +26,8 @@ const isolatedEnv = "CLUSTERPARTS_TOOLTEST_ISOLATED"
 func TestMain(m *testing.M) {
 	var code int
 	var err error
-	if flag.Parse(); *tools == "" {
+	flag.Parse()
+	if *tools == "" {
 		code = m.Run()
 	} else if os.Getenv(isolatedEnv) == "" {
 		code, err = netns.Reexec(isolatedEnv + "=1")

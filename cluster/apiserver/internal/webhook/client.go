@@ -106,7 +106,8 @@ func (c *Client) findTransport(key transportKey) (*http.Transport, error) {
 		dial = c.DialService
 	}
 	if key.authorities != "" {
-		if config.RootCAs = x509.NewCertPool(); !config.RootCAs.AppendCertsFromPEM([]byte(key.authorities)) {
+		config.RootCAs = x509.NewCertPool()
+		if !config.RootCAs.AppendCertsFromPEM([]byte(key.authorities)) {
 			return nil, errors.New("its caBundle has no certificate in PEM")
 		}
 	}

@@ -71,7 +71,8 @@ func (a *Admission) selectsNamespace(ctx context.Context, h *hook, r *Request) (
 	}
 	name, set := r.Name.Namespace, labels.Set(nil)
 	if isNamespace {
-		if name, set = r.Name.Name, cmp.Or(r.New, r.Old).GetLabels(); r.Subresource != "" {
+		name, set = r.Name.Name, cmp.Or(r.New, r.Old).GetLabels()
+		if r.Subresource != "" {
 			set = r.Old.GetLabels()
 		}
 	} else if err := a.Registry.Sync(ctx); err != nil { // another server may just have labelled it

@@ -180,7 +180,8 @@ func (r *Request) showOptions() *kube.Object {
 	case admissionv1.Delete:
 		o, kind = kube.From(r.change.Delete), "DeleteOptions"
 	}
-	if o.SetGroupVersionKind(metav1.SchemeGroupVersion.WithKind(kind)); r.DryRun {
+	o.SetGroupVersionKind(metav1.SchemeGroupVersion.WithKind(kind))
+	if r.DryRun {
 		o.Object["dryRun"] = []any{metav1.DryRunAll}
 	}
 	return o

@@ -121,7 +121,8 @@ func TestPushDeployUpdateAndRestart(t *testing.T) {
 		pages := map[string]bool{}
 		for i := 0; len(pages) < 2 || i < 2; i++ {
 			page := a.shell(curl + "-H 'Host: shop.example.com' " + []string{a.addr, b.addr}[i%2])
-			if pages[page] = true; !strings.HasPrefix(page, version+" shop-") || i > 200 {
+			pages[page] = true
+			if !strings.HasPrefix(page, version+" shop-") || i > 200 {
 				t.Fatalf("the pages are %v; want two of %s", pages, version)
 			}
 		}

@@ -67,7 +67,8 @@ func (c *Client) dial() (conn *net.UnixConn, keeperID string, err error) {
 				continue
 			}
 		}
-		if conn, err = net.DialUnix("unixpacket", nil, c.socket()); !isNobodyThere(err) {
+		conn, err = net.DialUnix("unixpacket", nil, c.socket())
+		if !isNobodyThere(err) {
 			return conn, c.keeperID, err
 		}
 		select {
@@ -88,7 +89,8 @@ func (c *Client) openSession() error {
 	child := 0
 	conn, err := net.DialUnix("unixpacket", nil, c.socket())
 	if isNobodyThere(err) {
-		if child, err = c.startKeeper(); err == nil {
+		child, err = c.startKeeper()
+		if err == nil {
 			conn, err = net.DialUnix("unixpacket", nil, c.socket())
 		}
 	}
@@ -225,7 +227,8 @@ func beginCall(ctx context.Context, conn *net.UnixConn, m message) (_ *Call, err
 		defer close(events)
 		for range cap(events) {
 			m, err := receive(conn)
-			if m.files.close(); err != nil {
+			m.files.close()
+			if err != nil {
 				return
 			}
 			events <- m.Event
@@ -246,7 +249,8 @@ func (c *Call) awaitInput(ctx context.Context) error {
 	case m.Event.Error != "":
 		return errors.New(m.Event.Error)
 	}
-	if c.Input = m.files.take(fileTerminal); c.Input != nil {
+	c.Input = m.files.take(fileTerminal)
+	if c.Input != nil {
 		c.IsTerminal = true
 	} else {
 		c.Input = m.files.take(fileStdin)
@@ -311,7 +315,8 @@ func (c *Client) await(ctx context.Context, m message) error {
 		stop := context.AfterFunc(ctx, func() { call.conn.Close() })
 		e, answered := <-call.Events
 		stop()
-		switch call.Close(); {
+		call.Close()
+		switch {
 		case e.Error != "":
 			return errors.New(e.Error)
 		case answered:

@@ -52,7 +52,8 @@ func (r *run) callRuntime(ctx context.Context, stdio files, args ...string) erro
 		return runtimeError(fmt.Sprintf("%s: %v", r.plan.Runtime, err))
 	}
 	defer context.AfterFunc(ctx, func() { p.signal(unix.SIGKILL) })()
-	if <-p.ended; p.exit.Code == 0 {
+	<-p.ended
+	if p.exit.Code == 0 {
 		return nil
 	}
 	if ctx.Err() != nil {
@@ -85,7 +86,8 @@ func (r *run) spawn(ctx context.Context, stdio files, tty bool, args ...string) 
 			return nil, nil, err
 		}
 		defer dir.Close()
-		if console, err = net.ListenUnix("unix", &net.UnixAddr{Name: shortPath(dir, name)}); err != nil {
+		console, err = net.ListenUnix("unix", &net.UnixAddr{Name: shortPath(dir, name)})
+		if err != nil {
 			return nil, nil, err
 		}
 		defer console.Close()
@@ -102,7 +104,8 @@ func (r *run) spawn(ctx context.Context, stdio files, tty bool, args ...string) 
 		return 0, runtimeError(filepath.Base(r.plan.Runtime) + " has written no pid")
 	})
 	if err == nil && tty {
-		if terminal, err = receiveTerminal(console); err != nil {
+		terminal, err = receiveTerminal(console)
+		if err != nil {
 			p.signal(unix.SIGKILL)
 			return nil, nil, fmt.Errorf("getting the terminal from the runtime: %w", err)
 		}

@@ -26,7 +26,8 @@ func Copy(dst io.Writer, src *os.File) {
 		buffer := buffers.Get().(*[32 << 10]byte)
 		defer buffers.Put(buffer)
 		var err error
-		if n, err = unix.Read(int(fd), buffer[:]); n > 0 {
+		n, err = unix.Read(int(fd), buffer[:])
+		if n > 0 {
 			_, _ = dst.Write(buffer[:n])
 		}
 		return !errors.Is(err, unix.EAGAIN)

@@ -77,7 +77,8 @@ func (r *reaper) track(start func() (pid int, err error)) (*process, error) {
 	pid, err := start()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if delete(r.launches, l); err != nil {
+	delete(r.launches, l)
+	if err != nil {
 		return nil, err
 	}
 	p := &process{pid: pid, ended: make(chan struct{})}

@@ -90,7 +90,8 @@ func (r *run) start(p *pod, fromNode files) error {
 	}
 	if r.plan.PIDsOf != "" {
 		var err error
-		if fromNode["pid"], err = r.server.openPIDNS(Ref{r.ref.Pod, r.plan.PIDsOf}); err != nil {
+		fromNode["pid"], err = r.server.openPIDNS(Ref{r.ref.Pod, r.plan.PIDsOf})
+		if err != nil {
 			return err
 		}
 	}
@@ -149,7 +150,8 @@ func (r *run) create() (err error) {
 		stdio[fileStdin] = os.NewFile(uintptr(fd), fileStdin)
 	}
 	var terminal *os.File
-	if r.process, terminal, err = r.spawn(r.doomed, stdio, r.plan.TTY, "create", "--bundle", r.dir); terminal != nil {
+	r.process, terminal, err = r.spawn(r.doomed, stdio, r.plan.TTY, "create", "--bundle", r.dir)
+	if terminal != nil {
 		r.streams.setInput(fileTerminal, terminal)
 		r.streams.copyFrom(fileStdout, terminal)
 	}
@@ -211,7 +213,8 @@ func (r *run) adopt() (err error) {
 	if r.plan.Boot != bootid.Read() || !readJSON(r.path(processFile), &id) || id.PID <= 1 {
 		return errAbsent
 	}
-	if r.process, err = adoptProcess(id); err != nil || chans.IsClosed(r.process.ended) {
+	r.process, err = adoptProcess(id)
+	if err != nil || chans.IsClosed(r.process.ended) {
 		return err
 	}
 	r.adopted = true
@@ -338,7 +341,8 @@ func stuckError(pid int) error {
 
 // awaitKilled follows kill. It returns when the run is over, or names the process that stays.
 func (r *run) awaitKilled() error {
-	if <-r.begun; r.process != nil {
+	<-r.begun
+	if r.process != nil {
 		select {
 		case <-r.process.ended:
 		case <-time.After(killPatience):

@@ -22,7 +22,8 @@ func openSandbox(scratch, hostname string) (files, error) {
 			return os.NewSyscallError("unshare", err)
 		}
 		for _, name := range []string{"mnt", "ipc", "uts"} {
-			if sandbox[name], err = os.Open("/proc/thread-self/ns/" + name); err != nil {
+			sandbox[name], err = os.Open("/proc/thread-self/ns/" + name)
+			if err != nil {
 				return err
 			}
 		}
@@ -154,7 +155,8 @@ func attachTree(tree *os.File, target string, shared bool) error {
 func (r *run) cloneSources(trees files, isOfKind func(Source) bool) (err error) {
 	for i, source := range r.plan.Sources {
 		if isOfKind(source) {
-			if trees[strconv.Itoa(i)], err = source.clone(r.path(RootDir)); err != nil {
+			trees[strconv.Itoa(i)], err = source.clone(r.path(RootDir))
+			if err != nil {
 				return fmt.Errorf("volume %s: %w", source.Name, err)
 			}
 		}
@@ -169,7 +171,8 @@ func (s Source) clone(root string) (*os.File, error) {
 	if s.isInRoot() {
 		s.Path, resolve = root, unix.RESOLVE_IN_ROOT
 	} else if s.Tmpfs != "" {
-		if s.Path = "/" + s.Name; os.Mkdir(s.Path, 0o700) == nil {
+		s.Path = "/" + s.Name
+		if os.Mkdir(s.Path, 0o700) == nil {
 			if err := mount("tmpfs", s.Path, "tmpfs", unix.MS_NODEV, s.Tmpfs); err != nil {
 				return nil, errors.Join(err, os.Remove(s.Path))
 			}
@@ -218,7 +221,8 @@ func openBeneath(top *os.File, path string, resolve uint64, create bool) (*os.Fi
 	} else if err != nil {
 		return nil, err
 	}
-	if f, err = OpenAt(parent, filepath.Base(path), unix.O_DIRECTORY, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS); err != nil {
+	f, err = OpenAt(parent, filepath.Base(path), unix.O_DIRECTORY, unix.RESOLVE_BENEATH|unix.RESOLVE_NO_SYMLINKS)
+	if err != nil {
 		return nil, err
 	}
 	if err := unix.Fchmod(descriptor(f), stat.Mode&0o3777); err != nil {

@@ -54,19 +54,23 @@ type pod struct {
 func serve(dir Dir) (err error) {
 	_ = os.WriteFile("/proc/self/comm", []byte("keeper"), 0) // for ps, which would say "exe"
 	s := &server{dir: dir, pods: map[string]*pod{}, runs: map[Ref]*run{}}
-	if s.reaper, err = startReaper(); err != nil {
+	s.reaper, err = startReaper()
+	if err != nil {
 		return err
 	}
-	if s.null, err = os.OpenFile(os.DevNull, os.O_RDWR, 0); err != nil {
+	s.null, err = os.OpenFile(os.DevNull, os.O_RDWR, 0)
+	if err != nil {
 		return err
 	}
-	if s.socket, err = os.Lstat(dir.socket()); err != nil {
+	s.socket, err = os.Lstat(dir.socket())
+	if err != nil {
 		return err
 	}
 	go s.keepCheckingSocket()
 	socket := os.NewFile(3, "socket")
 	l, err := net.FileListener(socket)
-	if socket.Close(); err != nil {
+	socket.Close()
+	if err != nil {
 		return err
 	}
 	for {
@@ -132,7 +136,8 @@ func (s *server) serveSession(c *net.UnixConn) {
 	_, _ = receive(c)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.sessions--; s.sessions == 0 && len(s.pods) == 0 && len(s.runs) == 0 {
+	s.sessions--
+	if s.sessions == 0 && len(s.pods) == 0 && len(s.runs) == 0 {
 		os.Exit(0)
 	}
 }
@@ -205,7 +210,8 @@ func (s *server) serveWatch(c *net.UnixConn, first message) {
 		defer close(gone)
 		defer r.renew(0)
 		for m, err := receive(c); err == nil; m, err = receive(c) {
-			switch m.files.close(); m.Op {
+			m.files.close()
+			switch m.Op {
 			case opRenew:
 				r.renew(m.Deadline)
 			case opStop:
@@ -215,7 +221,8 @@ func (s *server) serveWatch(c *net.UnixConn, first message) {
 			}
 		}
 	}()
-	if <-r.begun; r.startErr == nil && r.process != nil && (first.Op == opStart || !chans.IsClosed(r.process.ended)) {
+	<-r.begun
+	if r.startErr == nil && r.process != nil && (first.Op == opStart || !chans.IsClosed(r.process.ended)) {
 		answer(c, Event{PID: r.process.pid, Adopted: r.adopted})
 	}
 	select {
@@ -271,7 +278,8 @@ func (s *server) serveExec(c *net.UnixConn, m message) error {
 	}
 	// The runtime is not cut short, or it could leave a process that nobody knows.
 	p, terminal, err := r.spawn(context.Background(), m.files, m.TTY, args...)
-	if m.files.close(); err != nil {
+	m.files.close()
+	if err != nil {
 		return err
 	}
 	_ = send(c, message{Event: Event{PID: p.pid}, files: files{fileTerminal: terminal}})

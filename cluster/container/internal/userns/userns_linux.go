@@ -51,8 +51,11 @@ func startInner(subordinate bool) (cmd *exec.Cmd, lifeline *os.File, err error) 
 	if !subordinate {
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{HostID: os.Geteuid(), Size: 1}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{HostID: os.Getegid(), Size: 1}}
-	} else if maps, err = planMaps(); err != nil {
-		return nil, nil, err
+	} else {
+		maps, err = planMaps()
+		if err != nil {
+			return nil, nil, err
+		}
 	}
 	// The pipe is inherited under its own number, so that what the program has inherited keeps its numbers too.
 	var pipe [2]int

@@ -61,7 +61,8 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 	}
 	chosen = slices.DeleteFunc(chosen, func(t *test) bool { return o.passing && t.listed != passes || o.failing && t.listed == passes })
 	r := &run{options: o}
-	if r.images, err = prepareImages(ctx, o); err != nil {
+	r.images, err = prepareImages(ctx, o)
+	if err != nil {
 		return fmt.Errorf("making the images: %w", err)
 	} else if o.script != "" {
 		return r.runScript(ctx)
@@ -71,7 +72,8 @@ func runSuite(ctx context.Context, o options, patterns []string) error {
 	passed, added := 0, 0
 	for _, t := range chosen {
 		if t.passed {
-			if passed++; t.listed != passes {
+			passed++
+			if t.listed != passes {
 				added, t.listed, t.seconds = added+1, passes, int(t.took.Seconds())+1
 			}
 		} else if t.listed == passes && ctx.Err() == nil {

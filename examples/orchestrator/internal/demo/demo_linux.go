@@ -46,7 +46,8 @@ func Run(ctx context.Context, out io.Writer) (err error) {
 	if err := errors.Join(err, checkMachine()); err != nil {
 		return err
 	}
-	if s.site, err = site.Open("", s.program, "failover: "+failover.String()); err != nil {
+	s.site, err = site.Open("", s.program, "failover: "+failover.String())
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(s.tell(ctx, began), s.site.Close()); err != nil {
@@ -83,7 +84,8 @@ func (s *story) tell(ctx context.Context, began time.Time) error {
 		ctx, cancel := context.WithTimeout(ctx, patience)
 		err := chapter.tell(ctx)
 		interrupted := errors.Is(ctx.Err(), context.Canceled)
-		if cancel(); interrupted {
+		cancel()
+		if interrupted {
 			return errors.New("interrupted")
 		} else if err != nil {
 			s.printLogs()
@@ -142,7 +144,8 @@ func (s *story) formCluster(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if s.machines[name] = m; i == 0 {
+		s.machines[name] = m
+		if i == 0 {
 			fmt.Fprintln(s.out, "server1# orchestrator up")
 			_, _, err = m.StartNode(ctx, "orchestrator up")
 		} else {

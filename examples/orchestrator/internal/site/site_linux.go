@@ -32,10 +32,12 @@ var switchAddr = netip.MustParseAddr("10.0.0.254")
 // Open makes a site whose files are in a new directory within parent. All its nodes have that text as their configuration.
 func Open(parent, orchestrator, configuration string) (_ *Site, err error) {
 	s := new(Site)
-	if s.Switch, err = netns.New(); err != nil {
+	s.Switch, err = netns.New()
+	if err != nil {
 		return nil, fmt.Errorf("no network namespace can be made: %w", err)
 	}
-	if s.dir, err = os.MkdirTemp(parent, "orchestrator-"); err == nil {
+	s.dir, err = os.MkdirTemp(parent, "orchestrator-")
+	if err == nil {
 		err = errors.Join(s.Switch.Sysctl("net.ipv4.ip_forward", "0"), s.Switch.Bridge("switch"), s.Switch.AddAddr("switch", netip.PrefixFrom(switchAddr, 24)),
 			os.Symlink(orchestrator, s.dir+"/orchestrator"), os.WriteFile(s.dir+"/config.yaml", []byte(configuration), 0o600))
 	}
@@ -74,10 +76,12 @@ func (s *Site) Boot(name string) (_ *Machine, err error) {
 		Name: name, Addr: netip.AddrFrom4([4]byte{10, 0, 0, byte(len(s.machines) + 1)}), Home: home, Lib: home + ".lib", Log: home + ".log", site: s,
 		Env: []string{"HOME=" + home, "TMPDIR=" + home, "PATH=" + s.dir + ":" + os.Getenv("PATH"), "ORCHESTRATOR_CONFIG=" + s.dir + "/config.yaml"},
 	}
-	if m.net, err = netns.New(); err != nil {
+	m.net, err = netns.New()
+	if err != nil {
 		return nil, err
 	}
-	if m.box, err = box.Open(name, m.net); err != nil {
+	m.box, err = box.Open(name, m.net)
+	if err != nil {
 		return nil, errors.Join(err, m.net.Close())
 	}
 	s.machines = append(s.machines, m)
@@ -126,7 +130,8 @@ func (m *Machine) StartNode(ctx context.Context, line string) (node *box.Process
 		return nil, "", err
 	}
 	defer log.Close()
-	if node, err = m.Start(context.WithoutCancel(ctx), nil, log, "sh", "-c", "exec env "+line); err != nil {
+	node, err = m.Start(context.WithoutCancel(ctx), nil, log, "sh", "-c", "exec env "+line)
+	if err != nil {
 		return nil, "", err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -134,7 +139,8 @@ func (m *Machine) StartNode(ctx context.Context, line string) (node *box.Process
 	for ; ; time.Sleep(10 * time.Millisecond) {
 		ended := context.Cause(ctx)
 		text, err := os.ReadFile(m.Log)
-		if said = string(bytes.TrimPrefix(text, before)); ended != nil || err != nil {
+		said = string(bytes.TrimPrefix(text, before))
+		if ended != nil || err != nil {
 			return nil, said, fmt.Errorf("the node on %s is not ready: %w\n%s", m.Name, errors.Join(ended, err), said)
 		} else if strings.Contains(said, m.Name+" is ready.\n") {
 			return node, said, nil

@@ -21,13 +21,15 @@ func query(sql string) (string, error) {
 		case c = <-idle:
 		default:
 			wasIdle = false
-			if c, err = logIn(); err != nil {
+			c, err = logIn()
+			if err != nil {
 				return "", err
 			}
 		}
 		value, err := exchange(c, "Q", sql+"\x00")
 		if err != nil {
-			if c.Close(); wasIdle {
+			c.Close()
+			if wasIdle {
 				continue
 			}
 			return "", err

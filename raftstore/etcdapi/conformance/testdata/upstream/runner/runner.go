@@ -128,7 +128,8 @@ type member struct {
 }
 
 func (m *member) open() (err error) {
-	if m.api.Store, err = raftstore.Open(m.node); err == nil {
+	m.api.Store, err = raftstore.Open(m.node)
+	if err == nil {
 		m.server, err = etcdapi.Open(m.api)
 	}
 	return err

@@ -71,7 +71,8 @@ func TestSiteStallsAfterTenMinutes(t *testing.T) {
 		must(t, c.Create(t.Context(), site))
 		for _, want := range []bool{false, true} {
 			time.Sleep(6 * time.Minute)
-			if must(t, reload(t, c, site)); site.Status.Stalled != want {
+			must(t, reload(t, c, site))
+			if site.Status.Stalled != want {
 				t.Errorf("after %v the status is %+v", time.Since(site.CreationTimestamp.Time), site.Status)
 			}
 		}
